@@ -56,7 +56,7 @@ def shrinking(rounds: int = 15) -> None:
 def audit(rounds: int = 5, seconds: float = 1.0) -> None:
     """Compare appends to the audit log with writes on Raft."""
     from benchmarks.audit import compare_audit
-    from quorate.runtime import run
+    from quorate.base.runtime import run
 
     typer.echo("\n".join(run(compare_audit(rounds, seconds)) or []))
 
@@ -73,8 +73,8 @@ def builds(
     """Compare the speed of clusters that run from several checkouts with that of the first."""
     from benchmarks.build_calls import compare_calls
     from benchmarks.builds import compare_builds
+    from quorate.base.runtime import run
     from quorate.lab.bench import BenchOptions
-    from quorate.runtime import run
 
     async def print_calls() -> None:
         async for line in compare_calls(trees, rounds, seconds):
@@ -116,7 +116,7 @@ def sharing(processes: int = 8, megabytes: int = 200) -> None:
 def tracing(clients: int = 64, rounds: int = 5, seconds: float = 2.0) -> None:
     """Compare writes without tracing and with 1 % sampling."""
     from benchmarks.tracing import compare_tracing
-    from quorate.runtime import run
+    from quorate.base.runtime import run
 
     typer.echo("\n".join(run(compare_tracing(clients, rounds, seconds)) or []))
 
@@ -133,7 +133,7 @@ def tasks(
     """Compare Django's tasks with Celery on Redis and with a queue in PostgreSQL."""
     from benchmarks.tasks import compare_tasks
     from benchmarks.ticket_tasks import compare_tickets
-    from quorate.runtime import run
+    from quorate.base.runtime import run
 
     for place, compare in (("quorate", compare_tasks), ("postgresql", compare_tickets)):
         if rows in {place, "both"}:
@@ -146,7 +146,7 @@ def races(
 ) -> None:
     """Compare the race finder with frontrun on PostgreSQL: bugs found, false alarms and orders per second."""
     from benchmarks.races import compare_races
-    from quorate.runtime import run
+    from quorate.base.runtime import run
 
     run(compare_races(peers and peers.absolute(), typer.echo))
 
@@ -164,7 +164,7 @@ def queues(
     """Benchmark durable jobs, compared with PostgreSQL's SKIP LOCKED and Celery on Redis."""
     from benchmarks.joint_commits import compare_keyspaces
     from benchmarks.queues import compare_queues, measure_delayed
-    from quorate.runtime import run
+    from quorate.base.runtime import run
 
     if ranges:
         work = compare_keyspaces(rounds)
@@ -177,7 +177,7 @@ def queues(
 def locks(rounds: int = 5, seconds: float = 1.0) -> None:
     """Benchmark uncontended locks with 64 clients, compared with plain writes, Redlock and etcd."""
     from benchmarks.locks import compare_locks
-    from quorate.runtime import run
+    from quorate.base.runtime import run
 
     typer.echo("\n".join(run(compare_locks(rounds, seconds)) or []))
 
@@ -186,7 +186,7 @@ def locks(rounds: int = 5, seconds: float = 1.0) -> None:
 def workflows(rounds: int = 5, seconds: float = 2.0) -> None:
     """Benchmark workflows of ten steps with 64 clients, compared with one plain write per step."""
     from benchmarks.workflows import compare_workflows
-    from quorate.runtime import run
+    from quorate.base.runtime import run
 
     typer.echo(run(compare_workflows(rounds, seconds)))
 
@@ -201,7 +201,7 @@ def targets(
 ) -> None:
     """Compare Quorate with every installed peer, and print one table with the targets."""
     from benchmarks.targets import comparisons, measure_targets, port_comparisons
-    from quorate.runtime import run
+    from quorate.base.runtime import run
 
     known = port_comparisons(rounds, is_bare=True) if bare else comparisons(rounds, dbos)
     if unknown := [name for name in names or () if name not in known]:
@@ -218,7 +218,7 @@ def targets(
 def long_runs(steps: int = 100_000, children: int = 10_000) -> None:
     """Measure how the cost of a run, its replay and its deletion grows with its steps and children."""
     from benchmarks.workflows import compare_long_runs
-    from quorate.runtime import run
+    from quorate.base.runtime import run
 
     run(compare_long_runs(steps, children, typer.echo))
 
@@ -227,7 +227,7 @@ def long_runs(steps: int = 100_000, children: int = 10_000) -> None:
 def contention(rounds: int = 5, runs: Annotated[int, typer.Option(min=10)] = 1000) -> None:
     """Measure how the time of runs that all change one key grows with their number, on three nodes."""
     from benchmarks.workflows import compare_contention
-    from quorate.runtime import run
+    from quorate.base.runtime import run
 
     typer.echo(run(compare_contention(rounds, runs)))
 
@@ -241,8 +241,8 @@ def protocols(
 ) -> None:
     """Benchmark durable writes of ordered protocols against Raft, and reads of CRAQ against a plain chain."""
     from benchmarks.protocols import compare_protocols
+    from quorate.base.runtime import run
     from quorate.protocols.ordering import DESIGNS
-    from quorate.runtime import run
 
     typer.echo("\n".join(run(compare_protocols(designs or list(DESIGNS), clients, rounds, seconds)) or []))
 
@@ -259,7 +259,7 @@ def dns(rounds: int = 5, seconds: float = 1.0) -> None:
 def etcd(rounds: int = 5, seconds: float = 0.8) -> None:
     """Benchmark the etcd port of three nodes over gRPC, compared with three members of etcd."""
     from benchmarks.etcd import compare_etcd
-    from quorate.runtime import run
+    from quorate.base.runtime import run
 
     typer.echo("\n".join(run(compare_etcd(rounds, seconds)) or []))
 
@@ -270,7 +270,7 @@ def transfers(
 ) -> None:
     """Benchmark transactions in ranges, or single keys against the default keyspace. Galera needs asyncmy."""
     from benchmarks.transfers import compare_transfers
-    from quorate.runtime import run
+    from quorate.base.runtime import run
 
     typer.echo("\n".join(run(compare_transfers(rounds, seconds, against)) or []))
 
@@ -279,7 +279,7 @@ def transfers(
 def ranges(topic: Literal["reshaping", "sql", "compression"], rounds: int = 5, rows: int = 10_000) -> None:
     """Benchmark writes during splits and moves, SQL against plain SQLite, or compression between nodes."""
     from benchmarks.ranges import compare_compression, compare_sql, measure_reshaping
-    from quorate.runtime import run
+    from quorate.base.runtime import run
 
     if topic == "sql":
         typer.echo("\n".join(compare_sql(rounds, rows)))
@@ -299,8 +299,8 @@ def scaling(
     import os
 
     from benchmarks.scaling import measure_cluster, scaling_table
+    from quorate.base.runtime import run
     from quorate.lab.compare.scaling import WORKLOADS, measure_packet_ns, measure_scaling
-    from quorate.runtime import run
 
     sizes, real = sorted(set(nodes or (3, 6, 12))), []
     if sizes[-1] * share > 0.7 * (core_count := len(os.sched_getaffinity(0))):
@@ -322,7 +322,7 @@ def sql(
 ) -> None:
     """Benchmark SQL databases on three nodes, compared with single keys, PostgreSQL and sqlite3."""
     from benchmarks.sql import compare_sql
-    from quorate.runtime import run
+    from quorate.base.runtime import run
 
     run(compare_sql(rounds, seconds, megabytes, typer.echo))
 
@@ -343,7 +343,7 @@ def writers(
 ) -> None:
     """Benchmark processes that write one SQL database, compared with PostgreSQL."""
     from benchmarks.writers import WORKLOADS, Case, compare_writers
-    from quorate.runtime import run
+    from quorate.base.runtime import run
 
     parsed = []
     for text in cases or WRITER_CASES:
@@ -413,7 +413,7 @@ def growth(
 ) -> None:
     """Measure how time, memory and disk space grow with the data, and how long other clients wait meanwhile."""
     from benchmarks.growth import measure_growth
-    from quorate.runtime import run
+    from quorate.base.runtime import run
 
     run(measure_growth(keys or [100_000, 1_000_000], elements, typer.echo))
     if elements:
@@ -427,7 +427,7 @@ def long_commands(
 ) -> None:
     """Measure how long other clients wait beside a long command whose keys are not cached."""
     from benchmarks.long_commands import CASES, measure_long_commands
-    from quorate.runtime import run
+    from quorate.base.runtime import run
 
     if unknown := [name for name in cases or () if name not in CASES]:
         raise typer.BadParameter(f"unknown case {unknown[0]!r} (known: {', '.join(CASES)})")

@@ -5,11 +5,11 @@ import contextlib
 import statistics
 import time
 
+from quorate.base.runtime.network import RealStreams
 from quorate.client import Connection
 from quorate.kernel import NodeId
 from quorate.lab.bench.comparison import start_cluster
 from quorate.lab.systems.quorate import QuorateSystem
-from quorate.runtime.network import RealStreams
 
 
 async def _rate(connection: Connection, args: list[bytes], inflight_count: int, length_s: float) -> float:

@@ -13,7 +13,7 @@ from typing import Final
 from unittest import mock
 
 from benchmarks import etcd, hot_keys
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import NodeId
 from quorate.kernel.errors import Unreachable
 from quorate.lab.bench.comparison import start_cluster

@@ -11,10 +11,10 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import quorate.sync
+from quorate.base.runtime import free_address
 from quorate.lab.processes import program
-from quorate.process.config_file import load_config
-from quorate.process.local_configs import write_local_configs
-from quorate.runtime import free_address
+from quorate.node.process.config_file import load_config
+from quorate.node.process.local_configs import write_local_configs
 
 SERVICE_COUNT = 100
 

@@ -13,15 +13,15 @@ from typing import NamedTuple
 
 import hpack
 
-from quorate.doors.etcd import grpc
-from quorate.doors.etcd.codec import to_protobuf
-from quorate.doors.etcd.grpc import frame
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import NodeId
 from quorate.lab.bench.comparison import start_cluster
 from quorate.lab.systems.etcd import EtcdPortSystem
 from quorate.lab.systems.process_system import StartedSystem
-from quorate.store.etcd import messages as m
+from quorate.node.doors.etcd import grpc
+from quorate.node.doors.etcd.codec import to_protobuf
+from quorate.node.doors.etcd.grpc import frame
+from quorate.node.store.etcd import messages as m
 
 _KEYS = [b"%08d" % number for number in range(999)]
 _BODIES = {

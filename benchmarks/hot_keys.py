@@ -12,12 +12,12 @@ from typing import Any, NamedTuple
 import typer
 
 import quorate
-from quorate.env import Address
+from quorate.base.env import Address
+from quorate.base.runtime import run
 from quorate.kernel import NodeId
 from quorate.lab.bench.comparison import start_cluster
 from quorate.lab.load import percentile
 from quorate.lab.systems.quorate import QuorateSystem
-from quorate.runtime import run
 
 Write = Callable[[str], Awaitable[object]]
 """Makes one write, given the prefix of its keyspace."""

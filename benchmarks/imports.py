@@ -19,11 +19,11 @@ from typing import Any, NamedTuple
 
 from xxhash import xxh3_64_hexdigest
 
+from quorate.base.runtime import free_address
 from quorate.kernel.errors import Refused
-from quorate.runtime import free_address
-from quorate.store import rdb
-from quorate.transfer.pieces import Name, pieces_of
-from quorate.transfer.rdb_files import RdbWriter
+from quorate.node.store import rdb
+from quorate.node.transfer.pieces import Name, pieces_of
+from quorate.node.transfer.rdb_files import RdbWriter
 
 _VALUE = b"v" * 100
 _QUORATE = [sys.executable, "-m", "quorate"]

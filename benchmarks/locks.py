@@ -11,10 +11,10 @@ from typing import Any, TypeAlias
 import aiohttp
 
 import quorate
+from quorate.base.runtime.network import RealStreams
 from quorate.client import Connection
 from quorate.kernel import NodeId
 from quorate.lab.bench.comparison import start_cluster
-from quorate.runtime.network import RealStreams
 
 Cycle: TypeAlias = Callable[[bytes], Awaitable[object]]
 

@@ -12,11 +12,11 @@ from functools import partial
 from typing import NamedTuple
 from zlib import crc32
 
+from quorate.base.runtime import RealStreams
 from quorate.client import Connection
 from quorate.kernel import NodeId, errors
 from quorate.lab.bench.comparison import start_cluster
 from quorate.lab.systems.quorate import QuorateSystem
-from quorate.runtime import RealStreams
 
 Request = list[bytes]
 _BATCH_COUNT = 100

@@ -11,10 +11,10 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from quorate.base.runtime import worker
 from quorate.kernel import LogIndex
-from quorate.runtime import worker
-from quorate.storage import LMDBBase
-from quorate.store import Command, KeyValueStore, Limits, ReplyError
+from quorate.node.storage import LMDBBase
+from quorate.node.store import Command, KeyValueStore, Limits, ReplyError
 
 _BATCH_COUNT: Final = 20_000
 _CHANGE_COUNT: Final = 200

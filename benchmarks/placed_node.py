@@ -8,9 +8,9 @@ import runpy
 from collections.abc import Iterator, Sequence
 
 from quorate.kernel import NodeId
-from quorate.server import Move
-from quorate.server.ranges import steward
-from quorate.server.ranges.directory import Report
+from quorate.node.server import Move
+from quorate.node.server.ranges import steward
+from quorate.node.server.ranges.directory import Report
 
 
 def plan(

@@ -112,7 +112,7 @@ def _reset() -> None:
 
 
 def _quorate(request: Request, _invariant: Invariant) -> tuple[str, int]:
-    card = importlib.import_module("quorate.lab.prove").race(*(partial(request, user) for user in USERS))
+    card = importlib.import_module("quorate.races").race(*(partial(request, user) for user in USERS))
     # `run_count` would include the serial runs with which the orders are compared.
     return card.verdict, max(card.tested.values())
 

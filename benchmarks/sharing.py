@@ -13,7 +13,7 @@ import redis
 
 import quorate.sync
 from benchmarks.dns import running
-from quorate.runtime import free_address, make_certificates
+from quorate.base.runtime import free_address, make_certificates
 
 _QUORATE = (sys.executable, "-m", "quorate")
 _CONFIG = """

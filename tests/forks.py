@@ -27,7 +27,7 @@ from typing import Any
 from quorate.lab.processes.children import die_with_parent
 
 _PRELOADED = (
-    "quorate.api.asynchronous", "quorate.process.running", "quorate.cli.cluster", "quorate.cli.deployment",
+    "quorate.api.asynchronous", "quorate.node.process.running", "quorate.cli.cluster", "quorate.cli.deployment",
     "quorate.lab.maelstrom", "quorate.api.blocking.services", "rich.console", "rich.table",
 )  # fmt: skip
 _PR_SET_CHILD_SUBREAPER = 36

@@ -50,7 +50,7 @@ TEST = Tier(
         "tests/sim/test_problems.py",
         # The embedded tables, and their port.
         "tests/contract/port/test_messages.py",
-        "tests/unit/test_sql_databases.py",
+        "tests/unit/sql/test_databases.py",
     ),
     fast=(
         "tests/attacks/",
@@ -63,7 +63,7 @@ TEST = Tier(
         "tests/paper/",
         "tests/property/",
         "tests/regressions/",
-        "tests/sim/prove/",
+        "tests/sim/races/",
         "tests/sim/services/",
         "tests/unit/",
     ),
@@ -72,7 +72,7 @@ TEST = Tier(
         "tests/unit/lab/systems/",
         "tests/unit/test_map_reduce.py",
         "tests/unit/test_range_processes.py",
-        "tests/unit/test_sql",
+        "tests/unit/sql/",
     ),
 )
 # What `.ci/run` adds: the rules of the source and the manual, tickets, races, the last release, the demo, and the
@@ -84,7 +84,7 @@ CI = Tier(
         "tests/contract/tickets/",
         "tests/contract/finder/",
         "tests/contract/races/",
-        "tests/sim/prove/",
+        "tests/sim/races/",
         "tests/releases/test_stored.py::test_all_data_of_the_fifth_release_",
         "tests/releases/test_surface.py",
         "tests/releases/test_upgrade.py::test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills[e9de285-",

@@ -30,7 +30,7 @@ MODULES = (
     ".django.tasks",
     ".django.cache",
     ".django.storage",
-    ".lab.prove",
+    ".races",
     ".testing",
     ".resilience",
     ".sim",

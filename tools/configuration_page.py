@@ -11,9 +11,9 @@ from typing import Any, Literal, get_args, get_origin
 
 import msgspec
 
-from quorate.server import RELOADABLE, Config
-from quorate.server.config import eviction, keyspaces
-from quorate.server.config import schema as config
+from quorate.node.server import RELOADABLE, Config
+from quorate.node.server.config import eviction, keyspaces
+from quorate.node.server.config import schema as config
 
 PAGE = Path(__file__).parents[1] / "docs" / "reference/configuration.md"
 

@@ -1,7 +1,7 @@
 """Write the tables of case, classes and dictionary order, from ICU 72 (Unicode 15; Debian's package libicu72).
 
 Indexes depend on these tables, so they are a part of SQL format 2. This script shows where they come from. Do not
-change it to a newer ICU: tests/unit/test_sql_values.py pins the result.
+change it to a newer ICU: tests/unit/sql/test_values.py pins the result.
 """
 
 import ctypes
@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-TARGET = Path(__file__).parents[1] / "src/quorate/sqlvalues/unicode.tables"
+TARGET = Path(__file__).parents[1] / "src/quorate/base/sqlvalues/unicode.tables"
 ICU = ctypes.CDLL("libicui18n.so.72")
 BUFFER = ctypes.create_string_buffer(512)
 # By ICU's numbers. letters.py explains the letters.

@@ -14,6 +14,7 @@ Source: RFC 5905, sections 7.3 (packets), 8 (on-wire protocol: origin check agai
 from collections import Counter
 from collections.abc import Sequence
 
+from quorate.base.env import Address, Endpoint, Env, Timer
 from quorate.clocks import (
     DRIFT_PPM,
     BadExchange,
@@ -28,7 +29,6 @@ from quorate.clocks import (
     to_ntp,
     to_short_format,
 )
-from quorate.env import Address, Endpoint, Env, Timer
 from quorate.kernel import Duration, Instant, Undecodable, errors, seconds
 
 # Stratum 0, or 16 and more, marks an unsynchronised server.

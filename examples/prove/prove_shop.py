@@ -1,6 +1,6 @@
 """Sample input, stand-ins and invariants for shop.py. Each scenario has the name of the code that it proves."""
 
-from quorate.lab.prove import Scenario
+from quorate.races import Scenario
 
 
 class Bank:

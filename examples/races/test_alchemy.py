@@ -7,7 +7,7 @@ from sqlalchemy import create_engine, func, select
 from sqlalchemy.exc import IntegrityError
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
-from quorate.lab.prove import race
+from quorate.races import race
 
 
 class Base(DeclarativeBase):

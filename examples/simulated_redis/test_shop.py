@@ -6,11 +6,11 @@ import os
 
 import shop
 
-from quorate.doors.resp import RespConfig, RespServer
-from quorate.env import Address, Env
+from quorate.base.env import Address, Env
 from quorate.kernel import milliseconds, seconds
+from quorate.node.doors.resp import RespConfig, RespServer
+from quorate.node.store import KeyValueStore, LocalBackend, MemoryBase
 from quorate.sim import Mix, World, simulate
-from quorate.store import KeyValueStore, LocalBackend, MemoryBase
 
 # Only faults that a retry must tolerate: partitions, slow links and a paused server. No crashes, so no data is lost.
 FAULTS = Mix(crash=0, tear=0, skew=0, stall=0, gap_min=milliseconds(1), gap_max=milliseconds(500), span_max=seconds(2))

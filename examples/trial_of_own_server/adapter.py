@@ -9,7 +9,7 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import NodeId, errors, seconds
 from quorate.lab import (
     SIGNALS,

@@ -11,14 +11,12 @@ Example:
 import sys
 from typing import TYPE_CHECKING, Any
 
-from quorate.moved import OldPaths
+from quorate.moved import MOVED, OldPaths
 from quorate.version import __version__
 
 if TYPE_CHECKING:
     from quorate.api import connect, join
     from quorate.api import open_ as open  # noqa: A004  (quorate.open is named after the builtin)
-    from quorate.backups.online_backup import create_backup
-    from quorate.backups.range_backup import restore_backup, save_backup
     from quorate.client import ClosedError, SessionForgotten, WrongSettings, move_keys, transactional
     from quorate.kernel.errors import (
         BadPayload,
@@ -53,6 +51,8 @@ if TYPE_CHECKING:
         UsageError,
         WrongType,
     )
+    from quorate.node.backups.online_backup import create_backup
+    from quorate.node.backups.range_backup import restore_backup, save_backup
     from quorate.resilience import Rejected
     from quorate.services import (
         CallCycle,
@@ -133,8 +133,8 @@ __all__ = [
 # The other names of `__all__` are in `kernel.errors`.
 _PACKAGES = {
     "api": ("connect", "join", "open"),
-    "backups.online_backup": ("create_backup",),
-    "backups.range_backup": ("restore_backup", "save_backup"),
+    "node.backups.online_backup": ("create_backup",),
+    "node.backups.range_backup": ("restore_backup", "save_backup"),
     "client": ("ClosedError", "SessionForgotten", "WrongSettings", "move_keys", "transactional"),
     "resilience": ("Rejected",),
     "services": (
@@ -160,9 +160,11 @@ def __dir__() -> list[str]:
 
 def __getattr__(name: str) -> Any:
     # Imported on first use, so that `from quorate.crdt import …` does not load a server.
-    if name not in __all__:
-        raise AttributeError(f"module 'quorate' has no attribute {name!r}")
     import importlib
 
+    if name in MOVED:  # released programs write `quorate.runtime.server_context` after `import quorate`
+        return importlib.import_module(f"quorate.{name}")
+    if name not in __all__:
+        raise AttributeError(f"module 'quorate' has no attribute {name!r}")
     package = next((package for package, names in _PACKAGES.items() if name in names), "kernel.errors")
     return getattr(importlib.import_module(f"quorate.{package}"), "open_" if name == "open" else name)

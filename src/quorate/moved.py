@@ -11,27 +11,41 @@ def _each(old: str, new: str, names: str) -> dict[str, str]:
     return {f"{old}.{name}": f"{new}.{name}" for name in names.split()}
 
 
+_IN_NODE: Final = ("backups", "doors", "process", "replication", "server", "storage", "store", "transfer")
+_IN_BASE: Final = ("common", "crypto", "datatypes", "env", "payloads", "runtime", "sqlcore", "sqlvalues")
+
 MOVED: Final = {
+    **{name: f"node.{name}" for name in _IN_NODE},
+    **{name: f"base.{name}" for name in _IN_BASE},
+    "lab.prove": "races",
+    "lab.finder": "races.finder",
+    **_each("lab.campaigns", "lab.simulated", "cluster fleet"),
+    **_each("sql.alchemy", "sqlalchemy", "handlers internals sessions"),
+    **_each("sql.alchemy", "sqlalchemy", "ticket_handlers ticket_outbox ticket_shares ticket_source"),
     "api.apps": "workers",
-    "api.backups": "backups",
-    "api.transfer": "transfer",
-    "api.process": "process.running",
-    **_each("api", "process", "config_file config_paths lifecycle local_configs maintenance migration otlp tracing"),
-    **_each("api", "process", "backup_process damage later_members provisioning resources"),
-    **_each("api", "backups", "backup joining moving online_backup range_backup"),
-    "api.encryption": "runtime.encryption",
+    "api.backups": "node.backups",
+    "api.transfer": "node.transfer",
+    "api.process": "node.process.running",
+    **_each(
+        "api", "node.process", "config_file config_paths lifecycle local_configs maintenance migration otlp tracing"
+    ),
+    **_each("api", "node.process", "backup_process damage later_members provisioning resources"),
+    **_each("api", "node.backups", "backup joining moving online_backup range_backup"),
+    "api.encryption": "base.runtime.encryption",
     "client.participants": "client.transaction",
-    "client.ranges.indexes": "common.range_indexes",
+    "client.ranges.indexes": "base.common.range_indexes",
     "deprecated.names": "kernel.old_names",
     **_each("django", "django.older", "cursor dialect features introspection operations options schema"),
     **_each("django.db", "django.postgresql", "client creation"),
     "django.validation": "django.postgresql.validation",
-    **_each("doors.http", "server.console", "application display job_views routes run_views sql_views visitor"),
-    "protocols.audit": "common.audit",
-    "protocols.crypto": "crypto",
-    "protocols.transactions.messages": "common.range_messages",
-    "protocols.transactions.values": "common.range_values",
-    "services.registry.instance": "common.instances",
+    **_each(
+        "node.doors.http", "node.server.console", "application display job_views routes run_views sql_views visitor"
+    ),
+    "protocols.audit": "base.common.audit",
+    "protocols.crypto": "base.crypto",
+    "protocols.transactions.messages": "base.common.range_messages",
+    "protocols.transactions.values": "base.common.range_values",
+    "services.registry.instance": "base.common.instances",
     "services.registry.sigterm": "services.sigterm",
     "services.workflows.isolation": "services.isolation",
     **_each("sql", "sql.tables", "commits connection engine joined_tables migration plans schema work"),
@@ -39,19 +53,23 @@ MOVED: Final = {
         "sql.alchemy", "sql.alchemy.older", "asynchronous concurrent descriptions dialect reflection transactions urls"
     ),
     "sql._decimals": "sql.older.decimals",
-    "sql.databases.btrees": "sqlcore.btrees",
-    "sql.errors": "common.sql_errors",
-    **_each("store", "common", "bodies caller limits reply slots subscriptions"),
-    "store.commands.numbers": "common.numbers",
-    "store.leaderless.options": "common.options",
-    "store.queues.messages": "common.queue_messages",
-    "store.pages": "datatypes.pages",
-    **_each("store.state", "datatypes", "streams values"),
-    **_each("store.range_pages", "datatypes", "plain rows snapshot"),
-    "store.rdb.orders": "datatypes.orders",
-    "store.untracked": "datatypes.untracked",
+    "sql.databases.btrees": "base.sqlcore.btrees",
+    "sql.errors": "base.common.sql_errors",
+    **_each("node.store", "base.common", "bodies caller limits reply slots subscriptions"),
+    "node.store.commands.numbers": "base.common.numbers",
+    "node.store.leaderless.options": "base.common.options",
+    "node.store.queues.messages": "base.common.queue_messages",
+    "node.store.pages": "base.datatypes.pages",
+    **_each("node.store.state", "base.datatypes", "streams values"),
+    **_each("node.store.range_pages", "base.datatypes", "plain rows snapshot"),
+    "node.store.rdb.orders": "base.datatypes.orders",
+    "node.store.untracked": "base.datatypes.untracked",
 }
-"""Old path → new path, both below `quorate`. A package takes its modules along."""
+"""Old path → new path, both below `quorate`. A package takes its modules along.
+
+A module that has left a package is listed below the present path of that package. So `store.reply` is found in two
+steps, through `node.store.reply`, and `from quorate.store import reply` works too.
+"""
 
 
 def _new_path(name: str) -> str | None:

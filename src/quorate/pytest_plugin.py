@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
-    from quorate.lab.finder import Replays
+    from quorate.races.finder import Replays
     from quorate.sim import World
     from quorate.workers.app import App
     from quorate.workers.skipping import SkippingDatabase, SyncSkippingDatabase
@@ -80,7 +80,7 @@ def pytest_configure(config: pytest.Config) -> None:
     """Load the simulator or the race finder if one of its options is given."""
     _add_asyncio_fixture(config)
     if config.option.find_races or config.option.races_accept:
-        from quorate.lab.finder import start_finder
+        from quorate.races.finder import start_finder
 
         start_finder(config)
     if any(value for name, value in vars(config.option).items() if name.startswith("sim_")):
@@ -301,7 +301,7 @@ def world() -> Iterator["World"]:
 @pytest.fixture
 def quorate_replay(pytestconfig: pytest.Config) -> "Replays":
     """Race or crash one request of another test, as the tests do that `--find-races` prints."""
-    from quorate.lab.finder import Replays
+    from quorate.races.finder import Replays
 
     return Replays(pytestconfig)
 

@@ -59,9 +59,9 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.api import join_sync as join
     from quorate.api import move_keys_sync as move_keys
     from quorate.api import open_sync as open  # noqa: A004  (quorate.sync.open reads like the builtin that it resembles)
-    from quorate.backups.online_backup import create_backup_sync as create_backup
-    from quorate.backups.range_backup import restore_backup_sync as restore_backup
-    from quorate.backups.range_backup import save_backup_sync as save_backup
+    from quorate.node.backups.online_backup import create_backup_sync as create_backup
+    from quorate.node.backups.range_backup import restore_backup_sync as restore_backup
+    from quorate.node.backups.range_backup import save_backup_sync as save_backup
 
 __all__ = [
     "BadPayload",

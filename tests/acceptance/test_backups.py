@@ -12,11 +12,11 @@ from pathlib import Path
 import pytest
 import redis
 
-from quorate import backups
+from quorate.base.runtime import free_address
 from quorate.lab.processes.programs import program
-from quorate.process.config_file import load_config
-from quorate.process.local_configs import write_local_configs
-from quorate.runtime import free_address
+from quorate.node import backups
+from quorate.node.process.config_file import load_config
+from quorate.node.process.local_configs import write_local_configs
 from tests.sim.test_backups import Bed, simulated
 
 pytestmark = [pytest.mark.soak, pytest.mark.real]

@@ -17,9 +17,9 @@ from opentelemetry import trace
 from opentelemetry.sdk.trace import TracerProvider
 
 import quorate
-from quorate.doors.http.request import RequestReader
+from quorate.base.runtime import free_address
 from quorate.lab.processes.programs import NotInstalled
-from quorate.runtime import free_address
+from quorate.node.doors.http.request import RequestReader
 from quorate.services.telemetry import observe
 from quorate.services.workflows import step, workflow
 

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
+from quorate.base.runtime import free_address
 from quorate.lab.processes.programs import program
-from quorate.runtime import free_address
 from tests.acceptance.tutorials import follow
 from tests.contract.postgresql.server import new_database
 

@@ -7,12 +7,12 @@ import msgspec
 import pytest
 
 from quorate.client import Connection, RemoteExecutor
-from quorate.doors.access import passwords
 from quorate.kernel import seconds
 from quorate.kernel.errors import QuorateError
-from quorate.lab.campaigns.cluster import ADMIN_PASSWORD, SimCluster
-from quorate.server import Keyspace
-from quorate.server.config.schema import Access
+from quorate.lab.simulated.cluster import ADMIN_PASSWORD, SimCluster
+from quorate.node.doors.access import passwords
+from quorate.node.server import Keyspace
+from quorate.node.server.config.schema import Access
 from quorate.services import Client
 from quorate.sim import World, make_env
 

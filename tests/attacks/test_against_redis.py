@@ -5,8 +5,8 @@ from itertools import product
 import pytest
 from redis import Redis
 
-from quorate.doors.resp.table import find_command
-from quorate.store import CommandError, User, access
+from quorate.node.doors.resp.table import find_command
+from quorate.node.store import CommandError, User, access
 from tests.attacks.test_all_commands import HARMLESS
 from tests.contract import test_store_against_redis as compared
 

@@ -3,10 +3,10 @@
 import random
 from pathlib import Path
 
-from quorate.doors.resp.table import DOOR_COMMANDS
-from quorate.store import COMMANDS, Command, CommandError, KeyValueStore, Limits, MemoryBase, User, access
-from quorate.store.access.needs import _needs
-from quorate.store.state.space import Space
+from quorate.node.doors.resp.table import DOOR_COMMANDS
+from quorate.node.store import COMMANDS, Command, CommandError, KeyValueStore, Limits, MemoryBase, User, access
+from quorate.node.store.access.needs import _needs
+from quorate.node.store.state.space import Space
 
 DECISIVE = {"read", "write", "admin", "monitor", "connection", "pubsub", "scripting", "transaction"}
 # They access no data and change nothing; the last ones only reply that they are not supported.

@@ -5,8 +5,8 @@ import asyncio
 import msgspec
 import pytest
 
+from quorate.base.env import Address
 from quorate.cli.file_cache import ChunksByHash, DiskCache
-from quorate.env import Address
 from quorate.kernel.errors import Denied, UsageError
 from quorate.services.objects.chunks import hash_of
 from quorate.services.objects.peers import ShareAt, Swarm, _Wanted

@@ -8,10 +8,10 @@ from urllib.parse import urlencode
 import msgspec
 import pytest
 
-from quorate.server import Config
-from quorate.server.config.schema import TLS, Listen
-from quorate.server.console.display import show
-from quorate.server.server import _http_reaches_data
+from quorate.node.server import Config
+from quorate.node.server.config.schema import TLS, Listen
+from quorate.node.server.console.display import show
+from quorate.node.server.server import _http_reaches_data
 from quorate.services import Drop
 from quorate.services.workflows import Failed, current_step, parallel, signal, step, workflow
 from tests.attacks.test_other_ports import exchange

@@ -7,8 +7,8 @@ from typing import NamedTuple
 import pytest
 from msgspec.structs import replace
 
-from quorate.lab.campaigns.cluster import SimCluster
-from quorate.server.config.schema import Limits
+from quorate.lab.simulated.cluster import SimCluster
+from quorate.node.server.config.schema import Limits
 
 pytestmark = pytest.mark.slow
 WEB = "health/service/web"

@@ -5,10 +5,10 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import Head, Layout
 from quorate.kernel.errors import DiskFull
-from quorate.server import database_usage
-from quorate.server.config.quotas import Quotas
-from quorate.sqlcore import Head, Layout
+from quorate.node.server import database_usage
+from quorate.node.server.config.quotas import Quotas
 from tests.attacks.conftest import Site
 
 

@@ -7,12 +7,12 @@ import logging
 import pytest
 from msgspec.structs import replace
 
-from quorate.doors.access import hash_password, passwords
 from quorate.kernel.errors import ConfigError, Overloaded
-from quorate.server import load
-from quorate.server.raft_recovery import SYSTEM_DB, founding_mark, open_state
-from quorate.server.user_table import USERS_KEY
-from quorate.store import Command, MemoryBase
+from quorate.node.doors.access import hash_password, passwords
+from quorate.node.server import load
+from quorate.node.server.raft_recovery import SYSTEM_DB, founding_mark, open_state
+from quorate.node.server.user_table import USERS_KEY
+from quorate.node.store import Command, MemoryBase
 
 
 def test_a_stranger_gets_nothing(secured):

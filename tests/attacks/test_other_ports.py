@@ -5,7 +5,7 @@ from base64 import b64encode
 
 import pytest
 
-from quorate.env import Address
+from quorate.base.env import Address
 
 
 async def exchange(site, port, data):

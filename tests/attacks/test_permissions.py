@@ -6,8 +6,9 @@ from hashlib import sha1
 
 import pytest
 
-from quorate.datatypes.rows import head_in
+from quorate.base.datatypes.rows import head_in
 from quorate.kernel.errors import Denied
+from quorate.node.store import Command, Hold, transaction
 from quorate.protocols.transactions import (
     REQUESTS,
     RESERVED,
@@ -22,7 +23,6 @@ from quorate.protocols.transactions import (
     Scan,
 )
 from quorate.services.workflows import workflow
-from quorate.store import Command, Hold, transaction
 
 TENANT = "+@all -@admin ~a:* %R~r:* %W~w:* &a:*"
 KEYSPACES = {
@@ -226,7 +226,7 @@ def test_scripts_are_a_permission_and_can_be_pinned(secured):
 
 
 def test_loops_and_patterns_in_scripts_are_stopped(secured, monkeypatch):
-    monkeypatch.setattr("quorate.common.limits.LONG_ELEMENT_COUNT_MAX", 300_000)
+    monkeypatch.setattr("quorate.base.common.limits.LONG_ELEMENT_COUNT_MAX", 300_000)
 
     @secured()
     async def _(site):

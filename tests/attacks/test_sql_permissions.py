@@ -5,10 +5,10 @@ import contextlib
 
 import pytest
 
+from quorate.base.sqlcore import Changes, Layout, messages
 from quorate.kernel.errors import Denied, Refused
 from quorate.services.sql_activity import ListedDatabase, end_sql_transaction, sql_activity_of
 from quorate.sql.databases.store import store_of
-from quorate.sqlcore import Changes, Layout, messages
 from tests.attacks.test_console import ask
 
 
@@ -106,7 +106,7 @@ def test_the_reports_of_a_reader_are_limited_and_leave_room_for_writers(secured,
     def report(number, statement="", age_ms=0):
         return messages.Report(b"%8d" % number, messages.Origin("host", 1), statement, age_ms, 0, False)
 
-    monkeypatch.setattr("quorate.server.sql.coordinator._TRANSACTION_COUNT_MAX", 20)
+    monkeypatch.setattr("quorate.node.server.sql.coordinator._TRANSACTION_COUNT_MAX", 20)
 
     @secured()
     async def _(site):
@@ -122,7 +122,7 @@ def test_the_reports_of_a_reader_are_limited_and_leave_room_for_writers(secured,
 
 
 def test_the_console_applies_the_same_permissions(secured, monkeypatch):
-    monkeypatch.setattr("quorate.server.console.sql_views.PAGE_COUNT", 1)
+    monkeypatch.setattr("quorate.node.server.console.sql_views.PAGE_COUNT", 1)
 
     @secured(ports={"http": 80}, keyspaces={"shop": {"placement": {"by": "range"}}}, trail_key="k" * 32)
     async def _(site):

@@ -6,11 +6,11 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import seconds
 from quorate.kernel.errors import DiskFull, Unreachable
-from quorate.server import Server
-from quorate.server.config.quotas import Quotas
+from quorate.node.server import Server
+from quorate.node.server.config.quotas import Quotas
 from quorate.services import Actor
 from quorate.services.rpc import Call, Channels, protection
 from tests.attacks.conftest import Site

@@ -6,8 +6,8 @@ import json
 import pytest
 from msgspec.structs import replace
 
-from quorate.doors.access import Trail, trail, verify_trail
 from quorate.kernel.errors import Corrupt, DiskFull
+from quorate.node.doors.access import Trail, trail, verify_trail
 
 KEY = "k" * 16
 

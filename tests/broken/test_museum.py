@@ -71,7 +71,7 @@ def test_there_are_enough_exhibits_and_each_says_where_it_was_seen() -> None:
 
 def test_nothing_stays_planted() -> None:
     """After the block every module refers to the production class again."""
-    import quorate.server.journals as module
+    import quorate.node.server.journals as module
 
     with planted(bug_named("no-up-to-date-check")):
         assert module.Raft is not Raft

@@ -19,9 +19,9 @@ from typing import Any
 
 import pytest
 
+from quorate.base.runtime import free_address
 from quorate.kernel import NodeId
 from quorate.lab import Links
-from quorate.runtime import free_address
 
 START_TIMEOUT_S = 90.0
 ADMIN_PASSWORD = "tests"

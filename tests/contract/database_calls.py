@@ -9,7 +9,7 @@ import contextlib
 import pytest
 
 from quorate.kernel.errors import Conflict, Fenced, Refused, TooLarge, WrongType
-from quorate.store import ARGUMENT_BYTES_MAX
+from quorate.node.store import ARGUMENT_BYTES_MAX
 
 CALLS = {}
 

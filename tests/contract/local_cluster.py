@@ -4,7 +4,7 @@ import contextlib
 import subprocess
 import sys
 
-from quorate.runtime import free_address
+from quorate.base.runtime import free_address
 from tests.output import Output
 
 

@@ -14,13 +14,13 @@ from urllib.parse import parse_qs, urlsplit
 import pytest
 
 import quorate.sync
-from quorate import backups
-from quorate.backups.objects import Unreadable
+from quorate.base.runtime import free_address
+from quorate.base.runtime.encryption import add_key
 from quorate.lab.processes.programs import program
-from quorate.process.backup_process import _Readiness
-from quorate.runtime import free_address
-from quorate.runtime.encryption import add_key
-from quorate.server import Backups
+from quorate.node import backups
+from quorate.node.backups.objects import Unreadable
+from quorate.node.process.backup_process import _Readiness
+from quorate.node.server import Backups
 from tests.acceptance.test_backups import QUORATE, fetch, until
 from tests.contract.test_own_backups import archive, run, status_of
 
@@ -155,7 +155,7 @@ def test_an_upload_is_repeated_with_its_checksum_after_a_temporary_error(bucket,
 
 
 def test_an_upload_that_is_always_damaged_fails_and_never_goes_without_its_checksum(bucket, monkeypatch):
-    monkeypatch.setattr("quorate.backups.bucket._RETRY_FOR", timedelta(seconds=0.3))
+    monkeypatch.setattr("quorate.node.backups.bucket._RETRY_FOR", timedelta(seconds=0.3))
     bucket.wants_checksum, bucket.errors = None, [(400, b"BadDigest")] * 100
     with pytest.raises(OSError, match=r"BadDigest.*repeated without success"):
         backups.open_objects(URL).create("a/b", b"c")

@@ -6,7 +6,7 @@ import sys
 
 from quorate.api import Member, open_member
 
-OF_THE_NODE = {"lmdb", "lupa", *(f"quorate.{name}" for name in ("store", "storage", "protocols", "server", "sim"))}
+OF_THE_NODE = {"lmdb", "lupa", *(f"quorate.{name}" for name in ("node", "protocols", "sim"))}
 PROGRAM = """
 import sys, quorate.sync
 with quorate.sync.connect(sys.argv[1]) as db:

@@ -12,6 +12,7 @@ import pytest
 import quorate
 import quorate.sync
 from quorate.api import SyncDatabase
+from quorate.base.runtime import new_loop
 from quorate.client import Database
 from quorate.kernel import NodeId
 from quorate.kernel.errors import (
@@ -25,10 +26,9 @@ from quorate.kernel.errors import (
     UsageError,
     WrongType,
 )
-from quorate.process.running import serve_real
+from quorate.node.process.running import serve_real
+from quorate.node.server import Config, Listen
 from quorate.protocols.ordering import TransferLeadership
-from quorate.runtime import new_loop
-from quorate.server import Config, Listen
 from quorate.services import Client
 from tests.timing import expect_in_time
 

@@ -16,9 +16,9 @@ import msgspec
 import pytest
 
 import quorate
+from quorate.base.runtime import client_context, lock_directory
 from quorate.kernel import FORMAT
 from quorate.kernel.errors import OperationError
-from quorate.runtime import client_context, lock_directory
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 

@@ -9,11 +9,11 @@ import pytest
 from quorate.client import Database, KeyChange, RemoteExecutor
 from quorate.kernel import Duration, GroupId, NodeId, marks, seconds
 from quorate.kernel.errors import ConnectionLost, DiskFull, Refused
-from quorate.lab.campaigns.cluster import SimCluster
-from quorate.server import Storage
+from quorate.lab.simulated.cluster import SimCluster
+from quorate.node.server import Storage
+from quorate.node.store import place_of
 from quorate.sim import World
 from quorate.sim.env import make_env
-from quorate.store import place_of
 
 pytestmark = pytest.mark.slow
 
@@ -186,7 +186,7 @@ def test_a_node_that_was_away_for_long_takes_over_a_snapshot_and_its_watchers_ar
 
 
 def test_a_snapshot_with_a_piece_missing_is_resumed() -> None:
-    from quorate.replication import PIECES, Kind
+    from quorate.node.replication import PIECES, Kind
 
     with World(16) as world, marks.expect("snapshots: a piece is missing"):
         cluster = SimCluster(world, node_count=3, storage=SMALL)

@@ -16,8 +16,8 @@ import pytest
 
 import quorate.sync
 from benchmarks.dns import running
+from quorate.base.runtime import free_address
 from quorate.lab.processes import program
-from quorate.runtime import free_address
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 

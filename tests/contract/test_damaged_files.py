@@ -13,13 +13,13 @@ import pytest
 from msgspec.structs import replace
 
 import quorate.sync
+from quorate.base.runtime import write_identity
 from quorate.kernel import FORMAT
 from quorate.kernel.errors import ForeignData
-from quorate.process import damage
-from quorate.process.config_file import load_config
-from quorate.process.maintenance import owned
-from quorate.process.running import serve_real
-from quorate.runtime import write_identity
+from quorate.node.process import damage
+from quorate.node.process.config_file import load_config
+from quorate.node.process.maintenance import owned
+from quorate.node.process.running import serve_real
 from tests.contract.conftest import RealCluster
 from tests.contract.test_lost_directories import flip_bit
 from tests.searches import sized

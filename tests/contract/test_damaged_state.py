@@ -9,10 +9,10 @@ import pytest
 from rich.console import Console
 
 import quorate
-from quorate import backups
-from quorate.backups.node_files import save_node
 from quorate.kernel.errors import Corrupt, QuorateError
-from quorate.process.maintenance import examine
+from quorate.node import backups
+from quorate.node.backups.node_files import save_node
+from quorate.node.process.maintenance import examine
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -82,7 +82,7 @@ def test_a_backup_names_the_damage_that_it_meets_and_the_node_stops(sound, tmp_p
                 await backups.Archiver(db.executor, repository, print).create()
             assert str(file) in str(await asyncio.wait_for(db.node.failed, 30))
 
-    monkeypatch.setattr("quorate.backups.source._RETRY_FOR", 600_000_000)
+    monkeypatch.setattr("quorate.node.backups.source._RETRY_FOR", 600_000_000)
     path = shutil.copytree(sound, tmp_path / "store")
     repository = backups.Repository(backups.open_objects(str(tmp_path / "backups")))
     file = path / "state/group-1/data.mdb"

@@ -15,12 +15,12 @@ from opentelemetry.sdk.trace import TracerProvider
 import quorate.sync
 from quorate.api.blocking import sockets
 from quorate.api.blocking.bridge import Loop
+from quorate.base.runtime import make_certificates
 from quorate.client import Connection
-from quorate.process.lifecycle import open_certificates
-from quorate.process.running import serve_real
-from quorate.runtime import make_certificates
-from quorate.server import Config, Listen
-from quorate.server.config.schema import TLS
+from quorate.node.process.lifecycle import open_certificates
+from quorate.node.process.running import serve_real
+from quorate.node.server import Config, Listen
+from quorate.node.server.config.schema import TLS
 from tests.direct_calls import is_direct, warm_up
 from tests.timing import expect_in_time
 

@@ -21,13 +21,13 @@ from typer.testing import CliRunner
 import quorate
 import quorate.sync
 from benchmarks.dns import dnsperf, running, unbound
+from quorate.base.runtime import client_context, free_address, make_certificates, server_context
 from quorate.cli.app import app
 from quorate.kernel.errors import OperationError, Overloaded, TimedOut
 from quorate.lab.processes import program
-from quorate.process.running import load_config, write_local_configs
+from quorate.node.process.running import load_config, write_local_configs
+from quorate.node.server import Listen
 from quorate.resilience import deadline, remaining
-from quorate.runtime import client_context, free_address, make_certificates, server_context
-from quorate.server import Listen
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 QUORATE = (sys.executable, "-m", "quorate")

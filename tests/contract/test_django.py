@@ -21,7 +21,7 @@ import pytest
 
 import quorate.sql
 import quorate.sync
-from quorate.runtime import free_address, is_directory_in_use
+from quorate.base.runtime import free_address, is_directory_in_use
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 

@@ -7,7 +7,7 @@ import httpx
 import pytest
 
 import quorate.sync
-from quorate.runtime import free_address
+from quorate.base.runtime import free_address
 from tests.acceptance.monitoring.browser import browser_page
 from tests.contract.postgresql.server import new_database
 from tests.contract.test_django import PROBE, Project, wait_until

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import NodeId
 from quorate.lab.systems.etcd import EtcdPortSystem, EtcdSystem
 from tests.searches import sized

@@ -10,10 +10,10 @@ from typer.testing import CliRunner
 import quorate.sync
 from benchmarks.dns import running
 from benchmarks.sharing import copies_sent
+from quorate.base.runtime import free_address
 from quorate.cli.app import app
 from quorate.kernel.errors import UsageError
 from quorate.lab.processes import program
-from quorate.runtime import free_address
 from tests.searches import sized
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

@@ -10,8 +10,8 @@ import pytest
 
 import quorate
 import quorate.sync
+from quorate.base.runtime import free_address
 from quorate.kernel.errors import LeaseLost, LockCycle, UsageError
-from quorate.runtime import free_address
 from quorate.services import Actor
 from quorate.services.workflows import Failed, current_step, step, workflow
 

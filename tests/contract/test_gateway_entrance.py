@@ -16,9 +16,9 @@ import pytest
 
 import quorate.sync
 from benchmarks.dns import running
+from quorate.base.runtime import free_address, make_certificates
 from quorate.lab.processes import program
-from quorate.process.running import load_config, write_local_configs
-from quorate.runtime import free_address, make_certificates
+from quorate.node.process.running import load_config, write_local_configs
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 QUORATE = (sys.executable, "-m", "quorate")

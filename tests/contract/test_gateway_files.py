@@ -12,12 +12,12 @@ import pytest
 import quorate
 import quorate.sync
 from benchmarks.dns import running
+from quorate.base.runtime import free_address
 from quorate.cli import file_cache
 from quorate.cli.file_cache import CachedBucket, DiskCache
 from quorate.cli.file_server import FileServer
 from quorate.lab.processes import program
-from quorate.process.running import load_config, write_local_configs
-from quorate.runtime import free_address
+from quorate.node.process.running import load_config, write_local_configs
 from quorate.services.objects import CHUNK_BYTES, ObjectReader, downloads
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

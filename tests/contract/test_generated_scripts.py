@@ -6,9 +6,9 @@ from io import BytesIO
 
 import pytest
 
-from quorate.doors.resp.wire import encode
 from quorate.kernel import LogIndex
-from quorate.store import Command, KeyValueStore, MemoryBase
+from quorate.node.doors.resp.wire import encode
+from quorate.node.store import Command, KeyValueStore, MemoryBase
 from tests.contract import test_store_against_redis as compared
 from tests.contract.generated_scripts import KINDS, together
 from tests.searches import search

@@ -6,7 +6,7 @@ import re
 import pytest
 
 from quorate.kernel import LogIndex
-from quorate.store import Command, KeyValueStore, MemoryBase
+from quorate.node.store import Command, KeyValueStore, MemoryBase
 from tests.contract.test_store_against_redis import Peer, redis, shaped  # noqa: F401 - a fixture
 from tests.searches import search
 

@@ -19,8 +19,8 @@ import redis
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
+from quorate.base.runtime import make_certificates
 from quorate.lab.processes.programs import program
-from quorate.runtime import make_certificates
 from quorate.sync import connect
 from tests.contract.conftest import RealCluster, free_ports
 from tests.searches import sized

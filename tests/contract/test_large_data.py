@@ -22,10 +22,10 @@ import pytest
 
 import quorate.sync
 from quorate.api.asynchronous import Member
-from quorate.backups import Repository, Timeline, open_objects
-from quorate.process.config_file import load_config
-from quorate.process.running import serve_real
-from quorate.store import Limits
+from quorate.node.backups import Repository, Timeline, open_objects
+from quorate.node.process.config_file import load_config
+from quorate.node.process.running import serve_real
+from quorate.node.store import Limits
 from tests.contract.conftest import ADMIN_PASSWORD, free_ports
 from tests.contract.large_data import KEYSPACES, Size, batches, check_all, check_keys, megabyte, write_all
 from tests.contract.test_import_export import read_until, wait_until
@@ -84,7 +84,7 @@ class Node:
 def size(request):
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("QUORATE_ADMIN_PASSWORD", ADMIN_PASSWORD)
-        patch.setattr("quorate.common.limits.LONG_ELEMENT_COUNT_MAX", 0)  # no tool may need a command in slices
+        patch.setattr("quorate.base.common.limits.LONG_ELEMENT_COUNT_MAX", 0)  # no tool may need a command in slices
         if request.param is SMALL:
             patch.setitem(Limits.__init__.__kwdefaults__, "command_element_count_max", LOW_COST_MAX)
         yield request.param

@@ -16,9 +16,9 @@ from pathlib import Path
 import pytest
 
 import quorate.sync
-from quorate import backups
-from quorate.backups.images import store_pairs
-from quorate.runtime.encryption import KeyRing, add_key
+from quorate.base.runtime.encryption import KeyRing, add_key
+from quorate.node import backups
+from quorate.node.backups.images import store_pairs
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.soak]
 

@@ -7,8 +7,8 @@ import sys
 import pytest
 
 from quorate.client import LocalExecutor
-from quorate.process.running import serve_real
-from quorate.server import Config, Listen
+from quorate.node.process.running import serve_real
+from quorate.node.server import Config, Listen
 from quorate.services import Client
 
 PROGRAM = """

@@ -6,17 +6,17 @@ import urllib.request
 import pytest
 
 import quorate.sync
+from quorate.base.runtime import free_address
 from quorate.kernel.errors import StorageError
-from quorate.process import local_start
-from quorate.process.config_file import load_config
-from quorate.process.local_configs import write_local_configs
-from quorate.runtime import free_address
+from quorate.node.process import local_start
+from quorate.node.process.config_file import load_config
+from quorate.node.process.local_configs import write_local_configs
 from tests.contract.local_cluster import local_cluster
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 WITH_AILMENT = """
-from quorate.doors.http import health
+from quorate.node.doors.http import health
 health._faults = lambda info: [health.Problem("the disk is slow")]
 """
 
@@ -24,7 +24,7 @@ health._faults = lambda info: [health.Problem("the disk is slow")]
 def test_a_cluster_that_serves_but_is_not_healthy_keeps_running_and_says_how_to_sign_in(tmp_path, monkeypatch):
     (tmp_path / "sitecustomize.py").write_text(WITH_AILMENT)
     monkeypatch.setenv("PYTHONPATH", str(tmp_path), prepend=":")
-    impatient = "from quorate.process import local_start; local_start._HEALTHY_WAIT_S = 0"
+    impatient = "from quorate.node.process import local_start; local_start._HEALTHY_WAIT_S = 0"
     with local_cluster(tmp_path / "my data", prelude=impatient) as (url, output):
         assert "node 1 is not healthy" in output.until("The cluster serves, but")
         console = output.until("console:").split()[-1]

@@ -12,12 +12,12 @@ import pytest
 import redis
 
 import quorate.sync
+from quorate.base.runtime import lock_directory
 from quorate.cli import access
 from quorate.kernel.errors import Corrupt, OperationError
-from quorate.process.config_file import load_config
-from quorate.process.later_members import FormerPeersNote
-from quorate.process.running import serve_real
-from quorate.runtime import lock_directory
+from quorate.node.process.config_file import load_config
+from quorate.node.process.later_members import FormerPeersNote
+from quorate.node.process.running import serve_real
 from tests.contract.conftest import ADMIN_PASSWORD
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -127,7 +127,7 @@ def test_damaged_files_stay_while_no_majority_can_do_without_them(make_cluster, 
     (node := cluster.nodes[2]).end()
     max(node.data.glob("log/*.wal")).unlink()
     files = sorted(node.data.rglob("*"))
-    monkeypatch.setattr(sys.modules["quorate.server.healing.petition"], "_PATIENCE_S", 2)
+    monkeypatch.setattr(sys.modules["quorate.node.server.healing.petition"], "_PATIENCE_S", 2)
     with pytest.raises(Corrupt, match="Start the node while the other members run"):
         asyncio.run(serve_real(load_config(node.path)))
     assert sorted(node.data.rglob("*")) == files

@@ -7,7 +7,7 @@ import shutil
 import pytest
 
 import quorate
-from quorate.doors.http.health import probe
+from quorate.node.doors.http.health import probe
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 

@@ -6,10 +6,11 @@ import pytest
 
 from quorate.kernel import seconds
 from quorate.kernel.errors import ConfigError, Refused, UsageError
-from quorate.lab.campaigns import SimCluster, SimOptions, check_design, run_one
+from quorate.lab.campaigns import SimOptions, check_design, run_one
+from quorate.lab.simulated import SimCluster
+from quorate.node.server import Storage
+from quorate.node.server.config import load
 from quorate.protocols.ordering import DESIGNS, Design
-from quorate.server import Storage
-from quorate.server.config import load
 from quorate.sim import ProgramFailed, World, make_env
 
 pytestmark = pytest.mark.slow

@@ -9,9 +9,9 @@ from aiohttp import test_utils, web
 from opentelemetry.proto.collector.trace.v1.trace_service_pb2 import ExportTraceServiceRequest
 
 from quorate.kernel.errors import ConfigError
-from quorate.process.running import serve_real
-from quorate.process.tracing import open_tracer
-from quorate.server.config.loader import parse
+from quorate.node.process.running import serve_real
+from quorate.node.process.tracing import open_tracer
+from quorate.node.server.config.loader import parse
 
 NODE = 'node = 1\ndata = "%s"\npeers.1 = "127.0.0.1:1"\nlisten = {peer = "", http = "", redis = "127.0.0.1:0"}\n'
 

@@ -11,9 +11,9 @@ from typer.testing import CliRunner
 
 import quorate.sync
 from quorate import sql
+from quorate.base.runtime.encryption import KeyRing, add_key
 from quorate.cli import app
 from quorate.kernel.errors import QuorateError
-from quorate.runtime.encryption import KeyRing, add_key
 from tests.contract.conftest import ADMIN_PASSWORD, RealCluster
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

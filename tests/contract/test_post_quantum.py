@@ -12,9 +12,9 @@ import pytest
 
 import quorate
 from benchmarks.dns import running
+from quorate.base.runtime import client_context, following_context, free_address, make_certificates, server_context
 from quorate.lab.processes import program
 from quorate.lab.processes.programs import NotInstalled
-from quorate.runtime import client_context, following_context, free_address, make_certificates, server_context
 from quorate.services.objects.peers import ShareAt, Swarm
 from quorate.services.rpc.protection import pinning_context
 

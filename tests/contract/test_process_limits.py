@@ -12,9 +12,9 @@ PRELUDE = """
 import asyncio, contextlib, os, resource, sys, threading
 import quorate
 from quorate.api.asynchronous import Member
-from quorate.process.running import serve_real
+from quorate.node.process.running import serve_real
 from quorate.kernel.errors import ConfigError
-from quorate.server import Config, Listen, Storage
+from quorate.node.server import Config, Listen, Storage
 
 def node(name, **fields):
     alone = Listen(peer="", redis="", http="")

@@ -7,9 +7,9 @@ from typer.testing import CliRunner
 
 from quorate.cli import app
 from quorate.kernel.errors import ConfigError, StorageError
-from quorate.process.config_file import load_config
-from quorate.process.mount import require_mount
-from quorate.process.running import serve_real
+from quorate.node.process.config_file import load_config
+from quorate.node.process.mount import require_mount
+from quorate.node.process.running import serve_real
 
 
 def init(directory, *words):

@@ -14,12 +14,12 @@ import redis.asyncio
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
-from quorate.doors.resp import RespConfig, RespServer
-from quorate.env import Address
+from quorate.base.env import Address
+from quorate.base.runtime import new_loop, real_env
 from quorate.kernel import NodeId, seconds
 from quorate.lab.processes.programs import program
-from quorate.runtime import new_loop, real_env
-from quorate.store import KeyValueStore, LocalBackend, MemoryBase
+from quorate.node.doors.resp import RespConfig, RespServer
+from quorate.node.store import KeyValueStore, LocalBackend, MemoryBase
 
 pytestmark = pytest.mark.real
 

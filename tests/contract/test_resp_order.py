@@ -7,11 +7,11 @@ import pytest
 import redis
 import redis.asyncio
 
-from quorate.doors.resp import RespServer
-from quorate.env import Address
+from quorate.base.env import Address
+from quorate.base.runtime import new_loop, real_env
 from quorate.kernel import NodeId, Seeds, milliseconds
-from quorate.runtime import new_loop, real_env
-from quorate.store import KeyValueStore, LocalBackend, MemoryBase
+from quorate.node.doors.resp import RespServer
+from quorate.node.store import KeyValueStore, LocalBackend, MemoryBase
 
 pytestmark = pytest.mark.real
 

@@ -6,11 +6,11 @@ import shutil
 import pytest
 
 import quorate
-from quorate import backups
 from quorate.api import Member
 from quorate.kernel.errors import ConfigError, Corrupt
-from quorate.process.running import serve_real
-from quorate.server import Config, Listen, to_keyspaces
+from quorate.node import backups
+from quorate.node.process.running import serve_real
+from quorate.node.server import Config, Listen, to_keyspaces
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 

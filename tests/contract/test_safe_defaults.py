@@ -12,11 +12,11 @@ from msgspec.structs import replace
 import quorate
 import quorate.sync
 from quorate import sql
+from quorate.base.env import Address
+from quorate.base.runtime import make_certificates, revoke_certificates
 from quorate.client import WrongSettings
-from quorate.env import Address
 from quorate.kernel.errors import ConnectionLost, Refused, Unreachable, UsageError
-from quorate.runtime import make_certificates, revoke_certificates
-from quorate.server.config.quotas import Quotas
+from quorate.node.server.config.quotas import Quotas
 from quorate.services.rpc import Call, Channels
 from tests.contract.test_tls_ports import files, node  # noqa: F401
 

@@ -5,9 +5,9 @@ import random
 import pytest
 
 from quorate.kernel import LogIndex
-from quorate.store import Command, KeyValueStore, MemoryBase
+from quorate.node.store import Command, KeyValueStore, MemoryBase
 from tests.contract import test_store_against_redis as compared
-from tests.unit.doors.conftest import Desk
+from tests.unit.node.doors.conftest import Desk
 
 pytestmark = pytest.mark.real
 redis = compared.redis

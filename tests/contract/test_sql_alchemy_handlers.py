@@ -13,7 +13,7 @@ from quorate.kernel.errors import Refused
 from quorate.services import JobFailed
 from quorate.services.workflows import signal, step, workflow
 from quorate.sql.alchemy import connection_of, exactly_once, on_commit
-from tests.unit.test_sql_alchemy_locks import Account, Base
+from tests.unit.sql.test_alchemy_locks import Account, Base
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 

@@ -12,10 +12,10 @@ from typing import Self
 
 import pytest
 
-from quorate.common.limits import PageLimits
+from quorate.base.common.limits import PageLimits
 from quorate.kernel import LogIndex
 from quorate.lab.processes.programs import NotInstalled, program
-from quorate.store import (
+from quorate.node.store import (
     Command,
     KeyedRows,
     KeyValueStore,

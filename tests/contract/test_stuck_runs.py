@@ -9,9 +9,9 @@ from typer.testing import CliRunner
 import quorate.sync
 from quorate.cli.app import app
 from quorate.kernel.errors import UsageError
-from quorate.process.running import serve_real
-from quorate.server import Config, Listen
-from quorate.server.config.schema import Access
+from quorate.node.process.running import serve_real
+from quorate.node.server import Config, Listen
+from quorate.node.server.config.schema import Access
 from quorate.services.workflows import signal, step, workflow
 
 pytestmark = pytest.mark.real

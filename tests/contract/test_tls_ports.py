@@ -8,12 +8,12 @@ import ssl
 import pytest
 
 import quorate
+from quorate.base.runtime import Certificates, client_context, following_context, make_certificates, new_loop
 from quorate.kernel.errors import ConfigError, UsageError
-from quorate.process.lifecycle import open_certificates
-from quorate.process.running import serve_real
-from quorate.runtime import Certificates, client_context, following_context, make_certificates, new_loop
-from quorate.server import Config, Listen
-from quorate.server.config.schema import TLS
+from quorate.node.process.lifecycle import open_certificates
+from quorate.node.process.running import serve_real
+from quorate.node.server import Config, Listen
+from quorate.node.server.config.schema import TLS
 
 pytestmark = pytest.mark.real
 EXPIRY = "certificate_expiry_time_seconds"
@@ -84,7 +84,7 @@ def test_the_etcd_port_accepts_older_clients_and_prefers_http_1(node, files):
 
 def test_unfinished_handshakes_cannot_use_up_the_files_of_a_node(node, files, monkeypatch):
     run, server, _certificates = node
-    monkeypatch.setattr("quorate.runtime.network.HANDSHAKE_COUNT_MAX", 2)
+    monkeypatch.setattr("quorate.base.runtime.network.HANDSHAKE_COUNT_MAX", 2)
 
     async def attack():
         addresses = [server.node.peer_address, *[server.redis_address] * 4]

@@ -10,7 +10,7 @@ import nats
 import pytest
 from rich.console import Console
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import NodeId, errors, seconds
 from quorate.lab import TrialOptions, TrialResult, make_system, run_trial
 from quorate.lab.systems.etcd import EtcdClient

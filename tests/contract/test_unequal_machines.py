@@ -4,10 +4,10 @@ import re
 
 import pytest
 
-from quorate.backups import Repository, open_objects
+from quorate.base.runtime import authority
 from quorate.kernel.errors import UsageError
-from quorate.process.maintenance import groups_of
-from quorate.runtime import authority
+from quorate.node.backups import Repository, open_objects
+from quorate.node.process.maintenance import groups_of
 from tests.contract.test_own_backups import status_of
 
 

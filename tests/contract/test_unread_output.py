@@ -11,13 +11,13 @@ import time
 import pytest
 
 import quorate.sync
-from quorate.runtime import free_address
+from quorate.base.runtime import free_address
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 FLOOD = """
 import sys
-from quorate.runtime import unblock_output
+from quorate.base.runtime import unblock_output
 unblock_output()
 for number in range(8_000):
     print(f"{number:999}", file=sys.stderr)

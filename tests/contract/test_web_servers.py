@@ -88,7 +88,7 @@ with quorate.sync.open(sys.argv[1]) as db:
 
 
 @pytest.mark.parametrize(
-    "source", ["import quorate.sync; quorate.sync.open(':memory:')", "from quorate.lab.prove import race"]
+    "source", ["import quorate.sync; quorate.sync.open(':memory:')", "from quorate.races import race"]
 )
 def test_nodes_and_verdicts_insist_on_their_assertions(source):
     done = subprocess.run([sys.executable, "-O", "-c", source], capture_output=True, text=True, timeout=90, check=False)

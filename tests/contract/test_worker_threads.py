@@ -12,8 +12,8 @@ import pytest
 
 import quorate.sync
 from quorate.api.blocking import database
+from quorate.base.runtime import new_loop
 from quorate.kernel.errors import QuorateError
-from quorate.runtime import new_loop
 from quorate.services.executor_calls import ExecutorCalls
 from quorate.services.workflows import Failed, step, workflow
 

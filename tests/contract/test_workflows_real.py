@@ -12,8 +12,8 @@ from typer.testing import CliRunner
 
 import quorate.sync
 from quorate.cli.app import app
-from quorate.process.running import serve_real
-from quorate.server import Config, Listen
+from quorate.node.process.running import serve_real
+from quorate.node.server import Config, Listen
 from quorate.services.workflows import Failed, Paused
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

@@ -2,9 +2,9 @@
 
 import struct
 
-from quorate.store.rdb import ConsumerRecord, EntryRecord, GroupRecord, IdsRecord, PendingRecord
-from quorate.store.rdb import encode_string as string
-from quorate.store.rdb.packed import write_listpack
+from quorate.node.store.rdb import ConsumerRecord, EntryRecord, GroupRecord, IdsRecord, PendingRecord
+from quorate.node.store.rdb import encode_string as string
+from quorate.node.store.rdb.packed import write_listpack
 
 
 def ziplist(*items):

@@ -24,27 +24,27 @@ import h2.events
 import h2.exceptions
 import msgspec
 
-from quorate.backups.node_files import MAGIC, Header, read_snapshot
+from quorate.base.sqlcore import POSTGRESQL, SQLITE, TYPED_SOURCE, lex, split_script
+from quorate.base.sqlvalues.forms import form_of
+from quorate.base.sqlvalues.library import IMPLEMENTATIONS
 from quorate.check import BadHistory, History
 from quorate.check.formats import format_edn, parse_edn, read_etcd_log, read_jepsen, read_jepsen_json
-from quorate.doors.dns.messages import UDP_BYTES_MAX, respond, trace_of
-from quorate.doors.dns.zone import Zone
-from quorate.doors.etcd.codec import Decoder, to_json, to_protobuf
-from quorate.doors.etcd.gateway import GatewaySession
-from quorate.doors.etcd.grpc import PREFACE, GRPCSession, frame
-from quorate.doors.http import HttpRequest, RequestReader
-from quorate.doors.resp import RequestParser
 from quorate.kernel import GroupId, LogIndex, NodeId
 from quorate.kernel.errors import Corrupt, ForeignData, UsageError
+from quorate.node.backups.node_files import MAGIC, Header, read_snapshot
+from quorate.node.doors.dns.messages import UDP_BYTES_MAX, respond, trace_of
+from quorate.node.doors.dns.zone import Zone
+from quorate.node.doors.etcd.codec import Decoder, to_json, to_protobuf
+from quorate.node.doors.etcd.gateway import GatewaySession
+from quorate.node.doors.etcd.grpc import PREFACE, GRPCSession, frame
+from quorate.node.doors.http import HttpRequest, RequestReader
+from quorate.node.doors.resp import RequestParser
+from quorate.node.storage import MemoryDisk, blocks, chunks, inspect
+from quorate.node.store import Command, KeyValueStore, MemoryBase, ReplyError, etcd, rdb
+from quorate.node.store.state.checkpoint_format import Meta, encode_meta
+from quorate.node.transfer.importer import open_file
 from quorate.services import Catalog
 from quorate.sql.typed.plain_statements import plain_statements
-from quorate.sqlcore import POSTGRESQL, SQLITE, TYPED_SOURCE, lex, split_script
-from quorate.sqlvalues.forms import form_of
-from quorate.sqlvalues.library import IMPLEMENTATIONS
-from quorate.storage import MemoryDisk, blocks, chunks, inspect
-from quorate.store import Command, KeyValueStore, MemoryBase, ReplyError, etcd, rdb
-from quorate.store.state.checkpoint_format import Meta, encode_meta
-from quorate.transfer.importer import open_file
 from tests.costs import assert_linear, assert_within
 from tests.fuzz.rdb_samples import JSON_LINES, RDB_FILE, VALUES
 

@@ -5,9 +5,9 @@ from random import Random
 import pytest
 
 from quorate.clocks import HybridStamp
+from quorate.node.store import COMMANDS, Reply, ReplyError, leaderless
+from quorate.node.store.leaderless import PLAIN, Jobs
 from quorate.protocols.leaderless import Answered, ChangeRefused, Failed, Request, rule_named
-from quorate.store import COMMANDS, Reply, ReplyError, leaderless
-from quorate.store.leaderless import PLAIN, Jobs
 
 WORDS = (
     b"", b"k", b"s", b"h", b"n", b"0", b"1", b"-1", b"9223372036854775807", b"9223372036854775808", b"1e3", b"*", b"[",

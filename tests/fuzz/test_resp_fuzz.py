@@ -3,7 +3,7 @@
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from quorate.doors.resp import RequestParser
+from quorate.node.doors.resp import RequestParser
 from tests.searches import sized
 
 TOKENS = st.sampled_from(

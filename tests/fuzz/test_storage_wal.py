@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from quorate.kernel import GroupId, NodeId
 from quorate.kernel.errors import Corrupt, ForeignData
-from quorate.storage import MemoryDisk, WriteAheadLog
+from quorate.node.storage import MemoryDisk, WriteAheadLog
 from tests.searches import sized
 
 NAME = "log/0000000000000001.wal"

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from quorate.kernel import LogIndex, RequestKey
-from quorate.store import COMMANDS, NEEDS_LOG, Command, KeyValueStore, Limits, MemoryBase, ReplyError, transaction
+from quorate.node.store import COMMANDS, NEEDS_LOG, Command, KeyValueStore, Limits, MemoryBase, ReplyError, transaction
 
 KEYS = [b"a", b"b", b"c", b"d", b"", b"k" * 500]
 WORDS = [

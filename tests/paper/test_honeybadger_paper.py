@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from quorate.crypto import Signer, SimulatedKeys, merkle, threshold
+from quorate.base.crypto import Signer, SimulatedKeys, merkle, threshold
 from quorate.kernel import Called, Persist, Received, Send, Started
 from quorate.protocols.byzantine import Request
 from quorate.protocols.honeybadger import Agreement, Aux, Broadcast, Coin, Conf, Estimate

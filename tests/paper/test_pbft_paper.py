@@ -5,7 +5,7 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from quorate.crypto import Certificate, Signed, Signer, SimulatedKeys, digest_of
+from quorate.base.crypto import Certificate, Signed, Signer, SimulatedKeys, digest_of
 from quorate.kernel import Called, Deliver, Persist, Received, Send, SetTimer, Started, TimerFired
 from quorate.protocols.byzantine import Checkpoint, Commit, Decided, Request, Status
 from quorate.protocols.ordering import (

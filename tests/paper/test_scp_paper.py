@@ -7,8 +7,8 @@ from random import Random
 import pytest
 from typer.testing import CliRunner
 
+from quorate.base.crypto import Certificate, Signed
 from quorate.cli.app import app
-from quorate.crypto import Certificate, Signed
 from quorate.kernel import Persist, Received
 from quorate.kernel.errors import ConfigError
 from quorate.protocols.byzantine import Commit, Request

@@ -6,7 +6,7 @@ import sys
 import time
 from typing import Any
 
-from quorate.env import Address, Env
+from quorate.base.env import Address, Env
 from quorate.kernel import Machine, NodeId, Received, Send, SetTimer, Started, TimerFired, milliseconds, seconds
 from quorate.sim import CoreCluster, World
 

@@ -5,10 +5,10 @@ import random
 import hpack
 import pytest
 
-from quorate.doors.etcd.call import HEAD_BYTES_MAX
-from quorate.doors.etcd.codec import Decoder, to_protobuf
-from quorate.doors.etcd.headers import HeaderDecoder
-from quorate.store.etcd import messages as m
+from quorate.node.doors.etcd.call import HEAD_BYTES_MAX
+from quorate.node.doors.etcd.codec import Decoder, to_protobuf
+from quorate.node.doors.etcd.headers import HeaderDecoder
+from quorate.node.store.etcd import messages as m
 from tests.searches import search
 
 

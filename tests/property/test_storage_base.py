@@ -9,7 +9,7 @@ from random import Random
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from quorate.storage import Base, DiskBase, LMDBBase, MemoryDisk
+from quorate.node.storage import Base, DiskBase, LMDBBase, MemoryDisk
 from tests.searches import sized
 
 KEYS = st.one_of(

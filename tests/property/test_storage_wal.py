@@ -7,7 +7,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate.kernel import GroupId, NodeId
-from quorate.storage import MemoryDisk, WriteAheadLog
+from quorate.node.storage import MemoryDisk, WriteAheadLog
 from tests.searches import sized
 
 STEPS = st.lists(

@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from quorate.kernel import LogIndex, RequestKey
-from quorate.store import COMMANDS, Command, KeyValueStore, Limits, MemoryBase
+from quorate.node.store import COMMANDS, Command, KeyValueStore, Limits, MemoryBase
 
 KEYS = [b"a", b"b", b"c", b"d", b"e"]
 WORDS = [b"f", b"g", b"h", b"1", b"2", b"-1", b"0", b"3.5", b"10"]
@@ -116,7 +116,7 @@ def test_a_checkpoint_holds_the_state_of_its_beginning(seed: int, starts: set[in
             await task
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("quorate.store.state.checkpoint.SLICE_KEY_COUNT", 1)
+        patch.setattr("quorate.node.store.state.checkpoint.SLICE_KEY_COUNT", 1)
         asyncio.run(run())
     again = KeyValueStore(base)
     for index, (now_ms, commands) in enumerate(log, start=1):

@@ -5,11 +5,11 @@ import random
 
 import pytest
 
-from quorate.common.deferrals import Deferred, Reason
-from quorate.common.limits import PageLimits
+from quorate.base.common.deferrals import Deferred, Reason
+from quorate.base.common.limits import PageLimits
 from quorate.kernel import LogIndex, RequestKey
-from quorate.store import NEEDS_LOG, Command, KeyValueStore, transaction
-from quorate.store.parking import records
+from quorate.node.store import NEEDS_LOG, Command, KeyValueStore, transaction
+from quorate.node.store.parking import records
 from tests.property.test_store_parking import PAGES, READS, SYSTEM, Replicas, drawer, script, words
 from tests.property.test_store_undo import SHAPES
 from tests.searches import sized

@@ -5,10 +5,10 @@ import random
 
 import pytest
 
-from quorate.common.limits import PageLimits
-from quorate.store import Command, KeyValueStore, Limits, MemoryBase, ReplyError, ReplySet, transaction
-from quorate.store.state.open_leaves import CACHE_BYTES_PER_LEAF
-from quorate.store.state.page_audit import audit_pages
+from quorate.base.common.limits import PageLimits
+from quorate.node.store import Command, KeyValueStore, Limits, MemoryBase, ReplyError, ReplySet, transaction
+from quorate.node.store.state.open_leaves import CACHE_BYTES_PER_LEAF
+from quorate.node.store.state.page_audit import audit_pages
 from tests.searches import search
 
 TINY = PageLimits(whole_count_max=3, whole_bytes_max=64, cell_count_max=4, bytes_max=200, sweep_count=2)

@@ -7,15 +7,15 @@ from dataclasses import replace
 
 import pytest
 
-from quorate.common.deferrals import Deferred, Reason
-from quorate.common.limits import PageLimits
-from quorate.common.reply import RESERVED
+from quorate.base.common.deferrals import Deferred, Reason
+from quorate.base.common.limits import PageLimits
+from quorate.base.common.reply import RESERVED
 from quorate.kernel import LogIndex, RequestKey
-from quorate.store import NEEDS_LOG, NIL_ARRAY, OK, Command, Hold, KeyValueStore, Limits, MemoryBase, transaction
-from quorate.store.parking import records
-from quorate.store.parking.spans import KeySpans, single
-from quorate.store.state import log_time, slices
-from quorate.store.state.page_audit import audit_pages
+from quorate.node.store import NEEDS_LOG, NIL_ARRAY, OK, Command, Hold, KeyValueStore, Limits, MemoryBase, transaction
+from quorate.node.store.parking import records
+from quorate.node.store.parking.spans import KeySpans, single
+from quorate.node.store.state import log_time, slices
+from quorate.node.store.state.page_audit import audit_pages
 from tests.property.test_store_undo import ANY_TYPE, SHAPES
 from tests.searches import sized
 

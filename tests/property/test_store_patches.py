@@ -5,14 +5,14 @@ import random
 
 import pytest
 
-from quorate.common.limits import PageLimits
-from quorate.datatypes import rows
-from quorate.datatypes.pages.page import NUMBER_BYTES, Page
-from quorate.store import Limits, moves, transaction
-from quorate.store.range_pages.move_source import MoveSource
-from quorate.store.state.page_audit import audit_pages
+from quorate.base.common.limits import PageLimits
+from quorate.base.datatypes import rows
+from quorate.base.datatypes.pages.page import NUMBER_BYTES, Page
+from quorate.node.store import Limits, moves, transaction
+from quorate.node.store.range_pages.move_source import MoveSource
+from quorate.node.store.state.page_audit import audit_pages
 from tests.searches import search
-from tests.unit.store.conftest import Driven
+from tests.unit.node.store.conftest import Driven
 
 pytestmark = pytest.mark.slow
 

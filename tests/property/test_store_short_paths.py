@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from quorate.store import Command, KeyValueStore, Limits, MemoryBase, transaction
+from quorate.node.store import Command, KeyValueStore, Limits, MemoryBase, transaction
 
 SHAPES = ["SET k v"] * 8 + ["SET k v PX 5", "SET k v KEEPTTL", "PERSIST k", "DEL k", "APPEND k v", "RPUSH k v"]
 SHAPES += ["RENAME k k", "COPY k k REPLACE", "QUORATE.GET k", "FLUSHDB"]

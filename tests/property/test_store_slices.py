@@ -5,10 +5,10 @@ import random
 
 import pytest
 
-from quorate.common.limits import PageLimits
+from quorate.base.common.limits import PageLimits
 from quorate.kernel import LogIndex, RequestKey
-from quorate.store import NEEDS_LOG, Command, KeyValueStore, Limits, MemoryBase, ReplyError, transaction
-from quorate.store.state import slices
+from quorate.node.store import NEEDS_LOG, Command, KeyValueStore, Limits, MemoryBase, ReplyError, transaction
+from quorate.node.store.state import slices
 from tests.property.test_store_undo import ANY_TYPE, SHAPES
 from tests.searches import sized
 

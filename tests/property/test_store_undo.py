@@ -5,10 +5,10 @@ import random
 
 import pytest
 
-from quorate.datatypes.values import KINDS, Hash, Set, Stream, Value, copy_value, value_bytes
+from quorate.base.datatypes.values import KINDS, Hash, Set, Stream, Value, copy_value, value_bytes
 from quorate.kernel import LogIndex
-from quorate.store import Command, KeyValueStore, Limits, MemoryBase, ReplyError, transaction
-from quorate.store.state.ordered_keys import keys_in_order
+from quorate.node.store import Command, KeyValueStore, Limits, MemoryBase, ReplyError, transaction
+from quorate.node.store.state.ordered_keys import keys_in_order
 
 SHAPES = {
     "string": "SET k w;SET k w PX 9000;INCR k;MSET k w k w",

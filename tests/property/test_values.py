@@ -17,7 +17,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from quorate.payloads import check_type, decode, encode
+from quorate.base.payloads import check_type, decode, encode
 from tests.searches import sized
 
 pytestmark = pytest.mark.slow

@@ -3,8 +3,8 @@
 import pytest
 
 from quorate.kernel import NodeId, seconds
-from quorate.lab.campaigns import SimCluster
-from quorate.lab.campaigns.cluster import SimClient
+from quorate.lab.simulated import SimCluster
+from quorate.lab.simulated.cluster import SimClient
 from quorate.sim import ProgramFailed, World
 from quorate.sim.env import make_env
 

@@ -10,10 +10,10 @@ import pytest
 
 from quorate.kernel import GroupId, NodeId
 from quorate.kernel.errors import SyncFailed
+from quorate.node.storage import WriteAheadLog, wal
+from quorate.node.storage.blocks import BLOCK_HEADER_BYTES, encode_frame
 from quorate.sim.choices import Choices
 from quorate.sim.disk import PAGE_BYTES, DiskPolicy, SimDisk
-from quorate.storage import WriteAheadLog, wal
-from quorate.storage.blocks import BLOCK_HEADER_BYTES, encode_frame
 
 GROUP = GroupId(1)
 

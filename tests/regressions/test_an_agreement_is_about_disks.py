@@ -6,8 +6,8 @@ Then the value that was deleted is alive on that node alone, nothing is left tha
 import random
 
 from quorate.kernel import Called, Instant, NodeId, Persist, Received, Send, SetTimer, Started, TimerFired, seconds
+from quorate.node.replication import LeaderlessNode, LeaderlessNodeConfig
 from quorate.protocols.leaderless import Batch, Bundle, Delete, LeaderlessConfig, Request, Tick, rule_named, topology_of
-from quorate.replication import LeaderlessNode, LeaderlessNodeConfig
 
 WALL_NS = 1_700_000_000_000_000_000
 

@@ -6,7 +6,7 @@ from unittest.mock import MagicMock
 import pytest
 
 from quorate.kernel import milliseconds
-from quorate.server.healing.slow_disk import SlowDisk
+from quorate.node.server.healing.slow_disk import SlowDisk
 
 
 @pytest.mark.parametrize(("turn_ms", "is_slow"), [(1, True), (100, True), (400, False)])

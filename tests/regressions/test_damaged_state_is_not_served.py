@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 from rich.console import Console
 
+from quorate.base.runtime import lock_directory
 from quorate.kernel import NodeId
 from quorate.kernel.errors import Corrupt
-from quorate.process.maintenance import examine
-from quorate.runtime import lock_directory
-from quorate.storage import LMDBBase
+from quorate.node.process.maintenance import examine
+from quorate.node.storage import LMDBBase
 
 pytestmark = [pytest.mark.real]
 

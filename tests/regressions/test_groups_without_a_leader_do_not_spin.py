@@ -1,10 +1,10 @@
 """Groups of one node share the end of a turn; while they have no leader they must not ask for the next one in turns."""
 
 from quorate.kernel import seconds
-from quorate.lab.campaigns import SimCluster
-from quorate.replication import Group
+from quorate.lab.simulated import SimCluster
+from quorate.node.replication import Group
+from quorate.node.store import Answer, Command
 from quorate.sim import World
-from quorate.store import Answer, Command
 
 
 def test_two_groups_with_waiting_writes_and_no_leader_leave_the_loop_alone() -> None:

@@ -6,7 +6,7 @@ import random
 import pytest
 
 from quorate.kernel import GroupId, NodeId
-from quorate.storage import MemoryDisk, WriteAheadLog
+from quorate.node.storage import MemoryDisk, WriteAheadLog
 
 
 async def _idle_then_roll(disk: MemoryDisk) -> None:
@@ -24,7 +24,7 @@ def test_a_power_cut_after_a_mark_and_a_new_segment_leaves_a_log_that_opens(
     monkeypatch: pytest.MonkeyPatch, seed: int
 ) -> None:
     """An idle log writes a mark without a sync; found by a campaign: the cut left a hole before a later segment."""
-    monkeypatch.setattr("quorate.storage.wal.MARK_S", 0.001)
+    monkeypatch.setattr("quorate.node.storage.wal.MARK_S", 0.001)
     disk = MemoryDisk()
     asyncio.run(_idle_then_roll(disk))
 

@@ -1,6 +1,6 @@
 """SCAN compiled every repeated MATCH but charged only for the last, so one request could stall a node."""
 
-from quorate.store.commands import arguments
+from quorate.node.store.commands import arguments
 
 
 def test_only_the_last_pattern_is_compiled(monkeypatch):

@@ -9,7 +9,7 @@ import pytest
 from quorate.kernel import RequestKey
 from quorate.lab.campaigns.exercises import Sessions
 from quorate.lab.campaigns.options import Failed
-from quorate.store.state import sessions
+from quorate.node.store.state import sessions
 
 
 class Direct(Sessions):

@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from quorate.common.keys import PAGES
+from quorate.base.common.keys import PAGES
 from quorate.kernel.errors import Unreachable
 from quorate.lab.campaigns.exercises import ATTEMPT_TIMEOUT_S
 from quorate.lab.campaigns.options import Failed

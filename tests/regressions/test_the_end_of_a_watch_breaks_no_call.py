@@ -6,10 +6,10 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel.errors import Unreachable
-from quorate.transfer.etcd_gateway import Gateway
-from quorate.transfer.redis_source import Login
+from quorate.node.transfer.etcd_gateway import Gateway
+from quorate.node.transfer.redis_source import Login
 
 
 class Etcd(BaseHTTPRequestHandler):

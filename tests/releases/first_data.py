@@ -21,14 +21,14 @@ import tempfile
 from pathlib import Path
 
 import msgspec
+from quorate.backups.backup import save_snapshot
+from quorate.process.running import serve_real
+from quorate.server import Config
 from rich.console import Console
 
 import quorate
 from quorate.api import Member
-from quorate.backups.backup import save_snapshot
 from quorate.kernel.errors import QuorateError
-from quorate.process.running import serve_real
-from quorate.server import Config
 from quorate.store import Command
 
 KEYSPACES = {

@@ -2,8 +2,9 @@
 
 from pathlib import Path
 
-from quorate.sql.undo.databases import CopyOrigin
 from quorate.sqlcore import Layout, decode
+
+from quorate.sql.undo.databases import CopyOrigin
 
 
 def test_it_keeps_its_name_and_fields():

@@ -12,7 +12,7 @@ import pytest
 import quorate.sync
 from quorate.cli import backup
 from tests.releases.trees import HERE
-from tests.unit.api.test_embedded_backups import run
+from tests.unit.node.backups.test_embedded_backups import run
 
 KEYSPACES = {"shop": {"placement": {"by": "range", "split_at": ["m"]}, "prefix": "s:", "move_in": True}}
 

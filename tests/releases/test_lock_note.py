@@ -2,8 +2,9 @@
 
 from pathlib import Path
 
-from quorate.sql.concurrent.pinned_sessions import LockNote
 from quorate.sqlcore import Layout, decode
+
+from quorate.sql.concurrent.pinned_sessions import LockNote
 
 
 def test_a_note_of_format_1_is_read():

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 from msgspec import msgpack
+from quorate.server.raft_recovery import SYSTEM_DB, open_state
 
 from quorate.kernel import FORMAT
-from quorate.server.raft_recovery import SYSTEM_DB, open_state
 from quorate.store import BATCHES, Batch, Command, MemoryBase
 
 SCRIPT = b"""for n = 1, 600 do redis.call('SADD', 'set', math.random(1e6)) end

@@ -4,11 +4,11 @@ import asyncio
 
 import msgspec
 import pytest
+from quorate.server import Limits, load
 
 from quorate.client import Connection, Database, RemoteExecutor
 from quorate.kernel.errors import ConfigError, QuorateError, TooLarge
 from quorate.lab.campaigns import SimCluster
-from quorate.server import Limits, load
 from quorate.sim import World, make_env
 
 MINIMAL = 'node = 1\ndata = "d"\n[peers]\n1 = "a:1"\n'

@@ -12,12 +12,12 @@ import xml.etree.ElementTree as ET
 from pathlib import Path
 
 import pytest
+from quorate.doors.http.old_metrics import OLD_METRICS
 
 from quorate import client, kernel, placement, services, sim, store
 from quorate.check import History
 from quorate.clocks import Dot, VersionVector
 from quorate.crdt import CausalBroadcast, GCounter
-from quorate.doors.http.old_metrics import OLD_METRICS
 from quorate.doors.resp import RespConfig, RespServer
 from quorate.env import Address
 from quorate.kernel import SECOND, Duration, Machine
@@ -148,21 +148,21 @@ def test_placements_are_drawn_with_a_title():
 
 
 def test_keys_have_slots_and_prefixes_have_ends():
-    with deprecated("quorate.store.slot_of"):
+    with deprecated("quorate.node.store.slot_of"):
         assert (client.SLOT_COUNT, client.slot_of(b"foo"), client.place_of(b"foo", 4)) == (16_384, 12_182, 2)
         assert [client.end_of_prefix(prefix) for prefix in (b"a\xff", b"\xff", b"")] == [b"b", b"", b""]
 
 
 def test_the_keys_of_commands_and_transactions_are_named():
     command = Command(0, [b"MSET", b"a", b"1", b"b", b"2"])
-    with deprecated("quorate.store.named_keys"):
+    with deprecated("quorate.node.store.named_keys"):
         assert client.named_keys(command) == [b"a", b"b"]
         assert store.transaction_keys(store.transaction(0, [(0, b"w", 1)], [command])) == [b"w", b"a", b"b"]
         assert store.transaction_keys(command) == []
 
 
 def test_the_commands_of_leaderless_keyspaces_are_listed():
-    with deprecated("quorate.store.leaderless"):
+    with deprecated("quorate.node.store.leaderless"):
         assert b"SET" in store.available.ENTRIES
 
 

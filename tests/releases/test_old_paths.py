@@ -8,9 +8,9 @@ import subprocess
 import sys
 
 import pytest
-
 from quorate.common.commands import Command
 from quorate.common.reply import ReplyError
+
 from quorate.kernel.old_names import MOVED_NAMES
 from quorate.moved import MOVED
 
@@ -18,7 +18,7 @@ pytestmark = pytest.mark.filterwarnings("error")
 
 
 def test_an_old_path_gives_the_same_module():
-    for old, new in {**MOVED, "api.apps.app": "workers.app", "store.pages.tree": "datatypes.pages.tree"}.items():
+    for old, new in {**MOVED, "api.apps.app": "workers.app", "store.pages.tree": "base.datatypes.pages.tree"}.items():
         module = importlib.import_module(f"quorate.{old}")
 
         assert module is importlib.import_module(f"quorate.{new}")

@@ -13,10 +13,10 @@ from pathlib import Path
 
 import pytest
 import redis
+from quorate.process.maintenance import examine
 from rich.console import Console
 
 from quorate.lab.processes import Children
-from quorate.process.maintenance import examine
 from quorate.runtime import free_address
 from tests.releases.shelves import Shelves
 from tests.releases.trees import HERE

@@ -8,16 +8,16 @@ import lzma
 
 import msgspec
 import pytest
-
 from quorate.common.limits import PageLimits
 from quorate.common.queue_messages import REMOTE_WORKER, hang_key
 from quorate.datatypes.pages.page import NUMBER_BYTES
 from quorate.datatypes.pages.patches import reference_for
-from quorate.store import KeyValueStore, Limits, MemoryBase
 from quorate.store.queues.dispatch import Dispatch
+
+from quorate.store import KeyValueStore, Limits, MemoryBase
 from tests.releases.trees import HERE
-from tests.unit.store.test_queue_shares import put_again
-from tests.unit.store.test_queues import QUEUE, Cluster, Worker
+from tests.unit.node.store.test_queue_shares import put_again
+from tests.unit.node.store.test_queues import QUEUE, Cluster, Worker
 
 PACKED = HERE / "patches-and-shares-4.xz"
 # Small pages, so that a small set has patches.

@@ -3,13 +3,13 @@
 import sqlite3
 
 import pytest
-
-from quorate.cli.cluster import _versions
 from quorate.sqlcore import formats
 from quorate.sqlvalues import SIGNATURES
+
+from quorate.cli.cluster import _versions
 from tests.contract.conftest import make_cluster  # noqa: F401  (a fixture)
 from tests.releases.trees import FOURTH, ROOT, run_python, source_tree
-from tests.unit.test_sql_typed_schemas import db, site  # noqa: F401  (fixtures)
+from tests.unit.sql.test_typed_schemas import db, site  # noqa: F401  (fixtures)
 
 # ruff: noqa: F811
 NAMES = "import quorate.sqlvalues.library as library, quorate.sqlvalues as values; print(*values.SIGNATURES)"

@@ -5,7 +5,7 @@ import sqlite3
 import pytest
 
 from tests.releases.trees import FOURTH, run_python, source_tree
-from tests.unit.test_sql_typed_schemas import db, site  # noqa: F401  (fixtures)
+from tests.unit.sql.test_typed_schemas import db, site  # noqa: F401  (fixtures)
 
 # ruff: noqa: F811
 SCHEMA = """CREATE TYPE stage AS ENUM ('open', 'paid'); CREATE TABLE bills (id int PRIMARY KEY, s stage, n int);

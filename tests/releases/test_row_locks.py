@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import msgspec
 import pytest
+from quorate.sqlcore import Layout, Record, decode
 
 import quorate
 import quorate.sql
@@ -21,7 +22,6 @@ from quorate.client import Rollout
 from quorate.kernel import seconds
 from quorate.lab.processes import Children
 from quorate.runtime import free_address
-from quorate.sqlcore import Layout, Record, decode
 from tests.releases import sql_client
 from tests.releases.trees import FIFTH, FOURTH, HERE, ROOT, THIRD, environment_of, run_python, source_tree
 from tests.timing import expect_in_time

@@ -12,8 +12,8 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
-
 from quorate.storage import Erasure, LMDBBase, inspect_lmdb, state_format
+
 from tests.releases.trees import HERE
 
 PACKED = HERE / "state-file-3.xz"

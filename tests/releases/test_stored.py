@@ -6,10 +6,10 @@ import shutil
 import tarfile
 
 import pytest
+from quorate.backups.backup import restore_snapshot
 from rich.console import Console
 
 import quorate
-from quorate.backups.backup import restore_snapshot
 from quorate.kernel import FORMAT
 from quorate.lab.processes import program
 from quorate.lab.systems.postgres import debian_places

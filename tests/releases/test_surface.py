@@ -28,8 +28,9 @@ def test_every_module_that_the_manual_names_is_supported_and_recorded(current):
 
     assert {"quorate.django.cache", "quorate.sql.alchemy"} <= modules
     # The examples that build servers of their own use released names of three internal packages.
-    assert modules | {"quorate"} == SUPPORTED | {"quorate.doors.resp", "quorate.env", "quorate.store"}
-    assert {name for name in modules if f"python {name}" not in current} == set()
+    internal = {"quorate.node.doors.resp", "quorate.base.env", "quorate.node.store"}
+    assert modules | {"quorate"} == SUPPORTED | internal
+    assert {name for name in modules - internal if f"python {name}" not in current} == set()
 
 
 def exported(lines):

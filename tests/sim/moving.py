@@ -5,8 +5,8 @@ import contextlib
 
 from quorate.client import Connection, RemoteExecutor, move_keys
 from quorate.kernel import seconds
-from quorate.lab.campaigns.cluster import ADMIN_PASSWORD, SimCluster
-from quorate.server import Keyspace, Placement, Storage, Timing
+from quorate.lab.simulated.cluster import ADMIN_PASSWORD, SimCluster
+from quorate.node.server import Keyspace, Placement, Storage, Timing
 from quorate.services import Client
 from quorate.sim import make_env
 
@@ -59,8 +59,8 @@ class Moving:
             await asyncio.sleep(2)
 
     def stored_in_groups(self, prefix=b"s:"):
-        from quorate.common.keys import prefix_end
-        from quorate.store.state.ordered_keys import DELETED, walk_all
+        from quorate.base.common.keys import prefix_end
+        from quorate.node.store.state.ordered_keys import DELETED, walk_all
 
         spaces = [replica.state.spaces[0] for node in self.nodes() for replica in node.replicas.values()]
         return {key for space in spaces for key, due in walk_all(space, prefix, prefix_end(prefix)) if due != DELETED}

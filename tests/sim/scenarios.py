@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 
 from quorate.lab.jobs import Drive, make_job, open_engine, open_results
-from quorate.server.sql import recent_commits
+from quorate.node.server.sql import recent_commits
 from tests import searches
 from tests.sim import test_consistent_restores, test_founding, test_moves_faults
 from tests.sim.healing import (

@@ -7,18 +7,18 @@ import pytest
 from msgspec.structs import replace
 from typer.testing import CliRunner
 
+from quorate.base.common.audit import Proof, TreeHead
+from quorate.base.crypto import Signed
 from quorate.cli.app import app
 from quorate.client import Database, RemoteExecutor
-from quorate.common.audit import Proof, TreeHead
-from quorate.crypto import Signed
 from quorate.kernel import seconds
 from quorate.kernel.errors import ConfigError, Refused, TooLarge, UsageError
-from quorate.lab.campaigns.cluster import SimCluster
+from quorate.lab.simulated.cluster import SimCluster
+from quorate.node.replication import STAMP, Kind
+from quorate.node.server import Config, Keyspace, Signing, Storage
+from quorate.node.server.audit.state import AuditState
+from quorate.node.server.config.loader import check, load
 from quorate.protocols.ordering import Propose
-from quorate.replication import STAMP, Kind
-from quorate.server import Config, Keyspace, Signing, Storage
-from quorate.server.audit.state import AuditState
-from quorate.server.config.loader import check, load
 from quorate.sim import World, make_env
 
 KEYS = Signing.dealt((1, 2, 3, 4), b"simulated")

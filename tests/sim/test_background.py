@@ -7,10 +7,10 @@ from operator import attrgetter
 import msgspec
 import pytest
 
-from quorate.doors.http.health import probe
-from quorate.doors.http.metrics import render_metrics
 from quorate.kernel.errors import Corrupt
-from quorate.server import Keyspace
+from quorate.node.doors.http.health import probe
+from quorate.node.doors.http.metrics import render_metrics
+from quorate.node.server import Keyspace
 from quorate.sim import ProgramFailed
 from tests.sim.test_rollout import operate as operate
 

@@ -7,9 +7,9 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from quorate.backups import Archiver, Repository, archiver, log_pieces, pacing
 from quorate.kernel import seconds
-from quorate.server import Backups, Keyspace, Placement, Server, exports, unarchived
+from quorate.node.backups import Archiver, Repository, archiver, log_pieces, pacing
+from quorate.node.server import Backups, Keyspace, Placement, Server, exports, unarchived
 from tests.sim.test_backup_duty import Keepers
 from tests.sim.test_backups import Bed, Memory, simulated
 

@@ -6,8 +6,8 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from quorate.backups import Archiver, images
-from quorate.server import BackupDuty, Backups, Keyspace, Placement, Replication, Server
+from quorate.node.backups import Archiver, images
+from quorate.node.server import BackupDuty, Backups, Keyspace, Placement, Replication, Server
 from tests.searches import search
 from tests.sim.test_backups import Bed, simulated
 

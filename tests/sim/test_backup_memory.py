@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from quorate.server import Backups
+from quorate.node.server import Backups
 from tests.sim.test_backup_accidents import following
 from tests.sim.test_backups import Bed, simulated
 

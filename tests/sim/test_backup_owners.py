@@ -6,11 +6,11 @@ import pytest
 from msgspec.msgpack import decode, encode
 from msgspec.structs import replace
 
-from quorate.backups import Histories
-from quorate.backups.histories import Standing
 from quorate.kernel.errors import Corrupt, DiskFull, Refused
+from quorate.node.backups import Histories
+from quorate.node.backups.histories import Standing
+from quorate.node.server import exports
 from quorate.protocols.ordering import Entry
-from quorate.server import exports
 from tests.sim.test_backups import Bed, simulated
 
 pytestmark = pytest.mark.slow

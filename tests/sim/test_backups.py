@@ -10,19 +10,19 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from quorate.backups import Archiver, Repository, Timeline, archiver, images, range_backup
-from quorate.backups.joining import member_addresses
-from quorate.backups.repository import Segment
-from quorate.backups.timeline import Point
 from quorate.client import RangeKeyspace, RemoteExecutor
 from quorate.kernel import NodeId, seconds
 from quorate.kernel.errors import Conflict, Corrupt, Fenced, HistoryCollected, Refused, Unreachable, UsageError
-from quorate.lab.campaigns import SimCluster
-from quorate.server import SYSTEM_DB, Keyspace, Placement, Replication, exports, founding_mark, unarchived
-from quorate.server.ranges import retention
+from quorate.lab.simulated import SimCluster
+from quorate.node.backups import Archiver, Repository, Timeline, archiver, images, range_backup
+from quorate.node.backups.joining import member_addresses
+from quorate.node.backups.repository import Segment
+from quorate.node.backups.timeline import Point
+from quorate.node.server import SYSTEM_DB, Keyspace, Placement, Replication, exports, founding_mark, unarchived
+from quorate.node.server.ranges import retention
+from quorate.node.storage import MemoryBase
+from quorate.node.store import Command
 from quorate.sim import World, make_env
-from quorate.storage import MemoryBase
-from quorate.store import Command
 
 pytestmark = pytest.mark.slow
 

@@ -3,10 +3,10 @@
 import pytest
 
 from quorate.kernel import milliseconds, seconds
-from quorate.lab.campaigns import SimCluster
-from quorate.server import Storage
+from quorate.lab.simulated import SimCluster
+from quorate.node.server import Storage
+from quorate.node.store import OK, Answer, Command
 from quorate.sim import DiskPolicy, World
-from quorate.store import OK, Answer, Command
 
 WRITE_COUNT = 100
 

@@ -7,16 +7,16 @@ from contextlib import contextmanager, suppress
 import pytest
 
 from quorate.client import Connection
-from quorate.doors.http.health import probe
 from quorate.kernel import marks, milliseconds, seconds
 from quorate.kernel.errors import OperationError
-from quorate.lab.campaigns.cluster import SimCluster
-from quorate.replication import Kind, Links, log_holds, snapshots
-from quorate.server import Keyspace, Placement, Replication, Storage, catch_up, checkpoints, raft_part
-from quorate.server.leaderless import part as leaderless_part
-from quorate.server.ranges import transfers
+from quorate.lab.simulated.cluster import SimCluster
+from quorate.node.doors.http.health import probe
+from quorate.node.replication import Kind, Links, log_holds, snapshots
+from quorate.node.server import Keyspace, Placement, Replication, Storage, catch_up, checkpoints, raft_part
+from quorate.node.server.leaderless import part as leaderless_part
+from quorate.node.server.ranges import transfers
+from quorate.node.store import Command
 from quorate.sim import LinkPolicy, World, make_env
-from quorate.store import Command
 from tests.searches import search
 
 pytestmark = pytest.mark.slow

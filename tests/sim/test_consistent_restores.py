@@ -7,20 +7,20 @@ from contextlib import closing
 
 import pytest
 
-from quorate.backups import Archiver, Repository, back_up_stopped
-from quorate.backups.range_backup import write_rows
-from quorate.backups.repository import is_group
-from quorate.backups.source import Source
+from quorate.base.runtime import lock_directory, worker
 from quorate.kernel import NodeId
 from quorate.kernel.errors import Refused, UsageError
-from quorate.lab.campaigns import SimCluster
-from quorate.runtime import lock_directory, worker
-from quorate.server import SYSTEM_DB, Keyspace, Placement, exports, founding_mark, is_in_ranges
-from quorate.server.formats import Formats
-from quorate.server.ranges.gateway import Gateway
-from quorate.server.ranges.joint import JointCommit
-from quorate.storage import DiskBase, LMDBBase, MemoryBase, restore_chunks
-from quorate.store import Command, place_of
+from quorate.lab.simulated import SimCluster
+from quorate.node.backups import Archiver, Repository, back_up_stopped
+from quorate.node.backups.range_backup import write_rows
+from quorate.node.backups.repository import is_group
+from quorate.node.backups.source import Source
+from quorate.node.server import SYSTEM_DB, Keyspace, Placement, exports, founding_mark, is_in_ranges
+from quorate.node.server.formats import Formats
+from quorate.node.server.ranges.gateway import Gateway
+from quorate.node.server.ranges.joint import JointCommit
+from quorate.node.storage import DiskBase, LMDBBase, MemoryBase, restore_chunks
+from quorate.node.store import Command, place_of
 from tests.searches import search, sized
 from tests.sim import test_disasters as disasters
 from tests.sim.test_backups import Memory, simulated

@@ -10,22 +10,22 @@ import pytest
 from msgspec.structs import replace
 from rich.console import Console
 
-from quorate.backups import backup
+from quorate.base.runtime import lock_directory, worker
 from quorate.client import Connection
-from quorate.doors.http.server import HttpServer
 from quorate.kernel import seconds
 from quorate.kernel.errors import DefiniteError, Unreachable, UsageError
-from quorate.lab.campaigns.cluster import ADMIN_PASSWORD, PEER_PORT, SimCluster
-from quorate.process import maintenance
-from quorate.process.maintenance import examine
+from quorate.lab.simulated.cluster import ADMIN_PASSWORD, PEER_PORT, SimCluster
+from quorate.node.backups import backup
+from quorate.node.doors.http.server import HttpServer
+from quorate.node.process import maintenance
+from quorate.node.process.maintenance import examine
+from quorate.node.server import Keyspace, Replication, open_state
+from quorate.node.server.salvage import read_tail
+from quorate.node.storage import DiskBase, LMDBBase, MemoryBase, inspect_lmdb
 from quorate.protocols.multipaxos.messages import Voted
 from quorate.protocols.ordering import COMMAND, DESIGNS, EMPTY, Design, Entry, Propose
 from quorate.protocols.pbft.messages import Stored
-from quorate.runtime import lock_directory, worker
-from quorate.server import Keyspace, Replication, open_state
-from quorate.server.salvage import read_tail
 from quorate.sim import World, make_env
-from quorate.storage import DiskBase, LMDBBase, MemoryBase, inspect_lmdb
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 

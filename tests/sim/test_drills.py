@@ -8,11 +8,11 @@ import pytest
 from msgspec.structs import replace
 from prometheus_client.parser import text_string_to_metric_families
 
+from quorate.base.common.queue_messages import HEADER_PREFIX
 from quorate.client import Connection
-from quorate.common.queue_messages import HEADER_PREFIX
 from quorate.kernel import seconds
-from quorate.lab.campaigns import SimCluster
 from quorate.lab.show.stage import outcome
+from quorate.lab.simulated import SimCluster
 from quorate.sim import World, make_env
 
 

@@ -9,11 +9,11 @@ import pytest
 
 from quorate.client import Connection
 from quorate.kernel.errors import ConfigError, QuorateError
-from quorate.lab.campaigns import Fleet, SimCluster
-from quorate.lab.campaigns.cluster import ADMIN_PASSWORD
-from quorate.server.config.loader import load, to_keyspaces
+from quorate.lab.simulated import Fleet, SimCluster
+from quorate.lab.simulated.cluster import ADMIN_PASSWORD
+from quorate.node.server.config.loader import load, to_keyspaces
+from quorate.node.store import keys_in_order
 from quorate.sim import World, make_env
-from quorate.store import keys_in_order
 
 pytestmark = pytest.mark.slow
 

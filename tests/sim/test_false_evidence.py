@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from quorate.kernel import seconds
-from quorate.server import Keyspace, Replication
+from quorate.node.server import Keyspace, Replication
 from quorate.services.objects.payloads import Payloads
 from quorate.services.workflows import repair, workflow
 from quorate.services.workflows.records import Records

@@ -11,9 +11,9 @@ import pydantic
 import pytest
 
 import quorate.sync
+from quorate.base.payloads.attachments import Attachments
 from quorate.client import origins
-from quorate.payloads.attachments import Attachments
-from quorate.server import Index
+from quorate.node.server import Index
 from tests.sim.test_ranges import simulated
 
 

@@ -5,12 +5,12 @@ import asyncio
 import pytest
 
 from quorate.kernel import seconds
-from quorate.lab.campaigns.cluster import SimCluster
+from quorate.lab.simulated.cluster import SimCluster
+from quorate.node.server import Keyspace, Placement, Replication
+from quorate.node.storage import WriteAheadLog
 from quorate.protocols.ordering import DESIGNS, Design
-from quorate.server import Keyspace, Placement, Replication
 from quorate.sim import World, make_env
 from quorate.sim.running import running_incarnation
-from quorate.storage import WriteAheadLog
 from tests.searches import search
 
 pytestmark = pytest.mark.slow

@@ -9,11 +9,11 @@ from quorate.client import Connection, RemoteExecutor
 from quorate.client.identity import ClusterIdentity
 from quorate.kernel import milliseconds, seconds
 from quorate.kernel.errors import ConnectionLost, ForeignData, Unreachable
-from quorate.lab.campaigns import SimCluster
-from quorate.replication import Origin
-from quorate.server.founding import _read_founding
+from quorate.lab.simulated import SimCluster
+from quorate.node.replication import Origin
+from quorate.node.server.founding import _read_founding
+from quorate.node.storage import MemoryDisk, replace_all
 from quorate.sim import Atlas, FaultSchedule, Mix, Nemesis, World, make_env
-from quorate.storage import MemoryDisk, replace_all
 from tests.searches import search
 
 pytestmark = pytest.mark.slow

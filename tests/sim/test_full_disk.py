@@ -8,8 +8,8 @@ import pytest
 from msgspec.structs import replace
 
 import quorate.sql
+from quorate.base.common.keys import cleanup_marker
 from quorate.client.ranges import transaction
-from quorate.common.keys import cleanup_marker
 from quorate.kernel import seconds
 from quorate.kernel.errors import DiskFull, Refused
 from quorate.sim import World

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from quorate.server import Index
+from quorate.node.server import Index
 from tests.sim.test_range_pages import tiny, words
 from tests.sim.test_ranges import Bed, simulated
 

@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from quorate.kernel.errors import Conflict, Fenced, QueueFull, UsageError, WrongType
+from quorate.node.store import decisions
 from quorate.services.workflows import current_step, step, workflow
-from quorate.store import decisions
 from tests.sim.test_ranges import simulated
 
 pytestmark = pytest.mark.slow

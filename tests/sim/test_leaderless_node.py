@@ -4,6 +4,7 @@ import msgspec
 import pytest
 
 from quorate.kernel import Codec, NodeId, Output, marks, milliseconds, seconds
+from quorate.node.replication import LeaderlessNode, LeaderlessNodeConfig, LeaderlessNodeMessage, shared_ranges
 from quorate.protocols.leaderless import (
     Add,
     Answered,
@@ -25,7 +26,6 @@ from quorate.protocols.leaderless import (
     rule_named,
     topology_of,
 )
-from quorate.replication import LeaderlessNode, LeaderlessNodeConfig, LeaderlessNodeMessage, shared_ranges
 from quorate.sim import Atlas, CoreCluster, CoreHost, FaultSchedule, LinkPolicy, Nemesis, World
 
 WALL_NS = 1_700_000_000_000_000_000

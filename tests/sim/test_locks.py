@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
+from quorate.base.env import Env
 from quorate.client import Database, LocalExecutor, RemoteExecutor
-from quorate.env import Env
 from quorate.kernel import SECOND, Duration, NodeId
 from quorate.kernel.errors import Conflict, Fenced, LeaseLost, QuorateError
-from quorate.lab.campaigns import Fleet, SimCluster
+from quorate.lab.simulated import Fleet, SimCluster
 from quorate.services import Client
 from quorate.sim import Host, World
 from quorate.sim.env import make_env

@@ -6,7 +6,7 @@ import msgspec
 import pytest
 
 from quorate.kernel.errors import Refused
-from quorate.server import Keyspace
+from quorate.node.server import Keyspace
 from tests.sim.test_rollout import operate as operate
 
 pytestmark = pytest.mark.slow

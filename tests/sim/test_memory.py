@@ -6,11 +6,11 @@ import pytest
 
 from quorate.client import Database, LocalExecutor, RemoteExecutor
 from quorate.kernel import seconds
-from quorate.lab.campaigns.cluster import SimCluster
-from quorate.server import Storage
+from quorate.lab.simulated.cluster import SimCluster
+from quorate.node.server import Storage
+from quorate.node.storage import DiskBase
 from quorate.sim import World
 from quorate.sim.env import make_env
-from quorate.storage import DiskBase
 
 pytestmark = pytest.mark.slow
 
@@ -104,7 +104,7 @@ def test_a_mass_expiry_ends_soon_and_frees_the_disk_without_further_writes():
 
 
 def test_a_large_flush_reaches_watches_in_the_process(monkeypatch):
-    monkeypatch.setattr("quorate.store.commands.flush.LISTED_COUNT_MAX", 100)
+    monkeypatch.setattr("quorate.node.store.commands.flush.LISTED_COUNT_MAX", 100)
 
     async def main(db, node):
         executor, few, many = LocalExecutor(node, node.env), [], []

@@ -11,14 +11,14 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 from quorate.client.wire import Connection
-from quorate.doors.http import HttpConfig, HttpRequest, HttpServer, render_metrics
-from quorate.doors.http.metric_names import HELP
 from quorate.kernel import seconds
 from quorate.kernel.errors import OperationError
-from quorate.lab.campaigns.cluster import SimCluster
 from quorate.lab.show.stage import outcome
-from quorate.server import Keyspace
-from quorate.server.problems import severity_of
+from quorate.lab.simulated.cluster import SimCluster
+from quorate.node.doors.http import HttpConfig, HttpRequest, HttpServer, render_metrics
+from quorate.node.doors.http.metric_names import HELP
+from quorate.node.server import Keyspace
+from quorate.node.server.problems import severity_of
 from quorate.sim import World, make_env
 
 ROOT = Path(__file__).parents[2]
@@ -147,6 +147,6 @@ def test_every_alert_has_its_section_and_one_severity():
             f"## {name}\n\n**{rule['labels']['severity'].title()}." in (ROOT / "docs/operations/runbook.md").read_text()
         )
         assert severity_of(name) == rule["labels"]["severity"]
-    source = (ROOT / "src/quorate/server/deadlines.py").read_text()
+    source = (ROOT / "src/quorate/node/server/deadlines.py").read_text()
     for name, severity in re.findall(r'"(Quorate\w+)", "(\w+)"', source):
         assert alerts[name]["labels"]["severity"] == severity

@@ -7,11 +7,11 @@ import pytest
 
 from quorate.kernel import LogIndex, marks
 from quorate.kernel.errors import ConfigError, Refused, Unreachable
-from quorate.lab.campaigns.cluster import ADMIN_PASSWORD
-from quorate.server import Config, Index, check_keyspaces
-from quorate.server.moves import copier, mover
+from quorate.lab.simulated.cluster import ADMIN_PASSWORD
+from quorate.node.server import Config, Index, check_keyspaces
+from quorate.node.server.moves import copier, mover
+from quorate.node.store import OK, Command, KeyValueStore, Limits, MemoryBase, moves
 from quorate.sim import World
-from quorate.store import OK, Command, KeyValueStore, Limits, MemoryBase, moves
 from tests.sim.moving import Moving, shop
 
 pytestmark = pytest.mark.slow

@@ -7,14 +7,14 @@ import random
 import pytest
 from msgspec.structs import replace
 
-from quorate.common.reply import plain
+from quorate.base.common.reply import plain
 from quorate.kernel import LogIndex, milliseconds
 from quorate.kernel.errors import DefiniteError, QuorateError, Refused
-from quorate.server.moves import copier, mover
-from quorate.server.routing import gate
+from quorate.node.server.moves import copier, mover
+from quorate.node.server.routing import gate
+from quorate.node.store import Command, KeyValueStore, MemoryBase, ReplyError, moves, range_calls
+from quorate.node.store.state.page_space import PageSpace
 from quorate.sim import World
-from quorate.store import Command, KeyValueStore, MemoryBase, ReplyError, moves, range_calls
-from quorate.store.state.page_space import PageSpace
 from tests.searches import search
 from tests.sim.moving import Moving, shop
 

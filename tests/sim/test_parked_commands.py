@@ -8,20 +8,20 @@ from contextlib import suppress
 
 import pytest
 
+from quorate.base.common import limits
 from quorate.check import Event, History, check
 from quorate.client import Connection, RemoteExecutor
-from quorate.common import limits
 from quorate.kernel import marks, seconds
 from quorate.kernel.errors import DefiniteError, DiskFull, LeaseLost, OperationError, Refused, TooLarge
-from quorate.lab.campaigns.cluster import ADMIN_PASSWORD, SimCluster
-from quorate.replication import held
-from quorate.server import early_renewals, formats, long_commands, parked_writes, raft_recovery
+from quorate.lab.simulated.cluster import ADMIN_PASSWORD, SimCluster
+from quorate.node.replication import held
+from quorate.node.server import early_renewals, formats, long_commands, parked_writes, raft_recovery
+from quorate.node.store import Limits
+from quorate.node.store.parking.parking import Parking
+from quorate.node.store.state import slices
+from quorate.node.store.state.space import Space
 from quorate.services import Client
 from quorate.sim import World, make_env
-from quorate.store import Limits
-from quorate.store.parking.parking import Parking
-from quorate.store.state import slices
-from quorate.store.state.space import Space
 from tests.searches import search
 from tests.sim.test_blocking_pops import SMALL
 

@@ -5,12 +5,12 @@ from pathlib import Path
 
 import pytest
 
-from quorate.backups import founding, range_backup
-from quorate.backups.range_backup import restore_backup, save_backup
 from quorate.client.ranges import feed
 from quorate.kernel.errors import Corrupt, HistoryCollected, Refused, TooLarge, UsageError
-from quorate.server import Index
-from quorate.store import range_calls
+from quorate.node.backups import founding, range_backup
+from quorate.node.backups.range_backup import restore_backup, save_backup
+from quorate.node.server import Index
+from quorate.node.store import range_calls
 from tests.sim.test_ranges import Bed, simulated, transfer
 
 
@@ -119,7 +119,7 @@ async def test_collections_expiry_and_indexes_survive_a_restore(bed: Bed, tmp_pa
     with pytest.raises(UsageError, match="not empty"):
         await restore_backup(bed.shop, [file])
     await bed.fill(list("abcde"), None)
-    monkeypatch.setattr("quorate.common.range_indexes.KEY_COUNT_MAX", 3)
+    monkeypatch.setattr("quorate.base.common.range_indexes.KEY_COUNT_MAX", 3)
     await restore_backup(bed.shop, [file])
     assert await asyncio.gather(*map(ask, ["SCARD s:a", "HGET s:b f", "ZSCORE s:c m", "TTL s:d"])) == [1, b"v", 2, 99]
     assert await bed.shop.find("by_n", 1) == [(b"e", wanted[b"e"])]

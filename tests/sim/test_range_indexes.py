@@ -11,10 +11,10 @@ from msgspec.structs import replace
 
 from quorate.client import ISOLATIONS, RangeTransaction, entry_of
 from quorate.kernel.errors import Conflict, OperationError, Refused, TooLarge, UsageError
+from quorate.node.server import Index
+from quorate.node.server.ranges import index_builder, local_indexes
+from quorate.node.storage import MemoryBase
 from quorate.protocols.transactions import END, RESERVED
-from quorate.server import Index
-from quorate.server.ranges import index_builder, local_indexes
-from quorate.storage import MemoryBase
 from tests.sim.test_ranges import Bed, simulated
 
 BOTH = {"global": Index("n"), "local": Index("n", "local")}

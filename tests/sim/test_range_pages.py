@@ -9,23 +9,23 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from quorate.backups import founding, range_backup
-from quorate.backups.progress import Progress
-from quorate.backups.range_backup import restore_backup, save_backup
-from quorate.common.limits import PageLimits
-from quorate.datatypes import plain, rows
-from quorate.datatypes.snapshot import Snapshot
+from quorate.base.common.limits import PageLimits
+from quorate.base.datatypes import plain, rows
+from quorate.base.datatypes.snapshot import Snapshot
 from quorate.kernel import LogIndex
 from quorate.kernel.errors import Refused, WrongType
 from quorate.lab.campaigns.paged_collections import TINY_PAGES
 from quorate.lab.campaigns.ranges.collections import RangeCollections, has_garbage
+from quorate.node.backups import founding, range_backup
+from quorate.node.backups.progress import Progress
+from quorate.node.backups.range_backup import restore_backup, save_backup
+from quorate.node.server import Index
+from quorate.node.server.ranges import page_sweeper
+from quorate.node.store import Command, KeyValueStore, Limits, MemoryBase, range_calls, transaction
+from quorate.node.store.lua.translated import engine
+from quorate.node.store.lua.translated.statements import translate
+from quorate.node.store.range_pages.probe import Probe
 from quorate.protocols.transactions import RESERVED, STRING, Get, Rows, Scan
-from quorate.server import Index
-from quorate.server.ranges import page_sweeper
-from quorate.store import Command, KeyValueStore, Limits, MemoryBase, range_calls, transaction
-from quorate.store.lua.translated import engine
-from quorate.store.lua.translated.statements import translate
-from quorate.store.range_pages.probe import Probe
 from tests.sim.test_ranges import Bed, simulated
 
 EXPORT = Path(__file__).parents[1] / "releases" / "export-with-pages-3.bin"

@@ -4,9 +4,9 @@ import asyncio
 
 import pytest
 
-from quorate.backups.restore import rehearse
 from quorate.client import Connection
-from quorate.server import Keyspace, Placement
+from quorate.node.backups.restore import rehearse
+from quorate.node.server import Keyspace, Placement
 from tests.sim.test_backups import Bed, simulated
 
 pytestmark = pytest.mark.slow

@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from quorate.kernel.errors import Refused, TooLarge
+from quorate.node.server.ranges import key_listing
+from quorate.node.store import range_calls
+from quorate.node.store.access import Area
 from quorate.protocols.transactions import Rows
-from quorate.server.ranges import key_listing
-from quorate.store import range_calls
-from quorate.store.access import Area
 from tests.sim.test_ranges import Bed, simulated
 
 

@@ -6,8 +6,8 @@ from collections import Counter
 
 import pytest
 
-from quorate.server import Keyspace, Placement, Replication, Timing
-from quorate.server.ranges import steward
+from quorate.node.server import Keyspace, Placement, Replication, Timing
+from quorate.node.server.ranges import steward
 from tests.sim.test_backups import simulated
 
 pytestmark = pytest.mark.slow

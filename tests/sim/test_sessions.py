@@ -16,10 +16,10 @@ from quorate.check.weak import check_causal, check_sessions
 from quorate.client import Consistency, KeyChange, Keyspace, RemoteExecutor
 from quorate.kernel import SECOND, Duration, milliseconds, seconds
 from quorate.kernel.errors import QuorateError
-from quorate.lab.campaigns.cluster import SimCluster
 from quorate.lab.load.recorder import Recorder
-from quorate.server import Keyspace as Declared
-from quorate.server import Replication
+from quorate.lab.simulated.cluster import SimCluster
+from quorate.node.server import Keyspace as Declared
+from quorate.node.server import Replication
 from quorate.sim import LinkPolicy, World
 from quorate.sim.env import make_env
 

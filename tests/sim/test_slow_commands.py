@@ -7,11 +7,11 @@ import pytest
 
 from quorate.kernel import milliseconds
 from quorate.kernel.errors import TimedOut
-from quorate.lab.campaigns.cluster import SimCluster
+from quorate.lab.simulated.cluster import SimCluster
+from quorate.node.store import Command, KeyValueStore, MemoryBase
+from quorate.node.store.state import core
 from quorate.sim import World, make_env
 from quorate.sim.running import running_incarnation
-from quorate.store import Command, KeyValueStore, MemoryBase
-from quorate.store.state import core
 
 
 @pytest.mark.parametrize(("member_count", "is_replaced"), [(50, True), (200, False)])

@@ -6,9 +6,9 @@ import itertools
 import pytest
 
 from quorate.kernel import milliseconds, seconds
-from quorate.lab.campaigns import SimCluster
+from quorate.lab.simulated import SimCluster
+from quorate.node.storage import WriteAheadLog
 from quorate.sim import DiskPolicy, World, make_env
-from quorate.storage import WriteAheadLog
 from tests.searches import search
 
 

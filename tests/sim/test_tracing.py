@@ -12,15 +12,15 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
+from quorate.base.env import Address, TraceContext, Tracer
 from quorate.client import Connection, LocalExecutor
-from quorate.doors.dns import DNSServer
-from quorate.doors.http import HttpServer
-from quorate.doors.http.request import RequestReader
-from quorate.doors.resp.table import DOOR_COMMANDS
-from quorate.env import Address, TraceContext, Tracer
 from quorate.kernel import seconds
-from quorate.lab.campaigns import SimCluster
-from quorate.server.config.schema import Tracing
+from quorate.lab.simulated import SimCluster
+from quorate.node.doors.dns import DNSServer
+from quorate.node.doors.http import HttpServer
+from quorate.node.doors.http.request import RequestReader
+from quorate.node.doors.resp.table import DOOR_COMMANDS
+from quorate.node.server.config.schema import Tracing
 from quorate.services import Catalog
 from quorate.sim import World, make_env
 

@@ -12,22 +12,22 @@ import pytest
 from quorate.client import encode_request
 from quorate.kernel import seconds
 from quorate.kernel.errors import TooLarge
-from quorate.lab.campaigns.cluster import SimCluster
-from quorate.server import Keyspace, Placement, Replication
+from quorate.lab.simulated.cluster import SimCluster
+from quorate.node.server import Keyspace, Placement, Replication
+from quorate.node.store import Limits
+from quorate.node.store.commands import pieces as commands
+from quorate.node.transfer import comparison, follower, pieces, staging
+from quorate.node.transfer.cluster import Cluster
+from quorate.node.transfer.expiries import Expiries
+from quorate.node.transfer.exporter import Exporter
+from quorate.node.transfer.importer import Importer, open_file
+from quorate.node.transfer.json_lines import JsonWriter
+from quorate.node.transfer.pieces import Name, Options, Piece, pieces_of
+from quorate.node.transfer.rdb_files import RdbWriter
+from quorate.node.transfer.redis_source import Changes, Position
+from quorate.node.transfer.report import Report
+from quorate.node.transfer.scratch import Dates, Names
 from quorate.sim import World, make_env
-from quorate.store import Limits
-from quorate.store.commands import pieces as commands
-from quorate.transfer import comparison, follower, pieces, staging
-from quorate.transfer.cluster import Cluster
-from quorate.transfer.expiries import Expiries
-from quorate.transfer.exporter import Exporter
-from quorate.transfer.importer import Importer, open_file
-from quorate.transfer.json_lines import JsonWriter
-from quorate.transfer.pieces import Name, Options, Piece, pieces_of
-from quorate.transfer.rdb_files import RdbWriter
-from quorate.transfer.redis_source import Changes, Position
-from quorate.transfer.report import Report
-from quorate.transfer.scratch import Dates, Names
 from tests.searches import search
 from tests.sim.test_eviction import admin_of
 
@@ -365,5 +365,5 @@ def test_keys_in_ranges_are_deleted_although_one_command_may_not_read_them_all(m
         await cluster.delete(Name(0, key) for key in keys)
         assert await db.execute("EXISTS", *keys) == 0
 
-    monkeypatch.setattr("quorate.server.ranges.gateway.READ_BYTES_MAX", 1_000)
+    monkeypatch.setattr("quorate.node.server.ranges.gateway.READ_BYTES_MAX", 1_000)
     simulate(1, main)

@@ -15,8 +15,8 @@ import pytest
 import quorate.sync
 from quorate import BadPayload, UsageError, WrongType
 from quorate.client.values import encode_value, value_reader
+from quorate.node.server import Index
 from quorate.protocols.transactions import STRING, encode_ordered, term_of
-from quorate.server import Index
 from tests.sim.test_ranges import simulated
 
 PARIS = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Paris"))

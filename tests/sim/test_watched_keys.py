@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from quorate.client import Connection, LocalExecutor
-from quorate.lab.campaigns.cluster import SimCluster
+from quorate.lab.simulated.cluster import SimCluster
+from quorate.node.store import KeyValueStore
+from quorate.node.store.state.space import Space
 from quorate.sim import World, make_env
-from quorate.store import KeyValueStore
-from quorate.store.state.space import Space
 
 WATCHES = {
     "prefix": ["QUORATE.WATCH wa"],

@@ -7,14 +7,14 @@ import random
 import pytest
 
 from quorate.client import Connection
-from quorate.doors.http import render_metrics
-from quorate.doors.http.health import probe
 from quorate.kernel import SECOND, seconds
 from quorate.kernel.errors import OperationError, Unreachable
-from quorate.lab.campaigns.cluster import SimCluster
-from quorate.server import Keyspace, Placement, Replication
+from quorate.lab.simulated.cluster import SimCluster
+from quorate.node.doors.http import render_metrics
+from quorate.node.doors.http.health import probe
+from quorate.node.server import Keyspace, Placement, Replication
+from quorate.node.store.state.log_time import SET_BACK
 from quorate.sim import World, make_env
-from quorate.store.state.log_time import SET_BACK
 
 pytestmark = pytest.mark.slow
 

@@ -2,8 +2,10 @@
 
 import graphlib
 import inspect
+import re
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import grimp
@@ -11,13 +13,13 @@ import pytest
 
 from quorate.api import SyncDatabase
 from quorate.api.blocking.services import SyncServices
-from quorate.common.commands import Command, Hold, transaction
-from quorate.common.key_positions import POSITIONS, routing_keys
+from quorate.base.common.commands import Command, Hold, transaction
+from quorate.base.common.key_positions import POSITIONS, routing_keys
 from quorate.moved import MOVED
+from quorate.node.store import COMMANDS, named_keys
+from quorate.node.store.commands import stored_keys
 from quorate.services import Client
 from quorate.services.methods import ServiceMethods
-from quorate.store import COMMANDS, named_keys
-from quorate.store.commands import stored_keys
 
 
 @pytest.fixture(scope="module")
@@ -37,8 +39,16 @@ def test_no_import_is_hidden_from_that_check():
     assert [file.name for file in files if 'import_module("quorate' in file.read_text(encoding="utf-8")] == []
 
 
-def test_no_module_is_hidden_by_an_old_path(imports):
-    assert [old for old in MOVED if f"quorate.{old}" in imports] == []
+def test_only_the_files_for_type_checkers_are_hidden_by_an_old_path(imports):
+    assert {old for old in MOVED if f"quorate.{old}" in imports} == {"doors", "env", "lab.prove", "runtime", "store"}
+
+
+def test_every_package_has_a_layer(imports):
+    settings = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text(encoding="utf-8"))
+    layers = re.findall(r"[\w.]+", " ".join(settings["tool"]["importlinter"]["contracts"][0]["layers"]))
+    packages = {match[1] for name in imports if (match := re.match(r"quorate\.((?:node\.|base\.)?\w+)", name))}
+
+    assert packages - set(layers) == {"node", "base"}
 
 
 @pytest.mark.parametrize(("offered", "defined"), [(Client, ServiceMethods), (SyncDatabase, SyncServices)])

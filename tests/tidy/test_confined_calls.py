@@ -14,7 +14,7 @@ pytestmark = pytest.mark.slow
 
 ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src" / "quorate"
-LABORATORY = ("lab/", "sim/", "pytest_plugin.py")
+LABORATORY = ("lab/", "races/", "sim/", "pytest_plugin.py")
 
 # Those of the second line exist on macOS, with another meaning.
 OF_LINUX = {name for names in HIDDEN.values() for name in names.split()} - {"splice"}
@@ -39,8 +39,8 @@ LINE_COUNTS = {
     "cli/verdicts.py": 1,
     "client/binding.py": 2,
     "client/tracing.py": 1,
-    "datatypes/untracked.py": 1,
-    "datatypes/values.py": 1,
+    "base/datatypes/untracked.py": 1,
+    "base/datatypes/values.py": 1,
     "deprecated/parts.py": 2,
     "django/internals.py": 1,
     "django/migration_lock.py": 1,
@@ -53,9 +53,9 @@ LINE_COUNTS = {
     "kernel/exports.py": 3,
     "kernel/processes.py": 1,
     "moved.py": 1,
-    "payloads/reader.py": 1,
-    "runtime/green_loop.py": 3,
-    "runtime/outlets.py": 1,
+    "base/payloads/reader.py": 1,
+    "base/runtime/green_loop.py": 3,
+    "base/runtime/outlets.py": 1,
     "services/executor_calls.py": 1,
     "services/handler_calls.py": 4,
     "services/held_functions.py": 1,
@@ -68,12 +68,12 @@ LINE_COUNTS = {
     "services/workflows/pulse.py": 1,
     "services/workflows/replay_check.py": 4,
     "shutdown.py": 2,
-    "sql/alchemy/handlers.py": 1,
-    "sql/alchemy/internals.py": 1,
-    "sql/alchemy/ticket_handlers.py": 1,
-    "sql/alchemy/ticket_outbox.py": 1,
-    "store/lua/exact/runtime.py": 4,
-    "store/lua/translated/runtime.py": 3,
+    "sqlalchemy/handlers.py": 1,
+    "sqlalchemy/internals.py": 1,
+    "sqlalchemy/ticket_handlers.py": 1,
+    "sqlalchemy/ticket_outbox.py": 1,
+    "node/store/lua/exact/runtime.py": 4,
+    "node/store/lua/translated/runtime.py": 3,
     "workers/overseer.py": 4,
 }
 # These look like patches, but fill objects of our own.

@@ -17,17 +17,17 @@ from re import _compiler, _parser
 
 import pytest
 
-from quorate.store.glob import Glob
+from quorate.node.store.glob import Glob
 
 SOURCE = Path(__file__).parents[2] / "src"
 METHODS = {"match", "fullmatch", "search", "findall", "finditer", "split", "sub", "subn"}
 # Patterns that are built while the program runs, with the reason why they are linear.
 BUILT = {
-    "quorate.lab.prove.templates": "anchored literals around gaps of one word each, or around a single wider gap",
-    "quorate.store.glob": "tested below",
+    "quorate.races.templates": "anchored literals around gaps of one word each, or around a single wider gap",
+    "quorate.node.store.glob": "tested below",
     "quorate.sql.typed.wire.copy_formats": "possessive classes of escaped bytes, applied only where they match; fuzzed",
-    "quorate.doors.resp.parser": "one byte and four digits",
-    "quorate.replication.traced_group": "a literal and eight more bytes",
+    "quorate.node.doors.resp.parser": "one byte and four digits",
+    "quorate.node.replication.traced_group": "a literal and eight more bytes",
 }
 LENGTH = 2_000
 

@@ -3,7 +3,7 @@
 import ast
 from pathlib import Path
 
-SOURCE = Path(__file__).parents[2] / "src" / "quorate"
+SOURCE = Path(__file__).parents[2] / "src" / "quorate" / "node"
 PACKAGES = ("server", "doors", "replication", "storage", "store")
 STARTERS = {"create_task", "ensure_future", "call_later", "call_at", "call_soon", "call_soon_threadsafe", "Thread"}
 ALLOWED = [

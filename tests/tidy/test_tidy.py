@@ -15,6 +15,7 @@ SOURCE = ROOT / "src" / "quorate"
 PURE = ("kernel", "clocks", "crdt", "sketches", "placement", "crypto", "protocols", "check")
 IMPORTED_BY_MODULE = (
     *("api.", "backups.", "common.", "datatypes.", "process.", "sql.older", "sql.pgapi", "sql.typed", "workers."),
+    "sqlalchemy.",
     *(
         "client.identity",
         "client.lock_cycles",
@@ -27,6 +28,7 @@ IMPORTED_BY_MODULE = (
         "kernel.file_kinds",
         "lab.demo.run",
         "kernel.processes",
+        "races.finder",
         "runtime.encryption",
         "server.problems",
         "services.methods",
@@ -57,6 +59,11 @@ def teardown_module() -> None:
 
 def source_files() -> list[Path]:
     return sorted(SOURCE.rglob("*.py"))
+
+
+def inner_parts(parts):
+    """Return a path without `node` or `base`, which only group packages."""
+    return parts[1:] if parts[0] in {"node", "base"} and len(parts) > 1 else parts
 
 
 def named(path: Path) -> str:
@@ -113,7 +120,14 @@ def test_classes_of_the_node_have_one_job() -> None:
     """No class has more methods than the limit: take out what is a job of its own."""
     large = [
         f"{named(path)}: {node.name}"
-        for package in ("server", "replication", "doors", "storage", "protocols", "store/state")
+        for package in (
+            "node/server",
+            "node/replication",
+            "node/doors",
+            "node/storage",
+            "protocols",
+            "node/store/state",
+        )
         for path in sorted((SOURCE / package).rglob("*.py"))
         for node in statements(tree_of(path))
         if isinstance(node, ast.ClassDef)
@@ -176,7 +190,7 @@ def test_the_pure_zone_never_iterates_over_a_set() -> None:
     """The order of a set is the interpreter's, not ours: sort it, or keep a dict."""
     found = []
     for path in source_files():
-        if path.relative_to(SOURCE).parts[0] not in PURE:
+        if inner_parts(path.relative_to(SOURCE).parts)[0] not in PURE:
             continue
         found += [f"{named(path)}:{line}" for line in loops_over_sets(tree_of(path))]
 
@@ -188,7 +202,7 @@ def test_the_pure_zone_touches_no_world() -> None:
     banned = {"asyncio", "threading", "socket", "time", "os", "subprocess", "concurrent", "pathlib", "io", "tempfile"}
     found = []
     for path in source_files():
-        if path.relative_to(SOURCE).parts[0] not in PURE:
+        if inner_parts(path.relative_to(SOURCE).parts)[0] not in PURE:
             continue
         for node in statements(tree_of(path)):
             names = [alias.name for alias in node.names] if isinstance(node, ast.Import) else []
@@ -203,12 +217,12 @@ def test_packages_are_imported_by_their_front_door() -> None:
     """From another package only `quorate.x` (or a package of the packages of packages), never a submodule of it."""
     found = []
     for path in source_files():
-        own = path.relative_to(SOURCE).parts[0]
+        own = inner_parts(path.relative_to(SOURCE).parts)[0]
         if path.relative_to(SOURCE).parts[:2] == ("lab", "museum") or own == "deprecated":
             continue  # they plant bugs in private parts of other packages, or keep old names of such parts
         for node in statements(tree_of(path)):
             if isinstance(node, ast.ImportFrom) and node.module and node.module.startswith("quorate."):
-                parts = node.module.split(".")[1:]
+                parts = inner_parts(node.module.split(".")[1:])
                 depth = 2 if parts[0] in {"protocols", "doors", "lab"} else 1
                 if parts[0] != own and len(parts) > depth and not ".".join(parts).startswith(IMPORTED_BY_MODULE):
                     found.append(f"{named(path)}:{node.lineno} {node.module}")
@@ -224,7 +238,10 @@ def exports(path: Path) -> list[str] | None:
     return None
 
 
-@pytest.mark.parametrize("package", sorted(p.parent for p in SOURCE.glob("*/__init__.py")), ids=lambda p: p.name)
+PACKAGES = sorted(p.parent for group in ("", "node/", "base/") for p in SOURCE.glob(f"{group}*/__init__.py"))
+
+
+@pytest.mark.parametrize("package", PACKAGES, ids=lambda p: str(p.relative_to(SOURCE)))
 def test_each_package_says_what_is_public(package: Path) -> None:
     """A supported package has an `__all__`; an internal one offers what it imports. Neither list is endless."""
     names = exports(package / "__init__.py")
@@ -287,7 +304,9 @@ def test_every_mark_is_expected_by_a_test() -> None:
         for match in re.finditer(r"marks\.hit\(\s*\"([^\"]+)\"", path.read_text(encoding="utf-8"))
     }
     tests = "\n".join(path.read_text(encoding="utf-8") for path in (ROOT / "tests").rglob("*.py"))
-    tests += "\n".join(path.read_text(encoding="utf-8") for path in SOURCE.glob("lab/**/*.py"))
+    tests += "\n".join(
+        path.read_text(encoding="utf-8") for path in [*SOURCE.glob("lab/**/*.py"), *SOURCE.glob("races/**/*.py")]
+    )
 
     def is_expected(mark: str) -> bool:
         # Expected by name, or by a scenario that is a function of that name.

@@ -8,7 +8,7 @@ import quorate
 import quorate.sync
 from quorate.api import Member, SyncDatabase, SyncTransaction
 from quorate.client import Database, Item, KeyChange, Keyspace, KeyspaceSession, Siblings, Transaction, Versioned, Watch
-from quorate.server import Node
+from quorate.node.server import Node
 from quorate.services import Client
 
 

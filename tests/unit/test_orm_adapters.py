@@ -13,7 +13,8 @@ for name in ("base", "db.base", "db.compiler", "postgresql.base"):
     importlib.import_module(f"quorate.django.{name}")
 for name in ("postgresql", "older.concurrent", "older.dialect"):
     importlib.import_module(f"quorate.sql.alchemy.{name}")
-modules = [one for name, one in sys.modules.items() if name.startswith(("quorate.django", "quorate.sql.alchemy"))]
+adapters = ("quorate.django", "quorate.sqlalchemy", "quorate.sql.alchemy")
+modules = [one for name, one in sys.modules.items() if name.startswith(adapters)]
 classes = [
     one for module in modules for one in vars(module).values()
     if type(one) is type and one.__module__ == module.__name__
@@ -60,7 +61,7 @@ for kind in classes:
         if one in classes and private & own:
             print(one.__module__)"""
 
-    assert set(printed(CLASSES + code)) == {"quorate.django.internals", "quorate.sql.alchemy.internals"}
+    assert set(printed(CLASSES + code)) == {"quorate.django.internals", "quorate.sqlalchemy.internals"}
 
 
 def test_the_older_engine_keeps_its_options_and_answers_of_sqlite(tmp_path):

@@ -6,7 +6,7 @@ from django.test import TestCase
 
 from market import views
 from market.models import Account, Coupon, Order
-from quorate.lab.prove import crash, race
+from quorate.races import crash, race
 
 
 class Races(TestCase):

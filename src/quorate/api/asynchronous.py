@@ -16,17 +16,17 @@ from urllib.parse import unquote
 
 from quorate.api.lease_keeper import LeaseKeeper, renew_remotely
 from quorate.api.process_client import ProcessClient
+from quorate.base.env import Address, Env, parse_address
+from quorate.base.runtime import real_env
 from quorate.client import LocalExecutor, Lock, RemoteExecutor
-from quorate.env import Address, Env, parse_address
 from quorate.kernel import NodeId, TimeSpan, parse_span, seconds
 from quorate.kernel.errors import ConfigError, Unreachable, UsageError
 from quorate.kernel.processes import hooks
-from quorate.runtime import real_env
 from quorate.services import Client
 from quorate.shutdown import closers
 
 if TYPE_CHECKING:  # `connect` does not load a server
-    from quorate.server import Node, Server
+    from quorate.node.server import Node, Server
 
 M = TypeVar("M", bound="Member")
 
@@ -92,9 +92,9 @@ async def open_member(
     password: str = "",
 ) -> AsyncIterator[M]:
     """Open an embedded store as `Member` or a subclass. With a password, it serves clients on a free loopback port."""
-    from quorate.process.migration import finalize_alone, with_first_meaning
-    from quorate.process.running import serve_real
-    from quorate.server import Config, Listen, check_keyspaces, to_keyspaces
+    from quorate.node.process.migration import finalize_alone, with_first_meaning
+    from quorate.node.process.running import serve_real
+    from quorate.node.server import Config, Listen, check_keyspaces, to_keyspaces
 
     if not str(directory):
         raise UsageError('a directory is needed, or ":memory:"')
@@ -177,9 +177,9 @@ async def join(
         keyspaces: Name → contents of the table [keyspaces.NAME] in a configuration; the same for all members.
         allow_hidden_keys: Names of keyspaces that may be declared, changed or removed although that hides keys.
     """
-    from quorate.process.migration import with_first_meaning
-    from quorate.process.running import serve_real
-    from quorate.server import Config, Listen, check_keyspaces, to_keyspaces
+    from quorate.node.process.migration import with_first_meaning
+    from quorate.node.process.running import serve_real
+    from quorate.node.server import Config, Listen, check_keyspaces, to_keyspaces
 
     ready_timeout = parse_span(ready_timeout, "ready_timeout")
     if node not in peers:
@@ -238,7 +238,7 @@ async def connect(
         raise UsageError("certificate, key and authority are needed together")
     tls = None
     if authority:
-        from quorate.runtime import following_context  # it loads four files that other clients do not need
+        from quorate.base.runtime import following_context  # it loads four files that other clients do not need
 
         tls = following_context(certificate, key, authority)
     executor = RemoteExecutor(client_env(), addresses, user=user, password=password, timeout=seconds(timeout), tls=tls)

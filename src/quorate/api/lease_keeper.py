@@ -15,10 +15,10 @@ import traceback
 from collections.abc import Callable
 from typing import Final
 
+from quorate.base.env import Env
+from quorate.base.runtime import new_thread_loop
 from quorate.client import Lock, RemoteExecutor
-from quorate.env import Env
 from quorate.kernel import seconds
-from quorate.runtime import new_thread_loop
 from quorate.shutdown import LastingPool
 
 log = logging.getLogger("quorate.locks")

@@ -79,7 +79,7 @@ class Access(NamedTuple):
 
     def run(self, work: "Callable[[Client], Awaitable[T]]", **options: Any) -> T:
         """Connect, and return the result of some work with the client."""
-        from quorate.env import look_up_any
+        from quorate.base.env import look_up_any
 
         async def go() -> T:
             async with self.connect(**options) as db:

@@ -14,7 +14,7 @@ from quorate.kernel import NodeId
 from quorate.kernel.errors import UsageError
 
 if TYPE_CHECKING:
-    from quorate.common.audit import AuditRecord
+    from quorate.base.common.audit import AuditRecord
     from quorate.services import Client
 
 
@@ -28,8 +28,8 @@ def new(
     file: Annotated[Path, typer.Argument(help="A new file for the private key, as a TOML table.")],
 ) -> None:
     """Make the key of one node, and print the public key for the other members."""
-    from quorate.crypto import public_key_of
-    from quorate.server import Signing
+    from quorate.base.crypto import public_key_of
+    from quorate.node.server import Signing
 
     secret = os.urandom(32).hex()
     public = public_key_of(secret)
@@ -43,7 +43,7 @@ def deal(
     nodes: Annotated[int, typer.Option(help="Number of nodes.", min=4, max=31)] = 4,
 ) -> None:
     """Make the keys of all nodes, including the shares for honeybadger. All members must trust this machine."""
-    from quorate.server import Signing
+    from quorate.node.server import Signing
 
     directory.mkdir(parents=True, exist_ok=True)
     for node, signing in Signing.dealt([NodeId(place + 1) for place in range(nodes)], os.urandom(32)).items():
@@ -97,9 +97,9 @@ def verify(
     """Verify a proof without any network, and print its record. Exit status 1: it is not valid."""
     import msgspec
 
-    from quorate.common.audit import Proof
-    from quorate.runtime import read_text
-    from quorate.server import Signing
+    from quorate.base.common.audit import Proof
+    from quorate.base.runtime import read_text
+    from quorate.node.server import Signing
 
     try:
         public = msgspec.toml.decode(read_text(members), type=Signing).public

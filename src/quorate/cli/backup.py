@@ -35,9 +35,9 @@ from quorate.cli.output import echo
 from quorate.kernel.errors import DiskError, DiskFull, QuorateError, UsageError
 
 if TYPE_CHECKING:
-    from quorate import backups
     from quorate.client import RemoteExecutor
-    from quorate.server import Config
+    from quorate.node import backups
+    from quorate.node.server import Config
 
 app = typer.Typer(help="Back up a cluster, stopped nodes or an embedded store; restore to a point in time.")
 
@@ -73,8 +73,8 @@ def _create(
 @functools.wraps(_create)
 def create(**values: Any) -> None:
     """Run `_create`; with --from, work without the login that it needs."""
-    from quorate import backups
-    from quorate.backups.expiry import remove_expired
+    from quorate.node import backups
+    from quorate.node.backups.expiry import remove_expired
     from quorate.services import to_seconds
 
     if not values["sources"]:
@@ -98,7 +98,7 @@ def follow(
     backup_key: BackupKey = "",
 ) -> None:
     """Archive the log and create backups until stopped, so that any point in time can be restored."""
-    from quorate.runtime import unblock_output
+    from quorate.base.runtime import unblock_output
 
     unblock_output()
     next_backup = _schedule(every)
@@ -124,7 +124,7 @@ def search(
     backup_key: BackupKey = "",
 ) -> None:
     """Find the archived commands with a word, or the commits that changed a table (exit status 1: not found)."""
-    from quorate import backups
+    from quorate.node import backups
     from quorate.services import to_seconds
 
     if word is None and table is None and (usual := os.environ.get("QUORATE_BACKUPS")) and usual != location:
@@ -160,7 +160,7 @@ def prune(
     location: RepositoryArgument, keep: Annotated[str, typer.Option(help=_KEEP)], backup_key: BackupKey = ""
 ) -> None:
     """Remove old backups and their log. The newest backup always stays."""
-    from quorate.backups.expiry import remove_expired
+    from quorate.node.backups.expiry import remove_expired
     from quorate.services import to_seconds
 
     keep_s = to_seconds(keep, "--keep")
@@ -184,8 +184,8 @@ def restore(
     backup_key: BackupKey = "",
 ) -> None:
     """Create the directories of a new cluster; by default with the latest state."""
-    from quorate import backups
-    from quorate.process.config_file import load_config
+    from quorate.node import backups
+    from quorate.node.process.config_file import load_config
 
     if [before, before_index, backup].count(None) < 2 or not (directory or config):
         raise UsageError("give --dir or --config, and at most one of --before, --before-index and --backup")
@@ -220,7 +220,7 @@ def restore(
 
 
 def _restore(timeline: "backups.Timeline", point: "backups.Point", nodes: "list[Config]", skipped_count: int) -> None:
-    from quorate import backups
+    from quorate.node import backups
 
     amend = None
     if skipped_count:
@@ -239,8 +239,8 @@ def test(
     backup_key: BackupKey = "",
 ) -> None:
     """Restore to a temporary directory, start a node and compare digests (exit status 1: failed)."""
-    from quorate import backups
-    from quorate.runtime import unblock_output
+    from quorate.base.runtime import unblock_output
+    from quorate.node import backups
 
     if next_test := _schedule(every) if every else None:
         unblock_output()
@@ -266,7 +266,7 @@ def key(
     rotate: Annotated[bool, typer.Option("--rotate", help="Add a new key, and keep the old ones for reading.")] = False,
 ) -> None:
     """Write a key file for encrypted backups and exports, or rotate its key."""
-    from quorate.runtime.encryption import add_key
+    from quorate.base.runtime.encryption import add_key
 
     check_paths(file)
     if file.exists() != rotate:
@@ -281,7 +281,7 @@ def decrypt(
     backup_key: BackupKey = "",
 ) -> None:
     """Decrypt an export for another program. Imports do that by themselves."""
-    from quorate.runtime.encryption import KeyRing, decrypt_file
+    from quorate.base.runtime.encryption import KeyRing, decrypt_file
 
     check_paths(plain)
     decrypt_file(file, plain, KeyRing(backup_key))
@@ -296,7 +296,7 @@ app.command("merge")(data.join)
 
 
 def _timeline(location: str, key_file: str) -> "backups.Timeline":
-    from quorate import backups
+    from quorate.node import backups
 
     # After `init --for-restore`, the file `env` names the repository of a cluster that does not exist yet.
     while location.endswith("/restored") and not backups.open_objects(location).names("cluster"):
@@ -311,7 +311,7 @@ def _archive(
     keep: str | None,
     work: Callable[["backups.Archiver"], Awaitable[object]],
 ) -> None:
-    from quorate import backups
+    from quorate.node import backups
     from quorate.services import to_seconds
 
     keep_s = None if keep is None else to_seconds(keep, "--keep")
@@ -339,8 +339,8 @@ def export(
     backup_key: BackupKey = "",
 ) -> None:
     """Save one keyspace in ranges to a file, completely or since another file."""
-    from quorate.backups.range_backup import save_backup
-    from quorate.runtime.encryption import decrypted, encrypting
+    from quorate.base.runtime.encryption import decrypted, encrypting
+    from quorate.node.backups.range_backup import save_backup
 
     check_paths(file)
     with encrypting(file, export_keys(backup_key, encrypts=encrypt)) as plain, ExitStack() as stack:
@@ -360,8 +360,8 @@ def import_(
     backup_key: BackupKey = "",
 ) -> None:
     """Write exported files to an empty keyspace of a running cluster."""
-    from quorate.backups.range_backup import restore_backup
-    from quorate.runtime.encryption import decrypted
+    from quorate.base.runtime.encryption import decrypted
+    from quorate.node.backups.range_backup import restore_backup
 
     with ExitStack() as stack:
         files = [stack.enter_context(decrypted(file, backup_key)) for file in files]

@@ -37,7 +37,7 @@ class PastState(NamedTuple):
 
     def serving(self, place: int | str, start: bytes) -> AbstractAsyncContextManager[str]:
         """See `_Past`."""
-        from quorate import backups
+        from quorate.node import backups
 
         timeline = backups.Timeline(open_repository(self.location, self.backup_key))
         if self.backup is not None:
@@ -109,12 +109,12 @@ def replace_and_report(source: "Database", target: "Database", progress: Callabl
 
 
 def _copy_database(access: Access, name: str, to: str, keyspace: str, past: _Past | None, *, replaces: bool) -> int:
-    from quorate import backups
     from quorate.api import connect_sync
+    from quorate.base.sqlcore import Layout
     from quorate.cli.sql_databases import opened, size_bytes
+    from quorate.node import backups
     from quorate.sql import _undo
     from quorate.sql.files import copy_database
-    from quorate.sqlcore import Layout
 
     start, progress = Layout(name).prefix, backups.Progress(partial(echo, err=True))
 
@@ -150,8 +150,8 @@ def _copy_database(access: Access, name: str, to: str, keyspace: str, past: _Pas
 async def _copy_keys(
     access: Access, kind: str, names: tuple[str, str], place: int | str, past: _Past, *, replaces: bool
 ) -> int:
-    from quorate import transfer
     from quorate.api import connect
+    from quorate.node import transfer
 
     old, new = (transfer.Selection.of(kind, name, place) for name in names)
     async with access.connect() as db:

@@ -13,9 +13,9 @@ from quorate.cli.output import echo
 from quorate.kernel.errors import OperationError, UsageError
 
 if TYPE_CHECKING:
-    from quorate import backups
+    from quorate.base.runtime.encryption import KeyRing
     from quorate.cli.access import Access
-    from quorate.runtime.encryption import KeyRing
+    from quorate.node import backups
 
 TIME: Final = "a commit time, or a time with a zone such as 2026-05-01T12:00:00Z"
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
@@ -31,14 +31,14 @@ Encrypt = Annotated[bool, typer.Option("--encrypt", help="Encrypt the exported f
 
 def export_keys(key_file: str, *, encrypts: bool) -> "KeyRing | None":
     """Return the argument of `encrypting`."""
-    from quorate.runtime.encryption import KeyRing
+    from quorate.base.runtime.encryption import KeyRing
 
     return KeyRing(key_file) if encrypts else None
 
 
 def open_repository(location: str, key_file: str) -> "backups.Repository":
     """Return the history that a location names; by default that of the owner."""
-    from quorate import backups
+    from quorate.node import backups
 
     root, number = backups.split_location(location)
     histories = backups.Histories(_open(root, key_file))
@@ -52,7 +52,7 @@ def open_repository(location: str, key_file: str) -> "backups.Repository":
 
 def open_for_writing(location: str, key_file: str) -> "backups.Repository":
     """Return a whole repository, in which a writer finds its history by itself."""
-    from quorate import backups
+    from quorate.node import backups
 
     root, number = backups.split_location(location)
     if number is not None:
@@ -62,8 +62,8 @@ def open_for_writing(location: str, key_file: str) -> "backups.Repository":
 
 def _open(location: str, key_file: str) -> "backups.Repository":
     """Return a repository that shows its progress on standard error."""
-    from quorate import backups
-    from quorate.runtime.encryption import KeyRing
+    from quorate.base.runtime.encryption import KeyRing
+    from quorate.node import backups
 
     return backups.Repository(backups.open_objects(location), KeyRing(key_file), partial(echo, err=True))
 
@@ -75,7 +75,7 @@ def covering(
 
     The archive of an idle cluster in S3 rests for minutes. With `access`, a write without effect wakes it.
     """
-    from quorate.backups.pacing import QUIET_S_MAX
+    from quorate.node.backups.pacing import QUIET_S_MAX
 
     deadline = time.monotonic() + lag_s_max
     if timeline.repository.is_metered:

@@ -20,7 +20,7 @@ def owner(
     backup_key: BackupKey = "",
 ) -> None:
     """Show which clusters have written to a repository, or choose the one that a restore takes."""
-    from quorate import backups
+    from quorate.node import backups
 
     histories = backups.Histories(open_for_writing(location, backup_key))
     if choose is not None:
@@ -46,7 +46,7 @@ def detach(
     backup_key: BackupKey = "",
 ) -> None:
     """Turn a running copy into a cluster of its own, which never writes to this repository again. Its data stays."""
-    from quorate import backups
+    from quorate.node import backups
 
     ownership = backups.Ownership(open_for_writing(location, backup_key), echo)
 

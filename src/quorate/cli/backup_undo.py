@@ -47,9 +47,9 @@ def undo(
 ) -> None:
     """Bring back tables, or some of their rows, as of a time. It shows the changes first, and sets no id back."""
     from quorate.api import SyncDatabase
+    from quorate.base.sqlcore import Layout, folded
     from quorate.cli.sql_databases import opener, size_bytes
     from quorate.sql import _undo
-    from quorate.sqlcore import Layout, folded
 
     if [before, before_index, backup, source].count(None) != 3:
         raise UsageError("give one of --before, --before-index, --backup and --from")
@@ -107,8 +107,8 @@ def _ask() -> bool:
 
 
 def _undo_whole(past: "Database", present: "Database", *, is_confirmed: bool) -> None:
-    from quorate import backups
     from quorate.cli.sql_databases import size_bytes
+    from quorate.node import backups
     from quorate.sql import _undo
 
     echo(f"{present.name}: {size_bytes(present):,} bytes to replace by {size_bytes(past):,}, with all tables")

@@ -44,7 +44,7 @@ def up(
     ] = None,
 ) -> None:
     """Run a local cluster until Ctrl-C and print how to reach it."""
-    from quorate.process.running import run_local_cluster
+    from quorate.node.process.running import run_local_cluster
 
     exit_status = run_local_cluster(
         nodes, directory, port, Console(), keyspaces=keyspaces, etcd_port=etcd_port, postgresql_port=postgresql_port

@@ -25,8 +25,8 @@ def doctor(
     ] = False,
 ) -> None:
     """Examine a data directory, or a keyspace in ranges, without changing it (exit status 0: sound)."""
-    from quorate.process.maintenance import examine
-    from quorate.runtime import describe_encryption, describe_key_exchange
+    from quorate.base.runtime import describe_encryption, describe_key_exchange
+    from quorate.node.process.maintenance import examine
 
     key_exchange = f"post-quantum key exchange: {describe_key_exchange()}"
     if tls:
@@ -53,7 +53,7 @@ def save(
     backup_key: BackupKey = "",
 ) -> None:
     """Save all data of one stopped node to a file with checksums; encrypted if there is a --backup-key."""
-    from quorate.backups.backup import save_snapshot
+    from quorate.node.backups.backup import save_snapshot
 
     save_snapshot(directory, file, Console(), key=backup_key)
 
@@ -68,7 +68,7 @@ def restore(
     backup_key: BackupKey = "",
 ) -> None:
     """Create the data directories of a new cluster from snapshots, one directory per configuration."""
-    from quorate.backups.backup import restore_snapshot
+    from quorate.node.backups.backup import restore_snapshot
 
     restore_snapshot(files, config, Console(), is_partial=partial, key=backup_key)
 
@@ -85,7 +85,7 @@ def join(
     backup_key: BackupKey = "",
 ) -> None:
     """Merge leaderless copies from snapshots into a running cluster; newer writes are kept (exit status 1: partial)."""
-    from quorate.backups.joining import join_snapshots
+    from quorate.node.backups.joining import join_snapshots
 
     is_whole = join_snapshots(files, access.at, keyspace or [], Console(), access=access.login, key=backup_key)
     raise typer.Exit(0 if is_whole else 1)
@@ -104,7 +104,7 @@ def certs(
     ] = False,
 ) -> None:
     """Make certificates for development (mutual TLS), and an authority if the directory has none."""
-    from quorate.runtime import make_certificates, revoke_certificates
+    from quorate.base.runtime import make_certificates, revoke_certificates
 
     if revoke:
         revoke_certificates(directory, names or [])

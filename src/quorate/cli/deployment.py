@@ -33,9 +33,9 @@ def init(
     ] = "",
 ) -> None:
     """Write configurations, certificates and passwords for a secure cluster."""
-    from quorate.backups import open_objects
     from quorate.kernel.errors import UsageError
-    from quorate.process.provisioning import rewrite_for_restore, write_cluster, write_next_node
+    from quorate.node.backups import open_objects
+    from quorate.node.process.provisioning import rewrite_for_restore, write_cluster, write_next_node
 
     if sum(map(bool, (hosts, nodes, add, for_restore))) > 1:
         raise UsageError("give only one of --hosts, --nodes, --add and --for-restore")
@@ -90,10 +90,10 @@ def serve(
 ) -> None:
     """Run one node until SIGINT or SIGTERM. SIGHUP reloads its configuration."""
     gc.disable()  # imports create many objects and almost no garbage
-    from quorate.process.config_file import load_config
-    from quorate.process.running import run_node
-    from quorate.runtime import unblock_output
-    from quorate.server import EventLog
+    from quorate.base.runtime import unblock_output
+    from quorate.node.process.config_file import load_config
+    from quorate.node.process.running import run_node
+    from quorate.node.server import EventLog
 
     gc.freeze()
     gc.enable()
@@ -142,7 +142,7 @@ def _probe(url: str) -> tuple[bool, str]:
 
 def files(directory: Annotated[Path, typer.Argument(help="Where to copy them; must not exist.")]) -> None:
     """Copy the alert rules, the dashboard, and the files for Docker, Kubernetes and systemd."""
-    from quorate.runtime import shared_files
+    from quorate.base.runtime import shared_files
 
     root = shared_files()
     directory.mkdir(parents=True)

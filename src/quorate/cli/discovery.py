@@ -14,6 +14,8 @@ from typing import Annotated, Any
 import typer
 from rich.table import Table
 
+from quorate.base.env import Address
+from quorate.base.runtime import unblock_output
 from quorate.cli.access import Access, for_clients, for_servers
 from quorate.cli.console import Console
 from quorate.cli.envoy import FILES, LOGIN_VARIABLE, Bootstrap
@@ -22,9 +24,7 @@ from quorate.cli.envoy_reports import Reports
 from quorate.cli.fetch import PEERS_DEFAULT, PeersOption, ShareOption, parse_share
 from quorate.cli.output import echo
 from quorate.cli.programs import Envoy, Program
-from quorate.env import Address
 from quorate.kernel.errors import UsageError
-from quorate.runtime import unblock_output
 
 _Name = Annotated[str, typer.Argument(help="Name of the service.")]
 _Port = Annotated[int, typer.Option(help="Port of the program.", min=1, max=65_535)]
@@ -176,7 +176,7 @@ def sidecar(
     overdue: _Overdue = 10.0,
 ) -> None:
     """Run Envoy next to a local program: register it, pass requests to it, and balance the requests that it sends."""
-    from quorate.runtime import RealStreams
+    from quorate.base.runtime import RealStreams
     from quorate.services import health_check
 
     public, local = _address(listen, "--listen"), Address("127.0.0.1", port)
@@ -229,7 +229,7 @@ def _pairs(texts: list[str], form: str, start: str = "") -> dict[str, str]:
 
 
 def _address(text: str, option: str) -> Address:
-    from quorate.server import parse_address
+    from quorate.node.server import parse_address
 
     return parse_address(text, option)
 

@@ -17,8 +17,8 @@ from pathlib import Path
 from typing import Any, Final, TypeAlias
 from urllib.parse import urlsplit
 
+from quorate.base.env import Address
 from quorate.cli.envoy_entrance import KEYS_CLUSTER, Entrance
-from quorate.env import Address
 from quorate.kernel import hash_key
 from quorate.kernel.errors import UsageError
 
@@ -59,7 +59,7 @@ def _fixed_cluster(name: str, addresses: Sequence[Address]) -> Json:
 
 def _pem_source(path: str) -> Json:
     """Name a PEM file for Envoy. One that Envoy would misread is converted, and passed in an environment variable."""
-    from quorate.runtime import plain_pem
+    from quorate.base.runtime import plain_pem
 
     with suppress(OSError):  # the configuration may be printed for another machine
         if (plain := plain_pem(Path(path))) != Path(path).read_bytes().replace(b"\r\n", b"\n"):

@@ -126,7 +126,7 @@ class Reports(asyncio.Protocol):
 
     def _ask_for_address(self) -> str:
         """Return the Redis address of the leader, from the HTTP port of any node."""
-        from quorate.runtime import client_context
+        from quorate.base.runtime import client_context
 
         login, is_plain, problem = self._access.login, self._nodes.startswith("http://"), "no leader is known"
         files = (login["certificate"], login["key"], login["authority"])

@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
 
+from quorate.base.env import Address
 from quorate.cli.access import Access, for_servers
 from quorate.cli.output import echo
-from quorate.env import Address
 from quorate.kernel.errors import UsageError
 
 if TYPE_CHECKING:

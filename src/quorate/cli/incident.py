@@ -72,7 +72,7 @@ def incident(
 
 def _read_log(path: Path) -> Iterator[Any]:
     """Yield the last events of a log in text or JSON; ignore other lines."""
-    from quorate.doors.http import LogEvent
+    from quorate.node.doors.http import LogEvent
 
     with path.open("rb") as file:
         lines = TextIOWrapper(file, encoding_of(file.peek(4)), errors="replace")  # a crash may leave any bytes in a log

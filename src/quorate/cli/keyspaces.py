@@ -12,7 +12,7 @@ from quorate.kernel import BadText
 from quorate.kernel.errors import ConfigError, QuorateError, UsageError
 
 if TYPE_CHECKING:
-    from quorate.server import Keyspace
+    from quorate.node.server import Keyspace
 
 _MARGIN_S = 10.0
 """The answer may arrive this much later than the timeout of the repair."""
@@ -28,8 +28,8 @@ def check_keyspaces(
     ] = False,
 ) -> None:
     """Show the keyspaces of a configuration, and every reason why one is refused (exit status 1)."""
-    from quorate.process.config_file import parse_config
-    from quorate.server import design_of, keyspace_problems
+    from quorate.node.process.config_file import parse_config
+    from quorate.node.server import design_of, keyspace_problems
 
     try:
         console, config = Console(), parse_config(file)
@@ -119,7 +119,7 @@ def repair(
 
 def _addresses(access: Access) -> list[str]:
     """Return the Redis addresses of all members."""
-    from quorate.backups.joining import member_addresses
+    from quorate.node.backups.joining import member_addresses
 
     return list(member_addresses(access.ask(b"MEMBERS", timeout=KNOCK_TIMEOUT_S)).values())
 

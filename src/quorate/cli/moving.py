@@ -33,8 +33,8 @@ def store(
     port: Annotated[int, typer.Option(help="Without --config: the first Redis port.", min=1, max=65_000)] = 6380,
 ) -> None:
     """Create a cluster with all data of an embedded store: keyspaces, SQL databases, jobs and waiting runs."""
-    from quorate.backups.moving import move_store, read_keyspaces
-    from quorate.process.config_file import load_config
+    from quorate.node.backups.moving import move_store, read_keyspaces
+    from quorate.node.process.config_file import load_config
 
     if config and (nodes or keyspaces):
         raise UsageError("the files in --config decide the nodes and keyspaces; remove --nodes and --keyspaces")

@@ -6,7 +6,7 @@ from typing import Any, TypeAlias
 
 import msgspec
 
-from quorate.common.backend import NodeInfo, Problem
+from quorate.base.common.backend import NodeInfo, Problem
 
 # The reply of a node to QUORATE.STATUS.
 _Status: TypeAlias = dict[str, Any]
@@ -38,8 +38,8 @@ def _of_node(status: _Status) -> list[Problem]:
     if "problems" in status:
         return msgspec.convert(status["problems"], list[Problem])
     # A node before 0.5.0 sends only facts. They are judged here, by the code that a newer node runs itself.
-    from quorate.doors.http import Overview  # slow to import
-    from quorate.server.problems import problems_of
+    from quorate.node.doors.http import Overview  # slow to import
+    from quorate.node.server.problems import problems_of
 
     overview = Overview(msgspec.convert(status, NodeInfo), {}, time_ms=time.time_ns() // 1_000_000)
     return problems_of(overview, samples=(), queues={})

@@ -20,7 +20,7 @@ def prove(
     Inputs and stand-ins come from prove_shop.py next to shop.py. Exit status: 0 held, 1 refuted, 2 unknown, 3 error.
     """
     from quorate.lab import museum
-    from quorate.lab.prove import prove as run
+    from quorate.races import prove as run
 
     with museum.planted(museum.WITHOUT_EPOCHS if without_epochs else None):
         card = run(target, schedule=schedule, pairs=pairs)

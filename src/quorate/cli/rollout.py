@@ -15,8 +15,8 @@ from quorate.kernel import seconds
 from quorate.kernel.errors import QuorateError, Refused, Unreachable, UsageError
 
 if TYPE_CHECKING:
+    from quorate.base.env import Address
     from quorate.client import Rollout
-    from quorate.env import Address
 
 T = TypeVar("T")
 

@@ -118,10 +118,10 @@ def _campaign(options: "CampaignOptions") -> int:
 def _replay(options: "SimOptions", *, trace: bool, schedule: Path | None, save: Path | None, shrunk: int) -> int:
     import msgspec
 
+    from quorate.base.runtime import read_text
     from quorate.kernel import SECOND
     from quorate.kernel.errors import UsageError
     from quorate.lab.campaigns import print_failure, run_one, schedule_lines
-    from quorate.runtime import read_text
     from quorate.sim import FaultSchedule
 
     check_paths(save)

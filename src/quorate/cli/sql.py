@@ -143,7 +143,7 @@ def _run_on_database(open_: "Opener", dialect: str | None, script: str | None, n
 def _run(
     connection: "Connection | Shell", title: str, script: str | None, show: _Show, make: Callable[[str], "Script"]
 ) -> None:
-    from quorate.runtime import STANDARD_INPUT, input_lines
+    from quorate.base.runtime import STANDARD_INPUT, input_lines
 
     if script is not None:
         name, lines = _ARGUMENT, decode_lines([os.fsencode(script)], _ARGUMENT, keeps_ends=True)
@@ -182,8 +182,8 @@ def _printer(notation: str) -> _Show:
 
 
 def _converse(connection: "Connection | Shell", keyspace: str, show: _Show) -> None:
+    from quorate.base.sqlcore import SQLITE, split_script
     from quorate.sql import Error, Shell
-    from quorate.sqlcore import SQLITE, split_script
 
     rules = connection._rules if isinstance(connection, Shell) else SQLITE
     for statement in filter(str.strip, split_script(_prompt(keyspace), rules)):

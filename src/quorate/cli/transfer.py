@@ -16,7 +16,7 @@ from quorate.cli.output import echo
 from quorate.kernel.errors import UsageError
 
 if TYPE_CHECKING:
-    from quorate import transfer
+    from quorate.node import transfer
 
 _Etcd = Annotated[
     str,
@@ -27,7 +27,7 @@ _EtcdPassword = Annotated[str, typer.Option(help="Password of the user in --etcd
 
 @contextlib.contextmanager
 def _reporting(after_interruption: str) -> Iterator["transfer.Report"]:
-    from quorate import transfer
+    from quorate.node import transfer
 
     with contextlib.closing(transfer.new_report(echo, partial(echo, err=True))) as report:
         try:
@@ -82,8 +82,8 @@ def import_(
     backup_key: BackupKey = "",
 ) -> None:
     """Copy keys from Redis, Valkey, etcd or a file, and verify the result (exit status 1: keys were left out)."""
-    from quorate import transfer
-    from quorate.runtime import unblock_output
+    from quorate.base.runtime import unblock_output
+    from quorate.node import transfer
 
     if follow:
         unblock_output()
@@ -108,7 +108,7 @@ def export(
     backup_key: BackupKey = "",
 ) -> None:
     """Write all keys to an RDB file for Redis, or as JSON lines (exit status 1: keys were left out)."""
-    from quorate import transfer
+    from quorate.node import transfer
 
     check_paths(file)
     chosen = format_ or file.suffix[1:].lower()

@@ -44,9 +44,9 @@ def check(
 
 
 def _read_trust(file: Path) -> "Trust":
+    from quorate.base.runtime import read_text
+    from quorate.node.server import naming_lines, parse_toml
     from quorate.protocols.scp import Trust
-    from quorate.runtime import read_text
-    from quorate.server import naming_lines, parse_toml
 
     text = read_text(file)
     rules = parse_toml(text, str(file))

@@ -17,7 +17,7 @@ trail = typer.Typer(no_args_is_help=True, help="Check the trail of security even
 
 
 def _read_password() -> bytes:
-    from quorate.runtime import input_lines
+    from quorate.base.runtime import input_lines
 
     if sys.stdin.isatty():
         text: str = typer.prompt("New password", hide_input=True, confirmation_prompt=True)
@@ -30,7 +30,7 @@ def _read_password() -> bytes:
 
 def _warn_of_overrides(access: Access, subcommand: bytes, name: str) -> None:
     """Name the nodes whose files define a user. They refuse even a command that would change nothing."""
-    from quorate.doors.access import DEFINED_IN_FILE
+    from quorate.node.doors.access import DEFINED_IN_FILE
 
     for address in access.at.split(","):
         try:
@@ -87,7 +87,7 @@ def delete(name: str, access: Access) -> None:
 @app.command("hash")
 def print_hash() -> None:
     """Read a password from standard input, and print its hash for a configuration file."""
-    from quorate.doors.access import hash_password
+    from quorate.node.doors.access import hash_password
 
     echo(hash_password(_read_password(), secrets.token_bytes(16)))
 
@@ -107,7 +107,7 @@ def verify(
     head: Annotated[str, typer.Option(help="An earlier result of `quorate security trail head` for this node.")] = "",
 ) -> None:
     """Check that no record was changed or removed (exit status 1: one was)."""
-    from quorate.doors.access import verify_trail
+    from quorate.node.doors.access import verify_trail
 
     paths = sorted((directory / "trail" if (directory / "trail").is_dir() else directory).glob("[0-9]" * 12))
     if not paths:

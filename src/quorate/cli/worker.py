@@ -31,7 +31,7 @@ def worker(
     ] = None,
 ) -> None:
     """Run the queue workers, workflows, schedules, consumers and actors of an application."""
-    from quorate.runtime import unblock_output
+    from quorate.base.runtime import unblock_output
     from quorate.workers.supervisor import WorkerOptions, run_workers
 
     unblock_output()

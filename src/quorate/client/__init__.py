@@ -1,5 +1,8 @@
 """The Python API of the store, and the executors that carry its commands."""
 
+from quorate.base.common.key_positions import operation_name
+from quorate.base.common.range_indexes import Catalog, Indexer, Term, entry_of, entry_span
+from quorate.base.common.range_messages import MoveStatus
 from quorate.client import signatures
 from quorate.client.audit import AuditLog
 from quorate.client.binding import abandon, fork_count
@@ -25,9 +28,6 @@ from quorate.client.transaction import SqlConnection, Transaction, add_command
 from quorate.client.values import Key, Value, encode_value, to_bytes, value_reader
 from quorate.client.watch import Watch
 from quorate.client.wire import NO_REPLY, Connection, encode_request, new_reader
-from quorate.common.key_positions import operation_name
-from quorate.common.range_indexes import Catalog, Indexer, Term, entry_of, entry_span
-from quorate.common.range_messages import MoveStatus
 from quorate.kernel.deprecation import keep_old_names
 
 __all__ = [

@@ -9,7 +9,7 @@ from quorate.kernel import TimeSpan, parse_span, seconds
 from quorate.kernel.errors import Unreachable
 
 if TYPE_CHECKING:
-    from quorate.common.audit import AuditRecord, Proof
+    from quorate.base.common.audit import AuditRecord, Proof
 
 
 class AuditLog:
@@ -25,7 +25,7 @@ class AuditLog:
 
     async def records(self, first: int = 1) -> AsyncIterator["AuditRecord"]:
         """Yield the records from a number to the end of the log."""
-        from quorate.common.audit import AuditRecord
+        from quorate.base.common.audit import AuditRecord
 
         while rows := await self._executor.send([b"QUORATE.RECORDS", b"%d" % first], is_write=False):
             for row in rows:
@@ -34,7 +34,7 @@ class AuditLog:
 
     async def prove(self, number: int, *, timeout: TimeSpan = 10.0) -> "Proof":
         """Return the proof of a record. For a new one, wait up to `timeout` until a quorum has signed."""
-        from quorate.common.audit import Proof
+        from quorate.base.common.audit import Proof
 
         clock, timeout = self._executor.env.clock, parse_span(timeout, "timeout")
         deadline = clock.now() + seconds(timeout)

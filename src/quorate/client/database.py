@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Itera
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
+from quorate.base.common.commands import Command, transaction
 from quorate.client import signatures
 from quorate.client.audit import AuditLog
 from quorate.client.combiner import Combiner
@@ -22,7 +23,6 @@ from quorate.client.ranges.transaction import RangeTransaction
 from quorate.client.transaction import Transaction, read_each, to_command
 from quorate.client.values import Key, Value, check_limit, to_bytes, to_names
 from quorate.client.watch import Watch
-from quorate.common.commands import Command, transaction
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import (
     Conflict,

@@ -13,8 +13,8 @@ from collections.abc import Generator, Sequence
 from contextvars import ContextVar
 from typing import Any, Final, NamedTuple, Protocol
 
+from quorate.base.env import Address
 from quorate.client.wire import Connection
-from quorate.env import Address
 
 
 class Route(NamedTuple):

@@ -6,8 +6,8 @@ from typing import Any, Literal, Protocol
 
 import msgspec
 
-from quorate.common.limits import ARGUMENT_BYTES_MAX, Limits
-from quorate.env import Env
+from quorate.base.common.limits import ARGUMENT_BYTES_MAX, Limits
+from quorate.base.env import Env
 from quorate.kernel.errors import TooLarge
 
 Consistency = Literal["linearizable", "local"]

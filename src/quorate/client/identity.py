@@ -8,7 +8,7 @@ restored from a backup: an operator has chosen that, and its revisions and fenci
 import logging
 from typing import Any
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel.errors import ConnectionLost, IndefiniteError, QuorateError, Unreachable
 
 log = logging.getLogger("quorate.client")

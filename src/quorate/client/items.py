@@ -3,9 +3,9 @@
 from collections.abc import AsyncIterator
 from typing import TYPE_CHECKING, Final, Generic, NamedTuple, TypeVar
 
+from quorate.base.common.keys import prefix_end
 from quorate.client.executor import Executor
 from quorate.client.values import Key, to_bytes
-from quorate.common.keys import prefix_end
 from quorate.kernel.errors import TooLarge
 
 if TYPE_CHECKING:

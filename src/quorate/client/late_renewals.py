@@ -1,4 +1,4 @@
-"""Sends QUORATE.KEEP for leases whose renewal is late; see `server/early_renewals.py`.
+"""Sends QUORATE.KEEP for leases whose renewal is late; see `node/server/early_renewals.py`.
 
 It needs a connection of its own, because the usual one waits for that renewal. One request carries many leases.
 """

@@ -6,19 +6,19 @@ from typing import Any
 
 import msgspec
 
-from quorate.client.binding import Binding, abandon
-from quorate.client.executor import Consistency, KeyChange, check_lengths
-from quorate.client.tracing import is_tracing, request_span
-from quorate.common import subscriptions
-from quorate.common.backend import Backend, Change, KeyWatcher, keyspace_reply
-from quorate.common.caller import Answer
-from quorate.common.commands import Command
-from quorate.common.key_positions import operation_name
-from quorate.common.reply import (
+from quorate.base.common import subscriptions
+from quorate.base.common.backend import Backend, Change, KeyWatcher, keyspace_reply
+from quorate.base.common.caller import Answer
+from quorate.base.common.commands import Command
+from quorate.base.common.key_positions import operation_name
+from quorate.base.common.reply import (
     ReplyError,
     plain,
 )
-from quorate.env import Env, Tracer, error_type
+from quorate.base.env import Env, Tracer, error_type
+from quorate.client.binding import Binding, abandon
+from quorate.client.executor import Consistency, KeyChange, check_lengths
+from quorate.client.tracing import is_tracing, request_span
 from quorate.kernel.deprecation import old_code
 from quorate.kernel.errors import NotLeader, from_code
 

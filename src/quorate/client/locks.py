@@ -13,14 +13,14 @@ from collections.abc import Iterator
 from types import TracebackType
 from typing import Final, Protocol
 
+from quorate.base.common.commands import Hold
+from quorate.base.common.keys import GRANTED_PREFIX
+from quorate.base.env import Clock, restarted
 from quorate.client.binding import fork_count
 from quorate.client.combiner import Combination, Combiner
 from quorate.client.executor import Executor
 from quorate.client.lock_cycles import enclosing_blocks, find_cycle, set_enclosing_blocks
 from quorate.client.watch import Watch
-from quorate.common.commands import Hold
-from quorate.common.keys import GRANTED_PREFIX
-from quorate.env import Clock, restarted
 from quorate.kernel import SECOND, TimeSpan, parse_span
 from quorate.kernel.errors import Conflict, ConnectionLost, LeaseLost, LockCycle, QuorateError, UsageError
 

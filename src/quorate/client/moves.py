@@ -6,8 +6,8 @@ from typing import Final
 
 import msgspec
 
+from quorate.base.common.range_messages import MoveStatus
 from quorate.client.database import Database
-from quorate.common.range_messages import MoveStatus
 from quorate.kernel import seconds
 from quorate.kernel.errors import Conflict, IndefiniteError, NotLeader, Overloaded, Unreachable
 

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Final
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel.errors import ConnectionLost, QuorateError, Unreachable
 
 log = logging.getLogger("quorate.client")

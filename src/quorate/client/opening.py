@@ -3,8 +3,8 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 
+from quorate.base.env import ConnectionAttempt, Step, Streams
 from quorate.client.wire import Connection
-from quorate.env import ConnectionAttempt, Step, Streams
 from quorate.kernel import SECOND, Duration
 from quorate.kernel.errors import QuorateError, Unreachable
 

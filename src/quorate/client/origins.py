@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from quorate import payloads
+from quorate.base import payloads
 from quorate.client.values import Value, ValueReader, encode_value, value_reader
 from quorate.kernel.errors import BadPayload, UsageError, WrongType
 

@@ -17,6 +17,12 @@ from typing import Any
 
 import msgspec
 
+from quorate.base.common import limits as store_limits
+from quorate.base.common.key_positions import routing_keys
+from quorate.base.common.options import WRAPPERS, unwrap
+from quorate.base.common.reply import RESERVED, ReplyError
+from quorate.base.common.slots import place_of
+from quorate.base.env import Address, Env, restarted
 from quorate.client.binding import Binding, abandon
 from quorate.client.direct import Route, direct_connection, to_loop
 from quorate.client.executor import Consistency, KeyChange, check_lengths
@@ -27,12 +33,6 @@ from quorate.client.slow_nodes import SLOW, SlowNodeWatch
 from quorate.client.tracing import is_tracing
 from quorate.client.watch_connection import WatchConnection
 from quorate.client.wire import Connection, hello
-from quorate.common import limits as store_limits
-from quorate.common.key_positions import routing_keys
-from quorate.common.options import WRAPPERS, unwrap
-from quorate.common.reply import RESERVED, ReplyError
-from quorate.common.slots import place_of
-from quorate.env import Address, Env, restarted
 from quorate.kernel import Duration, Instant, seconds
 from quorate.kernel.errors import (
     Conflict,

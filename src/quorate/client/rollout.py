@@ -11,9 +11,9 @@ from typing import Any, Final
 
 import msgspec
 
+from quorate.base.common.backend import NodeInfo
+from quorate.base.env import Address
 from quorate.client.remote import RemoteExecutor, to_address
-from quorate.common.backend import NodeInfo
-from quorate.env import Address
 from quorate.kernel import SECOND, Duration, Instant
 from quorate.kernel.errors import QuorateError, Refused, UsageError
 

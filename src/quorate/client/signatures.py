@@ -6,9 +6,9 @@ The decorators change nothing at run time. They spare each method three overload
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from typing import Any, Concatenate, ParamSpec, Protocol, TypeAlias, TypeVar, cast, overload
 
+from quorate.base.common.range_indexes import Term
 from quorate.client.items import Item, Siblings, Versioned
 from quorate.client.values import Key
-from quorate.common.range_indexes import Term
 
 P = ParamSpec("P")
 T = TypeVar("T")

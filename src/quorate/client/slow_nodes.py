@@ -11,8 +11,8 @@ import math
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
+from quorate.base.env import Address, Clock
 from quorate.client.wire import Connection
-from quorate.env import Address, Clock
 from quorate.kernel import milliseconds, seconds
 from quorate.kernel.errors import IndefiniteError, QuorateError, Unreachable
 

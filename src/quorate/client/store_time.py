@@ -2,8 +2,8 @@
 
 from typing import Final
 
+from quorate.base.common.keys import cleanup_marker
 from quorate.client.database import Database
-from quorate.common.keys import cleanup_marker
 
 _TTL_MS: Final = 60_000
 

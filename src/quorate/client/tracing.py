@@ -8,8 +8,8 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from quorate.common.key_positions import operation_name
-from quorate.env import Address, TraceContext
+from quorate.base.common.key_positions import operation_name
+from quorate.base.env import Address, TraceContext
 
 
 def is_tracing() -> bool:

@@ -7,6 +7,10 @@ from dataclasses import dataclass, field
 from types import TracebackType
 from typing import Any, Protocol, Self, cast, runtime_checkable
 
+from quorate.base.common.commands import PHANTOM_FOUND, Command, phantom_check, transaction
+from quorate.base.common.range_indexes import Term
+from quorate.base.common.range_messages import KEY_COUNT_MAX
+from quorate.base.common.reply import NilArray
 from quorate.client import signatures
 from quorate.client.direct import to_loop
 from quorate.client.executor import Consistency, Executor
@@ -17,10 +21,6 @@ from quorate.client.origins import Origins
 from quorate.client.ranges.keyspace import RangeKeyspace
 from quorate.client.ranges.transaction import Owner, RangeTransaction, owner_of
 from quorate.client.values import Key, Value, check_limit, to_bytes, to_names
-from quorate.common.commands import PHANTOM_FOUND, Command, phantom_check, transaction
-from quorate.common.range_indexes import Term
-from quorate.common.range_messages import KEY_COUNT_MAX
-from quorate.common.reply import NilArray
 from quorate.kernel import TimeSpan
 from quorate.kernel.errors import Conflict, Refused, TooLarge, UsageError, WrongType
 

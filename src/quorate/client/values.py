@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Protocol, TypeAlias
 
 import msgspec
 
-from quorate import payloads
+from quorate.base import payloads
 from quorate.kernel.errors import BadPayload, UsageError
 
 if TYPE_CHECKING:

@@ -5,9 +5,9 @@ import contextlib
 from collections.abc import Callable
 from typing import Any, Final, TypeAlias
 
+from quorate.base.env import restarted
 from quorate.client.executor import KeyChange
 from quorate.client.wire import Connection
-from quorate.env import restarted
 from quorate.kernel.errors import ConnectionLost, QuorateError
 
 Listener: TypeAlias = Callable[[KeyChange | None], None]

@@ -8,9 +8,9 @@ from typing import Any, Final, cast
 
 import hiredis
 
+from quorate.base.env import Address, Streams
 from quorate.client.identity import cluster_id_in
 from quorate.client.tracing import request_span
-from quorate.env import Address, Streams
 from quorate.kernel.deprecation import warn_deprecated
 from quorate.kernel.errors import ConnectionLost, QuorateError, Refused, TimedOut, Unreachable, from_code
 

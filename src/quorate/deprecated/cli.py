@@ -78,7 +78,7 @@ def _parts(parts: Annotated[list[str] | None, typer.Argument(help=f"{', '.join(_
 
 def _run_benchmark(name: str, *args: str) -> None:
     """Run the benchmarks that come with the package, and not a package of that name in the current directory."""
-    from quorate.runtime import shared_files
+    from quorate.base.runtime import shared_files
 
     _warn(f"quorate bench {name}", f"python -m benchmarks {name} in a checkout")
     path = os.pathsep.join(filter(None, [str(shared_files()), os.environ.get("PYTHONPATH")]))

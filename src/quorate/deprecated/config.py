@@ -7,8 +7,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate import store
-from quorate.server import Config, Limits
+from quorate.node import store
+from quorate.node.server import Config, Limits
 
 log = logging.getLogger("quorate.config")
 

@@ -12,6 +12,7 @@ Limits      One request in flight per server; a later one replaces it, and its a
 from collections import Counter
 from collections.abc import Sequence
 
+from quorate.base.env import Address, Endpoint, Env, Timer
 from quorate.clocks import (
     DRIFT_PPM,
     BadExchange,
@@ -26,7 +27,6 @@ from quorate.clocks import (
     to_ntp,
     to_short_format,
 )
-from quorate.env import Address, Endpoint, Env, Timer
 from quorate.kernel import Duration, Instant, Undecodable, errors, seconds
 
 # A server that is not synchronised says so by stratum 0 or 16 and more.

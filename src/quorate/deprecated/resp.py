@@ -2,13 +2,13 @@
 
 from functools import partial
 
-from quorate.doors.resp import RespServer
-from quorate.doors.resp.connection import Connection
-from quorate.doors.resp.parser import Request
-from quorate.doors.resp.shared import SharedState
-from quorate.doors.resp.waiters import Waiter
-from quorate.server import Limits
-from quorate.store import Command, ReplyError, find, keys_of, leaderless, transaction_parts
+from quorate.node.doors.resp import RespServer
+from quorate.node.doors.resp.connection import Connection
+from quorate.node.doors.resp.parser import Request
+from quorate.node.doors.resp.shared import SharedState
+from quorate.node.doors.resp.waiters import Waiter
+from quorate.node.server import Limits
+from quorate.node.store import Command, ReplyError, find, keys_of, leaderless, transaction_parts
 
 _STORE_VALUES = (b"QUORATE.PUT", leaderless.DO)
 """Of Quorate's own commands, only these existed then. The arguments of the others are records and not values."""

@@ -2,12 +2,12 @@
 
 from typing import TYPE_CHECKING, Any
 
-from quorate.env import Env
+from quorate.base.env import Env
 from quorate.kernel.deprecation import warn_deprecated
-from quorate.store import Change, Command, KeyValueStore, MemoryBase, named_keys, prefix_end
+from quorate.node.store import Change, Command, KeyValueStore, MemoryBase, named_keys, prefix_end
 
 if TYPE_CHECKING:
-    from quorate.common.backend import ChangeKind
+    from quorate.base.common.backend import ChangeKind
 
 
 def end_of_prefix(prefix: bytes) -> bytes:

@@ -3,7 +3,7 @@
 import contextlib
 
 from quorate.api import SyncDatabase
-from quorate.common import queue_messages
+from quorate.base.common import queue_messages
 from quorate.kernel.errors import Denied
 from quorate.services import Client
 

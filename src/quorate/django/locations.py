@@ -21,8 +21,8 @@ from django.db.backends.base.creation import TEST_DATABASE_PREFIX
 from django.db.utils import load_backend
 
 from quorate.api import CONNECTION_OPTIONS, SyncDatabase
+from quorate.base.common.slots import place_of
 from quorate.client import Database
-from quorate.common.slots import place_of
 from quorate.django import internals
 from quorate.django.leftovers import remove_work
 from quorate.django.shared_store import address_of

@@ -141,7 +141,7 @@ async def _serve(directory: Path, start: int) -> None:
 def _main() -> None:
     if os.fork():  # the store is not a child of its first user, which may end long before it
         os._exit(0)
-    from quorate.runtime import new_loop
+    from quorate.base.runtime import new_loop
 
     try:
         with asyncio.Runner(loop_factory=new_loop) as runner:

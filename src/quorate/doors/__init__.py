@@ -1,4 +1,3 @@
-"""Protocol servers of a node: Redis (RESP) and HTTP."""
+"""The earlier path of `quorate.node.doors`, for type checkers and editors. `moved.py` serves the import."""
 
-from quorate.doors.http import HttpConfig, HttpServer
-from quorate.doors.resp import RespConfig, RespServer
+from quorate.node.doors import *  # noqa: F403

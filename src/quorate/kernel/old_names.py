@@ -12,13 +12,13 @@ _NTP: Final = "the time service of the operating system, and quorate.clocks.Time
 OLD_NAMES: Final = {
     "quorate.kernel": {"BadPayload": ("kernel:BadContent", "")},
     "quorate.placement": {"to_svg": ("deprecated.parts:to_svg", "quorate.lab.compare.placement_svg")},
-    "quorate.store": {
-        "available": ("store.leaderless:", ""),
-        "transaction_keys": ("deprecated.store:transaction_keys", "quorate.store.named_keys"),
+    "quorate.node.store": {
+        "available": ("node.store.leaderless:", ""),
+        "transaction_keys": ("deprecated.store:transaction_keys", "quorate.node.store.named_keys"),
     },
     "quorate.client": {
-        **_moved("store", "SLOT_COUNT named_keys place_of slot_of"),
-        "end_of_prefix": ("deprecated.store:end_of_prefix", "quorate.store.prefix_end"),
+        **_moved("node.store", "SLOT_COUNT named_keys place_of slot_of"),
+        "end_of_prefix": ("deprecated.store:end_of_prefix", "quorate.node.store.prefix_end"),
     },
     "quorate.services": {
         "NTPClient": ("deprecated.ntp:NTPClient", _NTP),
@@ -54,28 +54,30 @@ OLD_NAMES: Final = {
 """Package → old name → its target, and the replacement if that is not the target."""
 
 MOVED_NAMES: Final = {
-    "quorate.doors.http": _moved("server.console.application", "Application"),
+    "quorate.node.doors.http": _moved("node.server.console.application", "Application"),
     "quorate.api": {
-        **_moved("backups.backup", "restore_snapshot save_snapshot"),
-        **_moved("backups.joining", "join_snapshots member_addresses"),
-        **_moved("backups.moving", "move_store read_keyspaces"),
-        **_moved("backups.online_backup", "create_backup_sync create_backup"),
-        **_moved("backups.range_backup", "restore_backup_sync save_backup_sync restore_backup save_backup"),
-        **_moved("process.config_file", "load_config parse_config"),
-        **_moved("process.local_configs", "write_local_configs"),
-        **_moved("process.maintenance", "examine"),
-        **_moved("process.provisioning", "rewrite_for_restore write_cluster write_next_node"),
-        **_moved("process.running", "run_local_cluster run_node serve_real"),
-        **_moved("runtime.encryption", "KeyRing add_key decrypt_file decrypted encrypting"),
+        **_moved("node.backups.backup", "restore_snapshot save_snapshot"),
+        **_moved("node.backups.joining", "join_snapshots member_addresses"),
+        **_moved("node.backups.moving", "move_store read_keyspaces"),
+        **_moved("node.backups.online_backup", "create_backup_sync create_backup"),
+        **_moved("node.backups.range_backup", "restore_backup_sync save_backup_sync restore_backup save_backup"),
+        **_moved("node.process.config_file", "load_config parse_config"),
+        **_moved("node.process.local_configs", "write_local_configs"),
+        **_moved("node.process.maintenance", "examine"),
+        **_moved("node.process.provisioning", "rewrite_for_restore write_cluster write_next_node"),
+        **_moved("node.process.running", "run_local_cluster run_node serve_real"),
+        **_moved("base.runtime.encryption", "KeyRing add_key decrypt_file decrypted encrypting"),
         **_moved("workers.app", "App"),
         **_moved("workers.declared", "AppQueue AppStream"),
         **_moved("workers.skipping", "SkippingDatabase SyncSkippingDatabase open_skipping open_skipping_sync"),
         **_moved("workers.supervisor", "WorkerOptions run_workers"),
     },
-    "quorate.store.backend": _moved("common.backend", "Backend KeyspaceInfo PeerInfo keyspace_reply"),
-    "quorate.store.command": _moved("common.commands", "needs_format"),
-    "quorate.store.commands.stream_arguments": _moved("common.stream_reads", "StreamRead read_keys stream_read"),
-    "quorate.store.commands.transactions": _moved("common.commands", "Hold transaction transaction_body"),
+    "quorate.node.store.backend": _moved("base.common.backend", "Backend KeyspaceInfo PeerInfo keyspace_reply"),
+    "quorate.node.store.command": _moved("base.common.commands", "needs_format"),
+    "quorate.node.store.commands.stream_arguments": _moved(
+        "base.common.stream_reads", "StreamRead read_keys stream_read"
+    ),
+    "quorate.node.store.commands.transactions": _moved("base.common.commands", "Hold transaction transaction_body"),
     "quorate.sql.alchemy.older.asynchronous": _moved("sql.alchemy.older.dialect", "AsyncDialect"),
 }
 """The same for names that work without a warning."""
@@ -88,13 +90,13 @@ OLD_MEMBERS: Final = {
         "TreeWalk.wanted": ("method", "deprecated.parts:wanted", "pending"),
     },
     "quorate.check": {"History.__len__": ("method", "deprecated.parts:history_length", "")},
-    "quorate.store": {
+    "quorate.node.store": {
         "KeyValueStore.dirty_count": ("property", "deprecated.store:dirty_count", "the sizes of spaces[db].dirty"),
         "KeyValueStore.note_change": ("method", "deprecated.store:note_change", "on_change(Change(…))"),
-        "Watch.is_unchanged": ("method", "store.commands.transactions:is_unchanged", ""),
+        "Watch.is_unchanged": ("method", "node.store.commands.transactions:is_unchanged", ""),
         "MemoryBase.replace": ("method", "deprecated.store:replace", "MemoryBase(meta, pairs) or restore"),
     },
-    "quorate.doors.resp": {
+    "quorate.node.doors.resp": {
         "RespServer.needs_password": ("property", "deprecated.resp:needs_password", "users.anonymous() is None"),
         "RespServer.output_limit": ("method", "deprecated.resp:output_limit", "config.client_bytes_max"),
         "RespServer.wake_soon": ("method", "deprecated.resp:wake_soon", "blocking.look_at_all"),

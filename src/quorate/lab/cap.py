@@ -16,8 +16,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple
 
+from quorate.base.env import Address
 from quorate.check import Verdict, check
-from quorate.env import Address
 from quorate.kernel import NodeId, errors
 from quorate.lab.load import Intent, Recorder, Worker
 from quorate.lab.processes import Links

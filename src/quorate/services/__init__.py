@@ -9,8 +9,8 @@ from quorate.kernel import maybe_defer_imports
 from quorate.kernel.deprecation import keep_old_names
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
-    from quorate.common.instances import Instance, check_label
-    from quorate.payloads import decode_for_display
+    from quorate.base.common.instances import Instance, check_label
+    from quorate.base.payloads import decode_for_display
     from quorate.services import backlog, objects, wide_rows, workflows
     from quorate.services.actors.actor import Actor, CallCycle
     from quorate.services.barriers import Barrier as Barrier

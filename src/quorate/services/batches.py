@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterable, Iterable
 from typing import Any, Self
 
-from quorate.common import queue_messages
+from quorate.base.common import queue_messages
 from quorate.kernel.errors import QuorateError, TooLarge, UsageError
 from quorate.services.objects.payloads import encode_large
 from quorate.services.values import PAYLOAD_BYTES_MAX

@@ -22,8 +22,8 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 import msgspec
 
+from quorate.base.env import restarted
 from quorate.client import Database, Item, Transaction, Value, back_off, signatures
-from quorate.env import restarted
 from quorate.kernel.errors import Conflict, IndefiniteError, OperationError, QuorateError, UsageError
 from quorate.placement import Placement, Rendezvous
 from quorate.services.telemetry import observe

@@ -8,10 +8,10 @@ from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
+from quorate.base.env import restarted
+from quorate.base.payloads import UnknownFields, shape_of
 from quorate.client import Database, back_off
-from quorate.env import restarted
 from quorate.kernel.errors import BadPayload, Conflict, OperationError, UsageError
-from quorate.payloads import UnknownFields, shape_of
 from quorate.services.running import RETRY_S
 from quorate.services.telemetry import observe
 from quorate.services.values import check_name, decode, encode

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.common import queue_messages as messages
+from quorate.base.common import queue_messages as messages
 from quorate.kernel.errors import QuorateError
 from quorate.services.queues.job import Job
 from quorate.services.queues.lookup import StoredQueue, _digest

@@ -1,4 +1,4 @@
-"""Rate limits that all clients of a cluster share; see `store/commands/throttle.py`."""
+"""Rate limits that all clients of a cluster share; see `node/store/commands/throttle.py`."""
 
 import asyncio
 import math

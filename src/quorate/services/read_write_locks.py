@@ -12,10 +12,10 @@ import asyncio
 import contextlib
 from typing import Final
 
+from quorate.base.common.commands import Command, Hold, transaction
+from quorate.base.common.slots import slot_of
 from quorate.client import Database, Lock
 from quorate.client.lock_cycles import WAIT_PREFIX
-from quorate.common.commands import Command, Hold, transaction
-from quorate.common.slots import slot_of
 from quorate.kernel import TimeSpan
 from quorate.kernel.errors import ConnectionLost, DiskFull, Fenced, Refused
 

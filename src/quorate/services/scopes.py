@@ -10,7 +10,7 @@ import itertools
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
-from quorate.common.slots import slot_of
+from quorate.base.common.slots import slot_of
 
 _KINDS: Final = ("workflow.", "schedule.")
 

@@ -7,10 +7,10 @@ from typing import NamedTuple
 
 import msgspec
 
+from quorate.base.common.commands import needs_format
+from quorate.base.sqlcore import Head, Layout, database_sizes, decode, messages
 from quorate.client import Database
-from quorate.common.commands import needs_format
 from quorate.kernel.errors import Denied, Refused, UsageError
-from quorate.sqlcore import Head, Layout, database_sizes, decode, messages
 
 
 class ListedDatabase(NamedTuple):

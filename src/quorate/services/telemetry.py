@@ -7,8 +7,8 @@ import sys
 from collections.abc import Iterator
 from typing import Any, Final
 
+from quorate.base.env import TraceContext
 from quorate.client import program_span, to_span_context
-from quorate.env import TraceContext
 
 _NOTHING: Final = contextlib.nullcontext()
 _BUCKETS_S: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 60, 600)

@@ -2,9 +2,9 @@
 
 from typing import Final, TypeAlias
 
+from quorate.base.payloads import PAYLOAD_BYTES_MAX, check_type, decode, encode
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import UsageError
-from quorate.payloads import PAYLOAD_BYTES_MAX, check_type, decode, encode
 
 __all__ = [
     "NAME_BYTES_MAX",

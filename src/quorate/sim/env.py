@@ -5,7 +5,7 @@ import errno
 import ssl
 from collections.abc import Callable
 
-from quorate.env import Address, Endpoint, Env, File, Listener, Timer
+from quorate.base.env import Address, Endpoint, Env, File, Listener, Timer
 from quorate.kernel import Duration, Instant
 from quorate.sim.datagrams import DATAGRAM_BYTES_MAX
 from quorate.sim.disk import Inode

@@ -10,7 +10,7 @@ from contextvars import Context
 from functools import partial
 from typing import Any, Final
 
-from quorate.env import Env
+from quorate.base.env import Env
 from quorate.kernel import Duration, NodeId
 from quorate.kernel.errors import UsageError
 from quorate.kernel.processes import State

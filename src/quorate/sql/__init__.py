@@ -1,7 +1,7 @@
 """SQL through PEP 249 (DB-API): `open` for whole SQLite databases, `connect` for tables in a keyspace in ranges."""
 
-from quorate.common import sql_errors as errors  # the module was here in earlier releases
-from quorate.common.sql_errors import (
+from quorate.base.common import sql_errors as errors  # the module was here in earlier releases
+from quorate.base.common.sql_errors import (
     CommitUnknown,
     DatabaseError,
     DataError,

@@ -7,8 +7,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
+from quorate.base.runtime import read_lines
 from quorate.kernel.errors import UsageError
-from quorate.runtime import read_lines
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 
 _Row = tuple[int, list[str]]

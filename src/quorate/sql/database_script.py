@@ -4,10 +4,10 @@ import sqlite3
 from collections.abc import Callable
 from typing import Any, cast
 
-from quorate.common.sql_errors import CommitUnknown, DatabaseError, ProgrammingError
+from quorate.base.common.sql_errors import CommitUnknown, DatabaseError, ProgrammingError
+from quorate.base.sqlcore import lex
 from quorate.sql import dbapi
 from quorate.sql.script import Script
-from quorate.sqlcore import lex
 
 
 def reported(error: sqlite3.Error) -> DatabaseError:

@@ -11,11 +11,11 @@ from typing import Final
 
 import apsw
 
-from quorate.common.sql_errors import OperationalError
+from quorate.base.common.sql_errors import OperationalError
+from quorate.base.sqlcore import formats
 from quorate.kernel.errors import UsageError
 from quorate.kernel.file_kinds import describe_binary
 from quorate.sql import dbapi
-from quorate.sqlcore import formats
 
 Progress = Callable[[int, int], object]
 """Gets the number of bytes that are copied, and their total."""

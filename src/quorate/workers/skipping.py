@@ -18,10 +18,10 @@ from typing import Any, Final
 from quorate.api.asynchronous import Member, open_member
 from quorate.api.blocking.bridge import blocking
 from quorate.api.blocking.database import SyncDatabase
+from quorate.base.runtime import RealClock
 from quorate.client import LocalExecutor
 from quorate.kernel import MILLISECOND, SECOND
 from quorate.kernel.errors import UsageError
-from quorate.runtime import RealClock
 from quorate.services import Consumer, Span, Worker, running_job, to_seconds
 from quorate.workers.app import App
 from quorate.workers.forwarding import call_on

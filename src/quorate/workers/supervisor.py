@@ -22,8 +22,8 @@ from typing import Any, Final
 import msgspec
 
 from quorate.api.asynchronous import connect
+from quorate.base.runtime import kill_children, new_process_mark, report_ready
 from quorate.kernel.errors import QuorateError, UsageError, from_code
-from quorate.runtime import kill_children, new_process_mark, report_ready
 from quorate.services import backlog
 from quorate.workers.freezes import DUMP_SIGNAL, BoardReader, store_hangs
 from quorate.workers.reloading import SourceFiles

@@ -19,8 +19,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.kernel.errors import QuorateError, Unreachable, UsageError
-from quorate.runtime import (
+from quorate.base.runtime import (
     drain_output,
     has_green_threads,
     keep_from_children,
@@ -30,6 +29,7 @@ from quorate.runtime import (
     separate_children,
     unblock_output,
 )
+from quorate.kernel.errors import QuorateError, Unreachable, UsageError
 from quorate.services import Client, attempts, backlog, tickets
 from quorate.workers.app import App
 from quorate.workers.default_log import log_by_default

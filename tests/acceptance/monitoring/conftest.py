@@ -6,7 +6,7 @@ from functools import partial
 import httpx
 import pytest
 
-from quorate.runtime import make_certificates
+from quorate.base.runtime import make_certificates
 from tests.contract.conftest import RealCluster
 
 SETTINGS = 'password = "hidden"\nhttp_password = "hidden"\ndrills = true\n'

@@ -25,8 +25,8 @@ import sqlalchemy as sa
 
 import quorate.sql
 import quorate.sync
+from quorate.base.runtime import free_address
 from quorate.lab.processes.programs import program
-from quorate.runtime import free_address
 from quorate.services import tickets
 from quorate.services.workflows import Undo, step, workflow
 from quorate.sql.alchemy import connection_of, ticket_tables, use_tickets

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
+from quorate.base.runtime import free_address
 from quorate.lab.processes.programs import NotInstalled, program
-from quorate.runtime import free_address
 from tests.acceptance.redis_port.counts import parts
 from tests.acceptance.suites import check_results, known_failures, unpacked
 

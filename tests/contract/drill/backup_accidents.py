@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 
 import quorate.sync
-from quorate import backups
-from quorate.runtime.encryption import KeyRing
+from quorate.base.runtime.encryption import KeyRing
+from quorate.node import backups
 from tests.acceptance.test_backups import fetch
 from tests.contract.drill.rig import STRANGER, compare, database_of
 from tests.contract.test_own_backups import status_of

@@ -7,9 +7,9 @@ from typing import Any, Protocol
 
 import pytest
 
-from quorate.env import Address, Env
+from quorate.base.env import Address, Env
+from quorate.base.runtime import new_loop, real_env
 from quorate.kernel import NodeId
-from quorate.runtime import new_loop, real_env
 from quorate.sim import World
 
 Main = Callable[[Env], Coroutine[Any, Any, Any]]

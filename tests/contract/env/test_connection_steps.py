@@ -6,8 +6,8 @@ import ssl
 
 import pytest
 
-from quorate.env import Address, ConnectionAttempt, Step
-from quorate.runtime import RealStreams, new_loop
+from quorate.base.env import Address, ConnectionAttempt, Step
+from quorate.base.runtime import RealStreams, new_loop
 
 pytestmark = pytest.mark.real
 

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from quorate.env import Disk, Env
+from quorate.base.env import Disk, Env
 
 
 def run(lab: Any, program: Any) -> Any:

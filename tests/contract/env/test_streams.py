@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from quorate.env import Address, Env
+from quorate.base.env import Address, Env
 
 BREAKS = ("lost ConnectionResetError", "lost BrokenPipeError")
 

@@ -3,7 +3,7 @@
 import asyncio
 from typing import Any
 
-from quorate.env import Address, Env
+from quorate.base.env import Address, Env
 from quorate.kernel import milliseconds
 
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from quorate.env import Env
-from quorate.runtime import client_context, make_certificates, server_context
+from quorate.base.env import Env
+from quorate.base.runtime import client_context, make_certificates, server_context
 
 
 @pytest.fixture(scope="module")

@@ -11,8 +11,8 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from quorate.runtime import Certificates, client_context
-from quorate.server.deadlines import deadline_alerts
+from quorate.base.runtime import Certificates, client_context
+from quorate.node.server.deadlines import deadline_alerts
 
 NOW = datetime.now(UTC).replace(microsecond=0)  # noqa: TID251  (OpenSSL reads the wall clock)
 

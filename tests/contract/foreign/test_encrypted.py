@@ -16,12 +16,12 @@ from aiohttp import web
 from redis.asyncio.retry import Retry
 from redis.backoff import NoBackoff
 
-from quorate.doors.resp import RespConfig, RespServer
-from quorate.env import Address, Env
+from quorate.base.env import Address, Env
+from quorate.base.runtime import make_certificates, server_context
 from quorate.kernel import milliseconds
-from quorate.runtime import make_certificates, server_context
+from quorate.node.doors.resp import RespConfig, RespServer
+from quorate.node.store import KeyValueStore, LocalBackend, MemoryBase
 from quorate.sim import Mix, Recipe, Setup, World, run_trial
-from quorate.store import KeyValueStore, LocalBackend, MemoryBase
 
 
 @pytest.fixture(scope="module")

@@ -17,10 +17,10 @@ PROGRAM = """
 import asyncio, random, uuid
 import aiohttp, redis.asyncio
 from aiohttp import web
-from quorate.doors.resp import RespConfig, RespServer
-from quorate.env import Address
+from quorate.node.doors.resp import RespConfig, RespServer
+from quorate.base.env import Address
 from quorate.sim import Mix, Recipe, Setup, run_trial
-from quorate.store import KeyValueStore, LocalBackend, MemoryBase
+from quorate.node.store import KeyValueStore, LocalBackend, MemoryBase
 
 async def serve_redis(env):
     backend = LocalBackend(KeyValueStore(MemoryBase()), lambda: env.clock.wall_ns() // 1_000_000)

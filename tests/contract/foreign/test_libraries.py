@@ -18,10 +18,10 @@ import redis.exceptions
 import websockets
 from aiohttp import web
 
-from quorate.doors.resp import RespConfig, RespServer
-from quorate.env import Address, Env
+from quorate.base.env import Address, Env
 from quorate.kernel import milliseconds
-from quorate.store import KeyValueStore, LocalBackend, MemoryBase
+from quorate.node.doors.resp import RespConfig, RespServer
+from quorate.node.store import KeyValueStore, LocalBackend, MemoryBase
 
 pytestmark = pytest.mark.usefixtures("patched_once")
 

@@ -2,9 +2,9 @@
 
 import pytest
 
-from quorate.server.sql.coordinator import Coordinator
-from quorate.server.sql.locks import LockTable
-from quorate.server.sql.recent_commits import RecentCommits
+from quorate.node.server.sql.coordinator import Coordinator
+from quorate.node.server.sql.locks import LockTable
+from quorate.node.server.sql.recent_commits import RecentCommits
 from quorate.sql.concurrent.locking_clauses import LockingRewrite
 from quorate.sql.concurrent.plans import Planner
 from quorate.sql.concurrent.row_keys import RowKeys

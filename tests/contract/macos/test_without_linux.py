@@ -12,8 +12,8 @@ import psycopg
 import pytest
 
 import quorate.sync
+from quorate.base.runtime import free_address
 from quorate.lab.processes import program as installed
-from quorate.runtime import free_address
 from tests.contract.local_cluster import local_cluster
 from tests.contract.test_django import wait_until
 from tests.contract.test_worker_command import Command
@@ -120,7 +120,7 @@ def test_a_process_above_its_memory_limit_ends():
 def test_a_race_is_found_and_simulated_programs_select_and_sync():
     program = """
         import asyncio, fcntl, os, selectors, tempfile
-        from quorate.lab.prove import race
+        from quorate.races import race
         from quorate.sim import simulate
 
         def count(db):

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import psycopg
 
-from quorate.runtime import free_address
+from quorate.base.runtime import free_address
 
 NUMBERS = itertools.count()
 

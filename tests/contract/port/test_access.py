@@ -14,8 +14,8 @@ import redis
 
 import quorate.sql
 import quorate.sync
-from quorate.common.port_channel import PortSettings
-from quorate.runtime import make_certificates, revoke_certificates
+from quorate.base.common.port_channel import PortSettings
+from quorate.base.runtime import make_certificates, revoke_certificates
 from quorate.sim.postgres.backend import message
 from quorate.sql.port.messages import SessionEnd
 from quorate.sql.port.sessions import check_plain_text

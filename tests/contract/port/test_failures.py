@@ -12,8 +12,8 @@ import psycopg
 import pytest
 
 import quorate.sync
-from quorate.process.config_file import load_config
-from quorate.process.local_configs import place_postgresql_ports, write_local_configs
+from quorate.node.process.config_file import load_config
+from quorate.node.process.local_configs import place_postgresql_ports, write_local_configs
 from tests.contract.port.nodes import children_of, connect, start_with_ports, state_of, url_of
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

@@ -7,7 +7,7 @@ import psycopg
 import pytest
 import redis
 
-from quorate.runtime import free_address
+from quorate.base.runtime import free_address
 from tests.contract.port.nodes import connect, url_of
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

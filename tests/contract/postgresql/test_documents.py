@@ -9,11 +9,11 @@ import apsw
 import psycopg
 import pytest
 
+from quorate.base.sqlvalues import library, search_words
+from quorate.base.sqlvalues.stop_words import STOP_WORDS
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.syntax import literal
-from quorate.sqlvalues import library, search_words
-from quorate.sqlvalues.stop_words import STOP_WORDS
 from tests.contract.postgresql.documents import ELEMENTS, Inputs
 from tests.searches import sized
 

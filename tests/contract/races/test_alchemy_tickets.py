@@ -5,7 +5,7 @@ from sqlalchemy import MetaData, create_engine, text
 from sqlalchemy.orm import sessionmaker
 
 import quorate
-from quorate.lab.prove import crash, race
+from quorate.races import crash, race
 from quorate.services import Job, tickets
 from quorate.sql.alchemy import connection_of, exactly_once, ticket_tables, use_tickets
 from tests.contract.races.test_drivers import ADD, expect

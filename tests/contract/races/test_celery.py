@@ -4,7 +4,7 @@ import celery
 import psycopg
 import pytest
 
-from quorate.lab.prove import crash, race
+from quorate.races import crash, race
 from tests.contract.races.test_drivers import ADD, READ, deposit, expect, run
 from tests.searches import search
 

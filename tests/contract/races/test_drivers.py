@@ -15,7 +15,7 @@ from sqlalchemy import create_engine, text
 from sqlalchemy.orm import Session
 
 from quorate.kernel.errors import UsageError
-from quorate.lab.prove import crash, race
+from quorate.races import crash, race
 from tests.searches import search
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

@@ -6,7 +6,7 @@ import httpx
 import psycopg
 import pytest
 
-from quorate.lab.prove import race
+from quorate.races import race
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 

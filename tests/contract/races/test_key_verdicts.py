@@ -6,7 +6,7 @@ from functools import partial
 import psycopg
 import pytest
 
-from quorate.lab.prove import race
+from quorate.races import race
 
 pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.soak]
 

@@ -13,10 +13,10 @@ import psycopg
 import pytest
 
 from quorate.kernel.errors import UsageError
-from quorate.lab.prove import race
-from quorate.lab.prove.forks import NoVerdict
-from quorate.lab.prove.real.footprints import Footprint
-from quorate.lab.prove.real.kept_rows import Control, KeptRows
+from quorate.races import race
+from quorate.races.forks import NoVerdict
+from quorate.races.real.footprints import Footprint
+from quorate.races.real.kept_rows import Control, KeptRows
 from tests.contract.races.test_drivers import ADD, READ, expect, run
 from tests.searches import search, sized
 
@@ -184,7 +184,7 @@ def test_the_setup_and_the_invariant_are_undone_too(url, sql):
 
 INTERRUPTED = """
 import signal, sys
-from quorate.lab.prove import race
+from quorate.races import race
 
 def request():
     import psycopg

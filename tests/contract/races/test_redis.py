@@ -9,9 +9,9 @@ import pytest
 import redis.asyncio
 import valkey
 
-from quorate.lab.prove import crash, race
-from quorate.lab.prove.forks import NoVerdict
-from quorate.lab.prove.real.kept_keys import KeptKeys
+from quorate.races import crash, race
+from quorate.races.forks import NoVerdict
+from quorate.races.real.kept_keys import KeptKeys
 from tests.contract.races.test_drivers import expect, twice
 from tests.searches import search
 

@@ -8,8 +8,8 @@ import psycopg
 import pytest
 
 import quorate.sql
-from quorate.lab.prove.outcomes import Stored
-from quorate.lab.prove.real.catalog import Catalog
+from quorate.races.outcomes import Stored
+from quorate.races.real.catalog import Catalog
 from tests.contract.postgresql.server import new_database
 from tests.contract.reduction import programs
 

@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from quorate.lab.prove import race
+from quorate.races import race
 
 pytestmark = [pytest.mark.slow, pytest.mark.real]
 soak = pytest.mark.soak

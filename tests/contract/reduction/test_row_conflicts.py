@@ -6,16 +6,16 @@ The search then chooses among the recorded runs. `test_whole_races.py` does the 
 
 import pytest
 
-from quorate.lab.prove import row_sets, statements
-from quorate.lab.prove.bounds import RaceSearch
-from quorate.lab.prove.id_flow import IdFlow
-from quorate.lab.prove.interleaving import Event
-from quorate.lab.prove.orders import Access, Move, still_asleep
-from quorate.lab.prove.points import Point
-from quorate.lab.prove.row_use import RowUse
-from quorate.lab.prove.shapes import TableShape
-from quorate.lab.prove.statements import Reading, Tables
-from quorate.sqlcore import POSTGRESQL
+from quorate.base.sqlcore import POSTGRESQL
+from quorate.races import row_sets, statements
+from quorate.races.bounds import RaceSearch
+from quorate.races.id_flow import IdFlow
+from quorate.races.interleaving import Event
+from quorate.races.orders import Access, Move, still_asleep
+from quorate.races.points import Point
+from quorate.races.row_use import RowUse
+from quorate.races.shapes import TableShape
+from quorate.races.statements import Reading, Tables
 from tests.contract.reduction.programs import CONTENT, FIXTURES, Request, generate, perform
 from tests.searches import sized
 

@@ -6,8 +6,8 @@ from functools import partial
 
 import pytest
 
-from quorate.lab.prove import race, requests
-from quorate.lab.prove.orders import Access
+from quorate.races import race, requests
+from quorate.races.orders import Access
 from tests.contract.reduction.programs import CONTENT, Request, generate, perform
 
 pytestmark = [pytest.mark.slow, pytest.mark.real]

@@ -13,13 +13,13 @@ from grpclib.const import Cardinality
 from grpclib.encoding.base import CodecBase
 from msgspec.structs import replace
 
-from quorate.doors.etcd.codec import Decoder, to_protobuf
 from quorate.kernel import NodeId, seconds
-from quorate.lab.campaigns import SimCluster
-from quorate.server import Config
+from quorate.lab.simulated import SimCluster
+from quorate.node.doors.etcd.codec import Decoder, to_protobuf
+from quorate.node.server import Config
+from quorate.node.store.etcd import METHODS
+from quorate.node.store.etcd import messages as m
 from quorate.sim import World
-from quorate.store.etcd import METHODS
-from quorate.store.etcd import messages as m
 
 PORT = 2379
 ALL = (b"\0", b"\0")

@@ -10,16 +10,16 @@ import pytest
 from grpclib.exceptions import GRPCError
 
 from quorate.client import Connection
-from quorate.doors.etcd import grpc, server
-from quorate.doors.etcd.codec import to_protobuf
-from quorate.doors.etcd.grpc import CONTINUATION, DATA, END_HEADERS, HEADERS, PREFACE, frame
 from quorate.kernel import seconds
 from quorate.kernel.errors import QuorateError
-from quorate.server import Limits
-from quorate.server.raft_recovery import SYSTEM_DB
+from quorate.node.doors.etcd import grpc, server
+from quorate.node.doors.etcd.codec import to_protobuf
+from quorate.node.doors.etcd.grpc import CONTINUATION, DATA, END_HEADERS, HEADERS, PREFACE, frame
+from quorate.node.server import Limits
+from quorate.node.server.raft_recovery import SYSTEM_DB
+from quorate.node.store import etcd, transaction
+from quorate.node.store.etcd import messages as m
 from quorate.sim.env import make_env
-from quorate.store import etcd, transaction
-from quorate.store.etcd import messages as m
 from tests.sim.etcd.harness import ALL, PORT, Cluster, simulated
 
 pytestmark = pytest.mark.slow

@@ -11,10 +11,10 @@ import h2.events
 import pytest
 
 from quorate.check import Event, History, check, model_named
-from quorate.doors.etcd.codec import Decoder, to_protobuf
 from quorate.kernel import NodeId
-from quorate.store import etcd
-from quorate.store.etcd import messages as m
+from quorate.node.doors.etcd.codec import Decoder, to_protobuf
+from quorate.node.store import etcd
+from quorate.node.store.etcd import messages as m
 from tests.searches import search
 from tests.sim.etcd.harness import PORT, simulated
 

@@ -9,14 +9,14 @@ from typing import Any
 import pytest
 from grpclib.exceptions import GRPCError, StreamTerminatedError
 
+from quorate.base.env import Tracer
 from quorate.check import Event, History, check, model_named
-from quorate.env import Tracer
 from quorate.kernel import LogIndex, NodeId
-from quorate.server import founding_mark, open_state
-from quorate.server.raft_recovery import SYSTEM_DB
-from quorate.store import MemoryBase, etcd
-from quorate.store.etcd import history, leases
-from quorate.store.etcd import messages as m
+from quorate.node.server import founding_mark, open_state
+from quorate.node.server.raft_recovery import SYSTEM_DB
+from quorate.node.store import MemoryBase, etcd
+from quorate.node.store.etcd import history, leases
+from quorate.node.store.etcd import messages as m
 from tests.sim.etcd.harness import ALL, Cluster, simulated
 
 pytestmark = pytest.mark.slow

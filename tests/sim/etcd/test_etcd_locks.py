@@ -5,7 +5,7 @@ import asyncio
 import pytest
 from grpclib import GRPCError
 
-from quorate.store.etcd import messages as m
+from quorate.node.store.etcd import messages as m
 from tests.sim.etcd.harness import ALL, PORT, simulated
 
 pytestmark = pytest.mark.slow

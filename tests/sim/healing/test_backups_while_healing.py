@@ -4,12 +4,12 @@ import random
 
 import pytest
 
-from quorate.backups import Archiver, Repository, Timeline
-from quorate.backups.repository import is_group
 from quorate.kernel.errors import UsageError
+from quorate.node.backups import Archiver, Repository, Timeline
+from quorate.node.backups.repository import is_group
+from quorate.node.storage import MemoryBase
+from quorate.node.store import Command
 from quorate.sim import World
-from quorate.storage import MemoryBase
-from quorate.store import Command
 from tests.searches import search
 from tests.sim.healing.bed import Bed
 from tests.sim.healing.test_spares import disturb

@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.client import Connection
-from quorate.server import Limits
+from quorate.node.server import Limits
 from tests.sim.healing.bed import running
 
 pytestmark = pytest.mark.slow

@@ -2,8 +2,8 @@
 
 import pytest
 
-from quorate.server.config.quotas import Quotas
-from quorate.sqlcore import Head, Layout
+from quorate.base.sqlcore import Head, Layout
+from quorate.node.server.config.quotas import Quotas
 from tests.sim.healing.bed import running
 
 

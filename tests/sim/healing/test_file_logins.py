@@ -7,12 +7,12 @@ import random
 import pytest
 
 from quorate.client import Connection
-from quorate.doors.access import passwords
 from quorate.kernel.errors import Overloaded, QuorateError
-from quorate.lab.campaigns.cluster import ADMIN_PASSWORD
-from quorate.server import peer_logins
-from quorate.server.config.schema import Access
-from quorate.server.file_logins import FileLogins
+from quorate.lab.simulated.cluster import ADMIN_PASSWORD
+from quorate.node.doors.access import passwords
+from quorate.node.server import peer_logins
+from quorate.node.server.config.schema import Access
+from quorate.node.server.file_logins import FileLogins
 from quorate.sim import World
 from tests.searches import search
 from tests.sim.healing.bed import Bed

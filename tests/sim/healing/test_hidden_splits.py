@@ -3,8 +3,8 @@
 import pytest
 
 from quorate.kernel.errors import OperationError
+from quorate.node.server.splits import outline
 from quorate.protocols.ordering import COMMAND, Entry
-from quorate.server.splits import outline
 from tests.sim.healing.test_splits import running, split
 
 pytestmark = pytest.mark.slow

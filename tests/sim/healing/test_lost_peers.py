@@ -5,7 +5,7 @@ import random
 import pytest
 
 from quorate.kernel.errors import ForeignData
-from quorate.server.founding import Founding
+from quorate.node.server.founding import Founding
 from tests.searches import search
 from tests.sim.healing.bed import running
 from tests.sim.sql.test_planted_bugs import plant

@@ -8,12 +8,12 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.client import Connection
-from quorate.doors.access import passwords
 from quorate.kernel import Codec
 from quorate.kernel.errors import QuorateError
-from quorate.server import file_logins
-from quorate.server.config.schema import Access
-from quorate.server.peer_logins import LoginNotice
+from quorate.node.doors.access import passwords
+from quorate.node.server import file_logins
+from quorate.node.server.config.schema import Access
+from quorate.node.server.peer_logins import LoginNotice
 from quorate.sim import World
 from tests.searches import search
 from tests.sim.healing.bed import KEYSPACES

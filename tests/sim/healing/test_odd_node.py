@@ -5,10 +5,10 @@ import random
 
 import pytest
 
-from quorate.server import Backups, Keyspace, Replication
-from quorate.server.config.schema import Eviction
-from quorate.server.eviction import Evictor
-from quorate.server.leaderless.part import LeaderlessReplica
+from quorate.node.server import Backups, Keyspace, Replication
+from quorate.node.server.config.schema import Eviction
+from quorate.node.server.eviction import Evictor
+from quorate.node.server.leaderless.part import LeaderlessReplica
 from tests.searches import search
 from tests.sim.healing.bed import running
 from tests.sim.sql.test_planted_bugs import plant

@@ -7,8 +7,8 @@ import dns.message
 import pytest
 from msgspec.structs import replace
 
-from quorate.env import Address
-from quorate.lab.campaigns.cluster import ADMIN_PASSWORD
+from quorate.base.env import Address
+from quorate.lab.simulated.cluster import ADMIN_PASSWORD
 from quorate.services import Client
 from tests.sim.healing.bed import Bed, running
 
@@ -74,6 +74,6 @@ def test_no_service_queue_or_user_is_called_absent(monkeypatch, silence_s):
             assert "mail" in queues
 
     monkeypatch.setattr(Bed, "config", config)
-    monkeypatch.setattr("quorate.doors.access.passwords._COST", 2)
+    monkeypatch.setattr("quorate.node.doors.access.passwords._COST", 2)
     with running(keyspaces={}, group_count=1) as bed:
         bed.world.run(asyncio.wait_for(main(), 30))

@@ -5,8 +5,8 @@ import contextlib
 import pytest
 
 from quorate.kernel.errors import OperationError
-from quorate.server import Keyspace, Placement, Replication, keyspace_usage, tenant_meters
-from quorate.server.config.quotas import Quotas
+from quorate.node.server import Keyspace, Placement, Replication, keyspace_usage, tenant_meters
+from quorate.node.server.config.quotas import Quotas
 from tests.searches import search
 from tests.sim.healing.bed import running
 

@@ -6,11 +6,11 @@ import pytest
 
 from quorate.kernel import FORMAT
 from quorate.kernel.errors import OperationError, Unreachable
-from quorate.lab.campaigns import cluster as simulated
+from quorate.lab.simulated import cluster as simulated
+from quorate.node.server import Keyspace, Placement, Replication
+from quorate.node.server.healing import rejoin
+from quorate.node.server.part import PartContext
 from quorate.protocols.raft import Raft
-from quorate.server import Keyspace, Placement, Replication
-from quorate.server.healing import rejoin
-from quorate.server.part import PartContext
 from tests.sim.healing.bed import ADMIN_PASSWORD, KEYSPACES, running
 
 pytestmark = pytest.mark.slow
@@ -172,7 +172,7 @@ def plant_any_snapshot(patch):
 @pytest.mark.parametrize("plant", [None, plant_no_floor, plant_any_snapshot])
 def test_an_admitted_node_does_not_form_a_majority_with_one_that_is_far_behind(monkeypatch, plant):
     # Greetings name only some of the removed nodes, so safety must not depend on them.
-    monkeypatch.setattr("quorate.server.founding.removed_nodes", lambda _members: [])
+    monkeypatch.setattr("quorate.node.server.founding.removed_nodes", lambda _members: [])
     if plant:
         plant(monkeypatch)
     caught = pytest.raises(AssertionError, match="two clusters") if plant else contextlib.nullcontext()
@@ -182,7 +182,7 @@ def test_an_admitted_node_does_not_form_a_majority_with_one_that_is_far_behind(m
 
 @pytest.mark.parametrize("first_format", [3, 4])
 def test_a_node_that_loses_its_record_while_it_rejoins_forms_no_such_majority(monkeypatch, first_format):
-    monkeypatch.setattr("quorate.server.founding.removed_nodes", lambda _members: [])
+    monkeypatch.setattr("quorate.node.server.founding.removed_nodes", lambda _members: [])
     with finalized(first_format, monkeypatch, 3, 2) as bed:
         meet_a_stale_node(bed, is_record_lost=True)
 

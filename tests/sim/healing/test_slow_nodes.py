@@ -6,9 +6,9 @@ from itertools import groupby
 import pytest
 from msgspec.structs import replace
 
-from quorate.doors.http.health import probe
 from quorate.kernel import seconds
-from quorate.server import Timing
+from quorate.node.doors.http.health import probe
+from quorate.node.server import Timing
 from tests.sim.healing.bed import running
 
 pytestmark = pytest.mark.slow

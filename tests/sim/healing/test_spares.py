@@ -5,8 +5,8 @@ import asyncio
 import pytest
 
 from quorate.kernel.errors import Refused
+from quorate.node.server import Site
 from quorate.protocols.raft import Raft
-from quorate.server import Site
 from tests.searches import search
 from tests.sim.healing.bed import running
 

@@ -9,9 +9,9 @@ from quorate.kernel.errors import Unreachable
 from quorate.lab.campaigns.campaign import run_one
 from quorate.lab.campaigns.options import Failed, SimOptions
 from quorate.lab.campaigns.reset_run import Reset
+from quorate.node.server.splits import SplitWatch
+from quorate.node.server.splits.outline import Outline
 from quorate.protocols.ordering import COMMAND, Entry
-from quorate.server.splits import SplitWatch
-from quorate.server.splits.outline import Outline
 from quorate.sim import World
 from tests.searches import search
 from tests.sim.healing.bed import Bed

@@ -3,11 +3,11 @@
 import pytest
 
 from quorate.kernel import marks
-from quorate.server.ranges import joint
-from quorate.server.ranges.gateway import Gateway
-from quorate.server.ranges.joint import JointCommit
-from quorate.server.ranges.joint_parts import Part
-from quorate.store import decisions
+from quorate.node.server.ranges import joint
+from quorate.node.server.ranges.gateway import Gateway
+from quorate.node.server.ranges.joint import JointCommit
+from quorate.node.server.ranges.joint_parts import Part
+from quorate.node.store import decisions
 from tests.searches import search
 from tests.sim.joint.campaign import run_campaign
 from tests.sim.sql.test_planted_bugs import plant

@@ -5,8 +5,8 @@ import random
 
 import pytest
 
-from quorate.common.queue_messages import parts_prefix
-from quorate.lab.campaigns import Fleet
+from quorate.base.common.queue_messages import parts_prefix
+from quorate.lab.simulated import Fleet
 from quorate.services.postponement import Postponed
 from quorate.sim import World
 from tests.searches import search

@@ -2,14 +2,14 @@
 
 import pytest
 
+from quorate.base.common.queue_messages import Declared, Limit
 from quorate.client.contention import Contender
-from quorate.common.queue_messages import Declared, Limit
 from quorate.kernel import seconds
 from quorate.lab.campaigns import SimOptions, run_one
+from quorate.node.store.queues.dispatch import Dispatch
+from quorate.node.store.queues.limits import Groups
 from quorate.services.workflows.activation import Activation
 from quorate.services.workflows.interpreter import Interpreter
-from quorate.store.queues.dispatch import Dispatch
-from quorate.store.queues.limits import Groups
 from tests.searches import search
 
 pytestmark = pytest.mark.slow

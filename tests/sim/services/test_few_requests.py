@@ -7,10 +7,10 @@ from collections import Counter
 import pytest
 
 from quorate.kernel.errors import IndefiniteError, QueueFull, TimedOut, Unreachable
-from quorate.lab.campaigns import Fleet
+from quorate.lab.simulated import Fleet
+from quorate.node.store import COMMANDS
 from quorate.services.workflows import Failed, Paused, Undo, signal, sleep, step, workflow
 from quorate.sim import World
-from quorate.store import COMMANDS
 from tests.searches import search
 
 pytestmark = pytest.mark.slow

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from quorate.client import Connection
-from quorate.lab.campaigns import Fleet
-from quorate.lab.campaigns import cluster as simulated
-from quorate.server import Node
+from quorate.lab.simulated import Fleet
+from quorate.lab.simulated import cluster as simulated
+from quorate.node.server import Node
 from quorate.services.workflows import signal, workflow
 from quorate.sim import World
 

@@ -8,10 +8,12 @@ import random
 import pytest
 
 from quorate.kernel.errors import Conflict, OperationError, QueueFull, Refused, TooLarge
-from quorate.lab.campaigns import Fleet
-from quorate.lab.campaigns import cluster as simulated
-from quorate.server import Keyspace, Node, Placement
-from quorate.server.console.display import show
+from quorate.lab.simulated import Fleet
+from quorate.lab.simulated import cluster as simulated
+from quorate.node.server import Keyspace, Node, Placement
+from quorate.node.server.console.display import show
+from quorate.node.store import queue_messages
+from quorate.node.store.queues import jobs
 from quorate.services import Drop, Job, Paused
 from quorate.services.objects import chunks, payloads
 from quorate.services.queues import queue as queues
@@ -29,8 +31,6 @@ from quorate.services.workflows import (
 )
 from quorate.services.workflows.timeline import Timeline
 from quorate.sim import World
-from quorate.store import queue_messages
-from quorate.store.queues import jobs
 from tests.searches import search
 
 pytestmark = pytest.mark.slow

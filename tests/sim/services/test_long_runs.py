@@ -8,9 +8,9 @@ import json
 
 import pytest
 
-from quorate.lab.campaigns import Fleet
-from quorate.lab.campaigns import cluster as simulated
-from quorate.server import Node, raft_recovery
+from quorate.lab.simulated import Fleet
+from quorate.lab.simulated import cluster as simulated
+from quorate.node.server import Node, raft_recovery
 from quorate.services.workflows import (
     Paused,
     answer,

@@ -5,8 +5,8 @@ import json
 
 import pytest
 
-from quorate.doors.http import render_metrics
-from quorate.lab.campaigns import Fleet
+from quorate.lab.simulated import Fleet
+from quorate.node.doors.http import render_metrics
 from quorate.services.workflows import Failed, Paused, Undo, step, workflow
 from quorate.sim import World
 

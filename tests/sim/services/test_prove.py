@@ -12,8 +12,8 @@ from quorate.cli import app
 from quorate.kernel.errors import UsageError
 from quorate.lab.locks import compare_locks
 from quorate.lab.museum import WITHOUT_EPOCHS, planted
-from quorate.lab.prove import Scenario, kinds, prove
-from quorate.lab.prove.trial import INVARIANT
+from quorate.races import Scenario, kinds, prove
+from quorate.races.trial import INVARIANT
 
 pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("patched_once")]
 ROOT = Path(__file__).parents[3]

@@ -12,10 +12,10 @@ import pytest
 
 from quorate.check import Operation
 from quorate.check.workloads import check_total_queue
-from quorate.doors.http.metrics import render_metrics
 from quorate.kernel import SECOND, Duration, NodeId
 from quorate.kernel.errors import OperationError, QueueFull, TimedOut, TooLarge, UsageError
-from quorate.lab.campaigns import Fleet
+from quorate.lab.simulated import Fleet
+from quorate.node.doors.http.metrics import render_metrics
 from quorate.services import Client, Drop, Job
 from quorate.services.queues.schedules import Plan
 from quorate.sim import World
@@ -148,7 +148,7 @@ def test_metrics_count_all_queues_and_name_the_longest(fleet: Fleet, monkeypatch
         await asyncio.sleep(5)
         assert server.overview(has_names=False).queues["*"]["ready"] == 250
 
-    monkeypatch.setattr("quorate.server.monitor._NAMED_COUNT_MAX", 1)
+    monkeypatch.setattr("quorate.node.server.monitor._NAMED_COUNT_MAX", 1)
     fleet.run(main)
 
 

@@ -9,10 +9,10 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from quorate.doors.dns.zone import SRV, Zone
-from quorate.doors.http.discovery import _assignment
 from quorate.kernel.errors import Conflict, QuorateError, UsageError
-from quorate.lab.campaigns import Fleet
+from quorate.lab.simulated import Fleet
+from quorate.node.doors.dns.zone import SRV, Zone
+from quorate.node.doors.http.discovery import _assignment
 from quorate.services import Instance, ReleaseState
 from quorate.services.registry.gateways import GatewayMeter, Roster
 from quorate.services.registry.release import judge

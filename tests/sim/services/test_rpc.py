@@ -7,9 +7,9 @@ from dataclasses import dataclass
 
 import pytest
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import errors
-from quorate.lab.campaigns import Fleet
+from quorate.lab.simulated import Fleet
 from quorate.resilience import deadline, remaining
 from quorate.services import Client
 from quorate.services.rpc import Call, Channels, EnvClock, Interface, RemoteError, RPCServer

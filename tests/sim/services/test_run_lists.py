@@ -9,9 +9,9 @@ from datetime import UTC, datetime
 
 import pytest
 
-from quorate.doors.http import render_metrics
 from quorate.kernel.errors import Denied, IndefiniteError, NotLeader, Unreachable, UsageError
-from quorate.lab.campaigns import Fleet
+from quorate.lab.simulated import Fleet
+from quorate.node.doors.http import render_metrics
 from quorate.services.workflows import Undo, listing, repair, signal, sleep, workflow
 from quorate.sim import World
 

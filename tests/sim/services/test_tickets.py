@@ -9,8 +9,8 @@ import pytest
 import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
 
-from quorate.doors.http import render_metrics
-from quorate.lab.campaigns import Fleet
+from quorate.lab.simulated import Fleet
+from quorate.node.doors.http import render_metrics
 from quorate.services import Paused, step, tickets, workflow, workflows
 from quorate.services.tickets import duties, jobs, offers, relay
 from quorate.sim import World

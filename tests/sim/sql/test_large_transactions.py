@@ -6,8 +6,8 @@ import sqlite3
 import pytest
 
 from quorate.kernel import marks
-from quorate.server.sql import recent_commits
-from quorate.server.sql.packed_locks import PackedLocks
+from quorate.node.server.sql import recent_commits
+from quorate.node.server.sql.packed_locks import PackedLocks
 from quorate.sim.failures import ProgramFailed
 from quorate.sql import SerializationFailure
 from quorate.sql.concurrent.large_runs import LargeRunLocks

@@ -11,11 +11,11 @@ import pytest
 
 import quorate.sql
 from quorate.api.blocking.database import BorrowedDatabase
+from quorate.base.sqlcore import messages
 from quorate.kernel import marks, seconds
+from quorate.node.store import Answer, ReplyError
 from quorate.sim import World
 from quorate.sql import IntegrityError, SerializationFailure
-from quorate.sqlcore import messages
-from quorate.store import Answer, ReplyError
 from tests.searches import search, sized
 from tests.sim.sql.row_bed import RowBed
 from tests.sim.sql.row_campaign import PROMISES, run_row_campaign
@@ -263,7 +263,7 @@ async def test_a_deadlock_is_found_after_an_election(bed):
 
 @simulated
 async def test_the_lock_of_a_whole_table_outlasts_an_election_and_the_turn_can_follow(bed, monkeypatch):
-    monkeypatch.setattr("quorate.server.sql.locks.PACKED_COUNT_MAX", 0)
+    monkeypatch.setattr("quorate.node.server.sql.locks.PACKED_COUNT_MAX", 0)
     monkeypatch.setattr("quorate.sql.concurrent.transaction.PACK_KEY_COUNT", 1_000)
     monkeypatch.setattr(messages, "HELD_COUNT_MAX", 5_000)
     numbers = "WITH RECURSIVE n (i) AS (SELECT 1 UNION SELECT i + 1 FROM n LIMIT 10001)"

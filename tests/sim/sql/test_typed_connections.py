@@ -12,7 +12,7 @@ import pytest
 import quorate.sql
 from quorate.api.blocking.database import BorrowedDatabase
 from quorate.kernel import seconds
-from quorate.server import leases
+from quorate.node.server import leases
 from quorate.sim import World
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.typed.advisory_locks import LEASE_S, AdvisoryLocks

@@ -8,7 +8,7 @@ from functools import partial
 import pytest
 
 import quorate.sql
-from quorate.server.sql.replayer import Replayer
+from quorate.node.server.sql.replayer import Replayer
 from quorate.sim.failures import ProgramFailed
 from quorate.sql.concurrent import commits, row_keys
 from quorate.sql.concurrent.transaction import RowTransaction

@@ -6,8 +6,8 @@ from pathlib import Path
 import pytest
 
 from benchmarks.builds import compare_builds
+from quorate.base.runtime import run
 from quorate.lab.bench import BenchOptions
-from quorate.runtime import run
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 

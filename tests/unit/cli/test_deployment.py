@@ -9,10 +9,10 @@ import pytest
 from cryptography import x509
 from typer.testing import CliRunner
 
+from quorate.base.runtime import free_address
 from quorate.cli import app
 from quorate.kernel.errors import ConfigError
-from quorate.process.config_file import load_config
-from quorate.runtime import free_address
+from quorate.node.process.config_file import load_config
 
 
 def quorate(*args):
@@ -122,7 +122,7 @@ def test_a_node_without_a_quorum_is_started_and_live_but_not_ready(tmp_path):
     ("statement", "unwanted"),
     [
         ("import quorate.cli.deployment", "rich asyncio quorate.kernel"),
-        ("from quorate import connect, sync", "rich quorate.server"),
+        ("from quorate import connect, sync", "rich quorate.node.server"),
         # A frozen program has no source, and imports eagerly.
         (
             (

@@ -8,8 +8,8 @@ from typer.testing import CliRunner
 
 from quorate.cli import app
 from quorate.kernel.errors import ConfigError
-from quorate.process.local_configs import write_local_configs
-from quorate.process.running import run_local_cluster
+from quorate.node.process.local_configs import write_local_configs
+from quorate.node.process.running import run_local_cluster
 
 RUNNER = CliRunner(env={"COLUMNS": "200", "TERM": "dumb", "NO_COLOR": "1"})
 HEAD = 'node = 1\ndata = "d"\n[peers]\n1 = "a:1"\n2 = "a:2"\n3 = "a:3"\n'

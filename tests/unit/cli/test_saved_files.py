@@ -8,6 +8,7 @@ import pytest
 from rich.console import Console
 from typer.testing import CliRunner
 
+from quorate.base.runtime import client_context, make_certificates
 from quorate.cli import app
 from quorate.cli.access import Access
 from quorate.cli.envoy import _pem_source
@@ -15,10 +16,9 @@ from quorate.cli.incident import _read_log
 from quorate.cli.users import _read_password
 from quorate.kernel.errors import ConfigError, Refused
 from quorate.lab.jobs.results import open_results
-from quorate.process.config_file import load_config
-from quorate.process.local_configs import prepare_local_configs
-from quorate.process.running import run_local_cluster
-from quorate.runtime import client_context, make_certificates
+from quorate.node.process.config_file import load_config
+from quorate.node.process.local_configs import prepare_local_configs
+from quorate.node.process.running import run_local_cluster
 
 NODE = 'node = 1\ndata = "${dir}/data"\n[peers]\n1 = "127.0.0.1:7100"\n'
 KEYSPACES = """[keyspaces.shop]

@@ -121,7 +121,7 @@ def test_a_refused_row_is_named_and_changes_nothing(connect, load, rule, number)
 
 
 def test_a_cluster_without_row_locks_still_imports(shell, load, monkeypatch):
-    monkeypatch.setattr("quorate.server.sql.desk.FORMAT", 1_000)
+    monkeypatch.setattr("quorate.node.server.sql.desk.FORMAT", 1_000)
     output(load("n\n1"))
     output(load("n\n2", "--replace"))
     assert output(shell("SELECT n FROM t")) == ["n", "2"]

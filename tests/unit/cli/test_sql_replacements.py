@@ -3,7 +3,7 @@
 import pytest
 
 from tests.unit.cli.test_sql_databases import db, shell  # noqa: F401  (fixtures)
-from tests.unit.test_sql_files import SCHEMAS, make_file
+from tests.unit.sql.test_files import SCHEMAS, make_file
 
 # ruff: noqa: F811
 

@@ -9,15 +9,15 @@ import msgspec
 import pytest
 from typer.testing import CliRunner
 
+from quorate.base.common.backend import NodeInfo, PeerInfo
 from quorate.cli.access import Access
 from quorate.cli.app import app
 from quorate.cli.problems import find_problems
-from quorate.common.backend import NodeInfo, PeerInfo
-from quorate.doors.http import GroupRow, Overview, Sample, probe
 from quorate.kernel.errors import Refused, Unreachable
-from quorate.server.backup_writer import FORKED
-from quorate.server.problems import problems_of
-from quorate.server.queue_census import _FailedRuns
+from quorate.node.doors.http import GroupRow, Overview, Sample, probe
+from quorate.node.server.backup_writer import FORKED
+from quorate.node.server.problems import problems_of
+from quorate.node.server.queue_census import _FailedRuns
 
 ALERTS = re.findall(r"alert: Quorate(\w+)", (Path(__file__).parents[3] / "monitoring/alerts.yml").read_text())
 NOW_S, DAY_S = int(time.time()), 86_400
@@ -118,7 +118,7 @@ def problems_in(replies):
 
 
 def test_every_alert_has_words():
-    """A new rule needs its condition in `server/problems.py` or `cli/problems.py`, and a case here."""
+    """A new rule needs its condition in `node/server/problems.py` or `cli/problems.py`, and a case here."""
     assert {alert for alert, _words, _replies in CASES} == set(ALERTS)
 
 

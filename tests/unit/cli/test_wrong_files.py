@@ -12,13 +12,13 @@ from pathlib import Path
 
 import pytest
 
-from quorate.backups.node_files import read_snapshot
-from quorate.backups.range_backup import _payloads
+from quorate.base.runtime import read_text
 from quorate.kernel import decode_text
 from quorate.kernel.errors import QuorateError, UsageError
-from quorate.runtime import read_text
-from quorate.transfer.importer import open_file
-from quorate.transfer.unpacking import open_unpacked
+from quorate.node.backups.node_files import read_snapshot
+from quorate.node.backups.range_backup import _payloads
+from quorate.node.transfer.importer import open_file
+from quorate.node.transfer.unpacking import open_unpacked
 
 LINE = b'{"db":0,"key":"greeting","type":"string","value":"hello"}\n'
 PACKERS = {"gzip": gzip.compress, "bzip2": bz2.compress, "xz": lzma.compress}

@@ -19,7 +19,7 @@ from quorate.cli.app import _GROUPS
 from quorate.cli.verdicts import COMMANDS, TRACEBACK_VARIABLE, statuses_of
 from quorate.kernel.errors import Corrupt, DiskError, UsageError
 from quorate.lab.campaigns.campaign import CampaignResult
-from quorate.process import maintenance
+from quorate.node.process import maintenance
 
 FAILURES = [
     KeyError("a bug"),

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from quorate.base.env import Env
 from quorate.client import Database, KeyChange
-from quorate.env import Env
 from quorate.kernel import SECOND, Duration, Seeds
 from quorate.kernel.errors import LeaseLost, UsageError
 from quorate.sim import World, make_env

@@ -7,8 +7,8 @@ from typing import Any
 import hiredis
 import pytest
 
+from quorate.base.env import Address, Env
 from quorate.client import Database, RemoteExecutor, SessionForgotten
-from quorate.env import Address, Env
 from quorate.kernel import Duration, seconds
 from quorate.kernel.errors import (
     ConnectionLost,

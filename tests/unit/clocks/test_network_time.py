@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
+from quorate.base.env import Address, Endpoint, Env
+from quorate.base.runtime import new_loop, real_env
 from quorate.clocks import Mode, NotSynchronized, NTPPacket, TimeInterval
-from quorate.env import Address, Endpoint, Env
 from quorate.kernel import Duration, NodeId, errors
-from quorate.runtime import new_loop, real_env
 from quorate.sim import LinkPolicy, World, make_env
 
 EXAMPLE = runpy.run_path(str(Path(__file__).parents[3] / "examples" / "network_time" / "ntp.py"))

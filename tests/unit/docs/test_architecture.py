@@ -81,16 +81,16 @@ def test_every_method_that_a_page_quotes_is_one_of_its_class(page: Path) -> None
     assert missing == []
 
 
-@pytest.mark.parametrize("world", ["sim", "runtime"])
+@pytest.mark.parametrize("world", ["sim", "base/runtime"])
 def test_a_world_does_not_know_what_it_runs(world: str) -> None:
     """Both worlds import the kernel, the interfaces and themselves: any program on an Env can run in them."""
-    allowed = {"kernel", "env", "operating_system", world}
+    allowed = ("kernel", "base.env", "operating_system", world.replace("/", "."))
     found = [
         f"{file.name}: {node.module}"
         for file in sorted((SOURCE / world).rglob("*.py"))
         for node in ast.walk(ast.parse(file.read_text(encoding="utf-8")))
         if isinstance(node, ast.ImportFrom) and node.module and node.module.startswith("quorate.")
-        if node.module.split(".")[1] not in allowed
+        if not node.module.removeprefix("quorate.").startswith(allowed)
     ]
     assert found == []
 

@@ -13,8 +13,8 @@ from typer.testing import CliRunner
 
 from quorate import __version__
 from quorate.cli import app
-from quorate.doors.http.metrics import _JOB_STATES
-from quorate.process.config_file import load_config
+from quorate.node.doors.http.metrics import _JOB_STATES
+from quorate.node.process.config_file import load_config
 
 ROOT = Path(__file__).parents[3]
 PAGE = "".join((ROOT / "docs" / "operations" / name).read_text() for name in ("deployment.md", "kubernetes.md"))
@@ -87,7 +87,7 @@ def test_a_pod_reaches_all_ports_of_the_nodes_and_its_bucket(files):
 
 
 def test_probes_and_the_autoscaler_ask_for_what_the_http_port_serves(files):
-    source = "".join(path.read_text() for path in (ROOT / "src/quorate/doors/http").glob("*.py"))
+    source = "".join(path.read_text() for path in (ROOT / "src/quorate/node/doors/http").glob("*.py"))
     metric, states = re.search(r'quorate_(\w+)\{.*state=~"(.*)"', files["workers.yaml"]).groups()
     assert all(f'"{name}"' in source for name in [metric, *re.findall(r"path: (/\w+)", files["nodes.yaml"])])
     assert set(states.split("|")) <= set(_JOB_STATES)

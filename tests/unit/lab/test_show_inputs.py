@@ -9,11 +9,11 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
+from quorate.base.runtime import shared_files, shipped
 from quorate.kernel.errors import UsageError
 from quorate.lab import tour
 from quorate.lab.show import alerts, demonstrate
-from quorate.process.provisioning import write_cluster
-from quorate.runtime import shared_files, shipped
+from quorate.node.process.provisioning import write_cluster
 
 pytestmark = [pytest.mark.usefixtures("patched_once"), pytest.mark.slow]
 

@@ -5,7 +5,7 @@ from itertools import combinations
 import pytest
 from msgspec.structs import replace
 
-from quorate.crypto import Ed25519Keys, erasure, merkle, public_key_of, quorum_of, threshold, tolerated_by
+from quorate.base.crypto import Ed25519Keys, erasure, merkle, public_key_of, quorum_of, threshold, tolerated_by
 
 
 def test_two_quorums_share_an_honest_node_and_honest_nodes_form_one():

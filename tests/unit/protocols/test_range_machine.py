@@ -2,6 +2,7 @@
 
 import pytest
 
+from quorate.node.storage import MemoryBase, Table
 from quorate.protocols.transactions import (
     CATALOG,
     EXPIRING,
@@ -28,7 +29,6 @@ from quorate.protocols.transactions import (
     expired_keys,
     make_id,
 )
-from quorate.storage import MemoryBase, Table
 
 ONE, TWO = make_id(1, 1), make_id(1, 2)
 NOTHING = Keys()

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Collection
 from typing import Any
 
-from quorate.common.instances import usable
+from quorate.base.common.instances import usable
 from quorate.resilience import Clock, deadline
 from quorate.services import Instance
 from quorate.services.registry.balancer import Balancer

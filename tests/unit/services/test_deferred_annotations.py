@@ -9,9 +9,9 @@ from decimal import Decimal
 import pytest
 
 import quorate.sync
+from quorate.base.payloads import shape_of
 from quorate.kernel.annotations import annotations_in, hint_of, public_hints_of
-from quorate.lab.prove import race
-from quorate.payloads import shape_of
+from quorate.races import race
 from quorate.services.actors.records import ActorClass
 
 PROGRAM = """

@@ -14,8 +14,8 @@ import msgspec
 import pydantic
 import pytest
 
+from quorate.base.payloads import UnknownFields, check_type, decode, encode
 from quorate.kernel.errors import BadPayload, UsageError
-from quorate.payloads import UnknownFields, check_type, decode, encode
 
 LATE = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Paris"))
 T = TypeVar("T")

@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from quorate.env import Address, Env
+from quorate.base.env import Address, Env
 from quorate.kernel import (
     Call,
     Called,

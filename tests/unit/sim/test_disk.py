@@ -4,7 +4,7 @@ from collections import Counter
 
 import pytest
 
-from quorate.env import Env
+from quorate.base.env import Env
 from quorate.kernel import milliseconds, seconds
 from quorate.kernel.errors import DiskFull, SyncFailed
 from quorate.sim import DiskPolicy, World

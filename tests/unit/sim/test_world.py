@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from quorate.env import Address, Env
+from quorate.base.env import Address, Env
 from quorate.kernel import Duration, milliseconds, seconds
 from quorate.sim import Deadlock, LinkPolicy, Livelock, Overdue, ProgramFailed, Revoked, World
 

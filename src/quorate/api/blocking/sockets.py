@@ -12,10 +12,10 @@ from typing import Any, Final
 
 import hiredis
 
+from quorate.base.runtime import keep_from_children, numeric_host
 from quorate.client import NO_REPLY, RemoteExecutor, Route, encode_request, new_reader
 from quorate.client.identity import cluster_id_in
 from quorate.kernel.errors import ConnectionLost, QuorateError, TimedOut, Unreachable
-from quorate.runtime import keep_from_children, numeric_host
 
 log = logging.getLogger("quorate.client")
 

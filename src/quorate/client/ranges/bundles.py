@@ -7,8 +7,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Any, Final, TypeAlias
 
-from quorate.common.keys import PAGES
-from quorate.common.range_messages import BUNDLE_COUNT_MAX, REQUESTS, Commit, Commits, Get, Request, Rows, Vote
+from quorate.base.common.keys import PAGES
+from quorate.base.common.range_messages import BUNDLE_COUNT_MAX, REQUESTS, Commit, Commits, Get, Request, Rows, Vote
 from quorate.kernel.errors import IndefiniteError, QuorateError
 
 Outcome: TypeAlias = Rows | Vote | bool

@@ -6,15 +6,10 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.client.executor import Executor
-from quorate.client.keyspace import to_ttl_ms
-from quorate.client.origins import Origins
-from quorate.client.ranges.bundles import Bundler
-from quorate.client.values import Key, check_limit, to_bytes, to_names
-from quorate.common.keys import prefix_end
-from quorate.common.limits import ARGUMENT_BYTES_MAX
-from quorate.common.range_indexes import Indexer
-from quorate.common.range_messages import (
+from quorate.base.common.keys import prefix_end
+from quorate.base.common.limits import ARGUMENT_BYTES_MAX
+from quorate.base.common.range_indexes import Indexer
+from quorate.base.common.range_messages import (
     COMMAND,
     END,
     KEY_BYTES_MAX,
@@ -30,7 +25,12 @@ from quorate.common.range_messages import (
     Span,
     make_id,
 )
-from quorate.common.range_values import EXPIRING, split_expiry
+from quorate.base.common.range_values import EXPIRING, split_expiry
+from quorate.client.executor import Executor
+from quorate.client.keyspace import to_ttl_ms
+from quorate.client.origins import Origins
+from quorate.client.ranges.bundles import Bundler
+from quorate.client.values import Key, check_limit, to_bytes, to_names
 from quorate.kernel import TimeSpan, seconds
 from quorate.kernel.errors import IndefiniteError, QuorateError, TimedOut, TooLarge, Unreachable, UsageError, WrongType
 

@@ -5,7 +5,7 @@ from typing import Final, NamedTuple
 
 from sortedcontainers import SortedDict
 
-from quorate.common.range_values import Plain
+from quorate.base.common.range_values import Plain
 
 BUFFER_BYTES: Final = 32 << 20
 _OVERHEAD_BYTES: Final = 400

@@ -5,11 +5,11 @@ import weakref
 from functools import partial
 from typing import Any, Self, cast
 
+from quorate.base.common.range_messages import Check
 from quorate.client.locks import Held
 from quorate.client.ranges.channel import Channel
 from quorate.client.ranges.transaction import Named, RangeTransaction, owner_of
 from quorate.client.transaction import Transaction
-from quorate.common.range_messages import Check
 from quorate.kernel.errors import UsageError
 
 

@@ -7,6 +7,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from datetime import UTC, datetime, timedelta
 from typing import Any, Concatenate, Final, NamedTuple, ParamSpec, TypeAlias, TypeVar
 
+from quorate.base.common.range_indexes import Term
+from quorate.base.common.range_messages import SECOND_US, Commit, Describe, Get, Keys, RangeInfo, Row, Scan, Span
+from quorate.base.common.range_values import Plain
 from quorate.client import signatures
 from quorate.client.executor import Executor
 from quorate.client.locks import Held
@@ -15,9 +18,6 @@ from quorate.client.ranges.feed import Committed, earliest
 from quorate.client.ranges.pages import STORED_SPANS, check_pages, value_at
 from quorate.client.ranges.transaction import Isolation, Owner, RangeTransaction
 from quorate.client.values import Key, Value
-from quorate.common.range_indexes import Term
-from quorate.common.range_messages import SECOND_US, Commit, Describe, Get, Keys, RangeInfo, Row, Scan, Span
-from quorate.common.range_values import Plain
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import Conflict, TimedOut, UsageError
 

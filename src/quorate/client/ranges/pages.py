@@ -3,10 +3,10 @@
 from collections.abc import AsyncIterator
 from typing import Final
 
+from quorate.base.common.keys import GARBAGE_ROWS, PAGES
+from quorate.base.common.range_messages import RESERVED, Get, Row, Scan, Span
+from quorate.base.common.range_values import Plain
 from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel
-from quorate.common.keys import GARBAGE_ROWS, PAGES
-from quorate.common.range_messages import RESERVED, Get, Row, Scan, Span
-from quorate.common.range_values import Plain
 
 STORED_SPANS: Final[tuple[Span, ...]] = ((b"", RESERVED), GARBAGE_ROWS, PAGES)
 """All rows that a backup needs."""
@@ -14,7 +14,7 @@ STORED_SPANS: Final[tuple[Span, ...]] = ((b"", RESERVED), GARBAGE_ROWS, PAGES)
 
 async def value_at(channel: Channel, key: bytes, time: int, stored: bytes | None) -> Plain | None:
     """Return a version of a key as built-in types."""
-    from quorate.datatypes.plain import assemble  # most clients never need the formats of collections
+    from quorate.base.datatypes.plain import assemble  # most clients never need the formats of collections
 
     async def read(keys: list[bytes]) -> list[Row]:
         found: list[Row] = (await channel.ask(Get([key, *keys], time))).rows  # rights to the key cover its pages
@@ -31,7 +31,7 @@ async def _stored(channel: Channel, span: Span, at: int) -> AsyncIterator[tuple[
 
 async def check_pages(channel: Channel, at: int) -> list[str]:
     """Return a sentence for each collection with leaked or missing pages. Pages without a head are being removed."""
-    from quorate.datatypes import rows
+    from quorate.base.datatypes import rows
 
     # By owner row: the key, the pages that must be there, and the pages that were cut off.
     keys: dict[bytes, bytes] = {}

@@ -5,13 +5,13 @@ import contextlib
 from collections.abc import AsyncIterator
 from typing import Any, Literal, TypeAlias
 
+from quorate.base.common.range_indexes import Catalog, Term, entry_of, entry_span, to_terms
+from quorate.base.common.range_messages import CATALOG, STRING, Describe, Get, Row, Scan, Span
+from quorate.base.common.range_values import term_of
 from quorate.client import signatures
 from quorate.client.origins import Origins
 from quorate.client.ranges.channel import Channel, page_size, to_span, to_value
 from quorate.client.values import Key, ValueReader
-from quorate.common.range_indexes import Catalog, Term, entry_of, entry_span, to_terms
-from quorate.common.range_messages import CATALOG, STRING, Describe, Get, Row, Scan, Span
-from quorate.common.range_values import term_of
 from quorate.kernel.errors import Refused, TooLarge, UsageError
 
 Page: TypeAlias = list[tuple[bytes, bytes]]

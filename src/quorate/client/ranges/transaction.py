@@ -10,15 +10,8 @@ from itertools import count
 from types import TracebackType
 from typing import Any, Final, Literal, NoReturn, Protocol, Self, TypeAlias, get_args
 
-from quorate.client import signatures
-from quorate.client.keyspace import to_ttl_ms
-from quorate.client.locks import Held, check_held
-from quorate.client.origins import Origins
-from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, to_key, to_keys, to_value
-from quorate.client.ranges.reads import RangeReads
-from quorate.client.values import Key, Value
-from quorate.common.keys import is_page_row
-from quorate.common.range_messages import (
+from quorate.base.common.keys import is_page_row
+from quorate.base.common.range_messages import (
     DONE,
     KEY_COUNT_MAX,
     SCANNED_COUNT_MAX,
@@ -32,7 +25,14 @@ from quorate.common.range_messages import (
     Vote,
     joined_spans,
 )
-from quorate.env import restarted
+from quorate.base.env import restarted
+from quorate.client import signatures
+from quorate.client.keyspace import to_ttl_ms
+from quorate.client.locks import Held, check_held
+from quorate.client.origins import Origins
+from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, to_key, to_keys, to_value
+from quorate.client.ranges.reads import RangeReads
+from quorate.client.values import Key, Value
 from quorate.kernel import TimeSpan, seconds
 from quorate.kernel.errors import Conflict, HistoryCollected, OperationError, TimedOut, TooLarge, UsageError
 

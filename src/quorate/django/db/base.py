@@ -13,6 +13,7 @@ from django.db.models.expressions import Col
 from django.utils.asyncio import async_unsafe
 
 import quorate.sql
+from quorate.base.sqlcore import Tokens, quoted
 from quorate.django.cluster_wrapper import ClusterWrapper, options_in
 from quorate.django.db import deferred_keys
 from quorate.django.db.schema import DatabaseSchemaEditor
@@ -22,7 +23,6 @@ from quorate.django.postgresql.creation import DatabaseCreation
 from quorate.kernel.errors import UsageError
 from quorate.sql import dbapi
 from quorate.sql.older import old_durations
-from quorate.sqlcore import Tokens, quoted
 
 _TIMEOUT_S: Final = 30
 """How long a writer waits for its turn. That includes an election, and the lease of a writer that has died."""

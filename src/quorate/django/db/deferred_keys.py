@@ -7,7 +7,7 @@ the statement or the transaction fails unless the duplicates are gone at its end
 from collections.abc import Sequence
 from typing import Final
 
-from quorate.sqlcore import quoted
+from quorate.base.sqlcore import quoted
 
 TABLE: Final = "quorate_duplicates"
 _CREATE: Final = (

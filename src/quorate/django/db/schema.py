@@ -14,9 +14,9 @@ from django.db.backends.ddl_references import Columns, Statement
 from django.db.backends.sqlite3 import schema as sqlite
 from django.db.backends.utils import strip_quotes
 
+from quorate.base.sqlcore import folded
 from quorate.django import internals
 from quorate.django.db import deferred_keys
-from quorate.sqlcore import folded
 
 _log: Final = logging.getLogger(__name__)
 _REMOVED: Final = "quorate_removed_column"

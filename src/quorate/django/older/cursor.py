@@ -6,10 +6,10 @@ from itertools import count
 from operator import itemgetter
 from typing import Any, Self
 
+from quorate.base.sqlcore import POSTGRESQL
 from quorate.django.older.hstores import has_dict, with_hstores
 from quorate.sql import _frameworks, _typed, dbapi
 from quorate.sql.pgapi.placeholders import template_of, with_values
-from quorate.sqlcore import POSTGRESQL
 
 
 def _text_of(query: Any) -> str:

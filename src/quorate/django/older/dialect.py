@@ -11,11 +11,11 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, Final
 
+from quorate.base.sqlvalues import library
 from quorate.django import internals
 from quorate.django.older.hstores import with_hstores
 from quorate.sql import _typed
 from quorate.sql.pgapi.placeholders import as_literal, with_values
-from quorate.sqlvalues import library
 
 _PACKAGE: Final = "django.db.backends.postgresql"
 

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from quorate.sqlvalues import hstores, library
+from quorate.base.sqlvalues import hstores, library
 
 
 def has_dict(values: Any) -> bool:

@@ -6,7 +6,7 @@ names that match. So its cost follows the number of names in the project, and no
 
 from typing import Final, Literal, NamedTuple, TypeAlias
 
-from quorate.common import queue_messages
+from quorate.base.common import queue_messages
 from quorate.services import Queue
 
 EndState: TypeAlias = Literal["successful", "cancelled"]

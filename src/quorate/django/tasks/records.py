@@ -11,8 +11,8 @@ import msgspec
 from django.conf import settings
 from django.utils.module_loading import import_string
 
+from quorate.base.common import queue_messages
 from quorate.client import Transaction
-from quorate.common import queue_messages
 from quorate.django import internals
 from quorate.django.tasks.framework import AnyResult, AnyTask, InvalidTask, base
 from quorate.django.tasks.history import EndedTask, EndState, entry_key, position_of

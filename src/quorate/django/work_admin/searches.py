@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from quorate.common import queue_messages as messages
+from quorate.base.common import queue_messages as messages
 from quorate.services import Queue, stored_jobs
 
 # Jobs in one log entry. More would delay other clients.

@@ -10,7 +10,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
 from quorate.api import SyncDatabase
-from quorate.common import queue_messages
+from quorate.base.common import queue_messages
 from quorate.django import client
 from quorate.django.work_admin.searches import RetryPosition, find_jobs, retry_some
 from quorate.kernel.errors import Denied, Refused

@@ -22,7 +22,7 @@ import uvloop
 from rich.console import Console
 from rich.table import Table
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import MILLISECOND, NodeId, errors
 from quorate.lab.bench.generator import LoadOptions, LoadResult
 from quorate.lab.processes import Links

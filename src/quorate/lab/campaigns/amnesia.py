@@ -4,9 +4,9 @@ A lost write needs an unlucky election too, so the histories of clients would sh
 """
 
 from quorate.kernel import NodeId
-from quorate.lab.campaigns.cluster import SimCluster
 from quorate.lab.campaigns.options import Failed
-from quorate.server import Node
+from quorate.lab.simulated.cluster import SimCluster
+from quorate.node.server import Node
 
 
 class AmnesiaCheck:

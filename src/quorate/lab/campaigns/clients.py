@@ -3,10 +3,10 @@
 import asyncio
 import random
 
+from quorate.base.env import Address, Env
 from quorate.client import Connection, Database, RemoteExecutor
-from quorate.env import Address, Env
 from quorate.kernel import MICROSECOND, SECOND, errors, seconds
-from quorate.lab.campaigns.cluster import SimCluster
+from quorate.lab.simulated.cluster import SimCluster
 
 
 class ShippedClient:

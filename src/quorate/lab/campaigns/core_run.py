@@ -39,6 +39,7 @@ from quorate.lab.campaigns.server_run import KEY_COUNT, OPERATIONS_PER_KEY_MAX
 from quorate.lab.campaigns.views import Losses, await_full_views
 from quorate.lab.clusters import LIES, Change, Liar, Lie, OrderedCluster, Reply, choose_liars
 from quorate.lab.load import Call, Intent, Recorder, Workload
+from quorate.node.replication import GroupConfig
 from quorate.protocols.ordering import (
     CONFIGURATION,
     Configuration,
@@ -61,7 +62,6 @@ from quorate.protocols.raft import (
     TimeoutNow,
     check_cluster,
 )
-from quorate.replication import GroupConfig
 from quorate.sim import CoreHost, Nemesis, World, choose_quorum
 
 PROGRESS_BOUND = seconds(20)

@@ -10,9 +10,9 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any, Final
 
+from quorate.base.env import Address, Env
 from quorate.check import check
 from quorate.client import Connection
-from quorate.env import Address, Env
 from quorate.kernel import MILLISECOND, SECOND, errors
 from quorate.lab.campaigns.options import Failed
 from quorate.lab.load import Recorder

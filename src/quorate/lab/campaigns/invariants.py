@@ -10,11 +10,15 @@ import zlib
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
-from quorate.common import limits as store_limits
+from quorate.base.common import limits as store_limits
 from quorate.kernel import Event, GroupId, Instant, LogIndex, NodeId, Output, Record
 from quorate.lab.campaigns.derived import check_derived
 from quorate.lab.campaigns.options import Failed
 from quorate.lab.campaigns.views import Losses
+from quorate.node.replication import Sink
+from quorate.node.server import Replica
+from quorate.node.storage import Base
+from quorate.node.store import Command, KeyValueStore, page_audit
 from quorate.protocols.ordering import (
     Committed,
     DeliveredOrder,
@@ -25,10 +29,6 @@ from quorate.protocols.ordering import (
     SnapshotMarker,
 )
 from quorate.protocols.raft import HardState
-from quorate.replication import Sink
-from quorate.server import Replica
-from quorate.storage import Base
-from quorate.store import Command, KeyValueStore, page_audit
 
 Effect = tuple[int, int, int, int]
 """The effect of an entry: checksum of the replies, revision, log time, number of keys."""

@@ -10,9 +10,9 @@ from quorate.kernel import SECOND, Duration, NodeId, marks
 from quorate.kernel.errors import QuorateError
 from quorate.lab.campaigns.aims import Aimer
 from quorate.lab.campaigns.options import Failed, Kind, Outcome, SimOptions
+from quorate.node.store import DEFECT
 from quorate.protocols.ordering import InvariantBroken
 from quorate.sim import FaultSchedule, Mix, Nemesis, ProgramFailed, SimulationError, World
-from quorate.store import DEFECT
 
 _CHECK_BUDGET: Final = 600_000
 

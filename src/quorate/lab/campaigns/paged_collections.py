@@ -3,13 +3,13 @@
 import random
 from typing import Any, Final
 
+from quorate.base.common import limits as store_limits
+from quorate.base.env import Address, Env
 from quorate.client import Connection
-from quorate.common import limits as store_limits
-from quorate.env import Address, Env
 from quorate.kernel import LogIndex
 from quorate.lab.campaigns.exercises import Exercise
 from quorate.lab.campaigns.options import Failed
-from quorate.store import Command, KeyValueStore, Limits, MemoryBase, ReplyError
+from quorate.node.store import Command, KeyValueStore, Limits, MemoryBase, ReplyError
 
 TINY_PAGES: Final = store_limits.PageLimits(
     whole_count_max=3, whole_bytes_max=64, cell_count_max=4, bytes_max=200, sweep_count=3

@@ -11,12 +11,12 @@ from typing import Final
 
 from quorate.kernel import NodeId, marks, milliseconds, seconds
 from quorate.kernel.errors import OperationError
-from quorate.lab.campaigns.cluster import SimClient, SimCluster
 from quorate.lab.campaigns.options import Failed, Outcome, SimOptions
 from quorate.lab.campaigns.server_run import PROGRESS_BOUND, LoopRun, run_loop
-from quorate.server import Storage
+from quorate.lab.simulated.cluster import SimClient, SimCluster
+from quorate.node.server import Storage
+from quorate.node.store import Command
 from quorate.sim import World, make_env
-from quorate.store import Command
 
 _FOUND: Final = "splits: two committed histories were found"
 _ORDER: Final = "the-last-order"

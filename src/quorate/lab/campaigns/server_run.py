@@ -12,13 +12,12 @@ import time
 from collections.abc import Callable, Coroutine, Iterator, Sequence
 from typing import Any, TypeVar
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import MILLISECOND, SECOND, Duration, GroupId, NodeId, marks, milliseconds, seconds
 from quorate.kernel.errors import Corrupt, SyncFailed
 from quorate.lab.campaigns.aims import AIM_NAMES
 from quorate.lab.campaigns.amnesia import AmnesiaCheck
 from quorate.lab.campaigns.clients import ShippedClient, do_chores, operate
-from quorate.lab.campaigns.cluster import SimClient, SimCluster
 from quorate.lab.campaigns.conditions import Conditions, draw_conditions
 from quorate.lab.campaigns.exercises import Sessions, make_exercises
 from quorate.lab.campaigns.invariants import Watcher
@@ -27,9 +26,10 @@ from quorate.lab.campaigns.outcome import FaultyRun, conclude, require_lineariza
 from quorate.lab.campaigns.paged_collections import TINY_PAGES, PagedCollections
 from quorate.lab.campaigns.views import await_full_views
 from quorate.lab.load import Bucket, Intent, Recorder, Worker, Workload, final_reads
+from quorate.lab.simulated.cluster import SimClient, SimCluster
 from quorate.lab.systems import Client
+from quorate.node.server import Keyspace, Storage
 from quorate.protocols.ordering import Replicator
-from quorate.server import Keyspace, Storage
 from quorate.sim import (
     Nemesis,
     Stream,

@@ -15,7 +15,7 @@ import math
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, TypeVar
 
-from quorate.env import Env
+from quorate.base.env import Env
 from quorate.kernel import SECOND, marks
 from quorate.kernel.errors import Refused
 from quorate.lab.campaigns.options import Failed, Outcome, SimOptions

@@ -16,7 +16,7 @@ from typing import Any, Final
 import msgspec
 from msgspec.structs import replace
 
-from quorate.crypto import Signed, Signer, SimulatedKeys
+from quorate.base.crypto import Signed, Signer, SimulatedKeys
 from quorate.kernel import (
     Call,
     Called,

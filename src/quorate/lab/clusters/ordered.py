@@ -10,10 +10,11 @@ from dataclasses import dataclass, field
 from random import Random
 from typing import Any, Generic, TypeVar
 
-from quorate.env import Background, Clock
+from quorate.base.env import Background, Clock
 from quorate.kernel import MILLISECOND, Codec, GroupId, LogIndex, NodeId, Output, Record
 from quorate.kernel.errors import Unreachable
 from quorate.lab.clusters.registers import VOCABULARY, Change, Registers, Reply
+from quorate.node.replication import DirtyKeys, Group, GroupConfig, Kind, TentativeEntries, Turn
 from quorate.protocols.ordering import (
     Committed,
     Compact,
@@ -27,7 +28,6 @@ from quorate.protocols.ordering import (
     SnapshotRefused,
     SnapshotSent,
 )
-from quorate.replication import DirtyKeys, Group, GroupConfig, Kind, TentativeEntries, Turn
 from quorate.sim import CoreCluster, CoreHost, World
 
 M = TypeVar("M", bound=Replicator)

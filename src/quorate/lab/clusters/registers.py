@@ -7,7 +7,7 @@ import msgspec
 
 from quorate.kernel import Codec, LogIndex
 from quorate.kernel.errors import from_code
-from quorate.replication import Vocabulary
+from quorate.node.replication import Vocabulary
 
 Reply = int | bool | None
 """The reply to a client: a number, whether a condition held, or nothing."""

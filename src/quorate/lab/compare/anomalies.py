@@ -14,6 +14,7 @@ import msgspec
 from quorate.check import NEVER, Finding, Operation, check
 from quorate.kernel import MILLISECOND, Duration, NodeId, Output, Record, milliseconds
 from quorate.kernel.errors import QuorateError
+from quorate.node.server import Keyspace, first_topology, machine_config
 from quorate.protocols.leaderless import (
     Answered,
     Batch,
@@ -27,7 +28,6 @@ from quorate.protocols.leaderless import (
     canonical,
     rule_named,
 )
-from quorate.server import Keyspace, first_topology, machine_config
 from quorate.sim import CoreCluster, CoreHost, LinkPolicy, World
 
 SHOWN: Final = ("stale read", "swallowed write", "lost update", "lost write")

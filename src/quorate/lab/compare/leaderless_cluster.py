@@ -19,6 +19,7 @@ from quorate.lab.compare.topology import (
     topology_for,
 )
 from quorate.lab.compare.wire import MeteredCodec
+from quorate.node.replication import LEADERLESS_MESSAGES, LeaderlessNode, LeaderlessNodeConfig
 from quorate.protocols.anti_entropy import AntiEntropyConfig
 from quorate.protocols.leaderless import (
     Answered,
@@ -32,7 +33,6 @@ from quorate.protocols.leaderless import (
     canonical,
     rule_named,
 )
-from quorate.replication import LEADERLESS_MESSAGES, LeaderlessNode, LeaderlessNodeConfig
 from quorate.sim import CoreCluster, CoreHost, World
 
 SWIM_FIELDS = {

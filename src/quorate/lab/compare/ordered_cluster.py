@@ -8,9 +8,9 @@ from quorate.lab.clusters import Change, OrderedCluster, Reply
 from quorate.lab.compare.deployment import Deployment, Done
 from quorate.lab.compare.spec import OrderedDesign
 from quorate.lab.compare.wire import MeteredCodec
+from quorate.node.replication import GroupConfig
 from quorate.protocols.ordering import Campaign, Configuration, Design, Replicator, Settings, TransferLeadership
 from quorate.protocols.raft import Raft
-from quorate.replication import GroupConfig
 from quorate.sim import World
 
 READY_BOUND = seconds(20)

@@ -19,8 +19,8 @@ from quorate.lab.demo.web import request
 from quorate.lab.processes import Children, free_address, supervised
 from quorate.lab.systems import Leadership
 from quorate.lab.systems.process_system import newest_leader
-from quorate.process.config_file import load_config
-from quorate.process.local_configs import write_local_configs
+from quorate.node.process.config_file import load_config
+from quorate.node.process.local_configs import write_local_configs
 
 NODES: Final = (NodeId(1), NodeId(2), NodeId(3))
 NAMES: Final = {NodeId(1): "node-1", NodeId(2): "node-2", NodeId(3): "node-3", NodeId(4): "web", NodeId(5): "workers"}

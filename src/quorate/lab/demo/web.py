@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import h11
 
-from quorate.env import parse_address
+from quorate.base.env import parse_address
 
 
 class Answer(NamedTuple):

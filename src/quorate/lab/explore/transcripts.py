@@ -23,12 +23,12 @@ from typing import Any, Final
 import msgspec
 from rich.console import Console
 
+from quorate.base.runtime import read_text
 from quorate.check import explore as x
 from quorate.kernel import Machine, errors, spacetime
 from quorate.lab.explore.catalogue import filled, make_explorable
 from quorate.lab.explore.options import WORDS, Explorable, ExploreOptions
 from quorate.lab.explore.simulated import simulate_example
-from quorate.runtime import read_text
 
 _COUNTS: Final = {word: field for word, field in WORDS.items() if field.endswith("_count")}
 _FLAGS: Final = {word: field for word, field in WORDS.items() if field.startswith("is_")}

@@ -12,6 +12,7 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
+from quorate.base.runtime import read_lines
 from quorate.check import (
     BUDGET_ALL,
     BUDGET_DEFAULT,
@@ -29,7 +30,6 @@ from quorate.kernel import BadText, decode_leniently, errors
 from quorate.lab.histories.checkers import LEVEL_DEFAULT, LEVEL_MODELS, JudgeOptions, judge_named
 from quorate.lab.histories.detection import detect_format, detect_model
 from quorate.lab.histories.page import findings_page
-from quorate.runtime import read_lines
 
 FORMATS: Final = ("jsonl", "edn", "edn-keyed", "etcd-log", "maelstrom")
 """Formats that can be read."""

@@ -4,8 +4,8 @@ from typing import Any
 
 from quorate.kernel import NodeId
 from quorate.lab.museum.bug import exhibit
-from quorate.replication import Group
-from quorate.store import OK
+from quorate.node.replication import Group
+from quorate.node.store import OK
 
 TROUBLE = {
     "aims": {"isolate a proposing leader": 0.5, "crash a proposing leader": 0.4, "pause a proposing leader": 0.3},

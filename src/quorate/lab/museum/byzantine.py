@@ -3,7 +3,7 @@
 from functools import partial
 from typing import Any
 
-from quorate.crypto import Certificate, Signed, Signer, threshold, tolerated_by
+from quorate.base.crypto import Certificate, Signed, Signer, threshold, tolerated_by
 from quorate.kernel import Message, NodeId
 from quorate.lab.museum.bug import exhibit
 from quorate.protocols.byzantine import Request, Status

@@ -2,19 +2,19 @@
 
 from collections.abc import Callable
 
-from quorate.datatypes.values import V
-from quorate.doors.resp.connection import Connection
-from quorate.doors.resp.pipeline import Hook
+from quorate.base.datatypes.values import V
 from quorate.kernel import NodeId, RequestKey
 from quorate.lab.museum.bug import exhibit
+from quorate.node.doors.resp.connection import Connection
+from quorate.node.doors.resp.pipeline import Hook
+from quorate.node.replication.reads import Reads
+from quorate.node.replication.requests import ReadBatch
+from quorate.node.store import Command, CommandSpec, Reply
+from quorate.node.store.state.sessions import Sessions
+from quorate.node.store.state.space import Space
 from quorate.protocols.ordering import Entry
 from quorate.protocols.raft import Leader, Raft
 from quorate.protocols.raft.messages import AppendResult
-from quorate.replication.reads import Reads
-from quorate.replication.requests import ReadBatch
-from quorate.store import Command, CommandSpec, Reply
-from quorate.store.state.sessions import Sessions
-from quorate.store.state.space import Space
 
 
 @exhibit(

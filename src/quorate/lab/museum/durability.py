@@ -7,14 +7,14 @@ from typing import Any
 from quorate.kernel import LogIndex, NodeId
 from quorate.kernel.errors import StorageError
 from quorate.lab.museum.bug import Bug, add, exhibit
+from quorate.node.replication import Hello
+from quorate.node.server import Replica
+from quorate.node.server.founding import Founding
+from quorate.node.server.members import Members
+from quorate.node.storage import DiskBase, WriteAheadLog
+from quorate.node.storage.blocks import BLOCK_HEADER_BYTES, BlockHeader, content_of
+from quorate.node.storage.extent import ExtentFile
 from quorate.protocols.ordering import Compact
-from quorate.replication import Hello
-from quorate.server import Replica
-from quorate.server.founding import Founding
-from quorate.server.members import Members
-from quorate.storage import DiskBase, WriteAheadLog
-from quorate.storage.blocks import BLOCK_HEADER_BYTES, BlockHeader, content_of
-from quorate.storage.extent import ExtentFile
 
 _exhibit = partial(exhibit, layer="storage", level="loop")
 

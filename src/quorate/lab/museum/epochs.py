@@ -7,7 +7,7 @@ from typing import Final
 
 from quorate.client import Transaction
 from quorate.lab.museum.bug import Bug
-from quorate.store import transaction
+from quorate.node.store import transaction
 
 
 class _Unfenced(Transaction):

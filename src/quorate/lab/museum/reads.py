@@ -5,9 +5,9 @@ from typing import Any
 
 from quorate.kernel import LogIndex, NodeId
 from quorate.lab.museum.bug import exhibit
+from quorate.node.replication import Group
+from quorate.node.replication.reads import Reads
 from quorate.protocols.raft import Leader, Raft
-from quorate.replication import Group
-from quorate.replication.reads import Reads
 
 _exhibit = partial(exhibit, layer="raft", level="core", caught_by=("not linearizable",))
 

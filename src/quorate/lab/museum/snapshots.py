@@ -8,9 +8,9 @@ from msgspec.structs import replace
 from quorate.client.ranges.transaction import RangeTransaction
 from quorate.kernel.errors import TimedOut
 from quorate.lab.museum.votes import range_bug
+from quorate.node.server.ranges.gateway import Gateway
+from quorate.node.server.ranges.replica import RangeReplica
 from quorate.protocols.transactions import Commit, Get, Keys, Rows, Scan, Vote
-from quorate.server.ranges.gateway import Gateway
-from quorate.server.ranges.replica import RangeReplica
 
 
 @range_bug("writes-retried-without-reads", "TiDB 2.1.7, found by Jepsen", anomaly="P4 lost update")

@@ -5,11 +5,11 @@ from functools import partial
 
 from quorate.kernel import LogIndex, RequestKey
 from quorate.lab.museum.bug import exhibit
-from quorate.server import Replica
-from quorate.storage import Base
-from quorate.store import Command, KeyValueStore, Reply
-from quorate.store.random_stream import Stream
-from quorate.store.state.sessions import Sessions
+from quorate.node.server import Replica
+from quorate.node.storage import Base
+from quorate.node.store import Command, KeyValueStore, Reply
+from quorate.node.store.random_stream import Stream
+from quorate.node.store.state.sessions import Sessions
 
 _exhibit = partial(exhibit, layer="store", level="loop", caught_by=("divergence",))
 

@@ -4,11 +4,11 @@ from functools import partial
 
 from quorate.kernel import LogIndex, NodeId, Send
 from quorate.lab.museum.bug import exhibit
+from quorate.node.replication import TentativeEntries
 from quorate.protocols.ordering import Read, SnapshotMarker, View
 from quorate.protocols.raft import Leader, RequestVote
 from quorate.protocols.views import CRAQ, Chain, PrimaryBackup
 from quorate.protocols.views.messages import Forward
-from quorate.replication import TentativeEntries
 
 _THREE = {"node_count": 3, "has_operator": False}
 _BUSY = {**_THREE, "aims": {}, "worker_count": 12, "operations_per_second": 200}

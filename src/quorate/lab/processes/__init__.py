@@ -1,5 +1,6 @@
 """Server processes on this machine: their life, clocks and ports, and proxies for faults on the links between them."""
 
+from quorate.base.runtime import free_address
 from quorate.kernel.deprecation import keep_old_names
 from quorate.lab.processes.children import Children
 from quorate.lab.processes.clocks import FakeClocks
@@ -7,7 +8,6 @@ from quorate.lab.processes.programs import NotInstalled, client_library, program
 from quorate.lab.processes.proxy import Conditions, Links
 from quorate.lab.processes.sockets import owner_of
 from quorate.lab.processes.supervisor import supervised
-from quorate.runtime import free_address
 
 __all__ = [
     "Children",

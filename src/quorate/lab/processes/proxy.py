@@ -26,7 +26,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import cast
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import NodeId
 
 WAITING_BYTES_MAX = 256 * 1024

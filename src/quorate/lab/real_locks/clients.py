@@ -17,7 +17,7 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from quorate.api import connect
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import errors
 from quorate.lab.processes import client_library
 from quorate.lab.systems import EtcdClient, PostgresClient, RedisClient

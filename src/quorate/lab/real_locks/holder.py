@@ -17,7 +17,7 @@ import logging
 import sys
 from typing import Final
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import errors
 from quorate.lab.real_locks.clients import LOCKS, Grant
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from quorate.crypto import threshold
+from quorate.base.crypto import threshold
 from quorate.kernel import NodeId
 from quorate.lab.museum.byzantine import ConfOfAllValues, WithoutConf
 from quorate.protocols.honeybadger import FIXED_COINS, Agreement, Aux, Coin, Conf, Estimate, Vote

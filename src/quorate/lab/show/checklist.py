@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Final
 
 from quorate.lab.show.stage import table
-from quorate.process.config_file import load_config
-from quorate.server import Config, Keyspace, Site, load, users_in
-from quorate.store import access
+from quorate.node.process.config_file import load_config
+from quorate.node.server import Config, Keyspace, Site, load, users_in
+from quorate.node.store import access
 
 _EXAMPLE: Final = """
 node = 1

@@ -11,10 +11,10 @@ from quorate.check import Operation, check, weak
 from quorate.kernel import hash_key, spacetime
 from quorate.kernel.errors import UsageError
 from quorate.lab.show.stage import table
+from quorate.node.storage import MemoryBase, Table
 from quorate.placement import Modulo, Placement, RangePlacement, Ring
 from quorate.protocols.transactions import END, Versions
 from quorate.sketches import BloomFilter, QuotientFilter
-from quorate.storage import MemoryBase, Table
 
 
 def shards() -> Iterator[str]:

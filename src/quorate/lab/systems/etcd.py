@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import NodeId, errors
 from quorate.lab.processes import Links, client_library, free_address, program
 from quorate.lab.systems.base import Client, Leadership

@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from typing import Any
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import NodeId, errors
 from quorate.lab.processes import Links, client_library, free_address, program
 from quorate.lab.systems.base import Client, Leadership

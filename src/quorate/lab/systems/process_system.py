@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import NodeId, errors
 from quorate.lab.processes import Children, FakeClocks, Links, free_address
 from quorate.lab.systems.base import SIGNALS, Leadership, Signal, System

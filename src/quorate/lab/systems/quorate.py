@@ -7,14 +7,14 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import NodeId
 from quorate.lab.processes import Links, free_address
 from quorate.lab.systems.base import Client, Leadership
 from quorate.lab.systems.process_system import ASK_TIMEOUT_S, StartedSystem, newest_leader
 from quorate.lab.systems.redis_client import RedisClient
+from quorate.node.server import Signing
 from quorate.protocols.ordering import Design
-from quorate.server import Signing
 
 CARTS_DATABASE: Final = 1
 _ADMIN_PASSWORD: Final = "trial"

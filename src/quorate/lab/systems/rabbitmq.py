@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, cast
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import NodeId, errors
 from quorate.lab.processes import Children, Links, client_library, free_address, program, supervised
 from quorate.lab.systems.base import Client, Leadership

@@ -11,7 +11,7 @@ import re
 from collections.abc import Callable
 from typing import Any
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import errors
 from quorate.lab.processes import client_library
 from quorate.lab.systems.sandbox import Sandbox

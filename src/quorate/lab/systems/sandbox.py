@@ -7,7 +7,7 @@ if the server supports that; otherwise all its keys have a unique prefix.
 from abc import ABC, abstractmethod
 from typing import Any, ClassVar
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import errors
 from quorate.lab.systems.urls import ClusterURL
 

@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, TypeVar
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import NodeId, errors
 from quorate.lab.processes import Children, Links, free_address, program
 from quorate.lab.systems.base import Client, Leadership

@@ -5,7 +5,7 @@ from urllib.parse import unquote
 
 import msgspec
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import errors
 
 # Scheme → (family, default port).

@@ -14,7 +14,7 @@ Source: ZooKeeper Programmer's Guide, "Consistency Guarantees"; Administrator's 
 from collections.abc import Sequence
 from pathlib import Path
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import NodeId
 from quorate.lab.processes import Links, NotInstalled, free_address, program
 from quorate.lab.systems.base import Client, Leadership

@@ -11,7 +11,7 @@ import asyncio
 import contextlib
 import struct
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import errors
 from quorate.lab.systems.sandbox import Sandbox
 

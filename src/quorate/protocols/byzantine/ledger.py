@@ -17,7 +17,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from random import Random
 from typing import Any, ClassVar, Final
 
-from quorate.crypto import Certificate, Signed, Signer, SimulatedKeys, digest_of, tolerated_by
+from quorate.base.crypto import Certificate, Signed, Signer, SimulatedKeys, digest_of, tolerated_by
 from quorate.kernel import Deliver, Event, LogIndex, Message, NodeId, Persisted, Record, Send, SetTimer
 from quorate.kernel.errors import ConfigError
 from quorate.protocols.byzantine.messages import (

@@ -4,7 +4,7 @@ from typing import Annotated
 
 import msgspec
 
-from quorate.crypto import Certificate, Digest, Signed
+from quorate.base.crypto import Certificate, Digest, Signed
 from quorate.kernel import Message, NodeId, Output, Record
 from quorate.protocols.ordering import SnapshotMarker
 

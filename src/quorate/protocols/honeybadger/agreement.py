@@ -14,7 +14,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.crypto import threshold, tolerated_by
+from quorate.base.crypto import threshold, tolerated_by
 from quorate.kernel import NodeId
 from quorate.protocols.honeybadger.messages import Aux, Coin, Conf, Estimate, Vote
 

@@ -5,7 +5,7 @@ Source      Bracha 1987, with the erasure code of Cachin & Tessaro 2005; figure 
 
 from itertools import islice
 
-from quorate.crypto import erasure, merkle, tolerated_by
+from quorate.base.crypto import erasure, merkle, tolerated_by
 from quorate.kernel import NodeId
 from quorate.protocols.honeybadger.messages import Echo, Ready, Stripe, Value
 

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.crypto import Signed, digest_of, quorum_of, threshold, tolerated_by
+from quorate.base.crypto import Signed, digest_of, quorum_of, threshold, tolerated_by
 from quorate.kernel import Codec, Malformed, NodeId, Record, Send
 from quorate.kernel.errors import ConfigError
 from quorate.protocols.byzantine import Block, Commit, Decided, Ledger, Request, Status

@@ -4,7 +4,7 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
-from quorate.crypto import Digest, Signed, threshold
+from quorate.base.crypto import Digest, Signed, threshold
 from quorate.kernel import Codec, Message, NodeId, Record
 from quorate.protocols.byzantine import (
     REQUEST_BYTES_MAX,

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final
 
-from quorate.crypto import threshold, tolerated_by
+from quorate.base.crypto import threshold, tolerated_by
 from quorate.kernel import Codec, Malformed, NodeId
 from quorate.protocols.honeybadger.agreement import Agreement
 from quorate.protocols.honeybadger.broadcast import Broadcast

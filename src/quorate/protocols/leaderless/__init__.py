@@ -15,7 +15,7 @@ A move scans 20,000 keys per 100 ms, before and after it streams.
 have §4.5 and §5, `hints.py` has §4.6, and `movement` has §4.8 and §4.9.
 """
 
-from quorate.common.options import LEVELS
+from quorate.base.common.options import LEVELS
 from quorate.protocols.leaderless.calls import (
     Absorb,
     Batch,

@@ -5,7 +5,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from quorate.common.options import LEVELS
+from quorate.base.common.options import LEVELS
 from quorate.kernel import NodeId
 from quorate.kernel.errors import UsageError
 

@@ -102,7 +102,7 @@ class Owners:
         self._routes: list[Route | None] = [None] * len(self._starts)
         # Peer → when the topologies may be sent to it again.
         self._tell_at: dict[NodeId, Instant] = {}
-        # Set by the host when a refill has gone far enough for this move; see `server/leaderless/refill.py`.
+        # Set by the host when a refill has gone far enough for this move; see `node/server/leaderless/refill.py`.
         self.streams_while_refilling = False
 
     @property

@@ -9,7 +9,7 @@ from quorate.kernel import MILLISECOND, Duration, NodeId
 from quorate.protocols.ordering.entries import Configuration
 
 if TYPE_CHECKING:
-    from quorate.crypto import Keys
+    from quorate.base.crypto import Keys
 
 Options = Mapping[str, int | str]
 """A protocol's own settings, such as `write = 2`; the same on all nodes."""

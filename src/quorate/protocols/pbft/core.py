@@ -7,7 +7,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.crypto import Certificate, Signed, digest_of, quorum_of, tolerated_by
+from quorate.base.crypto import Certificate, Signed, digest_of, quorum_of, tolerated_by
 from quorate.kernel import CancelTimer, Duration, NodeId, Record, Send, SetTimer
 from quorate.protocols.byzantine import Block, Checkpoint, Commit, Decided, Ledger, Request, Status
 from quorate.protocols.ordering import InvariantBroken, Options, Promises, Settings

@@ -2,7 +2,7 @@
 
 from typing import Any, Final
 
-from quorate.crypto import Certificate, Digest, Signed
+from quorate.base.crypto import Certificate, Digest, Signed
 from quorate.kernel import Codec, Message, Record
 from quorate.protocols.byzantine import Block, Checkpoint, Commit, Count, LedgerMessage, LedgerRecord, Request
 

@@ -24,7 +24,7 @@ from typing import Any, ClassVar, Final, TypeVar
 
 import msgspec
 
-from quorate.crypto import Certificate, Signed, Signer, digest_of, quorum_of
+from quorate.base.crypto import Certificate, Signed, Signer, digest_of, quorum_of
 from quorate.kernel import CancelTimer, Duration, Message, NodeId, Record, Send, SetTimer, marks
 from quorate.kernel.errors import ConfigError
 from quorate.protocols.byzantine import Commit, Decided, Ledger, Request, Status

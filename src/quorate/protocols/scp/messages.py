@@ -4,7 +4,7 @@ from typing import Annotated, Any, Final
 
 import msgspec
 
-from quorate.crypto import Digest, Signed
+from quorate.base.crypto import Digest, Signed
 from quorate.kernel import Codec, Message, Record
 from quorate.protocols.byzantine import Block, Checkpoint, Commit, Count, LedgerMessage, LedgerRecord, Request
 

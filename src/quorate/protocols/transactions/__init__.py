@@ -18,7 +18,7 @@ The design rests on these choices:
 - Gateways run Redis commands on the values that they read, so ranges store only bytes.
 """
 
-from quorate.common.range_messages import (
+from quorate.base.common.range_messages import (
     BATCHES,
     BUNDLE_COUNT_MAX,
     CATALOG,
@@ -68,7 +68,7 @@ from quorate.common.range_messages import (
     make_id,
     split_group,
 )
-from quorate.common.range_values import (
+from quorate.base.common.range_values import (
     COLLECTION,
     EXPIRING,
     TERM_BYTES_MAX,

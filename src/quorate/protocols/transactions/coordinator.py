@@ -8,7 +8,7 @@ Invariants  Any number of coordinators may work on one transaction, and each may
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from quorate.common.range_messages import Commit, Forget, Keys, Prepare, Query, Resolve, Vote, with_group
+from quorate.base.common.range_messages import Commit, Forget, Keys, Prepare, Query, Resolve, Vote, with_group
 from quorate.protocols.transactions.machine import decide
 
 

@@ -15,7 +15,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.common.range_messages import (
+from quorate.base.common.range_messages import (
     CATALOG,
     DONE,
     END,

@@ -14,8 +14,8 @@ from heapq import merge
 from itertools import chain, groupby, islice
 from typing import Final, Protocol
 
-from quorate.common.range_messages import READ_BYTES_MAX, SCANNED_COUNT_MAX, Keys, Row, Rows, Scan, Span
-from quorate.common.range_values import EXPIRING, term_of
+from quorate.base.common.range_messages import READ_BYTES_MAX, SCANNED_COUNT_MAX, Keys, Row, Rows, Scan, Span
+from quorate.base.common.range_values import EXPIRING, term_of
 
 _PAGE_BYTES: Final = 1 << 20
 _PAGE_KEY_COUNT: Final = 5_000

@@ -6,9 +6,9 @@ from typing import Any, Final
 
 import msgspec
 
+from quorate.base.common.instances import Instance
+from quorate.base.env import Address
 from quorate.client import Database
-from quorate.common.instances import Instance
-from quorate.env import Address
 from quorate.kernel import hash_key
 from quorate.kernel.errors import IndefiniteError, Overloaded, Stale, TimedOut, Unreachable, from_code
 from quorate.resilience import Rejected, deadline, remaining

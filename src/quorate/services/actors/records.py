@@ -8,11 +8,11 @@ from typing import Any, ClassVar, Final
 
 import msgspec
 
+from quorate.base.common.instances import check_label
+from quorate.base.payloads import UnknownFields
 from quorate.client import Database
-from quorate.common.instances import check_label
 from quorate.kernel.annotations import public_hints_of
 from quorate.kernel.errors import DefiniteError, UsageError
-from quorate.payloads import UnknownFields
 from quorate.services.rpc import Interface
 from quorate.services.running import waiting_loop
 from quorate.services.values import Span, check_name, check_type, decode, encode, to_seconds

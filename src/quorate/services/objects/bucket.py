@@ -9,8 +9,8 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 import msgspec
 
+from quorate.base.common.keys import prefix_end
 from quorate.client import Database, Transaction
-from quorate.common.keys import prefix_end
 from quorate.kernel import SECOND
 from quorate.kernel.errors import Corrupt, Refused, UsageError
 from quorate.services.objects.chunks import CHUNK_BYTES, Chunks, new_id

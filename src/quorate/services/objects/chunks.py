@@ -27,9 +27,9 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Container
 from typing import Final, TypeAlias
 
+from quorate.base.common.keys import cleanup_marker
+from quorate.base.env import restarted
 from quorate.client import Database, Transaction
-from quorate.common.keys import cleanup_marker
-from quorate.env import restarted
 from quorate.kernel.errors import Corrupt, Denied, DiskFull, QuorateError, Refused
 
 log = logging.getLogger("quorate.objects")

@@ -2,7 +2,7 @@
 
 The blob is uploaded when its transaction commits, and that transaction requires its lease. What keeps it afterwards:
 
-    payload of a job    the store stops the expiry of the lease while the job exists (`store/queues/jobs.py`)
+    payload of a job    the store stops the expiry of the lease while the job exists (`node/store/queues/jobs.py`)
     result, reply       the lease lasts as long as their key
     value of a run      the run is the owner of the blob, and the collector looks for the reference in its keys
 
@@ -18,10 +18,10 @@ from typing import Final
 
 import msgspec
 
+from quorate.base.common import queue_messages as messages
+from quorate.base.payloads import UNKNOWN, encode
 from quorate.client import Database, SqlConnection, Transaction
-from quorate.common import queue_messages as messages
 from quorate.kernel.errors import Refused, TooLarge, UsageError
-from quorate.payloads import UNKNOWN, encode
 from quorate.services.objects.chunks import CHUNK_BYTES, NEW, Chunks, UsedBy, new_id
 from quorate.services.running import OUTAGES, RETRY_S
 

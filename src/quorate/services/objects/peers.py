@@ -22,8 +22,8 @@ from typing import Annotated, Final, NamedTuple, Protocol
 
 import msgspec
 
+from quorate.base.env import Address, restarted
 from quorate.client import Database
-from quorate.env import Address, restarted
 from quorate.kernel.errors import Denied, Overloaded, QuorateError, UsageError
 from quorate.services.objects.bucket import Bucket
 from quorate.services.objects.chunks import hash_of

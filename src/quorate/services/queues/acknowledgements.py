@@ -7,8 +7,8 @@ example because one job was cancelled, nothing was applied. Then each job commit
 import asyncio
 from typing import Final
 
+from quorate.base.common import queue_messages as messages
 from quorate.client import COMBINED_COUNT_MAX, Database, Held, Transaction
-from quorate.common import queue_messages as messages
 from quorate.kernel.errors import DefiniteError, TimedOut
 from quorate.services.running import OUTAGES
 

@@ -8,8 +8,8 @@ from typing import Any, Final, NamedTuple, Protocol, get_args
 
 import msgspec
 
+from quorate.base.common import queue_messages as messages
 from quorate.client import Database
-from quorate.common import queue_messages as messages
 from quorate.kernel.errors import QuorateError, Refused, Stopped, UsageError
 from quorate.services.objects.payloads import Payloads
 from quorate.services.running import OUTAGES, RETRY_S

@@ -5,8 +5,8 @@ from typing import Final
 
 import msgspec
 
+from quorate.base.common import queue_messages as messages
 from quorate.client import COMBINED_COUNT_MAX, Combination, Database
-from quorate.common import queue_messages as messages
 
 _JOB_COUNT_MAX: Final = messages.BATCH_COUNT_MAX // COMBINED_COUNT_MAX
 _BYTES_MAX: Final = messages.BATCH_BYTES_MAX // COMBINED_COUNT_MAX

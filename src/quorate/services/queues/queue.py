@@ -4,8 +4,8 @@ from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable
 from dataclasses import dataclass
 from typing import Any, ClassVar, Final, NamedTuple, TypeVar, overload
 
+from quorate.base.common import queue_messages as messages
 from quorate.client import Database, SqlConnection, Transaction, add_command
-from quorate.common import queue_messages as messages
 from quorate.kernel.errors import UsageError
 from quorate.services.batches import PayloadBatch
 from quorate.services.objects.payloads import Payloads

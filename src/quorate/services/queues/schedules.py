@@ -18,8 +18,8 @@ from typing import Any, Final, TypeAlias
 
 import cronsim
 
+from quorate.base.common import queue_messages as messages
 from quorate.client import Database, Transaction
-from quorate.common import queue_messages as messages
 from quorate.kernel.annotations import signature_of
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.services.queues.cron import NICKNAMES, next_match

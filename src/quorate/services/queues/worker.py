@@ -10,10 +10,10 @@ from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
 
+from quorate.base.common import queue_messages as messages
+from quorate.base.env import restarted
 from quorate.client import Contender, Held, RemoteExecutor, Transaction
 from quorate.client.transaction import current_work
-from quorate.common import queue_messages as messages
-from quorate.env import restarted
 from quorate.kernel import SECOND
 from quorate.kernel.errors import (
     Conflict,

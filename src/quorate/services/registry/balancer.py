@@ -13,7 +13,7 @@ from typing import Final
 
 from xxhash import xxh3_64_intdigest
 
-from quorate.common.instances import Instance
+from quorate.base.common.instances import Instance
 from quorate.kernel.errors import BadPayload, Refused, Unreachable
 from quorate.placement import Node, Rendezvous
 from quorate.resilience import Clock, remaining

@@ -10,9 +10,9 @@ from typing import Final, TypeAlias
 
 import msgspec
 
+from quorate.base.common.instances import KEY, PREFIX, RELEASE_ID, Instance, prefix_of, read_instance
+from quorate.base.common.keys import prefix_end
 from quorate.client import Consistency, Executor, KeyChange
-from quorate.common.instances import KEY, PREFIX, RELEASE_ID, Instance, prefix_of, read_instance
-from quorate.common.keys import prefix_end
 from quorate.kernel.errors import QuorateError
 from quorate.services.registry.traffic import ReleaseState, divide, read_release
 from quorate.services.rpc import PortKey

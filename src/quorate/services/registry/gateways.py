@@ -9,8 +9,8 @@ import math
 from collections import Counter
 from typing import Final
 
+from quorate.base.env import restarted
 from quorate.client import Database
-from quorate.env import restarted
 from quorate.services.registry.catalog import Catalog
 from quorate.services.registry.meter import REPORT_INTERVAL_S, Meter
 from quorate.services.registry.traffic import ReleaseState, release_keys

@@ -8,7 +8,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeAlias
 
-from quorate.env import Address, Streams
+from quorate.base.env import Address, Streams
 from quorate.kernel.errors import UsageError
 from quorate.services.rpc.interface import limited
 from quorate.services.running import run_function

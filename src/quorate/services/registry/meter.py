@@ -7,8 +7,8 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
+from quorate.base.env import restarted
 from quorate.client import Database
-from quorate.env import restarted
 from quorate.kernel.errors import Conflict, QuorateError
 from quorate.services.registry.traffic import ReleaseState, read_release, release_keys
 from quorate.services.running import OUTAGES

@@ -16,9 +16,9 @@ from typing import Any, Final, Self, TypedDict, Unpack
 
 import msgspec
 
+from quorate.base.common.instances import Health, Instance, check_label, prefix_of, read_instance
+from quorate.base.env import Address, restarted
 from quorate.client import Database, Held
-from quorate.common.instances import Health, Instance, check_label, prefix_of, read_instance
-from quorate.env import Address, restarted
 from quorate.kernel.errors import QuorateError, Unreachable, UsageError
 from quorate.services.registry.health import Check, Probe, health_check
 from quorate.services.rpc import Call, Interface, Protection, RPCServer

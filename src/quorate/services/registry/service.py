@@ -6,9 +6,9 @@ import ssl
 from collections.abc import Callable, Collection
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from quorate.base.common.instances import Instance
+from quorate.base.env import Address, restarted
 from quorate.client import Database
-from quorate.common.instances import Instance
-from quorate.env import Address, restarted
 from quorate.kernel.errors import ConnectionLost, Overloaded, Stopped, TimedOut, Unreachable, UsageError
 from quorate.resilience import Budget, Policy, Rejected, remaining
 from quorate.services.registry.balancer import Balancer, Target

@@ -6,7 +6,7 @@ from typing import Annotated, Final, Literal, NamedTuple
 import msgspec
 from msgspec import Meta
 
-from quorate.common.instances import RECORD_BYTES_MAX, RELEASE_ID, Instance, prefix_of, usable
+from quorate.base.common.instances import RECORD_BYTES_MAX, RELEASE_ID, Instance, prefix_of, usable
 
 # All weights add up to about 10,000; an SRV record has 16 bits for each.
 _WEIGHT_PER_PERCENT: Final = 100

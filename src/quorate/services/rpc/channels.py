@@ -7,8 +7,8 @@ from typing import Final
 
 import msgspec
 
+from quorate.base.env import Address, ConnectionAttempt, Step
 from quorate.client import Database
-from quorate.env import Address, ConnectionAttempt, Step
 from quorate.kernel.errors import ConnectionLost, Overloaded, TimedOut, Unreachable, from_code
 from quorate.resilience import Rejected, deadline, remaining
 from quorate.services.rpc.protection import NO_KEY, PortKey, pinning_context

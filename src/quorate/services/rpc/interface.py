@@ -12,9 +12,9 @@ from typing import Any, Generic, TypeVar, cast
 
 import msgspec
 
+from quorate.base.payloads import shape_of
 from quorate.kernel.annotations import signature_of
 from quorate.kernel.errors import BadPayload, IndefiniteError, Overloaded, Refused, UsageError
-from quorate.payloads import shape_of
 from quorate.services.rpc.wire import Call
 from quorate.services.running import run_function
 from quorate.services.values import check_type, decode, encode

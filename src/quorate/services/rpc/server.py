@@ -9,8 +9,8 @@ from typing import Final
 
 import msgspec
 
+from quorate.base.env import Address, Listener
 from quorate.client import Database
-from quorate.env import Address, Listener
 from quorate.kernel.errors import IndefiniteError, Overloaded, QuorateError, Stopped, TimedOut, Unreachable, UsageError
 from quorate.resilience import deadline
 from quorate.services.rpc.wire import Call, EnvClock, Framed, Request, Response

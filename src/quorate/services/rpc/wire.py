@@ -8,7 +8,7 @@ from typing import Annotated, Any, ClassVar, Final, Generic, TypeVar, cast
 
 import msgspec
 
-from quorate.env import Env
+from quorate.base.env import Env
 from quorate.kernel import SECOND
 from quorate.resilience import Clock
 from quorate.services.values import PAYLOAD_BYTES_MAX

@@ -12,9 +12,9 @@ import logging
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol, TypeAlias
 
+from quorate.base.env import restarted
 from quorate.client import Contender, Database, Held, Transaction
 from quorate.client.transaction import current_work
-from quorate.env import restarted
 from quorate.kernel.errors import Conflict, Fenced, IndefiniteError, QuorateError
 from quorate.services.executor_calls import ExecutorCalls, run_after_commit
 from quorate.services.queues.handlers import check_handler, payload_type

@@ -1,4 +1,4 @@
-"""An event stream: appending, replaying, and starting consumers. `store/commands/events.py` describes its keys."""
+"""An event stream: appending, replaying, and starting consumers. `node/store/commands/events.py` describes its keys."""
 
 # ruff: noqa: A002  `id` is the usual name of this argument
 

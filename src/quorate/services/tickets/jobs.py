@@ -7,8 +7,8 @@ from typing import Any, Final
 
 import msgspec
 
+from quorate.base.common import queue_messages as messages
 from quorate.client import Transaction
-from quorate.common import queue_messages as messages
 from quorate.services.queues.lookup import StoredQueue
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.tickets import duties, marks, statements

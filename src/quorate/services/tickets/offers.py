@@ -13,8 +13,8 @@ from typing import Final, NamedTuple
 
 import msgspec
 
+from quorate.base.common import queue_messages as messages
 from quorate.client import Database, Transaction
-from quorate.common import queue_messages as messages
 from quorate.kernel.errors import Conflict, Refused
 from quorate.services.queues.lookup import stored_job
 from quorate.services.queues.puts import put_command

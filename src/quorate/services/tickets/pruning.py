@@ -7,8 +7,8 @@ from typing import Final
 
 import msgspec
 
+from quorate.base.common.queue_messages import parts_prefix
 from quorate.client import Database
-from quorate.common.queue_messages import parts_prefix
 from quorate.kernel.errors import BadPayload, Denied
 from quorate.services.queues.lookup import stored_job
 from quorate.services.queues.queue import Queue

@@ -11,8 +11,8 @@ from typing import Final
 
 import msgspec
 
+from quorate.base.common.ticket_reports import REPORT_PREFIX, TicketReport
 from quorate.client import Database, fork_count
-from quorate.common.ticket_reports import REPORT_PREFIX, TicketReport
 from quorate.kernel.errors import Denied
 from quorate.services.running import RETRY_S
 from quorate.services.tickets import statements

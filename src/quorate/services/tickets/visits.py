@@ -6,8 +6,8 @@ from typing import Final
 
 import msgspec
 
+from quorate.base.common import queue_messages as messages
 from quorate.client import Database
-from quorate.common import queue_messages as messages
 from quorate.kernel.errors import BadPayload, DefiniteError, QueueFull, UsageError
 from quorate.services.running import OUTAGES
 from quorate.services.tickets import statements

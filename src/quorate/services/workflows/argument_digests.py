@@ -17,7 +17,7 @@ from datetime import UTC, datetime
 from decimal import Decimal
 from typing import Any, Final
 
-from quorate.payloads import shape_of
+from quorate.base.payloads import shape_of
 
 # Deeper parts are not compared. This also ends cycles, in a way that does not depend on where they are entered.
 _DEPTH_MAX: Final = 40

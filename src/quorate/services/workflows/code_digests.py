@@ -21,7 +21,7 @@ import typing
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from quorate.payloads import shape_of
+from quorate.base.payloads import shape_of
 from quorate.services.workflows.argument_digests import captured_by, hash_texts, scalar_text
 from quorate.services.workflows.constants import codes_in, deployed_part
 

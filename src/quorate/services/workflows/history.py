@@ -5,8 +5,8 @@ from typing import Any, Final, Literal, Self, TypeAlias
 
 import msgspec
 
+from quorate.base.payloads import UNKNOWN, decode_for_display
 from quorate.kernel.errors import QuorateError
-from quorate.payloads import UNKNOWN, decode_for_display
 from quorate.services.objects.payloads import encode_large
 
 Status: TypeAlias = Literal["running", "paused", "succeeded", "failed", "cancelled"]

@@ -11,8 +11,8 @@ from collections.abc import AsyncIterator
 from datetime import datetime
 from typing import Final, NamedTuple, TypeAlias
 
+from quorate.base.common import queue_messages
 from quorate.client import Database
-from quorate.common import queue_messages
 from quorate.kernel.errors import UsageError
 from quorate.services.scopes import visible_names
 from quorate.services.values import Span, check_integer, to_seconds

@@ -19,8 +19,8 @@ from typing import Any, Final, Literal, TypeAlias
 
 import msgspec
 
+from quorate.base.common import queue_messages as messages
 from quorate.client import Database, Transaction
-from quorate.common import queue_messages as messages
 from quorate.kernel.errors import UsageError
 from quorate.services.objects.payloads import Payloads
 from quorate.services.queues.queue import Queue

@@ -11,9 +11,9 @@ from typing import Any, Final
 
 import msgspec
 
+from quorate.base.common.keys import prefix_end
 from quorate.client import Transaction
 from quorate.client.store_time import store_time_ms
-from quorate.common.keys import prefix_end
 from quorate.kernel.errors import Denied, DiskFull
 from quorate.services.workflows.history import RunInfo, Status
 from quorate.services.workflows.index import LIVE, expired_slots, run_id_at

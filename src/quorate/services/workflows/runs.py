@@ -10,9 +10,9 @@ from typing import Any, Final, Generic, TypeVar
 
 import msgspec
 
+from quorate.base.payloads import decode_for_display
 from quorate.client import Database, SqlConnection, Transaction
 from quorate.kernel.errors import Conflict, Overloaded, Refused, Stopped, UsageError
-from quorate.payloads import decode_for_display
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.telemetry import traceparent, tracestate
 from quorate.services.tickets.calls import NewTicket, RunCall, line_of

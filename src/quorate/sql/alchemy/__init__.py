@@ -1,10 +1,10 @@
 """SQLAlchemy on a database: `create_engine("postgresql+quorate://host:port/app")`, or `create_async_engine`."""
 
-from quorate.sql.alchemy.handlers import exactly_once, on_commit
 from quorate.sql.alchemy.old_tables import upgrade_tables
 from quorate.sql.alchemy.older.dialect import AsyncDialect, Dialect
-from quorate.sql.alchemy.sessions import connection_of
-from quorate.sql.alchemy.ticket_source import ticket_tables, use_tickets
+from quorate.sqlalchemy.handlers import exactly_once, on_commit
+from quorate.sqlalchemy.sessions import connection_of
+from quorate.sqlalchemy.ticket_source import ticket_tables, use_tickets
 
 __all__ = [
     "AsyncDialect",

@@ -5,7 +5,7 @@ from typing import Any, Self
 
 from sqlalchemy.util import await_only
 
-from quorate.sql.alchemy import internals
+from quorate.sqlalchemy import internals
 
 
 class _AwaitedCursor(internals.CursorHooks):

@@ -6,7 +6,7 @@ from typing import Any, Final
 from sqlalchemy import types
 from sqlalchemy.dialects.postgresql.base import PGIdentifierPreparer
 
-from quorate.sql.alchemy import internals
+from quorate.sqlalchemy import internals
 
 
 class StatementCompiler(internals.CompilerHooks):

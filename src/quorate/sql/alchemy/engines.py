@@ -10,7 +10,7 @@ from sqlalchemy.engine.default import DefaultDialect
 
 from quorate.kernel.processes import per_process
 from quorate.sql import dbapi
-from quorate.sql.alchemy import internals
+from quorate.sqlalchemy import internals
 
 
 class QuorateDialect(DefaultDialect):

@@ -21,9 +21,9 @@ from sqlalchemy import (
     types,
 )
 
+from quorate.base.sqlcore import folded
 from quorate.kernel.errors import UsageError
-from quorate.sql.alchemy import internals
-from quorate.sqlcore import folded
+from quorate.sqlalchemy import internals
 
 _HIDDEN_TYPES = ("UUID", "INTERVAL", "TIMESTAMP WITH TIME ZONE", "INET")
 _DECLARED_TYPES = ("INTEGER", "SMALLINT", "FLOAT", "REAL", "CHAR", "VARCHAR", "JSON")

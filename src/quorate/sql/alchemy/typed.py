@@ -8,11 +8,11 @@ from sqlalchemy import Table
 from sqlalchemy.dialects.postgresql.base import PGCompiler, PGDialect
 
 from quorate.api import parse_isolation
-from quorate.sql.alchemy import internals
 from quorate.sql.alchemy.compilers import NamePreparer, StatementCompiler
 from quorate.sql.alchemy.engines import QuorateDialect
 from quorate.sql.alchemy.old_tables import TypeHints
 from quorate.sql.typed.syntax import unsupported
+from quorate.sqlalchemy import internals
 
 _LEVELS: Final = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE", "READ UNCOMMITTED", "AUTOCOMMIT")
 

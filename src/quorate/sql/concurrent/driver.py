@@ -12,8 +12,9 @@ from typing import Any, Final, Protocol, TypeVar
 
 import apsw
 
+from quorate.base.common.sql_errors import NotSupportedError, OperationalError, ProgrammingError, SerializationFailure
+from quorate.base.sqlcore import Head, messages, with_code
 from quorate.client import fork_count
-from quorate.common.sql_errors import NotSupportedError, OperationalError, ProgrammingError, SerializationFailure
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.sql.concurrent import commits, kept_steps
 from quorate.sql.concurrent.estimates import Estimates
@@ -35,7 +36,6 @@ from quorate.sql.databases.keys import Step
 from quorate.sql.databases.read_log import ReadLog
 from quorate.sql.dbapi.results import Outcome, SeenResult
 from quorate.sql.dbapi.statements import Statement
-from quorate.sqlcore import Head, messages, with_code
 
 T = TypeVar("T")
 

@@ -9,8 +9,8 @@ import contextlib
 from typing import Any, Final
 
 from quorate.api import Socket
+from quorate.base.env import Address
 from quorate.client import ClosedError, Connection, Database, RemoteExecutor, fork_count
-from quorate.env import Address
 from quorate.kernel import seconds
 from quorate.kernel.errors import Overloaded, Unreachable
 from quorate.sql.databases.keys import PASSING

@@ -16,11 +16,7 @@ from typing import Final, TypeVar
 
 import apsw
 
-from quorate.sql.concurrent.orphan_lists import ChildSet, Orphan, OrphanList
-from quorate.sql.concurrent.watched_changes import WatchedChanges
-from quorate.sql.concurrent.workspace import Workspace
-from quorate.sql.databases.errors import broken_foreign_key
-from quorate.sqlcore import (
+from quorate.base.sqlcore import (
     ForeignKey,
     RowChange,
     Schema,
@@ -32,6 +28,10 @@ from quorate.sqlcore import (
     quoted,
     removed_parents,
 )
+from quorate.sql.concurrent.orphan_lists import ChildSet, Orphan, OrphanList
+from quorate.sql.concurrent.watched_changes import WatchedChanges
+from quorate.sql.concurrent.workspace import Workspace
+from quorate.sql.databases.errors import broken_foreign_key
 
 T = TypeVar("T")
 

@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from quorate.sqlcore import Exclusion, Tokens, messages
+from quorate.base.sqlcore import Exclusion, Tokens, messages
 
 _END: Final = 1 << 64
 _ZERO: Final = 1 << 63

@@ -1,4 +1,4 @@
-"""What a client keeps of its packed locks (`server/sql/packed_locks.py`), to take them again after an election."""
+"""What a client keeps of its packed locks (`node/server/sql/packed_locks.py`), to take them again after an election."""
 
 from collections.abc import Iterator
 from itertools import islice
@@ -6,8 +6,8 @@ from typing import Final
 
 import msgspec
 
+from quorate.base.sqlcore import messages
 from quorate.sql.concurrent.spooled import Extent, ScratchFile
-from quorate.sqlcore import messages
 
 MEMORY_BYTES_MAX: Final = 64 << 10
 """Of all packs of a transaction. SET CONSTRAINTS packs even a single key, which must not cost a file."""

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, TypeVar
 
+from quorate.base.common.sql_errors import SerializationFailure
 from quorate.client import Transaction
 from quorate.client.lock_cycles import enclosing_names
-from quorate.common.sql_errors import SerializationFailure
 from quorate.kernel.errors import Conflict, Denied, HistoryCollected, Refused, TimedOut
 from quorate.services import run_function
 from quorate.sql.concurrent.commits import ATTEMPT_COUNT_MAX, build, check_temporary_keys, commit_on_node, suits_node

@@ -13,8 +13,7 @@ from typing import Any, Final, NamedTuple
 
 import apsw
 
-from quorate.sql.concurrent.overlap_keys import Overlap, read_overlap
-from quorate.sqlcore import (
+from quorate.base.sqlcore import (
     TERMS_PREFIX,
     ColumnFacts,
     Exclusion,
@@ -33,6 +32,7 @@ from quorate.sqlcore import (
     quoted,
     removed_parents,
 )
+from quorate.sql.concurrent.overlap_keys import Overlap, read_overlap
 
 _PLAIN_LENGTH_MAX: Final = 40
 KEY_SHARERS: Final = messages.REMOVALS + messages.REFERENCES
@@ -274,7 +274,7 @@ def _comparable(value: Any, collation: str) -> str:
     if type(value) is float and value.is_integer():
         value = int(value)
     elif type(value) is str and collation.startswith("pg_"):
-        from quorate.sqlvalues import library
+        from quorate.base.sqlvalues import library
 
         value = library.equality_key(collation, value)
     elif type(value) is str and collation != "binary":

@@ -8,12 +8,7 @@ from collections.abc import Iterable
 from functools import partial
 from itertools import chain, islice
 
-from quorate.kernel import marks
-from quorate.sql.concurrent.following import log_pages
-from quorate.sql.databases.commits import Commit
-from quorate.sql.databases.keys import Write, repeated
-from quorate.sql.databases.pages import Pages
-from quorate.sqlcore import (
+from quorate.base.sqlcore import (
     FANOUT,
     FORMAT,
     LAST_PART,
@@ -27,6 +22,11 @@ from quorate.sqlcore import (
     page_name,
     versions,
 )
+from quorate.kernel import marks
+from quorate.sql.concurrent.following import log_pages
+from quorate.sql.databases.commits import Commit
+from quorate.sql.databases.keys import Write, repeated
+from quorate.sql.databases.pages import Pages
 
 
 class StagedPages:

@@ -3,12 +3,7 @@
 from collections.abc import Hashable, Iterator
 from typing import NamedTuple
 
-from quorate.sql.concurrent import following
-from quorate.sql.concurrent.foreign_definitions import SchemaDifference, listing_of
-from quorate.sql.concurrent.runs import StatementRun
-from quorate.sql.concurrent.workspace import Workspace
-from quorate.sql.databases.errors import broken_foreign_key, not_serializable
-from quorate.sqlcore import (
+from quorate.base.sqlcore import (
     ForeignKey,
     Head,
     RowChange,
@@ -21,6 +16,11 @@ from quorate.sqlcore import (
     read_row,
     removed_parents,
 )
+from quorate.sql.concurrent import following
+from quorate.sql.concurrent.foreign_definitions import SchemaDifference, listing_of
+from quorate.sql.concurrent.runs import StatementRun
+from quorate.sql.concurrent.workspace import Workspace
+from quorate.sql.databases.errors import broken_foreign_key, not_serializable
 
 
 class Visit(NamedTuple):

@@ -5,6 +5,7 @@ from enum import Enum, auto
 from functools import partial
 from typing import Any
 
+from quorate.base.sqlcore import Tokens, messages
 from quorate.kernel import marks
 from quorate.sql.concurrent.branches import Branch, table_keys
 from quorate.sql.concurrent.estimates import Estimates
@@ -27,7 +28,6 @@ from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.concurrent.writes import LockingStatement
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement
-from quorate.sqlcore import Tokens, messages
 
 
 class WriteScope(Enum):

@@ -19,9 +19,9 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from quorate.base.runtime import RealClock
+from quorate.base.sqlcore import BLOCK_BYTES, TAG_BYTES
 from quorate.client import Database, RemoteExecutor
-from quorate.runtime import RealClock
-from quorate.sqlcore import BLOCK_BYTES, TAG_BYTES
 
 # The number is that of the format.
 _FILE_NAME: Final = "sql-pages-1"

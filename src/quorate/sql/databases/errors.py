@@ -5,7 +5,7 @@ from typing import Final
 
 import apsw
 
-from quorate.common.sql_errors import (
+from quorate.base.common.sql_errors import (
     CommitUnknown,
     Deadlock,
     IntegrityError,
@@ -16,9 +16,9 @@ from quorate.common.sql_errors import (
     SerializationFailure,
     add_sqlstate,
 )
+from quorate.base.sqlcore import ForeignKey, with_code
 from quorate.kernel.errors import Conflict, Denied, DiskFull, IndefiniteError, QuorateError, UsageError
 from quorate.sql.databases.turn import Busy
-from quorate.sqlcore import ForeignKey, with_code
 
 _RULES: Final = "; a user needs +@read +@write database=NAME to change a database, and %R~quorate:sql:* to list them"
 

@@ -9,8 +9,9 @@ import weakref
 from collections.abc import Iterator
 from typing import Any, Final
 
+from quorate.base.common.sql_errors import Deadlock, LockTimeout, StatementTimeout
+from quorate.base.sqlcore import messages
 from quorate.client import Database
-from quorate.common.sql_errors import Deadlock, LockTimeout, StatementTimeout
 from quorate.kernel.errors import Denied, UsageError
 from quorate.services import attempts
 from quorate.sql.concurrent.commits import check_references
@@ -19,7 +20,6 @@ from quorate.sql.concurrent.participant import RowParticipant
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.databases.joined_connection import JoinedDatabase
 from quorate.sql.databases.sessions import Runner
-from quorate.sqlcore import messages
 
 joined_attempt: Final[contextvars.ContextVar[attempts.WorkAttempt | None]] = contextvars.ContextVar(
     "quorate_joined_attempt", default=None

@@ -5,8 +5,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Protocol, TypeAlias, TypeVar
 
+from quorate.base.common.keys import prefix_end
 from quorate.client import Database, InnerTransaction, RangeKeyspace, RangeTransaction, Transaction, WrongSettings
-from quorate.common.keys import prefix_end
 from quorate.kernel import seconds
 from quorate.kernel.errors import Conflict, IndefiniteError, NotLeader, Overloaded, Unreachable
 

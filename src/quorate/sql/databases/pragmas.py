@@ -6,7 +6,7 @@ from typing import Final
 
 import apsw
 
-from quorate.common.sql_errors import NotSupportedError, OperationalError
+from quorate.base.common.sql_errors import NotSupportedError, OperationalError
 from quorate.sql.databases.sessions import Session
 
 log = logging.getLogger("quorate.sql")

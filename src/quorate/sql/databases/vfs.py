@@ -14,10 +14,10 @@ from typing import Any, BinaryIO, Final
 
 import apsw
 
-from quorate.common.sql_errors import NotSupportedError
+from quorate.base.common.sql_errors import NotSupportedError
+from quorate.base.sqlcore import DEFERS, temporary_failure
 from quorate.sql.databases.file import NOT_ATOMIC, DatabaseFile, Plain, committing, retrying
 from quorate.sql.older import decimals
-from quorate.sqlcore import DEFERS, temporary_failure
 
 _NAME: Final = "quorate"
 _ROOT: Final = "/quorate-database/"

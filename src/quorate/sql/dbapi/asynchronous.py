@@ -16,8 +16,8 @@ from queue import SimpleQueue
 from types import TracebackType
 from typing import Any, Concatenate, ParamSpec, Self, TypeVar
 
+from quorate.base.common.sql_errors import ProgrammingError
 from quorate.client import fork_count
-from quorate.common.sql_errors import ProgrammingError
 from quorate.sql.dbapi.connection import Connection
 from quorate.sql.dbapi.cursor import Cursor
 from quorate.sql.dbapi.errors import CLOSED

@@ -9,7 +9,7 @@ from typing import Any, Self
 
 import apsw
 
-from quorate.common.sql_errors import ProgrammingError
+from quorate.base.common.sql_errors import ProgrammingError
 
 _OFFSET_MAX = 2**31 - 1
 

@@ -13,7 +13,7 @@ from typing import Any, NoReturn, Self
 
 import apsw
 
-from quorate.common.sql_errors import OperationalError, ProgrammingError
+from quorate.base.common.sql_errors import OperationalError, ProgrammingError
 from quorate.sql.dbapi.base import BaseConnection
 from quorate.sql.dbapi.inlining import LONG_TEXT, exceeds_sqlite, inlined
 from quorate.sql.dbapi.parameters import ADAPTER_KEYS, ADAPTERS, bindable, kept

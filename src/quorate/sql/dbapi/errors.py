@@ -2,7 +2,7 @@
 
 import apsw
 
-from quorate.common.sql_errors import (
+from quorate.base.common.sql_errors import (
     DatabaseError,
     DataError,
     IntegrityError,
@@ -11,7 +11,7 @@ from quorate.common.sql_errors import (
     OperationalError,
     ProgrammingError,
 )
-from quorate.sqlcore import with_code
+from quorate.base.sqlcore import with_code
 
 CLOSED = "Cannot operate on a closed database."
 

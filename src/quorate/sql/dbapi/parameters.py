@@ -4,7 +4,7 @@ import sqlite3
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from quorate.common.sql_errors import ProgrammingError
+from quorate.base.common.sql_errors import ProgrammingError
 
 ADAPTERS = sqlite3.adapters
 ADAPTER_KEYS = {kind: (kind, sqlite3.PrepareProtocol) for kind in (int, str, float, bytes, bool, type(None))}

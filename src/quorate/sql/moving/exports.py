@@ -7,7 +7,8 @@ from typing import Any, Final
 import apsw
 import psycopg
 
-from quorate.common.sql_errors import CommitUnknown
+from quorate.base.common.sql_errors import CommitUnknown
+from quorate.base.sqlcore import quoted
 from quorate.kernel.errors import UsageError
 from quorate.sql.databases import Database
 from quorate.sql.files import snapshot
@@ -20,7 +21,6 @@ from quorate.sql.moving.sequence_names import name_their_sequence
 from quorate.sql.moving.server import PostgresServer, connected, in_their_spelling
 from quorate.sql.moving.their_schema import row_sources, their_blueprint
 from quorate.sql.typed.schema.model import ColumnDefinition
-from quorate.sqlcore import quoted
 
 # Statements that take the foreign keys and triggers of some tables out of the way, and those that put them back.
 # Foreign keys act in the order of their creation.

@@ -5,6 +5,8 @@ import sqlite3
 
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import TERMS_PREFIX, SchemaEntry, folded, quoted
+from quorate.base.sqlvalues import DYNAMIC, SqlType
 from quorate.sql.moving.blueprints import PROGRESS_TABLE, Blueprint, Definition, fits_serial, sequence_options, zoned
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_statement
@@ -23,8 +25,6 @@ from quorate.sql.typed.stored_views import zone_of_literals
 from quorate.sql.typed.syntax import Reader, literal
 from quorate.sql.typed.system.view_texts import query_text
 from quorate.sql.typed.system.view_trees import stored_text
-from quorate.sqlcore import TERMS_PREFIX, SchemaEntry, folded, quoted
-from quorate.sqlvalues import DYNAMIC, SqlType
 
 
 def our_catalog(run: Run, other: Blueprint) -> Catalog:

@@ -16,6 +16,7 @@ from typing import Final
 
 import apsw
 
+from quorate.base.sqlcore import folded, formats, quoted
 from quorate.sql.databases import Database
 from quorate.sql.moving.blueprints import PROGRESS_TABLE, MoveReport
 from quorate.sql.moving.rows import RowCodec, RowDigest, chunks
@@ -23,7 +24,6 @@ from quorate.sql.moving.server import PostgresServer
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.index_texts import HELPER
 from quorate.sql.typed.schema.model import TableDefinition
-from quorate.sqlcore import folded, formats, quoted
 
 FIRST_ROW_COUNT: Final = 20_000
 CREATE_PROGRESS: Final = f"""CREATE TABLE IF NOT EXISTS {PROGRESS_TABLE}

@@ -7,7 +7,7 @@ get wrong answers without an error.
 from collections.abc import Iterable
 from typing import Any, Final
 
-from quorate.common.sql_errors import NotSupportedError
+from quorate.base.common.sql_errors import NotSupportedError
 
 _IS_TEXT: Final = "SELECT 1 FROM pragma_table_xinfo(?) WHERE name = ? COLLATE NOCASE AND lower(type) = 'text'"
 

@@ -7,6 +7,8 @@ import contextlib
 import sqlite3
 from typing import Final
 
+from quorate.base.sqlcore import Tokens
+from quorate.base.sqlvalues import SqlType
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_statement
 from quorate.sql.typed.operands import INTEGERS, Value
@@ -16,8 +18,6 @@ from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.stored import read_view
 from quorate.sql.typed.scopes import Scope, Unit
 from quorate.sql.typed.terms import compile_term
-from quorate.sqlcore import Tokens
-from quorate.sqlvalues import SqlType
 
 # The float for 2.675 is slightly less than that, and would be rounded down.
 _ROUND: Final = "round({0} * (1 + 4e-16), {1})"

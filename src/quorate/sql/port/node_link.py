@@ -12,15 +12,15 @@ from typing import Any, Final
 from msgspec.msgpack import decode, encode
 
 from quorate.api import SyncDatabase, connect_sync
+from quorate.base.common.port_channel import PortSettings
 from quorate.client import RemoteExecutor
-from quorate.common.port_channel import PortSettings
 
 _IDLE_S_MAX: Final = 60
 _IDLE_COUNT_MAX: Final = 8
 
 
 class NodeLink:
-    """Exchanges messages with `process/postgresql_port.py`. One thread reads, and all may send."""
+    """Exchanges messages with `node/process/postgresql_port.py`. One thread reads, and all may send."""
 
     def __init__(self, channel: socket.socket) -> None:
         self._channel = channel

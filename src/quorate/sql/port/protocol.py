@@ -13,7 +13,9 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Final
 
-from quorate.common.sql_errors import CommitUnknown
+from quorate.base.common.sql_errors import CommitUnknown
+from quorate.base.sqlcore import POSTGRESQL, lex
+from quorate.base.sqlvalues import sql_error
 from quorate.sql.port.databases import SessionLogin, size_of
 from quorate.sql.port.messages import MessageSocket, terminated
 from quorate.sql.port.portals import Portal
@@ -27,8 +29,6 @@ from quorate.sql.typed.utility_syntax import check_syntax
 from quorate.sql.typed.wire.copying import CopyIn, start_copy
 from quorate.sql.typed.wire.fields import WireReader, packed_row
 from quorate.sql.typed.wire.values import row_reader, row_writer
-from quorate.sqlcore import POSTGRESQL, lex
-from quorate.sqlvalues import sql_error
 
 _CHANGING_SETTINGS: Final = ("application_name", "client_encoding", "default_transaction_read_only", "TimeZone")
 _FIXED_SETTINGS: Final = (

@@ -8,7 +8,7 @@ import threading
 from contextlib import suppress
 from typing import Final
 
-from quorate.common.port_channel import PortSettings
+from quorate.base.common.port_channel import PortSettings
 from quorate.operating_system import die_first_without_memory, limit_memory
 
 _STACK_BYTES: Final = 16 << 20

@@ -6,6 +6,8 @@ from operator import attrgetter
 from types import SimpleNamespace
 from typing import Any
 
+from quorate.base.sqlcore import quoted
+from quorate.base.sqlvalues import TEXT, sql_error
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.dbapi.rows import Spool
 from quorate.sql.port.confinement import allowing_vacuum
@@ -21,8 +23,6 @@ from quorate.sql.typed.transaction_commands import command_of, refuse_if_aborted
 from quorate.sql.typed.wire.binary_values import OBJECT_TYPES
 from quorate.sql.typed.wire.statements import NO_PARAMETERS, StatementShape, describe, run_stored
 from quorate.sql.typed.wire.values import WireColumn
-from quorate.sqlcore import quoted
-from quorate.sqlvalues import TEXT, sql_error
 
 
 class StatementRunner:

@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from quorate.common.port_channel import PortSettings
+from quorate.base.common.port_channel import PortSettings
+from quorate.base.runtime import Certificates
 from quorate.operating_system import keep_alive
-from quorate.runtime import Certificates
 from quorate.sql.port.databases import SessionLogin
 from quorate.sql.port.messages import LOGIN_BYTES_MAX, MessageSocket, SessionEnd, terminated
 from quorate.sql.port.node_link import LoginClients, NodeLink

@@ -27,8 +27,8 @@ from msgspec import msgpack
 from msgspec.structs import replace
 
 from quorate.api import SyncRangeKeyspace, SyncRangeTransaction
-from quorate.common.keys import cleanup_marker
-from quorate.common.limits import ARGUMENT_BYTES_MAX
+from quorate.base.common.keys import cleanup_marker
+from quorate.base.common.limits import ARGUMENT_BYTES_MAX
 from quorate.kernel.errors import Conflict, DiskFull, IndefiniteError, OperationError, TooLarge, Unreachable
 from quorate.sql.tables.work import JOURNAL, NOTICE_KEY, SCHEMA_KEY, Lock, Work, Writes
 

@@ -6,7 +6,7 @@ is complete.
 
 from typing import Final
 
-from quorate.common.sql_errors import DataError, OperationalError
+from quorate.base.common.sql_errors import DataError, OperationalError
 from quorate.sql.tables.schema import AFTER, ORDERED_BYTES_MAX, Index, Schema, Table, tables_of
 from quorate.sql.tables.work import SCHEMA_KEY, Work
 

@@ -16,8 +16,8 @@ from typing import Any, Final
 
 import apsw
 
-from quorate.common.range_messages import Span
-from quorate.common.range_values import encode_ordered
+from quorate.base.common.range_messages import Span
+from quorate.base.common.range_values import encode_ordered
 from quorate.sql.tables.schema import AFTER, Index, Row, Table
 from quorate.sql.tables.work import Work
 

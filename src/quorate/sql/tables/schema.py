@@ -21,11 +21,11 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import apsw
 from msgspec import msgpack
 
-from quorate.common.range_messages import KEY_BYTES_MAX, Span
-from quorate.common.range_values import encode_ordered
-from quorate.common.sql_errors import IntegrityError, InternalError, unsupported
+from quorate.base.common.range_messages import KEY_BYTES_MAX, Span
+from quorate.base.common.range_values import encode_ordered
+from quorate.base.common.sql_errors import IntegrityError, InternalError, unsupported
+from quorate.base.sqlcore import quoted
 from quorate.sql.tables.work import Work
-from quorate.sqlcore import quoted
 
 Row: TypeAlias = tuple[Any, ...]
 

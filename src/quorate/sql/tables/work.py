@@ -12,8 +12,8 @@ from msgspec import msgpack
 from sortedcontainers import SortedDict
 
 from quorate.api import SyncRangeTransaction
-from quorate.common.range_messages import KEY_BYTES_MAX, KEY_COUNT_MAX
-from quorate.common.sql_errors import DataError
+from quorate.base.common.range_messages import KEY_BYTES_MAX, KEY_COUNT_MAX
+from quorate.base.common.sql_errors import DataError
 from quorate.kernel.errors import TooLarge
 from quorate.sql.databases.keys import Step
 

@@ -13,15 +13,15 @@ import math
 from collections import Counter
 from typing import Final, NamedTuple
 
+from quorate.base.env import restarted
+from quorate.base.sqlcore import messages
 from quorate.client import Database, Held, Lock, Transaction, fork_count, set_enclosing_blocks
-from quorate.env import restarted
 from quorate.kernel import SECOND
 from quorate.kernel.errors import Conflict, LockCycle, QuorateError
 from quorate.sql.concurrent.holder import LockHolder
 from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.databases.errors import deadlock, lock_timeout, to_sqlite
 from quorate.sql.databases.sessions import Session
-from quorate.sqlcore import messages
 
 LEASE_S: Final = 10.0
 """How long the advisory locks of a dead process stay."""

@@ -6,10 +6,10 @@ There is no such type. But all lengths are known, so the parser can put the arit
 import re
 from typing import Final
 
+from quorate.base.sqlcore import POSTGRESQL, lex
+from quorate.base.sqlvalues import INT4
 from quorate.sql.typed.nodes import Cast, Constant, FunctionCall, Operation, Parameter, Term
 from quorate.sql.typed.syntax import unsupported
-from quorate.sqlcore import POSTGRESQL, lex
-from quorate.sqlvalues import INT4
 
 BITS: Final = "bit string"
 """The name of a call with a number and a length. The compiler refuses one that no cast has taken."""

@@ -4,6 +4,25 @@ import sqlite3
 from collections.abc import Sequence
 from typing import Final
 
+from quorate.base.sqlcore import folded, quoted
+from quorate.base.sqlvalues import (
+    BOOL,
+    DYNAMIC,
+    FLOAT8,
+    INT4,
+    INT8,
+    SIGNATURES,
+    TEXT,
+    UNKNOWN,
+    Signature,
+    SqlType,
+    enum_collation,
+    labels_of,
+    library,
+    needs_postgresql,
+    sql_error,
+    uncertain,
+)
 from quorate.sql.typed import nodes
 from quorate.sql.typed.ascii_letters import ascii_call
 from quorate.sql.typed.bit_strings import BITS, refused_bits
@@ -34,25 +53,6 @@ from quorate.sql.typed.strict_rules import has_strict_rules
 from quorate.sql.typed.syntax import REFUSED_TYPES, literal, unsupported
 from quorate.sql.typed.system.values import begins_at_zero, type_of, vector_call
 from quorate.sql.typed.wire.announced_types import announced_result, common_varchar, note_generic_uses
-from quorate.sqlcore import folded, quoted
-from quorate.sqlvalues import (
-    BOOL,
-    DYNAMIC,
-    FLOAT8,
-    INT4,
-    INT8,
-    SIGNATURES,
-    TEXT,
-    UNKNOWN,
-    Signature,
-    SqlType,
-    enum_collation,
-    labels_of,
-    library,
-    needs_postgresql,
-    sql_error,
-    uncertain,
-)
 
 RANKINGS: Final = {
     "row_number": INT8,

@@ -4,6 +4,8 @@ import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
+from quorate.base.sqlcore import ROWID_NAMES, TERMS_PREFIX, folded, quoted
+from quorate.base.sqlvalues import DYNAMIC, sql_error
 from quorate.sql.typed import nodes, sequences
 from quorate.sql.typed.fast.casts import fast_assigned
 from quorate.sql.typed.fast.columns import table_source
@@ -21,8 +23,6 @@ from quorate.sql.typed.strict_rules import has_strict_rules
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.terms import at_most_one, compile_filter
 from quorate.sql.typed.tree_search import walk
-from quorate.sqlcore import ROWID_NAMES, TERMS_PREFIX, folded, quoted
-from quorate.sqlvalues import DYNAMIC, sql_error
 
 _INTERNAL_TABLE: Final = re.compile(rf"{sequences.TABLE}|{TERMS_PREFIX}\d+_.+")
 _PLAIN_SEQUENCE: Final = re.compile(r"""\bpg_nextval\('(?:public\.)?"?(\w{1,63})"?'\)""", re.ASCII)

@@ -8,11 +8,11 @@ is, so that `now()` is never before a time that the application has read earlier
 from functools import partial
 from typing import Final, NamedTuple
 
+from quorate.base.sqlcore import messages
 from quorate.client.store_time import store_time_ms
 from quorate.kernel import MILLISECOND, seconds
 from quorate.sql.databases.keys import repeated
 from quorate.sql.databases.sessions import Session
-from quorate.sqlcore import messages
 
 _VALID_FOR: Final = seconds(30)
 _TOLERANCE_NS: Final = 20 * MILLISECOND

@@ -3,6 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from quorate.base.sqlvalues import TEXT, UNKNOWN, SqlType
 from quorate.sql.typed import nodes
 from quorate.sql.typed.changes import StepPlan, compile_change
 from quorate.sql.typed.facts import Role
@@ -16,7 +17,6 @@ from quorate.sql.typed.scopes import MARK, Scope, StoredFunctions, Unit
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_term
 from quorate.sql.typed.whole_rows import refuse_rows
-from quorate.sqlvalues import TEXT, UNKNOWN, SqlType
 
 
 class Compiled(NamedTuple):

@@ -16,6 +16,8 @@ from typing import Any, Final
 
 import apsw
 
+from quorate.base.sqlcore import Schema, SchemaEntry, messages, quoted
+from quorate.base.sqlvalues import library, sql_error
 from quorate.kernel import SECOND
 from quorate.sql.concurrent import commits
 from quorate.sql.concurrent.driver import Driver
@@ -42,8 +44,6 @@ from quorate.sql.typed.syntax import Reader
 from quorate.sql.typed.system.virtual_table import CatalogSource, install_catalog
 from quorate.sql.typed.temporary_sequences import TemporarySequences
 from quorate.sql.typed.wire.copied_rows import CopiedRows
-from quorate.sqlcore import Schema, SchemaEntry, messages, quoted
-from quorate.sqlvalues import library, sql_error
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SLEEP_STEP_S: Final = 0.05

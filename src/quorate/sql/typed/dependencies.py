@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator
 from functools import cached_property, partial
 from typing import Final, TypeVar
 
+from quorate.base.sqlcore import Tokens, folded
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.foreign_definitions import SchemaDifference
 from quorate.sql.concurrent.options import READ_COMMITTED
@@ -28,7 +29,6 @@ from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.texts import INTERNAL, QUERY_PREFIX
 from quorate.sql.typed.syntax import Reader
 from quorate.sql.typed.tree_search import named_tables, walk
-from quorate.sqlcore import Tokens, folded
 
 T = TypeVar("T")
 

@@ -15,7 +15,9 @@ from typing import Any, Final, Protocol, TypeVar, cast
 
 import apsw
 
-from quorate.common.sql_errors import ProgrammingError
+from quorate.base.common.sql_errors import ProgrammingError
+from quorate.base.sqlcore import messages
+from quorate.base.sqlvalues import SqlType, needs_postgresql, sql_error
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.kinds import StatementKind, kind_of
 from quorate.sql.concurrent.known_listings import keep_listing, known_listing
@@ -64,8 +66,6 @@ from quorate.sql.typed.transaction_commands import (
     run_command,
 )
 from quorate.sql.typed.wire.declared_parameters import StoredParameters
-from quorate.sqlcore import messages
-from quorate.sqlvalues import SqlType, needs_postgresql, sql_error
 
 T = TypeVar("T")
 

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from enum import Enum
 from typing import Final
 
+from quorate.base.sqlcore import folded
 from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import role_of
 from quorate.sql.typed.facts import Role
@@ -14,7 +15,6 @@ from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.strict_rules import has_strict_rules
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.tree_search import children_of, walk
-from quorate.sqlcore import folded
 
 # PostgreSQL knows that these only grow, so it ends a partition at the first row above a bound.
 _GROWING: Final = ("row_number", "rank", "dense_rank", "count")

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator
 from graphlib import CycleError, TopologicalSorter
 from typing import NamedTuple
 
+from quorate.base.sqlcore import ROWID_NAMES, SchemaEntry, folded
 from quorate.sql.typed import nodes
 from quorate.sql.typed.relations import Effects
 from quorate.sql.typed.schema.catalog import Catalog
@@ -19,7 +20,6 @@ from quorate.sql.typed.schema.model import TableDefinition
 from quorate.sql.typed.strict_rules import has_strict_rules
 from quorate.sql.typed.tree_search import named_tables
 from quorate.sql.typed.trigger_bodies import TriggerBody, body_of
-from quorate.sqlcore import ROWID_NAMES, SchemaEntry, folded
 
 
 class _Event(NamedTuple):

@@ -8,12 +8,12 @@ from collections.abc import Callable, Sequence
 from enum import Flag, auto
 from typing import Any, Final, NamedTuple
 
+from quorate.base.sqlcore import folded
+from quorate.base.sqlvalues import library, same
 from quorate.sql.typed import nodes
 from quorate.sql.typed.namespaces import Origin
 from quorate.sql.typed.operands import Value
 from quorate.sql.typed.tree_search import children_of, walk
-from quorate.sqlcore import folded
-from quorate.sqlvalues import library, same
 
 
 class Role(Flag):

@@ -10,6 +10,8 @@ import sqlite3
 from collections.abc import Iterable, Iterator
 from typing import Final
 
+from quorate.base.sqlcore import folded
+from quorate.base.sqlvalues import BOOL, TEXT
 from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.namespaces import Origin
@@ -20,8 +22,6 @@ from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import Reader
 from quorate.sql.typed.tree_search import walk
 from quorate.sql.typed.volatility import relations_below
-from quorate.sqlcore import folded
-from quorate.sqlvalues import BOOL, TEXT
 
 _ARITHMETIC: Final = ("+", "-", "*", "/", "%", "^")
 _NEVER_FAILING: Final = (

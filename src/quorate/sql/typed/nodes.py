@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from decimal import Decimal
 from typing import Final, TypeAlias
 
-from quorate.sqlvalues import SqlType
+from quorate.base.sqlvalues import SqlType
 
 ARRAY_START: Final = "start of the array"
 """The name of the term for a lower bound that a slice has left out."""

@@ -3,13 +3,13 @@
 from functools import reduce
 from typing import Final, NamedTuple, TypeAlias
 
+from quorate.base.sqlcore import folded
+from quorate.base.sqlvalues import needs_postgresql, sql_error
 from quorate.sql.typed import nodes
 from quorate.sql.typed.nodes import FromItem, Join, Query, Term
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.term_parser import QUERY_STARTS, RESERVED, TermParser
 from quorate.sql.typed.tree_search import named_tables
-from quorate.sqlcore import folded
-from quorate.sqlvalues import needs_postgresql, sql_error
 
 _CHANGES: Final = ("insert", "replace", "update", "delete")
 _JOINS: Final = ("join", "inner", "cross", "left", "right", "full", "natural")

@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from itertools import pairwise
 from typing import Final
 
+from quorate.base.sqlcore import folded
+from quorate.base.sqlvalues import sql_error
 from quorate.sql.typed import nodes
 from quorate.sql.typed.routines.bindings import Bindings
 from quorate.sql.typed.schema.catalog import Catalog
@@ -21,8 +23,6 @@ from quorate.sql.typed.syntax import TYPE_NAMES, Reader
 from quorate.sql.typed.tree_search import children_of, walk
 from quorate.sql.typed.trigram_thresholds import TRIGRAM_TESTS
 from quorate.sql.typed.volatility import nodes_of_view, relations_below
-from quorate.sqlcore import folded
-from quorate.sqlvalues import sql_error
 
 _QUALIFY: Final = "write public. before the name"
 _EXTENSION_TYPES: Final = frozenset(("citext", "hstore"))

@@ -8,10 +8,10 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+from quorate.base.sqlcore import POSTGRESQL, SqlToken, StatementEnds, folded, lex, quoted
+from quorate.base.sqlvalues import sql_error
 from quorate.sql.typed.quotes import value_of, with_code_points
 from quorate.sql.typed.syntax import literal, unsupported
-from quorate.sqlcore import POSTGRESQL, SqlToken, StatementEnds, folded, lex, quoted
-from quorate.sqlvalues import sql_error
 
 _KEPT_LENGTH_MAX: Final = 16_384
 COMPILED_VERBS: Final = frozenset(["select", "with", "values", "insert", "replace", "update", "delete", "explain", "("])

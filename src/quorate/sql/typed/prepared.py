@@ -6,7 +6,9 @@ from typing import Any, Final, NamedTuple
 
 import apsw
 
-from quorate.common.sql_errors import ProgrammingError
+from quorate.base.common.sql_errors import ProgrammingError
+from quorate.base.sqlcore import folded, quoted
+from quorate.base.sqlvalues import DYNAMIC, SqlType, library
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement
 from quorate.sql.typed import nodes
@@ -37,8 +39,6 @@ from quorate.sql.typed.strict_rules import with_strict_rules
 from quorate.sql.typed.term_parser import refuse_bit_string
 from quorate.sql.typed.wire.declared_parameters import StoredParameters
 from quorate.sql.typed.wire.values import WireColumn, text_column, wire_column
-from quorate.sqlcore import folded, quoted
-from quorate.sqlvalues import DYNAMIC, SqlType, library
 
 _PARSED_LENGTH_MAX: Final = 8_000
 _BATCH_LENGTH_MAX: Final = 200_000

@@ -5,6 +5,8 @@ import sqlite3
 from collections.abc import Callable
 from dataclasses import replace
 
+from quorate.base.sqlcore import folded
+from quorate.base.sqlvalues import sql_error
 from quorate.sql.typed import nodes
 from quorate.sql.typed.early_ends import has_bounded_numbers, is_partly_read, partial_reading
 from quorate.sql.typed.facts import Mark, Role
@@ -19,8 +21,6 @@ from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import row_count
 from quorate.sql.typed.tree_search import walk
 from quorate.sql.typed.volatility import is_union_all, keeps_unions_apart, may_be_copied
-from quorate.sqlcore import folded
-from quorate.sqlvalues import sql_error
 
 _PART_COUNT_MAX = 400
 

@@ -5,8 +5,8 @@ import string
 import sys
 from typing import Final
 
-from quorate.sqlcore import SqlToken
-from quorate.sqlvalues import sql_error
+from quorate.base.sqlcore import SqlToken
+from quorate.base.sqlvalues import sql_error
 
 _ESCAPE: Final = re.compile(
     rb"''|((?:\\u[0-9a-fA-F]{4}|\\U[0-9a-fA-F]{8})+)|\\(?:([0-7]{1,3})|x([0-9a-fA-F]{1,2})|(.))", re.DOTALL

@@ -3,8 +3,8 @@
 from collections.abc import Callable, Mapping
 from typing import NamedTuple, Protocol
 
-from quorate.sqlcore import SchemaEntry
-from quorate.sqlvalues import SqlType
+from quorate.base.sqlcore import SchemaEntry
+from quorate.base.sqlvalues import SqlType
 
 
 class StoredForm(NamedTuple):

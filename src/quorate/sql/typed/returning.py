@@ -8,6 +8,7 @@ import sqlite3
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from quorate.base.sqlcore import quoted
 from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.namespaces import Source
@@ -18,7 +19,6 @@ from quorate.sql.typed.row_notes import NOTE_MATCH, NOTE_ROW, NOTED_NUMBERS, NOT
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.tree_search import named_tables, walk
-from quorate.sqlcore import quoted
 
 
 class Returning(NamedTuple):

@@ -2,6 +2,7 @@
 
 from contextlib import closing
 
+from quorate.base.sqlvalues import INT8, sql_error
 from quorate.sql.typed import nodes
 from quorate.sql.typed.early_ends import refuse_limited_window
 from quorate.sql.typed.facts import Role
@@ -18,7 +19,6 @@ from quorate.sql.typed.stages import Stages, from_clause
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_filter, names_one_row, row_count
 from quorate.sql.typed.tree_search import walk
-from quorate.sqlvalues import INT8, sql_error
 
 
 def compile_outputs(items: nodes.Items, scope: Scope) -> list[Output]:

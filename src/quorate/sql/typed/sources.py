@@ -2,6 +2,8 @@
 
 import sqlite3
 
+from quorate.base.sqlcore import folded, quoted
+from quorate.base.sqlvalues import INT8, sql_error
 from quorate.sql.concurrent.locked_views import VIEW_QUERY
 from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import applied, is_left_to_sqlite, role_of, set_columns
@@ -37,8 +39,6 @@ from quorate.sql.typed.volatility import (
     relations_below,
     volatility_of_view,
 )
-from quorate.sqlcore import folded, quoted
-from quorate.sqlvalues import INT8, sql_error
 
 
 def stored_table(item: nodes.FromItem, scope: Scope) -> tuple[Relation, str]:

@@ -14,6 +14,7 @@ from typing import Any, Final
 
 import apsw
 
+from quorate.base.sqlcore import TERMS_PREFIX, RowChange, folded, replay
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.spooled import RowLog
 from quorate.sql.concurrent.spooled_rows import CollectedRows, SpooledRows, collected
@@ -28,7 +29,6 @@ from quorate.sql.typed.scopes import MARK
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.trigger_runs import TriggerRuns
 from quorate.sql.typed.trigger_stand_ins import StandIns
-from quorate.sqlcore import TERMS_PREFIX, RowChange, folded, replay
 
 _FOREIGN_KEYS: Final = apsw.SQLITE_DBCONFIG_ENABLE_FKEY
 

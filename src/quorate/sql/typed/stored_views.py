@@ -5,6 +5,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
+from quorate.base.sqlcore import Tokens, folded
 from quorate.sql.typed import nodes
 from quorate.sql.typed.local_times import ZONE, in_zone
 from quorate.sql.typed.operands import Value
@@ -15,7 +16,6 @@ from quorate.sql.typed.scopes import Rows, Scope, Unit
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.trigram_thresholds import TRIGRAM_TESTS
 from quorate.sql.typed.volatility import nodes_of_source
-from quorate.sqlcore import Tokens, folded
 
 
 def _columns_in(tokens: Tokens) -> Counter[tuple[str, str]]:

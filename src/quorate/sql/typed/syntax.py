@@ -5,9 +5,9 @@ import sqlite3
 from collections.abc import Callable
 from typing import Final, TypeVar
 
+from quorate.base.sqlcore import TYPED_SOURCE, folded, lex
+from quorate.base.sqlvalues import DYNAMIC, SqlType, needs_postgresql, sql_error, uncertain
 from quorate.sql.typed.quotes import value_of
-from quorate.sqlcore import TYPED_SOURCE, folded, lex
-from quorate.sqlvalues import DYNAMIC, SqlType, needs_postgresql, sql_error, uncertain
 
 T = TypeVar("T")
 

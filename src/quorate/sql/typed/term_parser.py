@@ -5,12 +5,12 @@ from dataclasses import replace
 from decimal import Decimal, InvalidOperation
 from typing import Final
 
+from quorate.base.sqlvalues import ALIAS_TYPES, DYNAMIC, INT4, VECTOR_TYPES, SqlType, sql_error
 from quorate.sql.typed import nodes
 from quorate.sql.typed.bit_strings import cast_to_bits, number_and_length
 from quorate.sql.typed.nodes import Constant, FunctionCall, Operation, Term
 from quorate.sql.typed.strict_rules import has_strict_rules
 from quorate.sql.typed.syntax import TYPE_NAMES, Reader, unsupported
-from quorate.sqlvalues import ALIAS_TYPES, DYNAMIC, INT4, VECTOR_TYPES, SqlType, sql_error
 
 _OR, _AND, _NOT, _IS, _COMPARISON, _PREDICATE, _OTHER, _SUM, _PRODUCT, _POWER, _AT, _COLLATE, _SIGN, _SUFFIX = range(14)
 _PREDICATES: Final = ("between", "in", "like", "ilike", "similar", "glob", "regexp", "match")

@@ -5,6 +5,19 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
+from quorate.base.sqlcore import folded
+from quorate.base.sqlvalues import (
+    BOOL,
+    DYNAMIC,
+    INT8,
+    RECORD,
+    TEXT,
+    UNKNOWN,
+    SqlType,
+    enum_collation,
+    library,
+    sql_error,
+)
 from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import aggregated, applied, compile_call, set_columns
 from quorate.sql.typed.enum_casts import check_labels, with_checked_labels
@@ -39,8 +52,6 @@ from quorate.sql.typed.volatility import in_turn, short_circuit, unsafe_operands
 from quorate.sql.typed.whole_rows import anonymous_row, compared_rows, star_fields, whole_row
 from quorate.sql.typed.wire.announced_types import common_varchar
 from quorate.sql.typed.wire.declared_parameters import DeclaredType
-from quorate.sqlcore import folded
-from quorate.sqlvalues import BOOL, DYNAMIC, INT8, RECORD, TEXT, UNKNOWN, SqlType, enum_collation, library, sql_error
 
 _COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=", "is", "is not")
 _BYTEWISE: Final = re.compile(r"c(\.utf-?8)?|posix|ucs_basic", re.IGNORECASE)

@@ -4,8 +4,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import is_dataclass
 from typing import Any
 
+from quorate.base.sqlcore import folded
 from quorate.sql.typed import nodes
-from quorate.sqlcore import folded
 
 
 def children_of(tree: Any) -> list[Any]:

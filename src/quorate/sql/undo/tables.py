@@ -6,6 +6,8 @@ from typing import Any, Final, TypeAlias
 
 import apsw
 
+from quorate.base.sqlcore import Schema, SchemaEntry, Tokens, folded, formats, quoted
+from quorate.base.sqlvalues import BOOL, DYNAMIC
 from quorate.kernel.errors import UsageError
 from quorate.sql.plain.schema import catalog_of
 from quorate.sql.typed import sequences
@@ -19,8 +21,6 @@ from quorate.sql.typed.schema.model import ColumnDefinition
 from quorate.sql.typed.schema.sequence_owners import owned_sequences, owner_view
 from quorate.sql.typed.schema.texts import INTERNAL
 from quorate.sql.typed.syntax import Reader
-from quorate.sqlcore import Schema, SchemaEntry, Tokens, folded, formats, quoted
-from quorate.sqlvalues import BOOL, DYNAMIC
 
 StoredRow: TypeAlias = tuple[Any, ...]
 """The values of all columns, and then those of `TableFacts.identity`."""

@@ -73,7 +73,7 @@ class Gap(TestCase):
 
 
 def test_exit_in_the_second_process(db, client):
-    if "quorate.lab.finder.rerun" in sys.modules:
+    if "quorate.races.finder.rerun" in sys.modules:
         pytest.exit("no second time", 7)
     assert client.post("/locked", {"code": "welcome"}).status_code == 200
 

@@ -16,7 +16,7 @@ from django.utils.module_loading import import_string
 from jobs.models import Album
 
 from quorate.kernel.errors import UsageError
-from quorate.lab.prove import crash, race
+from quorate.races import crash, race
 
 task = import_string(f"{settings.TASK_PACKAGE}.task")
 app = celery.Celery()

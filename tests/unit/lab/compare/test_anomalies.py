@@ -3,7 +3,7 @@
 import pytest
 
 from quorate.lab.compare.anomalies import show_anomaly
-from quorate.server import Keyspace, Replication
+from quorate.node.server import Keyspace, Replication
 
 WEAK = Replication(by="leaderless", read=1, write=1)
 QUORUM = Replication(by="leaderless")

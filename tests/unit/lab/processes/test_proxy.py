@@ -10,10 +10,10 @@ from collections.abc import Awaitable, Callable
 import pytest
 import uvloop
 
-from quorate.env import Address
+from quorate.base.env import Address
+from quorate.base.runtime import free_address
 from quorate.kernel import NodeId
 from quorate.lab.processes.proxy import CUT, Conditions, Direction, Links
-from quorate.runtime import free_address
 
 pytestmark = pytest.mark.real
 

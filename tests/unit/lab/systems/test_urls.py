@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import errors
 from quorate.lab.systems.urls import is_url, parse_cluster_url
 

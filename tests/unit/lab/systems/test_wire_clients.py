@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from quorate.env import Address
+from quorate.base.env import Address
 from quorate.kernel import errors
 from quorate.lab import free_address
 from quorate.lab.systems.etcd import EtcdClient

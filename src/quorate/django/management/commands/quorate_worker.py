@@ -9,8 +9,8 @@ from typing import Any
 
 from django.core.management.base import BaseCommand, CommandError
 
+from quorate.base.runtime import unblock_output
 from quorate.kernel.errors import QuorateError
-from quorate.runtime import unblock_output
 from quorate.workers.default_log import log_by_default
 from quorate.workers.supervisor import WorkerOptions, run_workers
 

@@ -11,6 +11,7 @@ from quorate.kernel import MILLISECOND, SECOND, NodeId
 from quorate.lab.campaigns.leaderless.conditions import LeaderlessConditions
 from quorate.lab.campaigns.leaderless.oracle import Oracle
 from quorate.lab.campaigns.options import Failed
+from quorate.node.replication import LeaderlessNode
 from quorate.protocols.leaderless import (
     Add,
     Answered,
@@ -25,7 +26,6 @@ from quorate.protocols.leaderless import (
     SetFields,
 )
 from quorate.protocols.leaderless import Failed as Refusal
-from quorate.replication import LeaderlessNode
 from quorate.sim import CoreHost, World
 
 CALL_TIMEOUT_NS = 2_500 * MILLISECOND

@@ -9,8 +9,8 @@ from typing import Final
 from quorate.kernel import NodeId, seconds
 from quorate.lab.campaigns.leaderless.run import LeaderlessRun, run_leaderless
 from quorate.lab.campaigns.options import Failed, Outcome, SimOptions
+from quorate.node.replication import LeaderlessNodeConfig
 from quorate.protocols.leaderless import LeaderlessConfig, Request, contains
-from quorate.replication import LeaderlessNodeConfig
 
 _RULES: Final = ("lww", "siblings", "merge:lines")
 

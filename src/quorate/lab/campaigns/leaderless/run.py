@@ -12,6 +12,7 @@ from quorate.lab.campaigns.leaderless.conditions import REQUEST_TIMEOUT, Leaderl
 from quorate.lab.campaigns.leaderless.oracle import Oracle
 from quorate.lab.campaigns.options import Failed, Outcome, SimOptions
 from quorate.lab.campaigns.outcome import FaultyRun, conclude
+from quorate.node.replication import LEADERLESS_MESSAGES, LeaderlessNode, LeaderlessNodeConfig
 from quorate.protocols import leaderless, swim
 from quorate.protocols.anti_entropy import AntiEntropyConfig
 from quorate.protocols.leaderless import (
@@ -35,7 +36,6 @@ from quorate.protocols.leaderless import (
 )
 from quorate.protocols.leaderless import Failed as Refusal
 from quorate.protocols.swim import ALIVE, MemberHistory, check_members
-from quorate.replication import LEADERLESS_MESSAGES, LeaderlessNode, LeaderlessNodeConfig
 from quorate.sim import (
     CoreCluster,
     CoreHost,

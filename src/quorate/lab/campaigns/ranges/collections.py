@@ -1,14 +1,14 @@
 """The client for tiny pages on a keyspace in ranges, and the check that its unused pages are removed."""
 
+from quorate.base.common.keys import GARBAGE_ROWS, PAGES
+from quorate.base.env import Address
 from quorate.client import Connection, RangeKeyspace
-from quorate.common.keys import GARBAGE_ROWS, PAGES
-from quorate.env import Address
 from quorate.kernel import SECOND
 from quorate.kernel.errors import HistoryCollected
 from quorate.lab.campaigns.options import Failed
 from quorate.lab.campaigns.paged_collections import PagedCollections
 from quorate.lab.campaigns.server_run import PROGRESS_BOUND
-from quorate.store import range_calls
+from quorate.node.store import range_calls
 
 
 class RangeCollections(PagedCollections):

@@ -12,8 +12,8 @@ from typing import Any, Final, NamedTuple
 from msgspec.msgpack import decode, encode
 
 from quorate.check import explore as x
+from quorate.node.storage import MemoryBase, Table
 from quorate.protocols import transactions as t
-from quorate.storage import MemoryBase, Table
 
 _KEYS: Final = (b"a", b"b", b"c")
 _CEILING: Final = 40

@@ -12,8 +12,8 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from quorate.base.common.keys import PAGES
 from quorate.client import ISOLATIONS, RangeKeyspace, RemoteExecutor
-from quorate.common.keys import PAGES
 from quorate.kernel import Duration, NodeId, milliseconds, seconds
 from quorate.lab.campaigns.options import Failed, Outcome, SimOptions
 from quorate.lab.campaigns.paged_collections import TINY_PAGES
@@ -21,8 +21,8 @@ from quorate.lab.campaigns.ranges.collections import RangeCollections, has_garba
 from quorate.lab.campaigns.ranges.targeted import run_targeted
 from quorate.lab.campaigns.ranges.workload import ACCOUNTS, LISTS, REGISTERS, SLOTS, Workload
 from quorate.lab.campaigns.server_run import PROGRESS_BOUND, LoopRun, run_loop
+from quorate.node.server import Index, Keyspace, Move, Placement, RangesPart
 from quorate.protocols.transactions import STATES, Commit, Scan, Vote
-from quorate.server import Index, Keyspace, Move, Placement, RangesPart
 from quorate.sim import LinkPolicy
 
 _NAME: Final = "shop"

@@ -17,8 +17,8 @@ from quorate.check import Event, History, Operation, txn, workloads
 from quorate.client import Executor, RangeKeyspace, RangeTransaction
 from quorate.kernel.errors import DefiniteError, OperationError
 from quorate.lab.campaigns.options import Failed
-from quorate.server import Keyspace
-from quorate.store import Command, transaction
+from quorate.node.server import Keyspace
+from quorate.node.store import Command, transaction
 
 SLOTS: Final = "abcdef"
 """The first letters of all keys. A split at one of them divides every workload."""

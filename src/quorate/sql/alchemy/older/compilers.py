@@ -32,10 +32,10 @@ from sqlalchemy.dialects.sqlite.base import SQLiteCompiler, SQLiteDDLCompiler
 from sqlalchemy.sql import operators
 from sqlalchemy.types import NullType
 
-from quorate.sql.alchemy import internals
 from quorate.sql.alchemy.older.transactions import FOR_UPDATE
 from quorate.sql.older import decimal_formulas as formulas
 from quorate.sql.older.decimal_formulas import Amount, Fragment
+from quorate.sqlalchemy import internals
 
 _SIGNS: Final[dict[object, str]] = {operators.add: "+", operators.sub: "-", operators.mul: "*", operators.truediv: "/",
                                     operators.floordiv: "/", operators.mod: "mod"}  # fmt: skip

@@ -5,6 +5,7 @@ from typing import Any
 
 from sqlalchemy import URL, exc
 
+from quorate.base.sqlcore import POSTGRESQL
 from quorate.sql._frameworks import needs_transaction
 from quorate.sql.alchemy.older.asynchronous import AsyncQuorateDialect
 from quorate.sql.alchemy.older.engines import DbapiDialect
@@ -12,7 +13,6 @@ from quorate.sql.alchemy.older.reflection import CatalogReflection
 from quorate.sql.alchemy.older.values import COLUMN_TYPES, QmarkCompiler, ResultContext
 from quorate.sql.alchemy.typed import TypedDialect
 from quorate.sql.typed.syntax import unsupported
-from quorate.sqlcore import POSTGRESQL
 
 
 class ConcurrentDialect(CatalogReflection, DbapiDialect, TypedDialect):  # type: ignore[misc]  # `has_schema` of PGDialect has other names

@@ -7,6 +7,7 @@ from sqlalchemy import Index, UniqueConstraint, types
 from sqlalchemy.dialects import postgresql
 from sqlalchemy.dialects.postgresql.base import PGDialect
 
+from quorate.base.sqlcore import TYPED_SOURCE, Tokens
 from quorate.sql.typed.schema.model import (
     ColumnDefinition,
     ConstraintDefinition,
@@ -15,7 +16,6 @@ from quorate.sql.typed.schema.model import (
     TableDefinition,
 )
 from quorate.sql.typed.sequences import new_sequence
-from quorate.sqlcore import TYPED_SOURCE, Tokens
 
 _SPELLINGS: Final = {"bool": "BOOLEAN", "int2": "SMALLINT", "int4": "INTEGER", "int8": "BIGINT", "bpchar": "CHAR",
                      "float4": "REAL", "float8": "DOUBLE_PRECISION", "timestamptz": "TIMESTAMP"}  # fmt: skip

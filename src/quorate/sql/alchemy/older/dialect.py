@@ -9,13 +9,13 @@ from sqlalchemy import URL, Numeric, exc
 from sqlalchemy.dialects.sqlite.base import SQLiteCompiler, SQLiteExecutionContext
 from sqlalchemy.dialects.sqlite.pysqlite import SQLiteDialect_pysqlite
 
-from quorate.sql.alchemy import internals
 from quorate.sql.alchemy.older.asynchronous import AsyncQuorateDialect
 from quorate.sql.alchemy.older.compilers import OldCompiler, OldSchemaCompiler
 from quorate.sql.alchemy.older.engines import DbapiDialect
 from quorate.sql.alchemy.older.rebuilds import Rebuilds
 from quorate.sql.alchemy.older.transactions import LEVELS, prepare_for
 from quorate.sql.older.old_durations import refuse_upgraded
+from quorate.sqlalchemy import internals
 
 _REMEDY: Final = "use a URL that begins with quorate://"
 

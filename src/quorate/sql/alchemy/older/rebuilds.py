@@ -10,8 +10,8 @@ from typing import Any, Final
 from sqlalchemy import Table
 from sqlalchemy.schema import CreateTable
 
+from quorate.base.sqlcore import Tokens, folded, quoted
 from quorate.sql.dbapi.statements import words_of
-from quorate.sqlcore import Tokens, folded, quoted
 
 _PREFIX: Final = "_alembic_tmp_"
 _NAME_LENGTH_MAX: Final = 50

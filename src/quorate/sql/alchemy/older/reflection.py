@@ -8,13 +8,13 @@ from sqlalchemy.dialects.postgresql.base import PGDialect
 from sqlalchemy.engine import ObjectKind, ObjectScope
 from sqlalchemy.engine.reflection import cache
 
-from quorate.sql.alchemy import internals
+from quorate.base.sqlcore import folded
 from quorate.sql.alchemy.older import descriptions
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.identities import table_of_ids
 from quorate.sql.typed.schema.model import TableDefinition
 from quorate.sql.typed.sequences import all_sequences
-from quorate.sqlcore import folded
+from quorate.sqlalchemy import internals
 
 internals.require_overridden(internals.ReflectionHooks, PGDialect)
 

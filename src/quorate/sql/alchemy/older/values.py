@@ -7,9 +7,9 @@ from sqlalchemy import types
 from sqlalchemy.dialects import postgresql
 from sqlalchemy.dialects.postgresql.base import PGDialect, PGExecutionContext
 
-from quorate.sql.alchemy import internals
+from quorate.base.sqlvalues import array_text
 from quorate.sql.alchemy.compilers import NUMBER_TYPES, StatementCompiler
-from quorate.sqlvalues import array_text
+from quorate.sqlalchemy import internals
 
 internals.require_overridden(internals.QmarkHooks, StatementCompiler)
 

@@ -4,6 +4,8 @@ import contextlib
 import sqlite3
 from typing import Final
 
+from quorate.base.sqlcore import folded
+from quorate.base.sqlvalues import DYNAMIC
 from quorate.sql.typed import nodes
 from quorate.sql.typed.fast.decimals import of_float
 from quorate.sql.typed.fast.natives import plain
@@ -13,8 +15,6 @@ from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.scopes import Scope, Unit
 from quorate.sql.typed.tree_search import walk
-from quorate.sqlcore import folded
-from quorate.sqlvalues import DYNAMIC
 
 # A write with more has values for each of its rows, and costs more to compile than to run.
 _PARAMETER_COUNT_MAX: Final = 200

@@ -3,6 +3,8 @@
 from collections.abc import Sequence
 from typing import Final
 
+from quorate.base.sqlcore import folded
+from quorate.base.sqlvalues import SqlType
 from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.fast.casts import converted
@@ -13,8 +15,6 @@ from quorate.sql.typed.local_times import ZONE
 from quorate.sql.typed.operands import EQUALITIES, INTEGERS, Value, common_name, for_comparison
 from quorate.sql.typed.scopes import Scope, Unit
 from quorate.sql.typed.tree_search import walk
-from quorate.sqlcore import folded
-from quorate.sqlvalues import SqlType
 
 SWAPPED: Final = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 # Some forms of IN have an OR for each item.

@@ -2,6 +2,7 @@
 
 from typing import NamedTuple
 
+from quorate.base.sqlvalues import sort_keys
 from quorate.sql.typed import nodes
 from quorate.sql.typed.fast.comparisons import may_be_indexed
 from quorate.sql.typed.fast.decimals import units_of
@@ -11,7 +12,6 @@ from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import Value
 from quorate.sql.typed.relations import IndexOutline
 from quorate.sql.typed.scopes import Scope
-from quorate.sqlvalues import sort_keys
 
 
 class TableColumn(NamedTuple):

@@ -5,6 +5,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from quorate.base.sqlcore import folded
+from quorate.base.sqlvalues import SIGNATURES, SqlType, library, same
 from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import applied
 from quorate.sql.typed.facts import Role
@@ -17,8 +19,6 @@ from quorate.sql.typed.fast.quotients import cut_quotient, whole_quotient
 from quorate.sql.typed.fast.rules import RULES, Application
 from quorate.sql.typed.operands import Value, common_name
 from quorate.sql.typed.scopes import MARK, Scope, Unit
-from quorate.sqlcore import folded
-from quorate.sqlvalues import SIGNATURES, SqlType, library, same
 
 _COMPARISONS: Final = (*SWAPPED, "is", "is not", "in")
 _NUMERIC: Final = SqlType("numeric")

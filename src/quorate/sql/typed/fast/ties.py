@@ -3,6 +3,8 @@
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
+from quorate.base.sqlcore import quoted
+from quorate.base.sqlvalues import BOOL, DYNAMIC, RECORD
 from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.fast.comparisons import may_be_indexed
@@ -12,8 +14,6 @@ from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import INTEGERS, common_name, for_comparison, unified
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.tree_search import walk
-from quorate.sqlcore import quoted
-from quorate.sqlvalues import BOOL, DYNAMIC, RECORD
 
 
 class _Tie(NamedTuple):

@@ -11,6 +11,8 @@ from typing import Final
 
 import apsw
 
+from quorate.base.sqlcore import folded
+from quorate.base.sqlvalues import BOOL, INT4, TEXT, sql_error
 from quorate.sql.concurrent.locking_clauses import without_clauses
 from quorate.sql.typed import nodes
 from quorate.sql.typed.operands import template_of
@@ -39,8 +41,6 @@ from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.search_paths import USUAL_PATH, SearchPath
 from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sql.typed.tree_search import walk
-from quorate.sqlcore import folded
-from quorate.sqlvalues import BOOL, INT4, TEXT, sql_error
 
 # The beginnings of names that only PostgreSQL's own functions have.
 _BUILT_IN: Final = ("pg_", "txid_", "inet_", "json_", "jsonb_", "current_", "lo_", "dblink")

@@ -9,6 +9,8 @@ from collections.abc import Iterator
 from dataclasses import replace
 from itertools import tee
 
+from quorate.base.sqlcore import folded
+from quorate.base.sqlvalues import needs_postgresql
 from quorate.sql.typed import nodes
 from quorate.sql.typed.changes import compile_change
 from quorate.sql.typed.effects import effects_of, read_tables, written_tables
@@ -20,8 +22,6 @@ from quorate.sql.typed.routines.write_plans import WritePlan, plan_write
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.tree_search import named_tables, walk
-from quorate.sqlcore import folded
-from quorate.sqlvalues import needs_postgresql
 
 
 def plan_with_insert(change: nodes.Change, outer: Scope, catalog: Catalog, marks: Iterator[str]) -> WritePlan:

@@ -5,6 +5,8 @@ from contextlib import nullcontext
 from itertools import count
 from typing import Any, NamedTuple
 
+from quorate.base.sqlcore import folded
+from quorate.base.sqlvalues import SqlType
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import Compiled, compile_in
 from quorate.sql.typed.effects import effects_of
@@ -20,8 +22,6 @@ from quorate.sql.typed.scopes import Scope, Unit
 from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_term
 from quorate.sql.typed.tree_search import walk
-from quorate.sqlcore import folded
-from quorate.sqlvalues import SqlType
 
 
 class RoutinePlan(NamedTuple):

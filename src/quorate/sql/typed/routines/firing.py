@@ -6,6 +6,8 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import NamedTuple
 
+from quorate.base.sqlcore import Values, folded, quoted
+from quorate.base.sqlvalues import INT4, TEXT, sql_error
 from quorate.sql.concurrent.spooled_rows import TaggedRows
 from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.routines.bindings import bind
@@ -17,8 +19,6 @@ from quorate.sql.typed.routines.reach import Reach, reach_of
 from quorate.sql.typed.routines.site import Services
 from quorate.sql.typed.routines.variables import Cell, RowVariable, TransitionTable
 from quorate.sql.typed.syntax import literal
-from quorate.sqlcore import Values, folded, quoted
-from quorate.sqlvalues import INT4, TEXT, sql_error
 
 
 class TriggerEvent(NamedTuple):

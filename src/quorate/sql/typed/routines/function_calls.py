@@ -10,6 +10,8 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
+from quorate.base.sqlcore import folded
+from quorate.base.sqlvalues import ALIAS_TYPES, INT4, TEXT, SqlType, sql_error
 from quorate.sql.typed import nodes
 from quorate.sql.typed.effects import read_tables
 from quorate.sql.typed.enum_casts import require_labels
@@ -29,8 +31,6 @@ from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.tree_search import children_of, named_tables, walk
-from quorate.sqlcore import folded
-from quorate.sqlvalues import ALIAS_TYPES, INT4, TEXT, SqlType, sql_error
 
 _ADVICE: Final = "call it in a statement of its own, in VALUES, or as a whole column of a plain SELECT"
 _VOID: Final = TypedColumn("", TEXT, announced=SqlType("void"))

@@ -7,6 +7,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import folded, messages, quoted
+from quorate.base.sqlvalues import sql_error
 from quorate.sql.typed.calls import is_built_in
 from quorate.sql.typed.local_times import ZONE
 from quorate.sql.typed.routines.bound_meanings import bound_meanings
@@ -22,8 +24,6 @@ from quorate.sql.typed.schema.model import ColumnDefinition
 from quorate.sql.typed.schema.texts import noted
 from quorate.sql.typed.schema.views import refuse_dependent
 from quorate.sql.typed.syntax import require_spelling, unsupported
-from quorate.sqlcore import folded, messages, quoted
-from quorate.sqlvalues import sql_error
 
 # What follows the first word of a type, and never the name of an argument.
 _IN_TYPES: Final = (",", ")", "(", "[", ".", "=", "default", "precision", "varying", "with", "without", "array")

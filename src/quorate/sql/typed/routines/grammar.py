@@ -7,6 +7,8 @@ from contextlib import contextmanager
 from functools import lru_cache
 from typing import Final
 
+from quorate.base.sqlcore import POSTGRESQL, folded, lex, quoted
+from quorate.base.sqlvalues import sql_error
 from quorate.sql.typed import nodes
 from quorate.sql.typed.bit_strings import without_bit_literals
 from quorate.sql.typed.parser import Parser
@@ -18,8 +20,6 @@ from quorate.sql.typed.routines.model import FunctionDefinition
 from quorate.sql.typed.routines.program import Block, Instruction, Place
 from quorate.sql.typed.syntax import Reader, literal, require_spelling, unsupported
 from quorate.sql.typed.tree_search import walk
-from quorate.sqlcore import POSTGRESQL, folded, lex, quoted
-from quorate.sqlvalues import sql_error
 
 ROW_VERBS: Final = ("select", "with", "values", "insert", "update", "delete", "(")
 _UTILITIES: Final = (

@@ -9,6 +9,8 @@ from typing import Any, Final
 
 import apsw
 
+from quorate.base.sqlcore import folded
+from quorate.base.sqlvalues import BOOL, INT4, INT8, TEXT, SqlType, is_uncertain, sql_error
 from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.path_checks import check_declaration
@@ -35,8 +37,6 @@ from quorate.sql.typed.routines.variables import (
 )
 from quorate.sql.typed.routines.visibility import check_loop
 from quorate.sql.typed.syntax import unsupported
-from quorate.sqlcore import folded
-from quorate.sqlvalues import BOOL, INT4, INT8, TEXT, SqlType, is_uncertain, sql_error
 
 _ELEMENTS: Final = Fragment("SELECT unnest($1)")
 

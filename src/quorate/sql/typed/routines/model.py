@@ -11,11 +11,11 @@ from weakref import WeakKeyDictionary
 
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import SchemaEntry, Tokens, folded, formats
 from quorate.sql.typed.relations import TypedColumn
 from quorate.sql.typed.schema.model import ColumnDefinition, Part
 from quorate.sql.typed.schema.texts import note_after
 from quorate.sql.typed.syntax import unsupported
-from quorate.sqlcore import SchemaEntry, Tokens, folded, formats
 
 FUNCTION_PREFIX: Final = formats.FUNCTION_PREFIX
 DEFAULT_COST: Final = 100

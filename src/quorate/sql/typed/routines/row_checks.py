@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import apsw
 
+from quorate.base.sqlcore import Values, folded, quoted
 from quorate.sql.typed import nodes
 from quorate.sql.typed.effects import effects_of, updated_columns
 from quorate.sql.typed.local_times import ZONE, in_zone, with_literals_in
@@ -23,7 +24,6 @@ from quorate.sql.typed.schema.model import ConstraintDefinition, TableDefinition
 from quorate.sql.typed.schema.null_assumptions import outdated_keys, outdated_texts
 from quorate.sql.typed.stored_views import zone_of_literals
 from quorate.sql.typed.syntax import unsupported
-from quorate.sqlcore import Values, folded, quoted
 
 
 class RowCheck(NamedTuple):

@@ -6,6 +6,8 @@ from typing import Any
 
 from msgspec import msgpack
 
+from quorate.base.sqlcore import folded
+from quorate.base.sqlvalues import sql_error
 from quorate.sql.concurrent.workspace import SchemaChangedError
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.typed.dependencies import StatementDependencies, note_later_definitions
@@ -21,8 +23,6 @@ from quorate.sql.typed.routines.variables import Cell, RowVariable, column_for, 
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.search_paths import USUAL_PATH, SearchPath
 from quorate.sql.typed.syntax import Reader, unsupported
-from quorate.sqlcore import folded
-from quorate.sqlvalues import sql_error
 
 
 def argument_variables(

@@ -5,6 +5,8 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final, NamedTuple, Protocol
 
+from quorate.base.sqlcore import folded
+from quorate.base.sqlvalues import ALIAS_TYPES, TEXT, quote_ident, sql_error
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement
@@ -20,8 +22,6 @@ from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.identities import table_of_ids
 from quorate.sql.typed.sequences import TABLE, all_sequences
 from quorate.sql.typed.syntax import unsupported
-from quorate.sqlcore import folded
-from quorate.sqlvalues import ALIAS_TYPES, TEXT, quote_ident, sql_error
 
 CALL_DEPTH_MAX: Final = 24
 """Each level takes some 25 of Python's 1,000 frames."""

@@ -5,6 +5,8 @@ from itertools import count
 
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import TYPED_SOURCE, Tokens, folded, quoted
+from quorate.base.sqlvalues import sql_error
 from quorate.sql.typed.local_times import ZONE
 from quorate.sql.typed.routines.checks import check_trigger
 from quorate.sql.typed.routines.firing import condition_of, pending_kinds
@@ -19,8 +21,6 @@ from quorate.sql.typed.schema.resolution import column_in
 from quorate.sql.typed.schema.texts import noted
 from quorate.sql.typed.schema.views import refuse_dependent
 from quorate.sql.typed.syntax import literal, unsupported
-from quorate.sqlcore import TYPED_SOURCE, Tokens, folded, quoted
-from quorate.sqlvalues import sql_error
 
 
 def store_trigger(editor: Editor, trigger: TriggerDefinition) -> None:

@@ -12,6 +12,8 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Any, Final, NamedTuple
 
+from quorate.base.sqlcore import RowChange, Values, folded, quoted
+from quorate.base.sqlvalues import sql_error
 from quorate.sql.concurrent.spooled import RowLog
 from quorate.sql.concurrent.spooled_rows import CallQueue, CollectedRows, RowsByNumber, SpooledRows
 from quorate.sql.dbapi.results import Outcome
@@ -41,8 +43,6 @@ from quorate.sql.typed.schema.identities import rowid_column
 from quorate.sql.typed.schema.model import TableDefinition, listed
 from quorate.sql.typed.schema.texts import mentioned
 from quorate.sql.typed.syntax import unsupported
-from quorate.sqlcore import RowChange, Values, folded, quoted
-from quorate.sqlvalues import sql_error
 
 _BATCH_COUNT: Final = 1_000
 # In PostgreSQL, foreign keys are triggers too. This name gives them their place among the others.

@@ -7,6 +7,8 @@ from typing import Any, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import folded, quoted
+from quorate.base.sqlvalues import ALIAS_TYPES, TEXT, UNKNOWN, SqlType, enum_collation, labels_of, sql_error
 from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import applied
 from quorate.sql.typed.compiler import compile_statement
@@ -18,8 +20,6 @@ from quorate.sql.typed.schema.columns import typed_column
 from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.syntax import literal, unsupported
-from quorate.sqlcore import folded, quoted
-from quorate.sqlvalues import ALIAS_TYPES, TEXT, UNKNOWN, SqlType, enum_collation, labels_of, sql_error
 
 
 @dataclass(slots=True)

@@ -7,6 +7,7 @@ new values of all rows are computed before the first change, and RETURNING and O
 from collections.abc import Iterable
 from typing import NamedTuple
 
+from quorate.base.sqlcore import folded
 from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import role_of
 from quorate.sql.typed.effects import read_tables, written_tables
@@ -22,7 +23,6 @@ from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import names_one_row
 from quorate.sql.typed.tree_search import walk
 from quorate.sql.typed.volatility import volatility_of_view
-from quorate.sqlcore import folded
 
 
 class _TableUses(NamedTuple):

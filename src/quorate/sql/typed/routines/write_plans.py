@@ -8,6 +8,8 @@ from dataclasses import replace
 from itertools import tee
 from typing import NamedTuple
 
+from quorate.base.sqlcore import folded, quoted
+from quorate.base.sqlvalues import sql_error
 from quorate.sql.typed import changes, nodes
 from quorate.sql.typed.effects import read_tables, written_tables
 from quorate.sql.typed.facts import Role
@@ -30,8 +32,6 @@ from quorate.sql.typed.sources import stored_table
 from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.terms import at_most_one, compile_filter
 from quorate.sql.typed.tree_search import named_tables
-from quorate.sqlcore import folded, quoted
-from quorate.sqlvalues import sql_error
 
 ROWID = "_rowid_"
 NEXT_ID = "next id"

@@ -4,6 +4,8 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import folded, messages, quoted
+from quorate.base.sqlvalues import needs_postgresql, sql_error, uncertain
 from quorate.sql.typed.loose_names import misspelled
 from quorate.sql.typed.routines import trigger_definitions
 from quorate.sql.typed.routines.sources import SWITCHES
@@ -46,8 +48,6 @@ from quorate.sql.typed.schema.views import (
 )
 from quorate.sql.typed.sequences import all_sequences
 from quorate.sql.typed.syntax import unsupported
-from quorate.sqlcore import folded, messages, quoted
-from quorate.sqlvalues import needs_postgresql, sql_error, uncertain
 
 FILLED_ROW_COUNT_MAX: Final = 1_000
 """In a larger table, DROP DEFAULT leaves SQLite the default of a required column, for the rows that lack the column."""

@@ -10,6 +10,8 @@ from typing import Final, TypeAlias
 import apsw
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import SchemaEntry, SchemaListing, Tokens, folded, quoted
+from quorate.base.sqlvalues import library
 from quorate.sql.typed.late_terms import computed_columns
 from quorate.sql.typed.relations import IndexOutline, Relation
 from quorate.sql.typed.routines.model import StoredRoutines
@@ -33,8 +35,6 @@ from quorate.sql.typed.schema.model import (
 from quorate.sql.typed.schema.stored import read_index, read_table, read_view
 from quorate.sql.typed.schema.stored_keys import stored_keys
 from quorate.sql.typed.schema.texts import INTERNAL, QUERY_PREFIX, note_after, with_renamed_columns
-from quorate.sqlcore import SchemaEntry, SchemaListing, Tokens, folded, quoted
-from quorate.sqlvalues import library
 
 Hints: TypeAlias = Callable[[str, str], str | None]
 """Returns the type that the model of an ORM has for a column of a table."""

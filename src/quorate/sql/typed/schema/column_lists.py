@@ -4,10 +4,10 @@ import contextlib
 import sqlite3
 from collections.abc import Callable
 
+from quorate.base.sqlcore import folded, quoted
 from quorate.sql.typed import nodes
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.schema.model import listed
-from quorate.sqlcore import folded, quoted
 
 
 class _ItemParser(Parser):

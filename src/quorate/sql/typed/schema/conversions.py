@@ -5,6 +5,8 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import folded, messages, quoted
+from quorate.base.sqlvalues import DYNAMIC
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.effects import read_tables
@@ -32,8 +34,6 @@ from quorate.sql.typed.schema.texts import columns_of, mentioned
 from quorate.sql.typed.schema.views import follow_nullable_column, recompile_users, users_of
 from quorate.sql.typed.stored_views import zone_of_literals
 from quorate.sql.typed.syntax import unsupported
-from quorate.sqlcore import folded, messages, quoted
-from quorate.sqlvalues import DYNAMIC
 
 
 def _is_wider(old: ColumnDefinition, new: ColumnDefinition) -> bool:

@@ -12,7 +12,17 @@ from typing import Any, Final, Protocol, TypeVar
 
 import apsw
 
-from quorate.common.commands import needs_format
+from quorate.base.common.commands import needs_format
+from quorate.base.sqlcore import (
+    DEFERS,
+    SchemaListing,
+    Tokens,
+    folded,
+    formats,
+    messages,
+    quoted,
+)
+from quorate.base.sqlvalues import UNSTORABLE, sql_error, uncertain
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.known_listings import DefinitionWatch, current_listing
 from quorate.sql.concurrent.temporary_tables import BEGINNING, writes_only_temporary
@@ -25,16 +35,6 @@ from quorate.sql.typed.schema.recreation import SchemaEdits, is_large, maybe_rec
 from quorate.sql.typed.schema.stored import read_table, table_text
 from quorate.sql.typed.schema.texts import with_note
 from quorate.sql.typed.temporary_sequences import TemporarySequences
-from quorate.sqlcore import (
-    DEFERS,
-    SchemaListing,
-    Tokens,
-    folded,
-    formats,
-    messages,
-    quoted,
-)
-from quorate.sqlvalues import UNSTORABLE, sql_error, uncertain
 
 T = TypeVar("T")
 

@@ -4,6 +4,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from quorate.base.sqlvalues import DYNAMIC, sql_error
 from quorate.sql.typed import nodes
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.schema.model import (
@@ -14,7 +15,6 @@ from quorate.sql.typed.schema.model import (
     IndexPart,
 )
 from quorate.sql.typed.syntax import Reader, unsupported
-from quorate.sqlvalues import DYNAMIC, sql_error
 
 _CONSTRAINTS: Final = ("constraint", "primary", "unique", "check", "foreign")
 _AFTER_TYPE: Final = (*_CONSTRAINTS, "references", "not", "null", "default", "collate", "generated", "as", ",", ")", "")

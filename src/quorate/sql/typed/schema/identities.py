@@ -5,6 +5,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import folded, quoted
+from quorate.base.sqlvalues import sql_error
 from quorate.sql.concurrent.own_sequences import IDS, SequenceName
 from quorate.sql.typed import sequences
 from quorate.sql.typed.schema.catalog import Catalog
@@ -15,8 +17,6 @@ from quorate.sql.typed.schema.resolution import column_in, with_column, with_com
 from quorate.sql.typed.schema.texts import chosen_name
 from quorate.sql.typed.sequences import IdsChange, SequenceRow, all_sequences
 from quorate.sql.typed.syntax import Reader, literal, unsupported
-from quorate.sqlcore import folded, quoted
-from quorate.sqlvalues import sql_error
 
 _CACHE: Final = re.compile(r"\bcache\s++\d++", re.IGNORECASE)
 # The options that ids of rows can follow.

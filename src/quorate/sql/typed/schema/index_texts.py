@@ -2,7 +2,7 @@
 
 NULLS NOT DISTINCT      a second unique index, which has a placeholder for NULL
 GIN and GiST            a table of terms for each part, and triggers that keep it current
-EXCLUDE and DEFERRABLE  triggers; see `sqlcore/exclusions.py`
+EXCLUDE and DEFERRABLE  triggers; see `base/sqlcore/exclusions.py`
 """
 
 import contextlib
@@ -12,6 +12,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache, partial
 from typing import Final
 
+from quorate.base.sqlcore import DEFERS, EXCLUSION_PREFIX, TERMS_PREFIX, SchemaEntry, Tokens, folded, quoted
+from quorate.base.sqlvalues import BOOL, DYNAMIC, UNKNOWN, library, sql_error
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.overlaps import DISCRETE_RANGES, RANGES
@@ -20,8 +22,6 @@ from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.model import IndexDefinition, IndexPart
 from quorate.sql.typed.schema.texts import mentioned, noted
 from quorate.sql.typed.syntax import literal, unsupported
-from quorate.sqlcore import DEFERS, EXCLUSION_PREFIX, TERMS_PREFIX, SchemaEntry, Tokens, folded, quoted
-from quorate.sqlvalues import BOOL, DYNAMIC, UNKNOWN, library, sql_error
 
 NULLS_PREFIX: Final = "quorate_nulls_"
 HELPER: Final = re.compile(r"quorate_(?:nulls|guard|(?:terms|exclude|bounds)_[^_]+)_(.*)", re.DOTALL)

@@ -5,6 +5,8 @@ from collections.abc import Container
 import apsw
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import TERMS_PREFIX, SchemaEntry, Tokens, folded, quoted
+from quorate.base.sqlvalues import sql_error
 from quorate.sql.typed.routines.fragments import Fragment
 from quorate.sql.typed.routines.model import unstorable_call
 from quorate.sql.typed.schema.columns import relation_of
@@ -17,8 +19,6 @@ from quorate.sql.typed.schema.resolution import column_in, require_immutable
 from quorate.sql.typed.schema.texts import chosen_name, with_note
 from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sql.typed.term_lookups import without_lookups
-from quorate.sqlcore import TERMS_PREFIX, SchemaEntry, Tokens, folded, quoted
-from quorate.sqlvalues import sql_error
 
 
 def create_index(editor: Editor, parser: DefinitionParser, *, is_unique: bool = False) -> None:

@@ -5,6 +5,7 @@ import sqlite3
 from functools import lru_cache
 from typing import Final
 
+from quorate.base.sqlcore import Tokens, folded
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.local_times import ZONE, in_zone, with_literals_in
 from quorate.sql.typed.own_functions import foreign_calls, with_own_functions
@@ -12,7 +13,6 @@ from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.schema.columns import typed_column
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.stored_views import zone_of_literals
-from quorate.sqlcore import Tokens, folded
 
 # An instant in quotes, with its offset. It is the same in whichever zone it is read.
 _HAS_OFFSET: Final = re.compile(r":\d\d(?:\.\d+)? ?(?:[-+]\d\d?(?::?\d\d)?|z|utc)'\Z").search

@@ -10,6 +10,8 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import folded, formats, quoted
+from quorate.base.sqlvalues import sql_error
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.typed.routines.model import ROW_EVENTS
 from quorate.sql.typed.routines.state import VIEW_GUARD
@@ -20,8 +22,6 @@ from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.schema.texts import QUERY_PREFIX, with_note
 from quorate.sql.typed.table_locks import lock_out_writers
-from quorate.sqlcore import folded, formats, quoted
-from quorate.sqlvalues import sql_error
 
 
 def find_materialized(editor: Editor, name: str) -> TableDefinition:

@@ -8,8 +8,8 @@ from typing import Final
 
 import msgspec
 
-from quorate.sqlcore import folded, quoted
-from quorate.sqlvalues import DYNAMIC, EXTENSION_TYPES, SqlType
+from quorate.base.sqlcore import folded, quoted
+from quorate.base.sqlvalues import DYNAMIC, EXTENSION_TYPES, SqlType
 
 DECLARED_C: Final = "Posix"
 """What a column with COLLATE "C" stores: a spelling of its synonym, which every release accepts.

@@ -7,6 +7,8 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import SchemaEntry, Tokens, quoted
+from quorate.base.sqlvalues import flattened, needs_postgresql, read_literal, sql_error
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.relations import Relation
@@ -23,8 +25,6 @@ from quorate.sql.typed.schema.texts import INTERNAL, QUERY_PREFIX, noted, type_p
 from quorate.sql.typed.schema.views import drop_views, recompile, refuse_dependent, users_of
 from quorate.sql.typed.syntax import TYPE_NAMES, literal, unsupported
 from quorate.sql.typed.volatility import nodes_of_source
-from quorate.sqlcore import SchemaEntry, Tokens, quoted
-from quorate.sqlvalues import flattened, needs_postgresql, read_literal, sql_error
 
 
 def _view(kind: str, name: str) -> str:

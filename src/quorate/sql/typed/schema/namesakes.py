@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 from typing import Final
 
+from quorate.base.sqlcore import folded
 from quorate.sql.typed.long_names import is_defined
 from quorate.sql.typed.loose_names import misspelled
 from quorate.sql.typed.schema.catalog import Catalog
@@ -11,7 +12,6 @@ from quorate.sql.typed.schema.texts import shortened
 from quorate.sql.typed.sequences import TABLE, all_sequences
 from quorate.sql.typed.syntax import Reader, require_spelling, unsupported
 from quorate.sql.typed.system.layouts import system_tables
-from quorate.sqlcore import folded
 
 _RELATIONS: Final = ("table", "unlogged table", "view", "materialized view", "index", "unique index")
 

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from itertools import product
 from typing import NamedTuple
 
+from quorate.base.sqlcore import quoted
 from quorate.sql.typed import nodes
 from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.schema.editor import Editor
@@ -15,7 +16,6 @@ from quorate.sql.typed.schema.identities import ids_name
 from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sql.typed.tree_search import walk
-from quorate.sqlcore import quoted
 
 
 class _SequenceCall(NamedTuple):

@@ -5,6 +5,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import Tokens, folded, messages, quoted
+from quorate.base.sqlvalues import DYNAMIC, EXTENSION_TYPES, TEXT, sql_error
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.loose_names import keyword_refusal
@@ -21,8 +23,6 @@ from quorate.sql.typed.schema.texts import chosen_name, mentioned
 from quorate.sql.typed.syntax import literal, missing_type, unsupported
 from quorate.sql.typed.terms import known_collation
 from quorate.sql.typed.tree_search import walk
-from quorate.sqlcore import Tokens, folded, messages, quoted
-from quorate.sqlvalues import DYNAMIC, EXTENSION_TYPES, TEXT, sql_error
 
 _CLOCKS: Final = ("date", "time", "datetime", "strftime", "julianday", "unixepoch")
 _VOLATILE: Final = re.compile(

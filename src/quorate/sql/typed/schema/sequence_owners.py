@@ -12,6 +12,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import SchemaEntry, Tokens, folded, quoted
+from quorate.base.sqlvalues import sql_error
 from quorate.sql.concurrent.own_sequences import SequenceName
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import DefinitionSite, Editor
@@ -41,8 +43,6 @@ from quorate.sql.typed.sequences import (
     key_of_sequence,
 )
 from quorate.sql.typed.syntax import Reader, literal, unsupported
-from quorate.sqlcore import SchemaEntry, Tokens, folded, quoted
-from quorate.sqlvalues import sql_error
 
 _KIND: Final = "sequence_owner"
 _CALLS: Final = tuple(f"{name} ({rest}" for name in ("nextval", "currval") for rest in (" cast (", " (", ""))

@@ -2,6 +2,7 @@
 
 from msgspec.structs import replace
 
+from quorate.base.sqlvalues import sql_error
 from quorate.sql.typed.last_values import LastValues
 from quorate.sql.typed.schema import views
 from quorate.sql.typed.schema.alterations import Alteration
@@ -20,7 +21,6 @@ from quorate.sql.typed.schema.tables import separate_ids
 from quorate.sql.typed.schema.texts import chosen_name
 from quorate.sql.typed.sequences import all_sequences
 from quorate.sql.typed.syntax import Reader, unsupported
-from quorate.sqlvalues import sql_error
 
 
 def run_for_sequence(site: DefinitionSite, text: str, last_values: LastValues) -> None:

@@ -5,6 +5,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import Tokens, folded, quoted
 from quorate.sql.typed.schema.columns import FITS, type_check
 from quorate.sql.typed.schema.model import (
     ColumnDefinition,
@@ -16,7 +17,6 @@ from quorate.sql.typed.schema.model import (
     listed,
 )
 from quorate.sql.typed.schema.texts import chosen_name, mentioned, name_place, note_after, noted, renamed
-from quorate.sqlcore import Tokens, folded, quoted
 
 _OF_TABLE: Final = ("constraint", "primary", "unique", "check", "foreign")
 _OF_COLUMN: Final = (*_OF_TABLE, "references", "not", "null", "default", "collate", "generated", "as")

@@ -5,6 +5,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import folded, quoted
+from quorate.base.sqlvalues import sql_error
 from quorate.sql.typed.changes import refuse_internal_table
 from quorate.sql.typed.routines.trigger_definitions import refuse_pending_events
 from quorate.sql.typed.schema import identities
@@ -22,8 +24,6 @@ from quorate.sql.typed.schema.stored import table_text
 from quorate.sql.typed.schema.views import check_new_query, compiled_query, drop_users, refuse_dependent, running_text
 from quorate.sql.typed.sequences import all_sequences
 from quorate.sql.typed.syntax import unsupported
-from quorate.sqlcore import folded, quoted
-from quorate.sqlvalues import sql_error
 
 _OLD: Final = "quorate_old_rows"
 

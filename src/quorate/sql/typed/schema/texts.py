@@ -11,9 +11,9 @@ from typing import Final, TypeVar
 import msgspec
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import Tokens, folded, quoted
 from quorate.sql.typed.schema.model import IndexDefinition, Part
 from quorate.sql.typed.syntax import Reader
-from quorate.sqlcore import Tokens, folded, quoted
 
 P = TypeVar("P", bound=Part)
 

@@ -7,6 +7,8 @@ from typing import Any, Final
 import apsw
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import Schema, folded, formats, messages, quoted, without_literals
+from quorate.base.sqlvalues import DYNAMIC, SqlType, sql_error
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.schema.catalog import Catalog
@@ -19,8 +21,6 @@ from quorate.sql.typed.schema.old_forms import JSONB_FORM
 from quorate.sql.typed.schema.resolution import with_column, with_resolved_type
 from quorate.sql.typed.schema.upgrade_checks import check_conversion
 from quorate.sql.typed.syntax import Reader, literal
-from quorate.sqlcore import Schema, folded, formats, messages, quoted, without_literals
-from quorate.sqlvalues import DYNAMIC, SqlType, sql_error
 
 _NOW: Final = re.compile(
     r"\(*(?:current_(?:timestamp|date|time)|strftime\('%Y-%m-%d %H:%M:%f', 'now'\))\)*", re.IGNORECASE

@@ -9,6 +9,8 @@ from decimal import Decimal
 from functools import partial
 from typing import Any
 
+from quorate.base.sqlcore import folded, quoted
+from quorate.base.sqlvalues import sql_error
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.schema.columns import relation_of, typed_column
 from quorate.sql.typed.schema.editor import Editor
@@ -17,8 +19,6 @@ from quorate.sql.typed.schema.model import ColumnDefinition, IndexDefinition, In
 from quorate.sql.typed.schema.old_values import is_same_value
 from quorate.sql.typed.schema.resolution import column_in
 from quorate.sql.typed.schema.texts import columns_of
-from quorate.sqlcore import folded, quoted
-from quorate.sqlvalues import sql_error
 
 
 def row_key(table: TableDefinition) -> list[str]:

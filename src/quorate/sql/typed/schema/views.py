@@ -9,6 +9,8 @@ from typing import Final, TypeVar
 import apsw
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import TYPED_SOURCE, SchemaEntry, Tokens, folded, quoted
+from quorate.base.sqlvalues import TEXT, UNKNOWN, labels_of, sql_error
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import Compiled, compile_statement, compile_tree
 from quorate.sql.typed.local_times import in_zone, with_literals_in
@@ -53,8 +55,6 @@ from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.system.values import storable_type
 from quorate.sql.typed.terms import compile_term
 from quorate.sql.typed.volatility import nodes_of_source
-from quorate.sqlcore import TYPED_SOURCE, SchemaEntry, Tokens, folded, quoted
-from quorate.sqlvalues import TEXT, UNKNOWN, labels_of, sql_error
 
 T = TypeVar("T")
 

@@ -7,6 +7,7 @@ from datetime import datetime, timedelta
 from functools import cache
 from typing import Final
 
+from quorate.base.sqlvalues import VECTOR_TYPES, alias_form, intervals
 from quorate.kernel import SECOND
 from quorate.kernel.errors import Denied, Refused
 from quorate.sql.databases.store import list_names
@@ -16,7 +17,6 @@ from quorate.sql.typed.system.objects import COLLATIONS, DEFAULT_COLLATION, NAME
 from quorate.sql.typed.system.relation_rows import comment_row, storage_of
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, database_rows
 from quorate.sql.typed.type_oids import PG_TYPES, OidKind, PgType, assigned_oids
-from quorate.sqlvalues import VECTOR_TYPES, alias_form, intervals
 
 # The version in PostgreSQL 15, and the comment.
 _EXTENSIONS: Final = {

@@ -7,6 +7,7 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
+from quorate.base.sqlvalues import TEXT, labels_of, quote_ident
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.local_times import with_literals_in
@@ -17,7 +18,6 @@ from quorate.sql.typed.stored_views import zone_of_literals
 from quorate.sql.typed.syntax import literal
 from quorate.sql.typed.system.expressions import expression_text
 from quorate.sql.typed.system.objects import PgRelation, SchemaObjects
-from quorate.sqlvalues import TEXT, labels_of, quote_ident
 
 
 def _names(names: Iterable[str]) -> str:

@@ -3,6 +3,8 @@
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
+from quorate.base.sqlcore import folded
+from quorate.base.sqlvalues import EXTENSION_TYPES
 from quorate.sql.typed.routines.fragments import expression
 from quorate.sql.typed.schema.model import ColumnDefinition
 from quorate.sql.typed.schema.sequence_owners import sequence_users
@@ -25,8 +27,6 @@ from quorate.sql.typed.system.objects import (
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, database_rows, relation_rows
 from quorate.sql.typed.system.view_trees import view_tree
 from quorate.sql.typed.type_oids import PG_TYPES
-from quorate.sqlcore import folded
-from quorate.sqlvalues import EXTENSION_TYPES
 
 _NORMAL, _AUTOMATIC, _INTERNAL, _MEMBER = "n", "a", "i", "e"
 

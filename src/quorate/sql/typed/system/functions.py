@@ -2,6 +2,8 @@
 
 from functools import partial
 
+from quorate.base.sqlcore import quoted
+from quorate.base.sqlvalues import dumped, sql_error
 from quorate.sql.databases.store import store_of
 from quorate.sql.typed.schema.index_texts import HELPER
 from quorate.sql.typed.schema.model import IndexPart
@@ -12,8 +14,6 @@ from quorate.sql.typed.system.layouts import system_tables
 from quorate.sql.typed.system.objects import NAMESPACES, OWNER_OID, PUBLIC, TABLE, TEMPORARY, PgRelation
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, catalog_function
 from quorate.sql.typed.system.view_texts import view_text
-from quorate.sqlcore import quoted
-from quorate.sqlvalues import dumped, sql_error
 
 
 @catalog_function("pg_table_is_visible")

@@ -7,6 +7,8 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import folded, quoted
+from quorate.base.sqlvalues import DYNAMIC, TEXT, SqlType, quote_ident
 from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.routines.model import FunctionDefinition, TriggerDefinition
 from quorate.sql.typed.schema.catalog import Catalog
@@ -23,8 +25,6 @@ from quorate.sql.typed.sequences import Run, SequenceRow, new_sequence
 from quorate.sql.typed.syntax import Reader
 from quorate.sql.typed.system.layouts import system_tables
 from quorate.sql.typed.type_oids import PG_TYPES, OidKind, TypeNumbers, assigned_oids, enum_types, numbers_of
-from quorate.sqlcore import folded, quoted
-from quorate.sqlvalues import DYNAMIC, TEXT, SqlType, quote_ident
 
 Row: TypeAlias = dict[str, Any]
 """See `CatalogSource.rows`."""

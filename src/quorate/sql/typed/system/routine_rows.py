@@ -6,6 +6,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.base.sqlcore import folded
+from quorate.base.sqlvalues import dumped, quote_ident
 from quorate.sql.typed.routines.model import ROW_EVENTS, FunctionDefinition, TriggerDefinition
 from quorate.sql.typed.routines.sources import option_lines, trigger_source
 from quorate.sql.typed.schema.columns import relation_of
@@ -17,8 +19,6 @@ from quorate.sql.typed.system.objects import LANGUAGES, NAMESPACES, PUBLIC, PgRe
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, catalog_function, database_rows, relation_rows
 from quorate.sql.typed.system.standard_rows import full_name, standard_type
 from quorate.sql.typed.type_oids import PG_TYPES
-from quorate.sqlcore import folded
-from quorate.sqlvalues import dumped, quote_ident
 
 _TYPE_BITS: Final = {"row": 1, "before": 2, "insert": 4, "delete": 8, "update": 16, "truncate": 32}
 

@@ -6,6 +6,8 @@ from contextlib import suppress
 from itertools import chain, count
 from typing import Final
 
+from quorate.base.sqlcore import folded
+from quorate.base.sqlvalues import BOOL, TEXT, UNKNOWN, quote_ident
 from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_statement
 from quorate.sql.typed.facts import Role
@@ -19,8 +21,6 @@ from quorate.sql.typed.system.expressions import LINE, Piece, Shape, TermPrinter
 from quorate.sql.typed.system.objects import PgRelation
 from quorate.sql.typed.system.view_trees import ViewTree, stored_text, view_tree
 from quorate.sql.typed.tree_search import walk
-from quorate.sqlcore import folded
-from quorate.sqlvalues import BOOL, TEXT, UNKNOWN, quote_ident
 
 _BOUND_TO_QUERY: Final = (nodes.Reference, nodes.FunctionCall, nodes.Subquery, nodes.Quantified)
 _INDENT: Final = 8

@@ -4,6 +4,7 @@ import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
+from quorate.base.sqlcore import folded
 from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.local_times import in_zone
@@ -16,7 +17,6 @@ from quorate.sql.typed.scopes import Output, Scope, Unit
 from quorate.sql.typed.stored_views import EarlierTables
 from quorate.sql.typed.terms import compile_term
 from quorate.sql.typed.tree_search import walk
-from quorate.sqlcore import folded
 
 
 class ViewTree(NamedTuple):

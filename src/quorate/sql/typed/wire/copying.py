@@ -10,6 +10,8 @@ from contextlib import closing, nullcontext
 from dataclasses import replace
 from typing import Final
 
+from quorate.base.sqlcore import folded, quoted
+from quorate.base.sqlvalues import form_of, sql_error
 from quorate.sql.databases.connection import Database
 from quorate.sql.typed.plain_statements import plain_statements
 from quorate.sql.typed.prepared import parse
@@ -20,8 +22,6 @@ from quorate.sql.typed.wire.copy_formats import CopyFields
 from quorate.sql.typed.wire.copy_statements import CopyStatement, parse_copy
 from quorate.sql.typed.wire.statements import NO_PARAMETERS, describe, run_stored
 from quorate.sql.typed.wire.values import WireColumn, row_reader, row_writer
-from quorate.sqlcore import folded, quoted
-from quorate.sqlvalues import form_of, sql_error
 
 _AS_FORMS: Final = ("bool", "int2", "int4", "int8", "float4", "float8", "bytea", "text")
 """The INSERT takes the values of other types as text."""

@@ -5,6 +5,7 @@ from dataclasses import replace
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
+from quorate.base.sqlvalues import FORMS, TEXT, UNKNOWN, SqlType, are_labels, enum_collation, labels_of, sql_error
 from quorate.sql.concurrent.results import PART_COUNT
 from quorate.sql.databases.connection import Database
 from quorate.sql.typed.local_times import in_zone
@@ -15,7 +16,6 @@ from quorate.sql.typed.type_oids import PG_TYPES, enum_types, type_with_oid
 from quorate.sql.typed.wire.binary_values import OBJECT_TYPES
 from quorate.sql.typed.wire.declared_parameters import DeclaredType, StoredParameters
 from quorate.sql.typed.wire.values import WireColumn, text_column, wire_column
-from quorate.sqlvalues import FORMS, TEXT, UNKNOWN, SqlType, are_labels, enum_collation, labels_of, sql_error
 
 _PARAMETER_COUNT_MAX: Final = 65_535
 _OPEN_OIDS: Final = (0, PG_TYPES["unknown"].oid)

@@ -1,3 +1,0 @@
-"""The DNS port: an authoritative server for the zone `quorate.`, which contains the service registry."""
-
-from quorate.doors.dns.server import DNSServer

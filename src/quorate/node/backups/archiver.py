@@ -1,0 +1,457 @@
+"""Writes backups and the committed log of a running cluster to a repository."""
+
+import asyncio
+import json
+from collections.abc import Awaitable, Callable, Iterable, Iterator
+from contextlib import closing, contextmanager, nullcontext, suppress
+from functools import partial
+from itertools import count
+from typing import Final
+
+import msgspec
+
+from quorate.base.env import Address
+from quorate.client import LocalExecutor, RemoteExecutor
+from quorate.kernel import NodeId
+from quorate.kernel.errors import (
+    Corrupt,
+    Fenced,
+    HistoryCollected,
+    OperationError,
+    QuorateError,
+    Refused,
+    TooLarge,
+    Unreachable,
+    UsageError,
+)
+from quorate.node.backups.expiry import remove_expired
+from quorate.node.backups.images import add_backup, readable, store_pairs
+from quorate.node.backups.log_pieces import pieces_after
+from quorate.node.backups.objects import Unreadable
+from quorate.node.backups.ownership import Ownership
+from quorate.node.backups.pacing import CLOCK_ERROR_US_MAX, ClusterTime, Stopwatch, is_own_report, quiet_s
+from quorate.node.backups.repository import Backup, Image, Repository, Segment, is_group, to_date
+from quorate.node.backups.source import Relay, Source
+from quorate.node.backups.tails import Tails
+from quorate.node.backups.timeline import Timeline
+from quorate.node.server import copies_of_all, exports, load_share
+from quorate.node.storage import MemoryBase
+from quorate.node.store import decisions, range_calls
+
+_REPORT_INTERVAL_US: Final = 60_000_000
+_RETRY_S: Final = 30.0
+_INVENTORY_INTERVAL_S: Final = 300
+# Where requests cost money: the time between two inventories, and between two checks while the cluster is idle.
+_METERED_INTERVAL_S: Final = 3_600
+_GAP_SHOWN_S: Final = 3_600
+
+
+class Archiver:
+    """Copies one cluster to one repository. With `keep_s`, it prunes after each backup.
+
+    `follow` calls `on_outcome` with "log", "backup", "prune" or "gap", and the reason if that is a problem.
+    """
+
+    def __init__(
+        self,
+        executor: RemoteExecutor | LocalExecutor | Relay,
+        repository: Repository,
+        report: Callable[[str], None],
+        keep_s: float | None = None,
+        *,
+        on_outcome: Callable[[str, str], None] = lambda _work, _cause: None,
+    ) -> None:
+        # Set while there is a backup, and the log continues it.
+        self.is_following = asyncio.Event()
+        self._on_outcome = on_outcome
+        self.ownership = Ownership(repository, report)
+        self._report = report
+        self._keep_s = keep_s
+        # The log has its own connections, so that it is archived during a backup.
+        self._source, self._log_source = Source(executor), Source(executor)
+        self._lock = asyncio.Lock()
+        self._newest: Backup | None = None
+        # Whether the archived log may have commits after its last cut.
+        self._lacks_cut = True
+        # Where the log must continue the groups of the backup in progress.
+        self._begun: dict[str, Segment] = {}
+        # The archived rows that the nodes were not told about, besides the entries that tell them.
+        self._untold_count = 0
+        clock = executor.env.clock
+        self._time = ClusterTime(clock)
+        self._published_us = 0
+        self._tested_us = 0
+        self._since_check = Stopwatch(clock)
+        self._since_gap = Stopwatch(clock)
+        # Runs from a complete round that has found no changes.
+        self._since_idle_round = Stopwatch(clock)
+        self._is_hurried = asyncio.Event()
+        self._on_archived: Callable[[], None] | None = None
+
+    @property
+    def _repository(self) -> Repository:
+        return self.ownership.repository
+
+    def hurry(self, on_archived: Callable[[], None]) -> None:
+        """Make `follow` archive the log at once, and call back if that succeeds. It replaces a waiting callback."""
+        self._on_archived = on_archived
+        if self._newest is not None:
+            self._is_hurried.set()
+
+    @contextmanager
+    def testing(self) -> Iterator[None]:
+        """Prune nothing during a restore test, and tell the nodes soon after it."""
+        keep_s, self._keep_s = self._keep_s, None
+        try:
+            yield
+        finally:
+            self._keep_s, self._untold_count = keep_s, 1
+
+    async def create(self, *, is_full: bool = False) -> Backup:
+        """Add a backup. After an error, the repository has the complete backup or only unused blocks."""
+        backup = await self._add(self.ownership.claim, is_full=is_full)
+        if self._keep_s is not None:
+            remove_expired(self._repository, backup.cluster.time_us, self._keep_s)
+        return backup
+
+    async def _add_and_try_to_prune(self) -> None:
+        backup = await self._add(self.ownership.renew, is_full=False)
+        if self._keep_s is None:
+            return
+        try:
+            remove_expired(self._repository, backup.cluster.time_us, self._keep_s)
+        except (QuorateError, OSError) as cause:
+            self._report(f"warning: old backups were not removed: {cause}")
+            self._on_outcome("prune", str(cause))
+        else:
+            self._on_outcome("prune", "")
+
+    async def _add(self, claim: Callable[[Source, exports.Description], Awaitable[None]], *, is_full: bool) -> Backup:
+        async with self._lock:
+            with closing(self._source):
+                await claim(self._source, cluster := await self._source.describe())
+                try:
+                    backup = self._newest = await self._create(cluster, is_full=is_full)
+                finally:
+                    self._begun = {}
+                self._time.has_gone_back = False
+                self._time.note(backup.cluster.time_us)
+                self._report(str(backup))
+                self._look_for_test(backup.cluster)
+                await self._publish(self._source, "backup", backup.cluster.time_us)
+        return backup
+
+    async def _create(self, cluster: exports.Description, *, is_full: bool) -> Backup:
+        repository = self._repository
+        number = repository.highest("backups") + 1
+        parent = readable(repository, number - 1, self._report)
+        return await add_backup(
+            repository, None if is_full else parent, partial(self._save, number, cluster), self._report
+        )
+
+    def _ends(self) -> dict[str, Segment]:
+        return {segment.part: segment for segment in self._repository.segments()}
+
+    async def _save(self, number: int, cluster: exports.Description, parents: list[Image]) -> Backup:
+        source, backup = self._source, Backup(number, cluster, [], [])
+        tails = Tails(source, self._repository, number)
+
+        async def save(part: str, position: tuple[int | str, ...], at: Address) -> Image:
+            image = _image_of(part, 0, view := await source.open(at, part, *position))
+            if is_group(part):
+                tails.images[part], self._begun[part] = image, _start(image)
+            return await self._fill(number, parents, image, at, view)
+
+        async with tails.kept() if cluster.needs_cut else nullcontext():
+            for group in range(1, cluster.layout.group_count + 1):
+                backup.images.append(await source.on_any(partial(save, f"group.{group}", ())))
+        backup.cut_us = await tails.finish() if cluster.needs_cut else 0
+        keyspaces = sorted(cluster.layout.keyspaces.items())
+        for part in (f"keyspace.{name}" for name, one in keyspaces if one.kind == "ranges"):
+            backup.images.append(
+                await source.on_any(partial(save, part, ("AT", backup.cut_us) if backup.cut_us else ()))
+            )
+        for part in (f"keyspace.{name}" for name, one in keyspaces if one.is_leaderless):
+            backup.images += await self._shares(backup, parents, part)
+        after = await source.describe()
+        if after.needs_cut and not cluster.needs_cut:  # the upgrade was finalized meanwhile
+            return await self._save(number, after, parents)
+        await self.ownership.confirm(source, after)
+        backup.cluster = msgspec.structs.replace(cluster, time_us=after.time_us)
+        return backup
+
+    async def _shares(self, backup: Backup, parents: list[Image], part: str) -> list[Image]:
+        images: dict[int, Image] = {}
+        reason = "give their addresses in --at"
+        for at in self._source.addresses:
+            try:
+                view = await self._source.open(at, part)
+                if view.node not in images:
+                    images[view.node] = await self._fill(
+                        backup.number, parents, _image_of(part, view.node, view), at, view
+                    )
+            except OperationError as cause:
+                reason = str(cause)
+        missing = f"{part} lacks the copies of nodes {sorted(backup.cluster.members.keys() - images)} ({reason})"
+        if not copies_of_all(load_share(NodeId(node), MemoryBase(image.meta)) for node, image in images.items()):
+            raise Unreachable(f"{missing}, and some keys have no other copy; nothing was saved")
+        if backup.cluster.members.keys() - images:
+            backup.warnings.append(f"{missing}; writes that only they have are not saved")
+        return list(images.values())
+
+    async def _fill(self, number: int, parents: list[Image], image: Image, at: Address, view: exports.Opened) -> Image:
+        await store_pairs(self._repository, number, parents, image, self._source.pairs(at, view))
+        image.meta = self._source.meta
+        return image
+
+    def _look_for_test(self, cluster: exports.Description) -> None:
+        with suppress(OSError):  # only the status needs it
+            self._tested_us, failed_us = self._repository.last_tests_us(cluster.time_us)
+            cause = "the last restore test has failed; `quorate backup test` shows why"
+            self._on_outcome("damage", cause if failed_us > self._tested_us else "")
+
+    async def _publish(self, source: Source, name: str, time_us: int, heads: Iterable[Segment] = ()) -> None:
+        """Pass a time and that of the last restore test to the nodes, and let them release the log before `heads`."""
+        times = (f"backup:{name}", time_us // 1_000, "backup:restore_test", self._tested_us // 1_000)
+        positions = {head.part: head.position for head in heads}
+
+        async def tell(at: Address) -> None:
+            if positions:
+                with suppress(Refused):  # by version 0.3.0
+                    await source.ask(at, "DONE", source.history, *times, "backup:archived", json.dumps(positions))
+                    return
+            await source.ask(at, "DONE", source.history, *times)
+
+        try:
+            await source.on_any(tell)
+        except OperationError as cause:
+            self._report(f"warning: the metrics of the nodes were not updated: {cause}")
+
+    async def follow(self, next_backup: Callable[[float], float], interval_s: float) -> None:
+        """Archive the log forever. Outages are reported and retried; only another cluster ends it with an error.
+
+        Args:
+            next_backup: Returns when a backup is due, given the time of the last one, both in seconds since 1970.
+            interval_s: The pause between two segments.
+        """
+        with closing(self._log_source):
+            while True:
+                cluster = await self._log_source.describe()
+                try:
+                    await self.ownership.claim(self._log_source, cluster)
+                except Fenced:
+                    await self.ownership.claim(self._log_source, cluster)  # begins another history
+                try:
+                    await self._follow_history(next_backup, interval_s)
+                except Fenced as cause:
+                    self._report(f"warning: {cause}")
+                self.is_following.clear()
+                self._since_idle_round.forget()
+                await asyncio.sleep(1)
+
+    async def _follow_history(self, next_backup: Callable[[float], float], interval_s: float) -> None:
+        with closing(self._log_source):
+            self._newest = readable(self._repository, self._repository.highest("backups"), self._report)
+            if self._newest is not None and not self._repository.is_metered:
+                self._take_inventory()  # a directory may have been unmounted for a part of the log
+            tasks = [asyncio.create_task(self._archive(interval_s)), asyncio.create_task(self._log_source.watch())]
+            tasks.append(asyncio.create_task(self.ownership.watch(self._log_source.fork())))
+            try:
+                if self._newest is None:
+                    await self._add_and_try_to_prune()
+                self._report(f"archiving the log every {interval_s:g} s")
+                tasks.append(asyncio.create_task(self._schedule(next_backup)))
+                await asyncio.gather(*tasks)
+            finally:
+                for task in tasks:
+                    task.cancel()
+
+    async def _schedule(self, next_backup: Callable[[float], float]) -> None:
+        inventory_s = _METERED_INTERVAL_S if self._repository.is_metered else _INVENTORY_INTERVAL_S
+        for second in count(1):
+            await asyncio.sleep(1)
+            if second % inventory_s == 0:
+                self._take_inventory()
+            newest, key = self._newest, self._repository.keys.current
+            due_s = next_backup(newest.cluster.time_us / 1e6) if newest and newest.key == key else 0
+            if due_s <= self._time.now_s() or self._time.has_gone_back:
+                try:
+                    self._source.addresses = list(self._log_source.addresses)
+                    await self._add_and_try_to_prune()
+                except Fenced:
+                    raise
+                except (OperationError, Corrupt, OSError) as cause:
+                    self._report(f"warning: {cause}; the next attempt is in {_RETRY_S:g} s")
+                    self._on_outcome("backup", str(cause))
+                    await asyncio.sleep(_RETRY_S)
+                    continue
+            self._on_outcome("backup", "")
+
+    def _take_inventory(self) -> None:
+        """Make a backup due if files were deleted, as by the expiry rule of a bucket. The later log is of no use."""
+        try:
+            Timeline(self._repository).require_complete()
+        except (Corrupt, Unreadable) as cause:
+            self._report(f"warning: a new backup begins, because the last one cannot be restored: {cause}")
+            self._newest = None
+        except (OSError, UsageError):
+            self._since_idle_round.forget()  # the next round reports an absent repository
+            self._since_check.forget()
+
+    async def _archive(self, interval_s: float) -> None:
+        heads = self._ends()
+        self._since_gap.start()  # the previous archiver may just have reported one
+        if self._newest is not None:
+            dates = [head.time_us for head in heads.values() if is_group(head.part)]
+            self._time.note(max([self._newest.cluster.time_us, *dates]))
+        while True:
+            on_archived, self._on_archived = self._on_archived, None
+            self._is_hurried.clear()
+            try:
+                if await self._round(heads):
+                    self.is_following.set()
+                    if on_archived is not None:
+                        on_archived()
+                    if not self._since_gap.is_within(_GAP_SHOWN_S):
+                        self._on_outcome("gap", "")
+                else:
+                    self.is_following.clear()
+                self._on_outcome("log", "")
+            except Fenced:
+                raise
+            except (OperationError, OSError) as cause:
+                self._report(f"warning: the log is not being archived: {cause}")
+                self._on_outcome("log", str(cause))
+                await asyncio.sleep(min(1, interval_s))  # also in a hurry
+            with suppress(TimeoutError):
+                async with asyncio.timeout(interval_s):
+                    await self._is_hurried.wait()
+
+    async def _round(self, heads: dict[str, Segment]) -> bool:
+        """Archive what is new; return whether a backup and the log now hold everything."""
+        cluster = await self._log_source.describe()
+        self._time.note(cluster.time_us)
+        is_idle = self._repository.is_metered and await self._is_idle(cluster, heads)
+        if is_idle and self._since_idle_round.is_within(quiet_s(cluster)):
+            return True
+        self._since_idle_round.forget()
+        if not (is_idle and self._since_check.is_within(_METERED_INTERVAL_S)):
+            await self._check_repository(cluster, heads)
+            self._look_for_test(cluster)
+            self._since_check.start()
+        await self.ownership.confirm(self._log_source, cluster)
+        if not await self._poll(cluster, heads):
+            return False
+        if self._untold_count <= 0:
+            self._since_idle_round.start()
+        if self._untold_count > 0 or abs(cluster.time_us - self._published_us) > _REPORT_INTERVAL_US:
+            self._untold_count = -1
+            self._published_us = cluster.time_us
+            await self._publish(self._log_source, "backup_log", cluster.time_us, heads.values())
+        return True
+
+    async def _is_idle(self, cluster: exports.Description, heads: dict[str, Segment]) -> bool:
+        """Return whether nothing has changed in the last round or since. This asks only the nodes."""
+        if self._newest is None or self._newest.cluster.layout.keyspaces != cluster.layout.keyspaces:
+            return False
+        if self._untold_count > 0 or (cluster.needs_cut and self._lacks_cut):
+            return False
+        if not self._since_idle_round.is_within(_METERED_INTERVAL_S):
+            return False
+        try:
+            for part, start in _starts(self._newest).items():
+                if await self._log_source.on_any(partial(self._has_changes, heads.get(part, start))):
+                    return False
+        except OperationError:  # the round deals with it
+            return False
+        return True
+
+    async def _has_changes(self, head: Segment, at: Address) -> bool:
+        view = await self._log_source.open_log(at, head.part, head.position, head.checksum)
+        async for _number, row in self._log_source.pairs(at, view):
+            if not (is_group(head.part) and is_own_report(row)):
+                return True
+        return False
+
+    async def _check_repository(self, cluster: exports.Description, heads: dict[str, Segment]) -> None:
+        self._repository.claim(cluster)
+        if self._newest and self._repository.highest("backups") < self._newest.number:
+            self._report("warning: backups were removed from the repository, or it is no longer mounted")
+            self._newest = None
+            heads.clear()
+
+    async def _poll(self, cluster: exports.Description, heads: dict[str, Segment]) -> bool:
+        """Add a segment to each part; return whether all have one. Without `_newest`, a backup is due at once."""
+        if self._newest is None or self._newest.cluster.layout.keyspaces != cluster.layout.keyspaces:
+            self._newest = None
+            # Otherwise the log of a busy cluster would have its next gap before a long backup ends.
+            await self._extend(list(self._begun.values()), heads)
+            return False
+        starts = _starts(self._newest)
+        groups = [start for start in starts.values() if is_group(start.part)]
+        # The groups come last, so that their log has the decision of every commit in that of the ranges.
+        try:
+            await self._extend((start for start in starts.values() if not is_group(start.part)), heads)
+            has_cut = await self._maybe_cut(cluster, heads)
+        except OperationError:
+            await self._extend(groups, heads)  # they would have a gap when the ranges are available again
+            raise
+        await self._extend(groups, heads)
+        if not has_cut and await self._maybe_cut(cluster, heads):
+            await self._extend(groups, heads)
+        return starts.keys() <= heads.keys()
+
+    async def _maybe_cut(self, cluster: exports.Description, heads: dict[str, Segment]) -> bool:
+        """Make a cut if there were commits, so that an idle cluster gets no entries."""
+        if not (cluster.needs_cut and self._lacks_cut):
+            return False
+        cut_us = await self._log_source.cut()
+        # The clock of the node that has answered may be behind.
+        self._lacks_cut = any(head.position > cut_us for head in heads.values() if not is_group(head.part))
+        return True
+
+    async def _extend(self, starts: Iterable[Segment], heads: dict[str, Segment]) -> None:
+        for start in starts:
+            part = start.part
+            try:
+                await self._log_source.on_any(partial(self._copy, start, heads))
+            except (HistoryCollected, TooLarge) as cause:
+                head = heads.get(part, start)
+                gap = f"{part} after {to_date(head.time_us)}: {cause}"
+                self._report(f"warning: gap in the log of {gap}")
+                if heads.pop(part, None) is not None:  # otherwise the archive only begins
+                    self._on_outcome("gap", gap)
+                    self._since_gap.start()
+                if start.position <= head.position:
+                    self._newest = None
+
+    async def _copy(self, start: Segment, heads: dict[str, Segment], at: Address) -> None:
+        head = heads.get(start.part, start)
+        async for view, rows in pieces_after(head, self._log_source, at):
+            head = heads[start.part] = self._store(head, view, rows)
+
+    def _store(self, head: Segment, view: exports.Opened, rows: list[msgspec.Raw]) -> Segment:
+        self._lacks_cut |= any(not is_group(head.part) or decisions.DECIDE in bytes(row) for row in rows)
+        # An empty segment is replaced by the next one, so that an idle cluster adds no objects.
+        since = head.position if head.row_count else head.since
+        segment = Segment(view.position, view.time_us, since, view.checksum, len(rows), head.part)
+        writes = (msgspec.msgpack.decode(row)[::2] for row in rows if not is_group(head.part))
+        self._repository.write(str(segment), rows, has_pages=any(range_calls.rows.needs_format(*one) for one in writes))
+        # Not after a jump back of the clock: its date tells a restore that the rows which follow are later.
+        if not head.row_count and head != segment and head.time_us < segment.time_us + CLOCK_ERROR_US_MAX:
+            self._repository.discard([str(head)])
+        self._untold_count += len(rows)
+        return segment
+
+
+def _starts(backup: Backup | None) -> dict[str, Segment]:
+    """Return an empty segment at the position of each image."""
+    return {one.part: _start(one) for one in (backup.logged if backup else [])}
+
+
+def _start(image: Image) -> Segment:
+    return Segment(image.position, image.time_us, image.position, image.checksum, 0, image.part)
+
+
+def _image_of(part: str, node: int, view: exports.Opened) -> Image:
+    return Image(part, node, view.position, view.checksum, view.time_us)

@@ -1,0 +1,84 @@
+"""Stores the pairs of an image as their differences from the previous backup."""
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from typing import Final
+
+from quorate.kernel.errors import Corrupt
+from quorate.node.backups.objects import Unreadable
+from quorate.node.backups.repository import Backup, Change, Digest, Image, Pair, Repository, is_group
+from quorate.node.store import range_calls
+
+BLOCK_BYTES: Final = 1 << 20
+LAYER_COUNT_MAX: Final = 32
+
+
+def readable(repository: Repository, number: int, report: Callable[[str], None]) -> Backup | None:
+    """Return a backup; None if the number is 0, or after a warning if it cannot be read."""
+    try:
+        return repository.backup(number) if number else None
+    except (Corrupt, Unreadable) as cause:
+        report(f"warning: {cause}")
+        return None
+
+
+async def add_backup(
+    repository: Repository,
+    parent: Backup | None,
+    save: Callable[[list[Image]], Awaitable[Backup]],
+    report: Callable[[str], None],
+) -> Backup:
+    """Store the backup that `save` builds on the images of a parent, unless it is unreadable or has another key."""
+    try:
+        backup = await save(parent.images if parent and parent.key == repository.keys.current else [])
+    except (Corrupt, Unreadable) as cause:
+        report(f"warning: {cause}; saving a full backup")
+        backup = await save([])
+    backup.key = repository.keys.current
+    repository.add(backup)
+    return backup
+
+
+async def store_pairs(
+    repository: Repository, number: int, parents: list[Image], image: Image, pairs: AsyncIterator[Pair]
+) -> None:
+    """Write the blocks of an image of a backup, and set its layers and its digest."""
+    parent = next((one for one in parents if (one.part, one.node) == (image.part, image.node) and _is_short(one)), None)
+    digest, layer, is_in_ranges = Digest(), [], not (is_group(image.part) or image.node)
+    async for block in _blocks(_differences(repository.pairs(parent) if parent else iter(()), pairs, digest)):
+        has_pages = is_in_ranges and any(range_calls.rows.needs_format(*one) for one in block)
+        layer.append(repository.write_block(number, block, has_pages=has_pages))
+    image.digest, image.layers = bytes(digest), (parent.layers if parent else []) + ([layer] if layer else [])
+
+
+def _is_short(image: Image) -> bool:
+    """Return whether an image may get another layer. This limits the time and memory of a restore."""
+    sizes = [sum(size for _name, size in layer) for layer in image.layers]
+    return len(sizes) < LAYER_COUNT_MAX and sum(sizes[1:]) <= sum(sizes[:1])
+
+
+async def _differences(old: Iterator[Pair], new: AsyncIterator[Pair], digest: Digest) -> AsyncIterator[Change]:
+    """Yield the changes between two sorted sequences, and add the new one to a digest."""
+    known = next(old, None)
+    async for pair in new:
+        digest.add(pair)
+        while known and known[0] < pair[0]:
+            yield known[0], None
+            known = next(old, None)
+        if known != pair:
+            yield pair
+        if known and known[0] == pair[0]:
+            known = next(old, None)
+    while known:
+        yield known[0], None
+        known = next(old, None)
+
+
+async def _blocks(changes: AsyncIterator[Change]) -> AsyncIterator[list[Change]]:
+    block, size_bytes = [], 0
+    async for key, value in changes:
+        block.append((key, value))
+        if (size_bytes := size_bytes + len(key) + len(value or b"")) >= BLOCK_BYTES:
+            yield block
+            block, size_bytes = [], 0
+    if block:
+        yield block

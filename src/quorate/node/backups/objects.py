@@ -1,0 +1,106 @@
+"""Objects that are written once, completely or not at all: in a directory, or in S3."""
+
+import os
+import re
+import tempfile
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, Protocol
+
+from quorate.base.runtime import sync_directory
+from quorate.kernel.errors import UsageError
+from quorate.node.backups.bucket import Bucket
+from quorate.operating_system import sync_file
+
+# What other programs read as a bucket, a host, a home directory or a variable.
+_MISTAKEN_FOLDER: Final = re.compile(r"[sS]3:.*|.+:|~|\$.+")
+
+
+class Unreadable(OSError):
+    """An object cannot be read, although it may exist."""
+
+
+class Objects(Protocol):
+    """Names have the form `folder/name`. All methods raise OSError."""
+
+    def create(self, name: str, data: bytes) -> bool:
+        """Store an object durably; return False, and change nothing, if it exists."""
+
+    def read(self, name: str) -> bytes:
+        """Return an object, or raise FileNotFoundError."""
+
+    def names(self, folder: str) -> list[str]:
+        """Return the names in a folder, without the folder."""
+
+    def delete(self, name: str) -> None:
+        """Remove an object if it exists."""
+
+
+def open_objects(location: str) -> Objects:
+    """Return the objects in a directory or below s3://bucket/prefix."""
+    if location.startswith("s3://"):
+        return Bucket(location)
+    if "://" in location or not location:
+        raise UsageError(f"a repository is a directory or s3://bucket/prefix, got {location!r}")
+    folder = location.partition("/")[0]
+    if _MISTAKEN_FOLDER.fullmatch(folder) and not os.path.isdir(folder):
+        raise UsageError(
+            f"the repository {location} would be in a new local folder named {folder!r}; "
+            "give s3://bucket/prefix or a full path, or create that folder"
+        )
+    return _Directory(Path(location))
+
+
+class _Directory:
+    def __init__(self, root: Path) -> None:
+        self._root = root
+
+    def create(self, name: str, data: bytes) -> bool:
+        path, unfinished = self._root / name, self._root / "unfinished"
+        self._root.parent.mkdir(parents=True, exist_ok=True)
+        _make_folder(unfinished)
+        _make_folder(path.parent)
+        with tempfile.NamedTemporaryFile(dir=unfinished, prefix=f"{time.time_ns() // 1_000}-") as file:
+            _hand_over(file.fileno(), self._root)
+            file.write(data)
+            file.flush()
+            sync_file(file.fileno())
+            try:
+                os.link(file.name, path)
+            except FileExistsError:
+                return False
+            finally:
+                sync_directory(path.parent)
+        return True
+
+    def read(self, name: str) -> bytes:
+        return (self._root / name).read_bytes()
+
+    def names(self, folder: str) -> list[str]:
+        with suppress(FileNotFoundError):
+            return os.listdir(self._root / folder)
+        return []
+
+    def delete(self, name: str) -> None:
+        (self._root / name).unlink(missing_ok=True)
+
+
+def _hand_over(new: Path | int, parent: Path) -> None:
+    """Give what root has created to the owner of its folder. Otherwise the nodes could not read it."""
+    if os.geteuid() != 0:
+        return
+    owner = parent.stat()
+    with suppress(OSError):  # a network file system may decide on owners itself
+        if isinstance(new, Path):
+            os.lchown(new, owner.st_uid, owner.st_gid)
+        else:
+            os.fchown(new, owner.st_uid, owner.st_gid)
+
+
+def _make_folder(folder: Path) -> None:
+    if not folder.is_dir():
+        _make_folder(folder.parent)
+        folder.mkdir(0o700, exist_ok=True)
+        _hand_over(folder, folder.parent)
+        sync_directory(folder.parent)

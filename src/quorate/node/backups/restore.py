@@ -1,0 +1,262 @@
+"""Creates a new cluster from a repository, and tests that this works."""
+
+import json
+import secrets
+import time
+from collections.abc import AsyncIterator, Callable, Container, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager, closing, contextmanager, suppress
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+import msgspec
+from msgspec.structs import asdict, replace
+
+from quorate.api.asynchronous import Member
+from quorate.base.runtime import RealDisk, worker
+from quorate.kernel import NodeId
+from quorate.kernel.errors import ConfigError, Corrupt
+from quorate.node.backups.founding import (
+    Amendment,
+    Contents,
+    check_configs,
+    found_cluster,
+    require_empty,
+    require_equal,
+)
+from quorate.node.backups.objects import Unreadable
+from quorate.node.backups.repository import Digest, Image, Pair, is_group
+from quorate.node.backups.scratch import DiskMap
+from quorate.node.backups.thawing import is_cold, naming_cold_objects
+from quorate.node.backups.timeline import Point, Timeline
+from quorate.node.process.config_file import load_config
+from quorate.node.process.local_configs import write_local_configs
+from quorate.node.process.running import serve_real
+from quorate.node.server import (
+    Config,
+    Joined,
+    Listen,
+    Replication,
+    RoutingRecord,
+    Signing,
+    exports,
+    join_shares,
+    load_merges,
+    routes_of,
+    share_pieces,
+    write_record,
+)
+from quorate.node.storage import Base, LMDBBase
+from quorate.node.store import KeyValueStore, log_time
+from quorate.protocols.ordering import Design
+from quorate.protocols.transactions import EXPIRING, split_expiry
+
+Report = Callable[[str], None]
+
+
+async def restore(
+    timeline: Timeline,
+    point: Point,
+    configs: Sequence[Config],
+    report: Report,
+    only: Container[str] | None = None,
+    *,
+    amend: Amendment | None = None,
+) -> None:
+    """Fill the empty data directories of all nodes of a new cluster. After an error they are empty again.
+
+    With `only`, other keyspaces stay empty, and the nodes are not tested. For `amend`, see `Contents`.
+    """
+    backup, layout, floor = point.backup, point.backup.cluster.layout, time.time_ns() // 1_000
+    _check_layout(layout, configs)
+    report(f"restoring {backup}")
+
+    async def load(image: Image, base: Base) -> KeyValueStore:
+        state = await timeline.load_group(point, image, base)
+        date = timeline.date_of(point, image)
+        report(f"{image.part}: {state.key_count:,} keys as of index {state.applied_index}, {date}")
+        return state
+
+    def pairs_of(image: Image) -> Iterator[Pair]:
+        pairs = timeline.range_pairs(point, image)
+        if image.time_us <= floor + 1_000 * log_time.STEP_MS_MIN:
+            return pairs
+        # A wrong clock had moved the time of the ranges ahead.
+        return _expiring_earlier(pairs, (image.time_us - min(backup.cluster.time_us, floor)) // 1_000)
+
+    wanted = {f"keyspace.{name}": name for name in layout.keyspaces if only is None or name in only}
+    ranges = {wanted[one.part]: one for one in backup.logged if one.part in wanted}
+    leaderless = [name for name in wanted.values() if layout.keyspaces[name].is_leaderless]
+    with naming_cold_objects(timeline, point):
+        joined = {name: _joined(timeline, point, configs[0], name) for name in leaderless}
+    contents = Contents(
+        [partial(load, image) for image in backup.images if is_group(image.part)],
+        joined,
+        {name: pairs_of(image) for name, image in ranges.items()},
+        timeline.repository.progress,
+        amend,
+    )
+    with naming_cold_objects(timeline, point):
+        counts = await found_cluster(
+            contents, configs, partial(_record_routes, layout), floor=floor, is_tested=only is None
+        )
+    for name, image in ranges.items():
+        report(f"{image.part}: {counts[name]:,} keys as of {timeline.date_of(point, image)}")
+    for name, one in contents.leaderless.items():
+        count = len(one.cells) - one.tombstone_count
+        report(f"keyspace.{name}: {count:,} keys as of backup {backup.number}, because it has no ordered log")
+    if timeline.repository.keys and timeline.repository.plain_count:
+        report("warning: some of this data was not encrypted, so the key does not prove that it is unaltered")
+    if only is None:
+        report(
+            f"the nodes started and their digests match; locks are released, and new fencing tokens are above {floor}"
+        )
+
+
+@asynccontextmanager
+async def serving(
+    timeline: Timeline, point: Point, place: int | str, prefix: bytes, report: Report
+) -> AsyncIterator[str]:
+    """Run a temporary node that has the keys with a prefix in a numbered database or a keyspace; yield its URL."""
+    cluster, password = point.backup.cluster, secrets.token_hex(16)
+    only = [
+        name
+        for name, one in cluster.layout.keyspaces.items()
+        if name == place
+        or (
+            one.is_selectable and (one.database or 0) == place and prefix.startswith(one.prefix.encode()[: len(prefix)])
+        )
+    ]
+    with TemporaryDirectory(prefix="quorate-restore-") as scratch:
+        config = embedded_config(cluster, Path(scratch))
+        await restore(timeline, point, [config], report, only)
+        config = replace(config, password=password, listen=Listen("", "127.0.0.1:0", ""), peers={1: "127.0.0.1:0"})
+        async with Member(await serve_real(config)) as member:
+            await member.wait_until_ready(120)
+            yield f"quorate://default:{password}@{member.server.redis_address}"
+
+
+def _check_layout(layout: exports.Layout, configs: Sequence[Config]) -> None:
+    check_configs(configs)
+    if any(config.group_count != layout.group_count or config.join or config.audit for config in configs):
+        raise ConfigError(f"all nodes need group_count = {layout.group_count}, and neither join nor audit")
+    for name, saved in layout.keyspaces.items():
+        if name not in configs[0].keyspaces or configs[0].keyspaces[name].kind != saved.kind:
+            raise ConfigError(f"the backup has another keyspace; declare keyspaces.{name} = {_to_toml(saved)}")
+        claim = routes_of(layout.keyspaces)[name].claim
+        if (
+            claim not in (None, routes_of(configs[0].keyspaces)[name].claim)
+            and name not in configs[0].allow_hidden_keys
+        ):
+            raise ConfigError(
+                f"keyspaces.{name}: its keys were saved under {claim}, and would not be found there; "
+                f'declare keyspaces.{name} = {_to_toml(saved)}, or set allow_hidden_keys = ["{name}"]'
+            )
+
+
+def _record_routes(layout: exports.Layout, config: Config) -> None:
+    """Record the routes that a node shares with the backup, so that its start checks the others against the keys."""
+    saved, declared = routes_of(layout.keyspaces), routes_of(config.keyspaces)
+    names = [name for name in saved if not (layout.keyspaces[name].move_in or config.keyspaces[name].move_in)]
+    served = {name: declared[name] for name in names if declared[name].claim == saved[name].claim}
+    groups = sorted(declared[name].group(name) for name in saved if declared[name].has_part)
+    with closing(RealDisk(Path(config.data))) as disk:
+        write_record(disk, RoutingRecord(served, groups, hiding=sorted(served)))
+
+
+def _joined(timeline: Timeline, point: Point, config: Config, name: str) -> Joined:
+    shares = (
+        piece
+        for image in point.backup.images
+        if image.part == f"keyspace.{name}"
+        for piece in share_pieces(NodeId(image.node), image.meta, timeline.repository.pairs(image))
+    )
+    return join_shares(name, config.keyspaces[name], shares, load_merges(config.merges), DiskMap())
+
+
+def _expiring_earlier(pairs: Iterable[Pair], span_ms: int) -> Iterator[Pair]:
+    for key, stored in pairs:
+        expires_ms, value = split_expiry(stored)
+        yield key, EXPIRING + max(1, expires_ms - span_ms).to_bytes(8) + value if expires_ms else stored
+
+
+def embedded_config(cluster: exports.Description, directory: Path) -> Config:
+    """Return the configuration of a single node that can hold all data of a cluster, named like an embedded store."""
+    keyspaces = {
+        name: replace(one, replication=Replication(one.replication.by))
+        for name, one in cluster.layout.keyspaces.items()
+    }
+    alone = replace(cluster.layout, replication={}, keyspaces=keyspaces, nodes={})
+    return Config(1, str(directory), {1: ""}, "embedded", **asdict(alone))
+
+
+async def rehearse(timeline: Timeline, report: Report) -> None:
+    """Restore the latest state to one temporary node, check the log between two backups, and record the result."""
+    try:
+        await _rehearse(timeline, report)
+    except Corrupt:
+        with suppress(OSError):  # the damage is the more important error
+            timeline.repository.note_failed_test(time.time_ns() // 1_000)
+        raise
+    timeline.repository.note_test(time.time_ns() // 1_000)
+
+
+async def _rehearse(timeline: Timeline, report: Report) -> None:
+    point = timeline.latest()
+    with TemporaryDirectory(prefix="quorate-restore-") as scratch:
+        await restore(timeline, point, [embedded_config(point.backup.cluster, Path(scratch))], report)
+    try:
+        await _compare_with_previous(timeline, point, report)
+    except Unreadable as error:
+        if not is_cold(error):
+            raise
+        report(f"the previous backup was not compared: {error}")
+
+
+async def _compare_with_previous(timeline: Timeline, point: Point, report: Report) -> None:
+    ends = {image.part: image for image in point.backup.logged if is_group(image.part)}
+    for previous in islice(timeline.repository.newest_first(), 1, 2):
+        for image in previous.logged:
+            end = ends.get(image.part)
+            if end and image.position < (index := end.position - end.tail_count) <= timeline.reach(image).position:
+                with TemporaryDirectory() as scratch, closing(LMDBBase(Path(scratch), worker("restore"))) as base:
+                    await timeline.load_group(Point(previous, before_entry=(end.part, index + 1)), image, base)
+                    require_equal(end.part, Digest(base.scan(b"", None)), end.digest)
+                report(f"{end.part}: backup {previous.number} with the log equals backup {point.backup.number}")
+
+
+@contextmanager
+def local_configs(cluster: exports.Description, directory: Path, first_port: int) -> Iterator[list[Config]]:
+    """Write the files of a cluster on this machine, like a saved one. Remove them after an error."""
+    require_empty(directory)
+    ids = {old: NodeId(new) for new, old in enumerate(sorted(cluster.members), 1)}
+    layout = replace(cluster.layout, nodes={ids[old]: site for old, site in cluster.layout.nodes.items() if old in ids})
+    signs = Design(str(layout.replication.get("by", "raft"))).machine.SIGNS
+    keys = Signing.dealt(list(ids.values()), secrets.token_bytes()) if signs else {}
+    paths = write_local_configs(len(ids), directory, first_port)
+    for node, path in zip(ids.values(), paths, strict=True):
+        tables = {key: value for key, value in asdict(layout).items() if value and isinstance(value, dict)}
+        lines = [f"group_count = {layout.group_count}", path.read_text(encoding="utf-8").replace("drills = true\n", "")]
+        for name, table in tables.items():
+            lines += [f"[{name}]", *_assignments(table), ""]
+        path.write_text("\n".join([*lines, keys[node].to_toml() if signs else ""]), encoding="utf-8")
+    try:
+        yield [load_config(path) for path in paths]
+    except BaseException:
+        for path in (*paths, *directory.glob("*-password")):
+            path.unlink()
+        raise
+
+
+def _assignments(table: dict[object, object]) -> list[str]:
+    return [f"{_to_toml(str(key))} = {_to_toml(value)}" for key, value in table.items()]
+
+
+def _to_toml(value: object) -> str:
+    if isinstance(value, msgspec.Struct):
+        defaults = {field.name: field.default for field in msgspec.structs.fields(value)}
+        value = {key: one for key, one in asdict(value).items() if one not in (defaults[key], {})}
+    return (
+        f"{{ {', '.join(_assignments(value))} }}" if isinstance(value, dict) else json.dumps(value, ensure_ascii=False)
+    )

@@ -1,0 +1,326 @@
+"""Finds the times that a repository can restore, and replays its log up to one of them.
+
+A joint commit is in the log of its group and in that of the ranges. A restore has it in both or in neither, because it
+ends at a `Cut`: the ranges get the commits up to its time, and each group gets exactly the decisions up to that time.
+"""
+
+import math
+import sqlite3
+from bisect import bisect_left
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from itertools import takewhile
+from typing import Final, NamedTuple
+
+from msgspec.msgpack import decode
+
+from quorate.kernel import Malformed
+from quorate.kernel.errors import Corrupt, UsageError
+from quorate.node.backups.chains import require_one_history
+from quorate.node.backups.objects import Unreadable
+from quorate.node.backups.pacing import CLOCK_ERROR_US_MAX, QUIET_S_MAX
+from quorate.node.backups.range_backup import Row
+from quorate.node.backups.repository import Backup, Image, Pair, Repository, Segment, is_group, overlay, to_date
+from quorate.node.replication import STAMP
+from quorate.node.server import SYSTEM_DB, apply_tail, open_state, parts_of
+from quorate.node.storage import Base, chunks_of, restore_chunks
+from quorate.node.store import BATCHES, Command, KeyValueStore, decisions
+from quorate.protocols.ordering import Entry
+from quorate.protocols.transactions import RESERVED
+
+_REPLAY_BYTES: Final = 32 << 20
+_CHUNK_BYTES: Final = 1 << 20
+_HINT: Final = "nothing was written. `quorate backup list` shows what can be restored"
+
+
+@dataclass(slots=True)
+class Cut:
+    """Where a restore ends. Load the groups first, because that may raise the time."""
+
+    # No decision that is left out has this time or an earlier one.
+    time_us: int
+    # Each group stops before its first later decision.
+    ceiling_us: int
+
+
+class Point(NamedTuple):
+    """A backup, and how much of the log after it is restored."""
+
+    backup: Backup
+    before_us: float = math.inf
+    # A group and an index, which replaces the time for that group.
+    before_entry: tuple[str, int] = ("", 0)
+    # None if there are no joint commits.
+    cut: Cut | None = None
+
+    def is_before(self, image: Image, index: int, time_us: int) -> bool:
+        """Return whether an entry of a group is before this point, apart from the cut."""
+        part, stop_index = self.before_entry
+        return index < stop_index if part == image.part else time_us < self.before_us
+
+
+class Timeline:
+    """The backups of a repository, and the log that it had when this object was created."""
+
+    def __init__(self, repository: Repository) -> None:
+        repository.numbers()  # reports a wrong location
+        self.repository = repository
+        self._segments: dict[str, list[Segment]] = {}
+        for segment in repository.segments():
+            self._segments.setdefault(segment.part, []).append(segment)
+
+    def chain(self, image: Image) -> list[Segment]:
+        """Return the segments that continue an image without a gap."""
+        segments, chain, position = self._segments.get(image.part, []), [], image.position
+        for segment in segments[bisect_left(segments, (position,)) :]:
+            if segment.since <= position:
+                chain.append(segment)
+                position = segment.position
+        return chain
+
+    def reach(self, image: Image) -> Image | Segment:
+        """Return the end of an image's chain."""
+        return chain[-1] if (chain := self.chain(image)) else image
+
+    def end_of(self, backup: Backup) -> int:
+        """Return the time up to which a backup and the log have all acknowledged writes."""
+        return min(map(self._end_of_part, backup.logged))
+
+    def _end_of_part(self, image: Image) -> int:
+        dates = [image.time_us, *(segment.time_us for segment in self.chain(image))]
+        if dates[-1] < image.time_us - CLOCK_ERROR_US_MAX:  # the clock has jumped back since
+            return max(dates)
+        return max(image.time_us, dates[-1])
+
+    def date_of(self, point: Point, image: Image) -> str:
+        """Return the time that a part has at a point."""
+        return to_date(max(image.time_us, int(min(point.before_us, self.reach(image).time_us))))
+
+    def _require_no_gap(self, backup: Backup) -> None:
+        for image in backup.logged:
+            end = self.reach(image)
+            if any(segment.position > end.position for segment in self._segments.get(image.part, ())):
+                raise Corrupt(
+                    f"the log of {image.part} has a gap after {to_date(end.time_us)}, and no backup follows it. "
+                    "Create a backup, or restore with --before or --backup"
+                )
+
+    def require_complete(self) -> None:
+        """Raise Corrupt if an object is missing that the latest state needs, or its log is from two clusters."""
+        self._require_no_gap(backup := next(self.repository.newest_first()))
+        if missing := backup.blocks.keys() - self.repository.objects.names("blocks"):
+            raise Corrupt(f"blocks/{min(missing)} is missing from the repository")
+        for image in backup.logged:
+            require_one_history(self.repository, self.chain(image))
+
+    def latest(self) -> Point:
+        """Return the newest backup with all of the log."""
+        self._require_no_gap(backup := next(self.repository.newest_first()))
+        return self._with_cut(Point(backup))
+
+    def of_backup(self, number: int) -> Point:
+        """Return a backup without the log."""
+        if number not in self.repository.numbers():
+            raise UsageError(f"there is no backup {number}; {_HINT}")
+        backup = self.repository.backup(number)
+        return Point(backup, 0, cut=Cut(backup.cut_us, backup.cut_us) if backup.cut_us else None)
+
+    def before(self, time_us: int, entry: tuple[str, int] = ("", 0)) -> Point:
+        """Return the state before a time. Raise UsageError if the log does not cover it."""
+        for backup in self._starts_for(time_us):
+            own = [image for image in backup.logged if image.part == entry[0]]
+            if backup.cluster.time_us <= time_us and all(image.position < entry[1] for image in own):
+                if self.end_of(backup) >= time_us and all(self.reach(one).position + 1 >= entry[1] for one in own):
+                    return self._with_cut(Point(backup, time_us, entry))
+                break
+        raise UsageError(f"the archived log does not cover {to_date(time_us)}; {_HINT}")
+
+    def _starts_for(self, time_us: int) -> Iterator[Backup]:
+        """Yield the backups before a time, newest first, without those that a clock which was behind has put there.
+
+        The log of such a backup has no date near that time, and an earlier backup is closer to it.
+        """
+        for backup in self.repository.newest_first():
+            if backup.cluster.time_us > time_us:
+                continue
+            dates = [backup.cluster.time_us, *(one.time_us for one in self.chain(backup.logged[0]))]
+            last_us = list(takewhile(lambda date: date <= time_us, dates))[-1]
+            is_near = time_us - last_us < 2 * QUIET_S_MAX * 1e6
+            if is_near or not any(last_us < date <= time_us for date in self._dates_below(backup.number)):
+                yield backup
+
+    def _dates_below(self, limit: int) -> Iterator[int]:
+        for number in self.repository.numbers():
+            if number < limit:
+                with suppress(Corrupt, Unreadable, UsageError):
+                    yield self.repository.backup(number).cluster.time_us
+
+    def before_index(self, group: int, index: int) -> Point:
+        """Return the state of a group before an entry, and that of other parts before the time of the entry."""
+        part = f"group.{group}"
+        for segment in self._segments.get(part, ()):
+            if segment.since < index <= segment.position:
+                times = (row[1] for _index, row in self.repository.rows([segment], index - 1))
+                return self.before(min(next(filter(None, times), segment.time_us), segment.time_us), (part, index))
+        raise UsageError(f"the archived log does not have index {index} of group {group}; {_HINT}")
+
+    def _with_cut(self, point: Point) -> Point:
+        """Add the latest cut to a point for which the log of the ranges and of all groups is complete."""
+        backup = point.backup
+        groups = [image for image in backup.logged if is_group(image.part)]
+        if not (ranges := backup.logged[len(groups) :]):
+            return point
+        floor_us = max(image.position for image in ranges)
+        reach_us = min(self.reach(image).position for image in ranges)
+        limited = point._replace(before_us=min(point.before_us, reach_us + 1))
+        target_us = int(limited.before_us) - 1
+        bounds = [self._decided_until(limited, image, target_us) for image in groups]
+        if not backup.cut_us and bounds.count(None) == len(bounds):
+            return point
+        time_us = max(floor_us, min(target_us, *(bound or 0 for bound in bounds)))
+        # A single group can go on to its own end, and the ranges follow it there. Several must agree beforehand.
+        ceiling_us = time_us if len(groups) > 1 else reach_us if point.before_entry[0] else target_us
+        return limited._replace(cut=Cut(time_us, max(time_us, ceiling_us)))
+
+    def _decided_until(self, point: Point, image: Image, target_us: int) -> int | None:
+        """Return a time before all decisions of a group that follow a point; None if its log has no joint commits.
+
+        A decision is not before its votes, and it is after every earlier ADVANCE. So the last ADVANCE also bounds the
+        decisions that are not archived.
+        """
+        advanced_us, bound_us, is_before, is_joint, index = point.backup.cut_us, target_us, True, False, image.position
+        try:
+            for index, (_key, time_us, data) in self.repository.rows(self.chain(image), image.position):
+                is_before = is_before and point.is_before(image, index, time_us)
+                if advanced_us >= bound_us:
+                    break
+                is_relevant = data and (decisions.DECIDE in data or decisions.ADVANCE in data)
+                for command in _commands(data) if is_relevant else ():
+                    if (command.db, command.args[0]) == (SYSTEM_DB, decisions.ADVANCE):
+                        is_joint, advanced_us = True, max(advanced_us, int(command.args[1]))
+                    elif (command.db, command.args[0]) == (SYSTEM_DB, decisions.DECIDE):
+                        is_joint = True
+                        if not is_before and (voted_us := decisions.voted_at(command)):
+                            bound_us = min(bound_us, max(advanced_us, voted_us - 1))
+        except Corrupt:
+            if any(index < segment.position for segment in self._needed(point, image)):
+                raise
+        return min(advanced_us, bound_us) if is_joint else None
+
+    async def load_group(self, point: Point, image: Image, base: Base) -> KeyValueStore:
+        """Write the state of a group at a point to an empty base."""
+        require_one_history(self.repository, [image, *self._up_to(point, image)])
+        await restore_chunks(base, chunks_of(image.meta or b"", self.repository.pairs(image), _CHUNK_BYTES))
+        group = int(image.part.removeprefix("group."))
+        state = open_state(base, group=group, group_count=point.backup.cluster.layout.group_count)
+        for entries in self._entries(point, image):
+            if not await apply_tail(state, entries, decided_until=point.cut.ceiling_us if point.cut else math.inf):
+                break
+        if cut := point.cut:
+            cut.time_us = max(cut.time_us, min(decisions.decided_until(state), cut.ceiling_us))
+        return state
+
+    def _entries(self, point: Point, image: Image) -> Iterator[list[Entry]]:
+        """Yield the entries between the pairs of an image and a point, in portions."""
+        for name, _size in image.tail:
+            yield [decode(data or b"", type=Entry) for _, _, data in self.repository.read(f"blocks/{name}", list[Row])]
+        rows, entries, size_bytes = self.repository.rows(self._needed(point, image), image.position), list[Entry](), 0
+        for _index, (_key, _time, data) in takewhile(lambda one: point.is_before(image, one[0], one[1][1]), rows):
+            entries.append(decode(data or b"", type=Entry))
+            if (size_bytes := size_bytes + len(data or b"")) > _REPLAY_BYTES:
+                yield entries
+                entries, size_bytes = [], 0
+        if entries:
+            yield entries
+
+    def range_pairs(self, point: Point, image: Image) -> Iterator[Pair]:
+        """Yield a keyspace in ranges at a point. The keys that changed after the backup are sorted on disk."""
+        point = point._replace(before_us=point.cut.time_us + 1) if point.cut else point
+        rows = self.repository.rows(self._needed(point, image), image.position)
+        changes = ((key, value) for _, (key, time_us, value) in rows if time_us < point.before_us)
+        with closing(sqlite3.connect("")) as scratch:  # a database without a name is a temporary file
+            try:
+                scratch.execute("CREATE TABLE changes (key BLOB PRIMARY KEY, value BLOB)")
+                scratch.executemany("INSERT OR REPLACE INTO changes VALUES (?, ?)", changes)
+            except sqlite3.OperationalError as cause:
+                raise OSError(f"cannot sort the log of {image.part} in the temporary directory: {cause}") from cause
+            ordered = scratch.execute("SELECT key, value FROM changes ORDER BY key")
+            yield from overlay(self.repository.pairs(image), ordered)
+
+    def _needed(self, point: Point, image: Image) -> Iterator[Segment]:
+        """Yield the segments up to a point, and show the progress."""
+        chain = list(self._up_to(point, image))
+        yield from self.repository.progress.each(f"replaying {image.part}", chain, len(chain), "pieces of the log")
+
+    def _up_to(self, point: Point, image: Image) -> Iterator[Segment]:
+        """Yield a chain only as far as necessary, so that damage after the point does not prevent a restore."""
+        reached: Image | Segment = image
+        part, stop_index = point.before_entry
+        for segment in self.chain(image):
+            if reached.position + 1 >= stop_index if part == image.part else reached.time_us >= point.before_us:
+                return
+            yield (reached := segment)
+
+    def describe(self) -> Iterator[str]:
+        """Yield lines about the backups and the times between them."""
+        backups = []
+        for number in self.repository.numbers():
+            try:
+                backups.append(self.repository.backup(number))
+            except (Corrupt, Unreadable) as cause:
+                yield f"warning: {cause}"
+        for backup, next_us in zip(backups, [*(one.cluster.time_us for one in backups[1:]), None], strict=False):
+            yield str(backup)
+            end_us = max(self.end_of(backup), backup.cluster.time_us)
+            if end_us > backup.cluster.time_us:
+                yield f"  log: any time up to {to_date(min(end_us, next_us or end_us))}"
+            if self._segments and next_us and end_us < next_us:
+                yield f"  gap: no log from {to_date(end_us)} to {to_date(next_us)}"
+        tested_us = self.repository.highest("tested")
+        yield f"last successful restore test: {to_date(tested_us) if tested_us else 'never'}"
+
+    def search(self, word: bytes) -> Iterator[str]:
+        """Yield a line for each archived command, and each write to a key in ranges, that has a word in any case."""
+        for part in filter(is_group, sorted(self._segments)):
+            for index, (_key, time_us, data) in self.repository.rows(self._segments[part], 0):
+                if time_us and data and word.lower() in data.lower():
+                    for command in (one for whole in _commands(data) for one in parts_of(whole)):
+                        if any(word.lower() in arg.lower() for arg in command.args):
+                            text = repr(b" ".join(command.args[:2])[:80])[2:-1]
+                            yield f"{to_date(time_us)}  {part.replace('.', ' ')}  index {index}  {text}"
+        for part in (one for one in sorted(self._segments) if not is_group(one)):
+            for _position, (key, time_us, value) in self.repository.rows(self._segments[part], 0):
+                if key < RESERVED and word.lower() in key.lower():
+                    text = f"{'deleted' if value is None else 'wrote'} {repr(key[:80])[2:-1]}"
+                    yield f"{to_date(time_us)}  {part.replace('.', ' ')}  {text}"
+
+    def problems(self) -> Iterator[str]:
+        """Read every object that a restore may need once, and yield what is damaged or missing."""
+        repository, sound = self.repository, set[str]()
+        for number in repository.numbers():
+            try:
+                for name in sorted(repository.backup(number).blocks.keys() - sound):
+                    repository.read(f"blocks/{name}", object)
+                    sound.add(name)
+            except Corrupt as cause:
+                yield f"backup {number}: {cause}"
+        for segment in (one for segments in self._segments.values() for one in segments if one.row_count):
+            try:
+                repository.read(str(segment), object)
+            except Corrupt as cause:
+                yield str(cause)
+        try:
+            self._require_no_gap(backup := next(repository.newest_first()))
+            for image in backup.logged:
+                require_one_history(repository, [image, *self.chain(image)])
+        except Corrupt as cause:
+            yield str(cause)
+
+
+def _commands(data: bytes | None) -> list[Command]:
+    """Return the commands of an archived entry."""
+    with suppress(Malformed):  # replicas ignore such an entry too
+        commands = BATCHES.decode(decode(data or b"", type=Entry).payload[STAMP.size :]).commands
+        return [command for command in commands if command.args]
+    return []

@@ -1,0 +1,31 @@
+"""The HTTP port: health, readiness, status and metrics of a node, for load balancers, operators and Prometheus."""
+
+from quorate.kernel.deprecation import keep_old_names
+from quorate.node.doors.http.framing import BoundedHttp
+from quorate.node.doors.http.health import health_findings, probe
+from quorate.node.doors.http.metrics import render_metrics
+from quorate.node.doors.http.overview import REQUEST_KINDS, GroupRow, LogEvent, Overview, RangeRow, Sample
+from quorate.node.doors.http.request import APPLICATION_PATH, HttpRequest, Refusal, RequestReader
+from quorate.node.doors.http.server import APPLICATION_TIMEOUT_S, HttpConfig, HttpServer
+
+__all__ = [
+    "APPLICATION_PATH",
+    "APPLICATION_TIMEOUT_S",
+    "REQUEST_KINDS",
+    "BoundedHttp",
+    "GroupRow",
+    "HttpConfig",
+    "HttpRequest",
+    "HttpServer",
+    "LogEvent",
+    "Overview",
+    "RangeRow",
+    "Refusal",
+    "RequestReader",
+    "Sample",
+    "health_findings",
+    "probe",
+    "render_metrics",
+]
+
+keep_old_names(__name__)

@@ -1,0 +1,120 @@
+"""The probes of a node: is it alive, can it serve requests, and what is wrong with it.
+
+These probes use only what the node knows, so they answer at once and with a reason, also without a quorum. That is
+why they are separate from QUORATE.PROBE, a linearizable read that clients time to find a slow node. Measured in the
+simulator on a follower that is cut off: `/ready` fails after 0.5 to 0.6 s, whereas that read takes the whole request
+timeout, which is longer than a load balancer waits. Both take the ailments of the node from `Healer`. The etcd port
+has probes of its own (`node/doors/etcd/probes.py`), because etcd's tools expect its checks, options and texts.
+"""
+
+from collections.abc import Iterable, Iterator
+from itertools import islice
+from typing import Final
+
+from quorate.base.common.backend import Problem
+from quorate.node.store import NodeInfo
+
+_LAG_COUNT_MAX: Final = 10_000
+"""A node that is more entries behind is not ready."""
+_STOPPED: Final = "this node has stopped; its log has the reason"
+
+
+def probe(path: str, info: NodeInfo) -> tuple[int, str] | None:
+    """Return the status and text of a probe; None if the path is not a probe."""
+    fine = "ok"
+    if path == "/live":  # never depends on peers: restarting a node does not restore a quorum
+        problem = None
+    elif path == "/health":
+        problem = _joined(_faults(info)) or _joined(islice(_obstacles(info), 1))
+        risks = _joined(_risks(info))
+        fine += risks and f", but {risks}"
+    elif path == "/ready":
+        lag_count = info.commit_index - info.applied_index
+        slow = f"{lag_count} entries behind" if lag_count > _LAG_COUNT_MAX else None
+        # The commit index of such a node is as old as its state.
+        late = "it is receiving a snapshot" if info.counters.get("snapshots_receiving") else None
+        # With a full disk, this node misses committed entries, and linearizable reads wait for them.
+        full = info.write_refusal if info.counters.get("disk_is_full") else None
+        problem = "; ".join(info.ailments) or _problem(info) or full or late or slow
+    elif path.startswith("/ready/"):
+        problem = _keyspace_problem(info, path.removeprefix("/ready/"))
+    else:
+        return None
+    if info.has_stopped:
+        problem = _STOPPED
+    return (503, problem) if problem else (200, fine)
+
+
+def health_findings(info: NodeInfo) -> list[Problem]:
+    """Return all that `/health` can say. The probe itself gives only the first kind of reason that it finds."""
+    stopped = [Problem(_STOPPED)] if info.has_stopped else []
+    return [*stopped, *_faults(info), *_obstacles(info), *_risks(info)]
+
+
+def _joined(problems: Iterable[Problem]) -> str:
+    return "; ".join(problem.text for problem in problems)
+
+
+def _faults(info: NodeInfo) -> Iterator[Problem]:
+    """Yield what is broken on the node itself."""
+    for text in info.failures:
+        yield Problem(text, "QuorateBackgroundFailure")
+    yield from map(Problem, info.ailments)
+
+
+def _obstacles(info: NodeInfo) -> Iterator[Problem]:
+    """Yield why a node cannot do the work of its role."""
+    refusal = None if info.role == "witness" else info.write_refusal  # a witness always refuses writes
+    if info.counters.get("disk_is_full") and not refusal:
+        yield Problem("no space is left on this node's disk", "QuorateDiskFull")
+    if info.role != "edge" and (text := quorum_problem(info)):
+        yield Problem(text, "QuorateNoLeader")
+    if refusal:
+        yield Problem(refusal, "" if info.has_stopped else "QuorateDiskFull")
+
+
+def _risks(info: NodeInfo) -> Iterator[Problem]:
+    """Yield what does not keep a node from working."""
+    if info.counters.get("disk_is_short"):
+        yield Problem("the disk is short of space", "QuorateDiskShort")
+    yield from map(Problem, info.repairs)
+    for text in info.clock_problems:
+        yield Problem(text, "QuorateClockWrong")
+    for text in info.recent_failures:
+        yield Problem(text, "QuorateBackgroundFailure")
+    for peer in info.peers:
+        if not peer.reachable:
+            yield Problem(f"node {peer.node} is not reachable", "QuoratePeerUnreachable")
+    for node in info.behind:
+        yield Problem(f"node {node} is not in sync, so it cannot take over", "QuorateReplicaBehind")
+
+
+def _problem(info: NodeInfo) -> str | None:
+    """Return why a node cannot serve requests now, or None if it can."""
+    if info.role == "edge":
+        return "an edge node serves only multi-leader keyspaces; use /ready/KEYSPACE"
+    return "a witness serves no clients; use /health" if info.role == "witness" else quorum_problem(info)
+
+
+def quorum_problem(info: NodeInfo) -> str | None:
+    """Return why a node has no contact with a leader, or None if it has."""
+    if info.lacks_quorum:
+        return f"no quorum: nodes {[peer.node for peer in info.peers if not peer.reachable]} are not reachable"
+    if info.leader is None:
+        why = info.why_no_leader and f": {info.why_no_leader}"
+        return f"no leader is known (this node is {info.role} in term {info.term}){why}"
+    if info.role != "leader" and info.peers:
+        leader = next((peer for peer in info.peers if peer.node == info.leader), None)
+        if leader is not None and not leader.reachable:
+            return f"the leader, node {info.leader}, is not reachable from this node"
+    return None
+
+
+def _keyspace_problem(info: NodeInfo, name: str) -> str | None:
+    """Return why a node cannot serve a keyspace now, or None if it can. Leaderless keyspaces need no leader."""
+    keyspace = next((one for one in info.keyspaces if one.name == name), None)
+    if keyspace is None:
+        return f"there is no keyspace {name!r}"
+    if not keyspace.is_leaderless:
+        return _problem(info)
+    return None if keyspace.counters.get("topology_version") else "this node does not yet know which nodes hold it"

@@ -1,0 +1,118 @@
+"""The metrics of a node in the Prometheus text format.
+
+Source: Prometheus exposition formats, text format 0.0.4.
+"""
+
+from itertools import accumulate
+from typing import Final
+
+from quorate.kernel import SECOND
+from quorate.node.doors.http.metric_names import HELP
+from quorate.node.doors.http.old_metrics import OLD_METRICS
+from quorate.node.doors.http.overview import REQUEST_KINDS, Overview
+from quorate.node.replication import BUCKETS_NS, Histogram
+
+_JOB_STATES: Final = ("ready", "delayed", "blocked", "running", "failed")
+_ESCAPES: Final = str.maketrans({"\\": r"\\", '"': r"\"", "\n": r"\n"})
+_ROLES: Final = ("leader", "follower", "candidate", "learner", "witness", "edge")
+_BOUNDS: Final = (*(str(bound / SECOND) for bound in BUCKETS_NS), "+Inf")
+_PER_DATABASE: Final = {
+    "keys": "database_keys",
+    "expires": "database_expiring_keys",
+    "used": "database_used_bytes",
+    "maxmemory": "database_maxmemory_bytes",
+}
+
+
+class _Page:
+    """Collects the lines of each metric, which the format requires to be adjacent."""
+
+    def __init__(self, *, with_old_names: bool) -> None:
+        self._with_old_names = with_old_names
+        self.families: dict[str, list[str]] = {}
+
+    def put(self, name: str, value: float, suffix: str = "", /, **labels: object) -> None:
+        if f"{name}_total" in HELP:
+            name += "_total"
+        self._add(name, HELP.get(name, name), value, suffix, labels)
+        if self._with_old_names and (old := name.removesuffix("_total")) in OLD_METRICS:
+            self._add(old, f"Deprecated; use quorate_{name}.", value, suffix, labels)
+
+    def _add(self, name: str, meaning: str, value: float, suffix: str, labels: dict[str, object]) -> None:
+        if name not in self.families:
+            kind = "histogram" if suffix else "counter" if name.endswith("_total") else "gauge"
+            self.families[name] = [f"# HELP quorate_{name} {meaning}", f"# TYPE quorate_{name} {kind}"]
+        pairs = ",".join(f'{label}="{str(text).translate(_ESCAPES)}"' for label, text in labels.items() if text != "")
+        self.families[name].append(f"quorate_{name}{suffix}{pairs and '{' + pairs + '}'} {value}")
+
+    def put_histogram(self, name: str, histogram: Histogram, **labels: str) -> None:
+        for bound, count in zip(_BOUNDS, accumulate(histogram.counts), strict=True):
+            self.put(name, count, "_bucket", **labels, le=bound)
+        self.put(name, histogram.sum_ns / SECOND, "_sum", **labels)
+        self.put(name, sum(histogram.counts), "_count", **labels)
+
+
+def render_metrics(overview: Overview, *, with_old_names: bool = False) -> bytes:
+    """Return the body of `/metrics`.
+
+    The old names are optional, because many parsers take the gauge `x` and the counter `x_total` for one metric.
+    """
+    page = _Page(with_old_names=with_old_names)
+    _put_node(page, overview)
+    _put_data(page, overview)
+    for kind, keyspace, histogram in overview.histograms:
+        if kind in REQUEST_KINDS:
+            page.put_histogram("request_duration_seconds", histogram, kind=kind, keyspace=keyspace)
+        else:
+            page.put_histogram(f"{kind}_duration_seconds", histogram, keyspace=keyspace)
+    return "".join(f"{line}\n" for _name, lines in sorted(page.families.items()) for line in lines).encode()
+
+
+def _put_node(page: _Page, overview: Overview) -> None:
+    info = overview.node
+    page.put("node_id", info.node)
+    page.put("build_info", 1, version=info.version)
+    page.put("replicas_behind", len(info.behind))
+    page.put("leader_id", info.leader or 0)
+    page.put("term", info.term)
+    page.put("commit_index", info.commit_index)
+    page.put("applied_index", info.applied_index)
+    for role in _ROLES:
+        page.put("role", int(role == info.role.removeprefix("pre_")), role=role)
+    for peer in info.peers:
+        page.put("peer_reachable", int(peer.reachable), peer=peer.node)
+        page.put("peer_match_index", peer.match_index, peer=peer.node)
+        if peer.match_index:
+            page.put("peer_lag_entries", max(0, info.commit_index - peer.match_index), peer=peer.node)
+    for name, value in (info.counters | overview.numbers).items():
+        counted, _, database = name.partition("_db")
+        if database.isdigit():
+            page.put(_PER_DATABASE[counted], value, database=database)
+        elif name.endswith("_ms"):
+            page.put(name.removesuffix("_ms") + "_seconds", value / 1_000)
+        else:
+            page.put(name, value)
+
+
+def _put_data(page: _Page, overview: Overview) -> None:
+    for group in overview.groups:
+        page.put("group_has_leader", int(group.leader is not None), group=group.id)
+        page.put("group_unapplied_entries", group.unapplied_count, group=group.id)
+    for keyspace in overview.node.keyspaces:
+        for name, value in keyspace.counters.items():
+            page.put(f"keyspace_{name}", value, keyspace=keyspace.name)
+    for row in overview.ranges:
+        if row.leader == overview.node.node:
+            page.put("range_size_bytes", row.size_bytes, keyspace=row.keyspace, range=row.id)
+            page.put("range_requests_per_second", row.requests_per_s, keyspace=row.keyspace, range=row.id)
+    for name, counts in overview.workflows.items():
+        for field, count in counts.items():
+            if field.startswith("runs_"):
+                page.put("workflow_runs", count, workflow=name, status=field.removeprefix("runs_"))
+    workflows = {f"workflow.{name}": counts for name, counts in overview.workflows.items()}
+    for queue, counts in (overview.queues | workflows).items():
+        for state in _JOB_STATES:
+            page.put("queue_jobs", counts[state], queue=queue, state=state)
+        page.put("queue_workers", counts["workers"], queue=queue)
+        if overview.has_names:  # a sum falls when a queue is deleted, so it is not a counter
+            page.put("queue_done", counts["done"], queue=queue)

@@ -1,0 +1,223 @@
+"""Writes configurations, certificates and passwords for a new cluster, and later for one more node.
+
+A node needs only `node-ID.*`, `ca.pem` and `backup-key`, in one directory. The others stay with the administrator.
+"""
+
+import json
+import re
+import secrets
+import shlex
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from quorate.base.env import parse_address
+from quorate.base.runtime import make_certificates
+from quorate.base.runtime.encryption import add_key
+from quorate.kernel.errors import UsageError
+from quorate.node.doors.access import hash_password
+from quorate.node.process.config_file import read_text
+from quorate.node.server import Backups, parse_toml
+
+_LOOPBACK: Final = ("127.0.0.1", "localhost")
+_PORT_OFFSETS: Final = {"redis": 0, "peer": 720, "http": 800}
+_FIND_DIRECTORY: Final = """\
+# bash and zsh know where this file is. For other shells, correct the path after you copy or rename the directory.
+quorate_dir=%s
+if [ -n "${BASH_VERSION-}" ]; then quorate_dir=$BASH_SOURCE; elif [ -n "${ZSH_VERSION-}" ]; then quorate_dir=$0; fi
+quorate_dir=$(realpath -- "$quorate_dir") || return
+quorate_dir=${quorate_dir%%/*}
+"""
+Table = dict[str, Any]
+
+
+def write_cluster(
+    directory: Path, hosts: Sequence[str], port: int, *, backups: str = "", keep: str = "7d", mount: str = ""
+) -> None:
+    """Write the files for one node on each host, with `port` for Redis clients. Raise UsageError before writing."""
+    _check_hosts(hosts)
+    if directory.exists() and any(directory.iterdir()):
+        raise UsageError(f"{directory} is not empty; choose another directory, or add a node with --add HOST")
+    passwords = {name: secrets.token_hex(16) for name in ("password", "admin-password", "http-password", "trail-key")}
+    config: Table = {
+        "node": 1,
+        "cluster": f"quorate-{secrets.token_hex(3)}",
+        "data": "/var/lib/quorate",
+        "password": hash_password(passwords["password"].encode(), secrets.token_bytes(16)),
+        "admin_password": hash_password(passwords["admin-password"].encode(), secrets.token_bytes(16)),
+        "http_password": passwords["http-password"],
+        "listen": {kind: f"0.0.0.0:{port + offset}" for kind, offset in _PORT_OFFSETS.items()},
+        "peers": {},
+        "redis": {},
+        "tls": {
+            "authority": "${dir}/ca.pem",
+            "redis": True,
+            "http": True,
+            "etcd": True,
+            "optional_on": ["redis", "http", "etcd"],
+        },
+        "access": {"http_login": ["status", "registry"], "trail_key": passwords["trail-key"]},
+    }
+    config["backups"] = _backups_table(directory, hosts, backups, keep)
+    if mount:
+        config["storage"] = {"mount": mount}
+        config["data"] = _data_on(Path(mount), directory, hosts, config["data"])
+    nodes = [_add_node(config, node, host) for node, host in enumerate(hosts, 1)]
+    for own, host in zip(nodes, hosts, strict=True):
+        _write_node(directory, own, host)
+    for name, password in passwords.items():
+        _write_secret(directory / name, password)
+    add_key(directory / "backup-key")
+    _write_secret(directory / ".gitignore", "*\n")
+    _write_env(directory, config)
+
+
+def _data_on(mount: Path, directory: Path, hosts: Sequence[str], usual: str) -> str:
+    if not mount.is_absolute():
+        raise UsageError(f"--mount must be an absolute path, got {str(mount)!r}")
+    if hosts[0] in _LOOPBACK and not directory.resolve().is_relative_to(mount.resolve()):
+        raise UsageError(f"nodes on this machine keep their data in {directory}, which is not below {mount}")
+    return usual if Path(usual).is_relative_to(mount) else str(mount / "quorate")
+
+
+def _backups_table(directory: Path, hosts: Sequence[str], repository: str, keep: str) -> Table:
+    try:
+        Backups(repository, keep)
+    except ValueError as cause:
+        raise UsageError(f"backups: {cause}") from None
+    if repository and "://" not in repository:
+        if hosts[0] in _LOOPBACK:
+            path, root = Path(repository).expanduser().resolve(), directory.resolve()
+            repository = f"${{dir}}/{path.relative_to(root)}" if path.is_relative_to(root) else str(path)
+        elif not Path(repository).is_absolute():
+            raise UsageError(f"backups: give s3://… or an absolute path that all hosts share, got {repository!r}")
+    return {"repository": repository, "keep": keep, "key": "${dir}/backup-key"}
+
+
+def write_next_node(directory: Path, host: str, replaced_node: int | None = None) -> tuple[int, list[str]]:
+    """Write the files of one more node, with the settings of the newest one.
+
+    It replaces `replaced_node`, and a node with the same address.
+
+    Returns:
+        Its id, and the commands that make it a member.
+    """
+    ids = [int(path.stem[5:]) for path in directory.glob("node-*.toml") if path.stem[5:].isdecimal()]
+    if not ids or not all((directory / name).exists() for name in ("ca.pem", "env")):
+        raise UsageError(f"{directory} was not written by `quorate init`; run it without --add first")
+    node, newest = max(ids) + 1, directory / f"node-{max(ids)}.toml"
+    try:
+        config = parse_toml(read_text(newest), str(newest)) | {"join": True}
+        _check_hosts(list({host, *(parse_address(text, "peers").host for text in config["peers"].values())}))
+        config = _add_node(config, node, host)
+    except (KeyError, TypeError) as cause:
+        raise UsageError(f"cannot copy {newest} ({cause!r}); correct it, or write the new file by hand") from cause
+    peer, redis = config["peers"][str(node)], config["redis"][str(node)]
+    others = {old: address for old, address in config["peers"].items() if old != str(node)}
+    if replaced_node is not None and str(replaced_node) not in others:
+        raise UsageError(f"--replace must be one of the nodes {', '.join(others)}, got {replaced_node}")
+    replaced = [old for old, address in others.items() if address == peer or old == str(replaced_node)]
+    for table in ("peers", "redis"):
+        config[table] = {other: address for other, address in config[table].items() if other not in replaced}
+    _write_node(directory, config, host)
+    _write_env(directory, config)
+    if replaced and peer not in others.values() and config.get("replication", {}).get("by", "raft") == "raft":
+        return node, [f"quorate cluster members replace {old} {node} {peer} {redis}" for old in replaced]
+    return node, [
+        *(f"quorate cluster members remove {old}" for old in replaced),
+        f"quorate cluster members add {node} {peer} {redis}",
+    ]
+
+
+def rewrite_for_restore(directory: Path, nodes: Sequence[str]) -> str:
+    """Make some nodes the founders in all files, so that removed nodes cannot start. Keep the old files as `.old`.
+
+    Returns:
+        The repository that has the backups of the old cluster; empty if the files name none.
+    """
+    try:
+        configs = {path: parse_toml(read_text(path), str(path)) for path in sorted(directory.glob("node-*.toml"))}
+        own = {str(config["node"]): config for config in configs.values()}
+        tables = {table: {node: own[node][table][node] for node in nodes} for table in ("peers", "redis")}
+    except (KeyError, TypeError) as cause:
+        raise UsageError(f"{directory} needs a valid file for each of the nodes {', '.join(nodes)}") from cause
+    old: str = own[nodes[0]].get("backups", {}).get("repository", "")
+    for path, config in configs.items():
+        _write_secret(path.with_suffix(".old"), read_text(path))
+        config.pop("join", None)
+        if repository := config.get("backups", {}).get("repository"):  # a restored cluster has another history
+            config["backups"]["repository"] = f"{repository.rstrip('/')}/restored"
+        _write_config(path, config | tables)
+    _write_env(directory, own[nodes[0]] | tables)
+    return old.replace("${dir}", str(directory))
+
+
+def _check_hosts(hosts: Sequence[str]) -> None:
+    for host in hosts:
+        if not re.fullmatch(r"[\w-]{1,63}(\.[\w-]{1,63})*", host, re.ASCII) or host == "0.0.0.0":
+            raise UsageError(f"expected the name or IPv4 address of a host, without a port, got {host!r}")
+    remote = {host for host in hosts if host not in _LOOPBACK}
+    if remote and len(remote) < len(hosts):
+        raise UsageError(f"give each node its own host, or put all on 127.0.0.1; got {', '.join(sorted(hosts))}")
+
+
+def _add_node(config: Table, node: int, host: str) -> Table:
+    """Add a node to `peers` and `redis` of another node's configuration. Return its own, which shares these tables."""
+    is_local = host in _LOOPBACK
+    shift = node - config["node"] if is_local else 0
+    ports = {kind: parse_address(text, kind).port + shift for kind, text in config["listen"].items() if text}
+    config["peers"][str(node)] = f"{host}:{ports['peer']}"
+    config["redis"][str(node)] = f"{host}:{ports['redis']}"
+    # A port that was restricted to loopback or to the other node's address stays restricted.
+    listen = dict(config["listen"])
+    for kind, port in ports.items():
+        bound = parse_address(listen[kind], kind).host
+        listen[kind] = f"{bound if not is_local and bound in ('0.0.0.0', *_LOOPBACK) else host}:{port}"
+    stem = f"${{dir}}/node-{node}"
+    tls = config["tls"] | {"certificate": f"{stem}.pem", "key": f"{stem}.key"}
+    return config | {"node": node, "data": stem if is_local else config["data"], "listen": listen, "tls": tls}
+
+
+def _write_node(directory: Path, config: Table, host: str) -> None:
+    name = f"node-{config['node']}"
+    make_certificates(directory, [name], hosts=sorted({host, *_LOOPBACK}))
+    _write_config(directory / f"{name}.toml", config)
+
+
+def _write_config(path: Path, config: Table) -> None:
+    _write_secret(path, "# See docs/reference/configuration.md.\n" + "".join(_toml_lines(config)))
+
+
+def _toml_lines(table: Table, prefix: str = "") -> Iterator[str]:
+    for name, value in sorted(table.items(), key=lambda item: isinstance(item[1], dict)):
+        key = name if re.fullmatch(r"[\w-]+", name, re.ASCII) else json.dumps(name, ensure_ascii=False)
+        if isinstance(value, dict):
+            yield f"\n[{prefix}{key}]\n"
+            yield from _toml_lines(value, f"{prefix}{key}.")
+        else:
+            yield f"{key} = {json.dumps(value, ensure_ascii=False)}\n"
+
+
+def _write_env(directory: Path, config: Table) -> None:
+    here = '"$quorate_dir"'
+    stripped = "sed 's/^[[:space:]]*//; s/[[:space:]]*$//'"  # an editor may add spaces or a carriage return
+    values = {
+        "AT": shlex.quote(",".join(config["redis"].values())),
+        "AUTHORITY": f"{here}/ca.pem",
+        "PASSWORD": f'"$({stripped} {here}/password)"',
+        "ADMIN_PASSWORD": f"@{here}/admin-password",
+        "TRAIL_KEY": f'"$({stripped} {here}/trail-key)"',
+    }
+    if (directory / "backup-key").exists():
+        values["BACKUP_KEY"] = f"{here}/backup-key"
+    if repository := config.get("backups", {}).get("repository"):
+        values["BACKUPS"] = here.join(part and shlex.quote(part) for part in repository.split("${dir}"))
+    if http := config["listen"].get("http"):
+        values["HTTP"] = f"https://127.0.0.1:{parse_address(http, 'http').port}"
+    exports = "".join(f"export QUORATE_{name}={value}\n" for name, value in values.items())
+    _write_secret(directory / "env", _FIND_DIRECTORY % shlex.quote(str(directory.absolute() / "env")) + exports)
+
+
+def _write_secret(path: Path, text: str) -> None:
+    path.touch(mode=0o600)
+    path.write_text(text, encoding="utf-8")

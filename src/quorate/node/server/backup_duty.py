@@ -1,0 +1,242 @@
+"""Decides which node takes the backups of [backups], and describes their state.
+
+A key of the system database names that node, the keeper. Any voter takes the key if it is free. The keeper frees it
+when it cannot do the work, and the leader frees it when the keeper is unreachable. So an election interrupts no backup,
+and an idle cluster renews nothing. Two nodes may briefly both act as the keeper, which a repository tolerates.
+
+Any node that stops may end the quorum, without which the log cannot be read. So it first adds a token to a set, and
+waits until the keeper has archived the log and removed the token.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import Any, Final, NamedTuple
+
+from quorate.kernel import MILLISECOND, NodeId
+from quorate.kernel.errors import QuorateError
+from quorate.node.server.backup_writer import FORKED, fork_report
+from quorate.node.server.config import Backups
+from quorate.node.server.majorities import has_majority
+from quorate.node.server.members import Members
+from quorate.node.server.raft_recovery import BACKUP_TIMES
+from quorate.node.store import NodeInfo
+
+log = logging.getLogger("quorate.backups")
+
+_KEEPER: Final = b"backup:keeper"
+_LABEL: Final = b"backup:label"
+_AWAITED: Final = b"backup:awaited"
+_PROBLEMS: Final = b"backup:problems"
+_FAILURES: Final = {"log": "the log is not archived", "backup": "a backup failed", "test": "the restore test failed"}
+# These have a key of their own, because version 0.3.0 would show them forever after a rollback.
+_SIDE_PROBLEMS: Final = b"backup:side-problems"
+_SIDE_FAILURES: Final = {
+    "prune": "old backups were not removed",
+    "gap": "a gap in the archived log was found",
+    "damage": "a damaged backup was reported",
+}
+_LOOK_S: Final = 0.5
+_AWAY_LOOK_COUNT: Final = 6
+_LEAVING_LOOK_S: Final = 0.1
+_LEAVING_S_MAX: Final = 8.0
+_REST_S: Final = 30.0
+_AHEAD_MS_MAX: Final = 900_000
+_DATE_MS_MAX: Final = 1 << 47
+
+
+class DirectoryLabel(NamedTuple):
+    """An empty file with a random name, in the directory to which a keeper has last written.
+
+    A path does not identify a directory: without its mount, it leads to the local disk.
+    """
+
+    node: int = 0
+    repository: str = ""
+    name: str = ""
+
+
+class BackupDuty:
+    """The part of one node.
+
+    Args:
+        members: Its system database.
+        settings: Returns its current table.
+    """
+
+    def __init__(self, members: Members, settings: Callable[[], Backups]) -> None:
+        self._members, self._settings = members, settings
+        self._context = members.first.context
+        self._own = self._context.env.node
+        self._away_count = 0
+        self._has_left = False
+
+    @property
+    def keeper(self) -> int:
+        """The node that takes the backups, or 0."""
+        return _number(self._members, _KEEPER)
+
+    @property
+    def label(self) -> DirectoryLabel:
+        """The last label; an empty one if no keeper has reported any."""
+        match self._members.query([b"HMGET", _LABEL, b"node", b"repository", b"name"]):
+            case [bytes(node), bytes(repository), bytes(name)]:
+                return DirectoryLabel(int(node), repository.decode(), name.decode())
+        return DirectoryLabel()
+
+    async def note_label(self, repository: str, name: str) -> None:
+        """Tell all nodes to which directory this one writes. Repeat the call, because it does not report failures."""
+        last = self.label
+        if last == (self._own, repository, name):
+            return
+        if last.repository == repository and last.name != name:
+            cause = f"{repository} lacks what node {last.node} has written there; check that it is mounted everywhere"
+            await self.note("gap", cause)
+        fields = [b"node", b"%d" % self._own, b"repository", repository.encode(), b"name", name.encode()]
+        with suppress(QuorateError):
+            await self._members.run([b"HSET", _LABEL, *fields])
+
+    async def run(self, work: Callable[[Backups], Awaitable[None]]) -> None:
+        """Run `work` whenever this node is the keeper. It begins again if it returns, and elsewhere if it raises."""
+        while True:
+            await asyncio.sleep(_LOOK_S)
+            with suppress(QuorateError):  # without a quorum nothing is decided
+                await self._look()
+            if not self._is_due(settings := self._settings()):
+                continue
+            log.info("this node now takes the backups to %s", settings.repository)
+            if failure := await self._keep(work, settings):
+                await self.note("log", failure)
+                for _ in range(round(_REST_S / _LOOK_S)):
+                    with suppress(QuorateError):  # repeated, because the failure may be the lack of a quorum
+                        await self._free(self._own)
+                    if settings != self._settings():
+                        break
+                    await asyncio.sleep(_LOOK_S)
+
+    async def _keep(self, work: Callable[[Backups], Awaitable[None]], settings: Backups) -> str:
+        """Run the work while it is due; return why it has failed, if it has."""
+
+        async def run() -> str:
+            try:
+                await work(settings)
+            except (QuorateError, OSError) as cause:
+                return str(cause) or repr(cause)
+            return ""
+
+        task = self._context.env.background.spawn(run(), "take backups")
+        try:
+            while self._is_due(settings):
+                await asyncio.wait([task], timeout=_LOOK_S)
+                if task.done():
+                    return task.result()
+        finally:
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+        return ""
+
+    def awaited(self) -> list[bytes]:
+        """Return the tokens of the nodes that wait for the archive."""
+        tokens: Any = self._members.query([b"HKEYS", _AWAITED])
+        return list(tokens)
+
+    async def confirm(self, tokens: list[bytes]) -> None:
+        """Tell those nodes that the archive has what was committed before their tokens."""
+        with suppress(QuorateError):
+            await self._members.run([b"HDEL", _AWAITED, *tokens])
+
+    async def leave(self) -> None:
+        """Wait until the log is archived, and give up the duty. `run` must continue meanwhile."""
+        if not self._is_involved():
+            return
+        task = self._context.env.background.spawn(self._await_archive(), "archive the end of the log")
+        for _ in range(round(_LEAVING_S_MAX / _LEAVING_LOOK_S)):
+            voters = self._members.first.configuration.voters
+            if task.done() or not has_majority(voters, [self._own, *filter(self._context.links.is_up, voters)]):
+                break
+            await asyncio.wait([task], timeout=_LEAVING_LOOK_S)
+        else:
+            log.warning("the end of the log is not archived after %g s; this node stops anyway", _LEAVING_S_MAX)
+        task.cancel()
+
+    async def _await_archive(self) -> None:
+        token, is_added = b"%x" % self._context.env.rng.getrandbits(62), False
+        # The tokens of other nodes count too, because they need this one for the quorum.
+        while not is_added or self.awaited():
+            with suppress(QuorateError):
+                if not is_added:
+                    await self._members.run([b"HSET", _AWAITED, token, b""])
+                    is_added = True
+            await asyncio.sleep(_LEAVING_LOOK_S)
+        self._has_left = True
+        with suppress(QuorateError):
+            await self._free(self._own)
+
+    def _is_involved(self) -> bool:
+        is_voter = self._own in self._members.first.configuration.voters
+        return bool(self._settings().repository) and is_voter and not self._context.config.audit
+
+    def _is_able(self) -> bool:
+        return self._is_involved() and not self._members.first.is_witness and not self._has_left
+
+    def _is_due(self, settings: Backups) -> bool:
+        return self._is_able() and settings == self._settings() and self.keeper == self._own
+
+    async def _look(self) -> None:
+        first, keeper = self._members.first, NodeId(self.keeper)
+        is_there = self._is_able() if keeper == self._own else self._context.links.is_up(keeper)
+        self._away_count = 0 if is_there and keeper in first.configuration.voters else self._away_count + 1
+        if not keeper:
+            if self._is_able() and first.group.leader is not None:
+                await asyncio.sleep(2 * _LOOK_S * first.group.is_leader)  # a follower has more time for it
+                await self._members.run([b"SETNX", _KEEPER, b"%d" % self._own])
+        elif self._away_count >= _AWAY_LOOK_COUNT and (first.group.is_leader or keeper == self._own):
+            await self._free(keeper)
+
+    async def _free(self, keeper: NodeId) -> None:
+        if self.keeper == keeper:
+            await self._members.run([b"DEL", _KEEPER])
+
+    async def note(self, work: str, cause: str) -> None:
+        """Tell all nodes why some work, such as "log", has failed; without a cause, that it has succeeded."""
+        key = _PROBLEMS if work in _FAILURES else _SIDE_PROBLEMS
+        text = cause and f"{(_FAILURES | _SIDE_FAILURES)[work]} on node {self._own}: {cause[:1_000]}"
+        if text.encode() != (self._members.query([b"HGET", key, work.encode()]) or b""):
+            if text:
+                log.warning("%s", text)
+            with suppress(QuorateError):
+                field = [key, work.encode()]
+                await self._members.run([b"HSET", *field, text.encode()] if text else [b"HDEL", *field])
+
+
+def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> None:
+    """Add the state of the backups to a status, including those of `quorate backup`."""
+    backup_ms, log_ms, tested_ms = (_number(members, key) for key in BACKUP_TIMES)
+    info.restorable_ms = max(backup_ms, log_ms)
+    facts = [f"restorable up to {_date(info.restorable_ms)}" if info.restorable_ms else "none yet"]
+    facts.append(f"restore tested at {_date(tested_ms)}" if tested_ms else "no restore tested yet")
+    if info.restorable_ms > members.first.context.clock.wall_ns() // MILLISECOND + _AHEAD_MS_MAX:
+        info.backup_problems.append("the last backup or log is dated in the future, so its age is unknown")
+    if settings.repository:
+        facts += [f"taken by node {keeper}"] if (keeper := _number(members, _KEEPER)) else []
+        facts += [] if settings.key else ["not encrypted"]
+        for key in (_PROBLEMS, _SIDE_PROBLEMS):
+            if isinstance(problems := members.query([b"HVALS", key]), list):
+                info.backup_problems += [one.decode() for one in problems if isinstance(one, bytes)]
+        info.counters["backup_problems"] = len(info.backup_problems)
+    if forks := fork_report(members):
+        info.backup_problems.append(FORKED + forks)
+    if settings.repository or info.restorable_ms:
+        info.counters["backup_is_forked"] = int(bool(forks))
+    info.backups = "; ".join(facts) if settings.repository or info.restorable_ms else ""
+
+
+def _number(members: Members, key: bytes) -> int:
+    value = members.query([b"GET", key])
+    return int(value[:18]) if isinstance(value, bytes) and value.isdigit() else 0
+
+
+def _date(time_ms: int) -> str:
+    return f"{datetime.fromtimestamp(min(time_ms, _DATE_MS_MAX) // 1_000, UTC):%Y-%m-%dT%H:%M:%SZ}"

@@ -1,0 +1,100 @@
+"""Refuses what would leave the simulation, so that a proof neither changes real data nor holds for the wrong reason.
+
+The simulator refuses child processes and `open` for writing. An escape counts even if the code catches its error.
+"""
+
+import fcntl
+import os
+import socket
+import sys
+from collections.abc import Callable, Collection
+from typing import Any
+
+from quorate.races.native_clients import watch_native_clients
+from quorate.races.points import Points, has_django
+from quorate.sim import World, _running_incarnation
+
+
+def _effect(points: Points, what: str, is_safe: Callable[..., bool] = lambda *_: False) -> Callable[..., Any]:
+    """Return a hook that refuses calls as outside effects."""
+
+    def hook(call: Callable[[], Any], *args: object) -> Any:
+        if is_safe(*args):
+            return call()
+        points.has_outside_effect = True
+        raise points.escape(what)
+
+    return hook
+
+
+def refuse_escapes(points: Points, *, drivers: Collection[str] = ()) -> None:
+    """Refuse other databases, other hosts, and sockets that were open before the proof, except for some drivers."""
+
+    def is_followed(wrapper: Any, *_: object) -> bool:
+        return hasattr(wrapper, "_join") or (wrapper.vendor == "postgresql" and wrapper.Database.__name__ in drivers)
+
+    def has_driver(engine: Any) -> bool:
+        return engine.driver.startswith("quorate") or engine.driver in drivers
+
+    other = "uses a database that is not in Quorate"
+    if drivers:
+        other += f", nor in PostgreSQL through {' or '.join(drivers)}; "
+        other += "run this test on one of those (in Django, set ENGINE)"
+    if has_django():
+        from django.db.backends.base.base import BaseDatabaseWrapper
+
+        points.wrap(BaseDatabaseWrapper, "_cursor", points.escaping(other, is_followed))
+    if module := sys.modules.get("sqlalchemy.engine.base"):
+        points.wrap(module.Engine, "raw_connection", points.escaping(other, has_driver))
+    for name in ("psycopg", "psycopg2", "MySQLdb"):  # their sockets are in C
+        if name in sys.modules and name not in drivers:
+            points.wrap(sys.modules[name], "connect", points.escaping(other))
+    for kind in (socket.socket, sys.modules["ssl"].SSLSocket):
+        for name in ("send", "sendall", "sendto", "sendmsg"):
+            points.wrap(kind, name, _effect(points, "uses a real connection; replace it with a stand-in in `outside`"))
+
+    def find(call: Callable[[], Any], _world: World, name: object, asker: Any) -> Any:
+        found = call()
+        if found is None or (found is asker and name not in (asker.ip, asker.name)):
+            points.has_outside_effect = True
+            points.escape(f"connects to {name}, which is not simulated; replace that call with a stand-in in `outside`")
+        return found
+
+    points.wrap(World, "find", find)
+
+
+def refuse_native_clients(points: Points) -> None:
+    """Refuse to send through a library of C. These hooks stay for the life of the process."""
+
+    def refuse(package: str) -> None:
+        if points.watcher is not None and points.watcher.is_watching():
+            points.has_outside_effect = True
+            raise points.escape(f"uses the network through {package}; replace that call with a stand-in in `outside`")
+
+    watch_native_clients(refuse)
+
+
+def refuse_files(points: Points) -> None:
+    """Refuse to change or lock files. All runs would share them."""
+    what = "changes or locks a file; replace that call with a stand-in in `outside`"
+    for name in ("remove", "unlink", "rename", "replace", "mkdir", "rmdir", "link", "symlink", "truncate"):
+        points.wrap(os, name, _effect(points, what))
+    for name in ("flock", "lockf"):
+        points.wrap(fcntl, name, _effect(points, what))
+    points.wrap(
+        os, "open", _effect(points, what, lambda _, flags=os.O_RDWR, *__: not flags & (os.O_ACCMODE | os.O_CREAT))
+    )
+
+
+def refuse_shared_objects(points: Points) -> None:
+    """Refuse a model or session that two processes use. Each would see what the other has only changed in memory."""
+    owners: dict[int, tuple[object, object]] = {}
+
+    def is_own(one: object, *_: object) -> bool:
+        return owners.setdefault(id(one), (one, _running_incarnation()))[1] is _running_incarnation()
+
+    hook = points.escaping("shares a model or a session with another process; load or open it in the request", is_own)
+    if has_django():
+        points.wrap(sys.modules["django.db.models"].Model, "save_base", hook)
+    if module := sys.modules.get("sqlalchemy.orm.session"):
+        points.wrap(module.Session, "get_bind", hook)

@@ -1,0 +1,47 @@
+"""Gives the simulated node the tickets of a transaction within the step that commits it.
+
+Tickets, receipts and workers are the real ones. Only the relay is replaced, because its sweeps follow the real clock of
+PostgreSQL. It guarantees that a committed ticket is offered even if its producer dies, so no crash comes in between.
+"""
+
+import asyncio
+import threading
+from collections import defaultdict
+from typing import Any
+
+from quorate.client import Database
+from quorate.kernel.processes import per_process
+from quorate.races.patching import intercept
+from quorate.services import TicketVisit, tickets
+
+
+class TicketOffers:
+    """See the module. Creating it installs the hooks."""
+
+    def __init__(self) -> None:
+        # The ids that each thread has inserted. Some may be rolled back, or in a transaction that is still open.
+        self._ids: defaultdict[threading.Thread, dict[tickets.TicketSource, list[str]]] = defaultdict(dict)
+        # The processes of a proof do not import the project again, so they share what it has declared.
+        sources = [one for one in tickets.registry.sources if one.is_postgresql]
+        per_process(type(tickets.registry), sources=lambda _: sources)
+        intercept(tickets.TicketSource, "wake", lambda *_: None)
+        intercept(tickets.Outbox, "insert", self._insert)
+
+    def _insert(self, real: Any, outbox: tickets.Outbox, run: object) -> None:
+        self._ids[threading.current_thread()].setdefault(outbox.source, []).extend(one.id for one in outbox.waiting)
+        real(outbox, run)
+
+    def offer(self) -> None:
+        """Offer the tickets that this thread has committed."""
+        for source, ticket_ids in self._ids[threading.current_thread()].items():
+            db, loop = source.cluster()
+            asyncio.run_coroutine_threadsafe(_offer(source, db, ticket_ids), loop).result()
+
+
+async def _offer(source: tickets.TicketSource, db: Database, ticket_ids: list[str]) -> None:
+    link = source.new_link()
+    try:
+        if binding := await tickets.bind(source, link, db, adopts=True):
+            await TicketVisit(source, link, db, binding.source_id).run(tickets.statements.READ, ticket_ids)
+    finally:
+        await link.close()

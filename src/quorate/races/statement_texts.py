@@ -1,0 +1,99 @@
+"""Statements as a card shows them, and the precautions against races that they already take."""
+
+import contextlib
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+from quorate.base.sqlcore import POSTGRESQL, LexicalRules, Tokens, lex
+from quorate.races.statements import Reading
+from quorate.sql.typed import nodes
+from quorate.sql.typed.syntax import literal
+from quorate.sql.typed.tree_search import walk
+
+_VALUE_LENGTH_MAX: Final = 42
+_COLUMNS_LENGTH_MAX: Final = 24
+_ASSIGNMENTS_LENGTH_MAX: Final = 80
+
+
+def with_parameters(sql: str, values: Any, rules: LexicalRules) -> str:
+    """Return a statement with its values in place of their marks. The result is for people, and is never run."""
+    if not values or not isinstance(values, list | tuple | dict):
+        return sql
+    pieces = []
+    copied = 0
+    for position, mark in enumerate(one for one in lex(sql, rules) if one.kind == "parameter"):
+        label = mark.text[1:]
+        with contextlib.suppress(LookupError):
+            index = int(label) - 1 if label.isdecimal() else position
+            value = values[label] if isinstance(values, dict) else values[index]
+            is_plain = value is None or isinstance(value, int | float | bytes)
+            pieces += [sql[copied : mark.start], literal(value if is_plain else str(value))]
+            copied = mark.end
+    return "".join([*pieces, sql[copied:]])
+
+
+def command_text(arguments: Sequence[bytes]) -> str:
+    """Return a command with all its arguments."""
+    return " ".join(repr(bytes(one))[2:-1] for one in arguments)
+
+
+def shortened(sql: str) -> str:
+    """Return a statement without quotes, long values and long lists, so that its condition stays visible."""
+    tokens = Tokens(sql, POSTGRESQL)
+    has_one_table = "join" not in tokens.words
+    for place, word in enumerate(tokens.words):
+        space = " " if len(tokens.texts[place]) > len(word) else ""
+        text = tokens.texts[place][-len(word) :]
+        if word[0] == '"':
+            text = "" if has_one_table and tokens[place + 1] == "." else text[1:-1]
+        elif has_one_table and word == "." and tokens[place - 1].startswith('"'):
+            text = ""
+        elif word[-1] == "'" and len(word) > _VALUE_LENGTH_MAX:
+            text = f"{text[: _VALUE_LENGTH_MAX // 2]}…'"
+        tokens.texts[place] = space + text
+    if tokens[0] == "select" and (end := tokens.find(["from"])) < len(tokens):
+        if len(tokens.text(1, end)) > _COLUMNS_LENGTH_MAX:
+            tokens.texts[1:end] = [" …", *[""] * (end - 2)]
+        is_in_join_condition = False
+        for place in range(end, tokens.find(["where", "group", "order", "limit", "for"])):
+            if tokens[place] in ("on", "inner", "left", "right", "full", "join"):
+                is_in_join_condition = tokens[place] == "on"
+            if is_in_join_condition:
+                tokens.texts[place] = " ON …" if tokens[place] == "on" else ""
+    elif tokens[0] in ("update", "insert"):
+        end = tokens.find(["where", "values"])
+        if len(head := tokens.text(0, end)) > _ASSIGNMENTS_LENGTH_MAX and end < len(tokens):
+            return f"{head[:_ASSIGNMENTS_LENGTH_MAX].rpartition(' ')[0]} …{tokens.text(end)}"
+    return tokens.text()
+
+
+class Precautions(NamedTuple):
+    """What a statement does that a cure might suggest."""
+
+    # Whether it computes a column from its old value, and whether its condition has a column that it changes.
+    is_relative: bool = False
+    is_conditional: bool = False
+    is_upsert: bool = False
+    is_sorted: bool = False
+    # How many columns it selects or assigns.
+    column_count: int = 0
+
+    @classmethod
+    def of(cls, sql: str) -> "Precautions":
+        """Read a statement."""
+        tree = Reading.of(sql, (), POSTGRESQL).tree
+        if isinstance(tree, nodes.Query) and isinstance(tree.body, nodes.Select):
+            return cls(is_sorted=bool(tree.order), column_count=len(tree.body.items))
+        if not isinstance(tree, nodes.Change):
+            return cls()
+        assigned = {name for names, _ in tree.assignments for name in names}
+        return cls(
+            is_relative=bool(assigned & _columns_in(tree.assignments)),
+            is_conditional=bool(assigned & _columns_in(tree.where)),
+            is_upsert=bool(tree.conflicts or tree.resolution),
+            column_count=len(assigned),
+        )
+
+
+def _columns_in(tree: object) -> set[str]:
+    return {node.column for node in walk(tree) if isinstance(node, nodes.Reference)}

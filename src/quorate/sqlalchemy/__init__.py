@@ -1,0 +1,1 @@
+"""Jobs and workflows that commit with the sessions of SQLAlchemy."""
