@@ -15,7 +15,7 @@ from itertools import islice
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from quorate.storage import LMDBBase  # type: ignore[import-untyped]  # the path that every version has
+from quorate.storage import LMDBBase  # type: ignore[import-not-found]  # the path that every version has
 
 SAMPLE_COUNT = 10_000
 

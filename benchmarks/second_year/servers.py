@@ -3,8 +3,6 @@
 import abc
 import contextlib
 import os
-import shutil
-import signal
 import subprocess
 import sys
 import time
@@ -19,20 +17,24 @@ from benchmarks.second_year.models import LINE_COUNT
 from benchmarks.second_year.relay import Relay
 from benchmarks.second_year.rows import load
 from benchmarks.second_year.web import Web
-from quorate.lab.processes import program
-from quorate.lab.systems.postgres import debian_places
+from quorate.postgresql import server
+from quorate.postgresql.programs import Programs
 
 _START_TIMEOUT_S = 300
-# PostgreSQL refuses to run as root.
-_UNPRIVILEGED_USER = 65534
+_POSTGRESQL_SETTINGS = """
+listen_addresses = '127.0.0.1'
+unix_socket_directories = ''
+autovacuum = off
+jit = off
+max_parallel_workers_per_gather = 0
+max_parallel_maintenance_workers = 0
+"""
 
 
 class Server(abc.ABC):
     """A server on this machine, with its data in a temporary folder."""
 
     name: str
-    _stop_signal: signal.Signals
-    _process: subprocess.Popen[bytes]
 
     def __init__(self, port: int, scratch: Path) -> None:
         self.port = port
@@ -40,10 +42,10 @@ class Server(abc.ABC):
         self._data = scratch / self.name
 
     @abc.abstractmethod
-    def _launch(self, **how: Any) -> subprocess.Popen[bytes]: ...
+    def _running(self) -> contextlib.AbstractContextManager[None]: ...
 
     @abc.abstractmethod
-    def _is_up(self) -> bool: ...
+    def _pid(self) -> int: ...
 
     @abc.abstractmethod
     def _database(self, port: int) -> dict[str, Any]: ...
@@ -54,7 +56,7 @@ class Server(abc.ABC):
 
     def processor_s(self) -> float:
         """Return the time of all its processes, including those that have ended."""
-        parent = psutil.Process(self._process.pid)
+        parent = psutil.Process(self._pid())
         times = parent.cpu_times()
         total = times.children_user + times.children_system
         for one in (parent, *parent.children(recursive=True)):
@@ -76,22 +78,6 @@ class Server(abc.ABC):
         with self._running():
             yield self
 
-    @contextlib.contextmanager
-    def _running(self) -> Iterator[None]:
-        log_path = self._data.with_suffix(".log")
-        with log_path.open("a") as log:
-            self._process = self._launch(stdout=log, stderr=log, cwd="/")
-        try:
-            deadline = time.monotonic() + _START_TIMEOUT_S
-            while not self._is_up():
-                if time.monotonic() > deadline or self._process.poll() is not None:
-                    raise SystemExit(f"{self.name} did not start: {log_path.read_text()[-500:]}")
-                time.sleep(0.2)
-            yield
-        finally:
-            self._process.send_signal(self._stop_signal)
-            self._process.wait()
-
 
 def _copy(source: Path, target: Path) -> None:
     """Copy a folder with its owners and holes. An interrupted copy does not get the name."""
@@ -105,11 +91,29 @@ class Quorate(Server):
     """One node."""
 
     name = "Quorate"
-    _stop_signal = signal.SIGTERM
 
     def __init__(self, port: int, scratch: Path, url_options: str) -> None:
         super().__init__(port, scratch)
         self._url_options = url_options
+
+    def _pid(self) -> int:
+        return self._process.pid
+
+    @contextlib.contextmanager
+    def _running(self) -> Iterator[None]:
+        log_path = self._data.with_suffix(".log")
+        with log_path.open("a") as log:
+            self._process = self._launch(stdout=log, stderr=log, cwd="/")
+        try:
+            deadline = time.monotonic() + _START_TIMEOUT_S
+            while not self._is_up():
+                if time.monotonic() > deadline or self._process.poll() is not None:
+                    raise SystemExit(f"{self.name} did not start: {log_path.read_text()[-500:]}")
+                time.sleep(0.2)
+            yield
+        finally:
+            self._process.terminate()
+            self._process.wait()
 
     def _launch(self, **how: Any) -> subprocess.Popen[bytes]:
         options = ["--nodes", "1", "--port", str(self.port), "--dir", str(self._data)]
@@ -128,40 +132,27 @@ class PostgreSQL(Server):
     """One server without a standby."""
 
     name = "PostgreSQL"
-    _stop_signal = signal.SIGINT
 
-    def _launch(self, **how: Any) -> subprocess.Popen[bytes]:
-        if os.geteuid() == 0:
-            how["user"] = _UNPRIVILEGED_USER
+    def _pid(self) -> int:
+        assert self._server.pid is not None, "it runs"
+        return self._server.pid
+
+    @contextlib.contextmanager
+    def _running(self) -> Iterator[None]:
+        programs = Programs()
         if not self._data.exists():
             self._data.mkdir()
-            shutil.chown(self._data, how.get("user", os.geteuid()))
+            programs.give(self._data)
             locale = ["--locale=C.UTF-8", "--locale-provider=icu", "--icu-locale=en-US"]
-            options = ["-D", str(self._data), "-U", "shop", "-A", "trust", "--no-sync", *locale]
-            subprocess.run([_program("initdb"), *options], check=True, **how)
-        options = [
-            "-D",
-            str(self._data),
-            "-p",
-            str(self.port),
-            "-h",
-            "127.0.0.1",
-            "-k",
-            "",
-            "--autovacuum=off",
-            "--jit=off",
-        ]
-        serial = ["--max_parallel_workers_per_gather=0", "--max_parallel_maintenance_workers=0"]
-        return subprocess.Popen([_program("postgres"), *options, *serial], **how)
-
-    def _is_up(self) -> bool:
-        command = [_program("pg_isready"), "-q", "-h", "127.0.0.1", "-p", str(self.port), "-U", "shop"]
-        return subprocess.run(command, check=False).returncode == 0
+            programs.create_throwaway(self._data, _POSTGRESQL_SETTINGS, "-U", "shop", *locale)
+        self._server = server.Server(programs, self._data, self._data.with_suffix(".log"))
+        self._server.start("-p", str(self.port))
+        try:
+            self._server.wait_until_ready(_START_TIMEOUT_S)
+            yield
+        finally:
+            self._server.stop()
 
     def _database(self, port: int) -> dict[str, Any]:
         address = {"HOST": "127.0.0.1", "PORT": port}
         return {"ENGINE": "django.db.backends.postgresql", "USER": "shop", "NAME": "postgres", **address}
-
-
-def _program(name: str) -> str:
-    return program(name, package="postgresql", more=debian_places())

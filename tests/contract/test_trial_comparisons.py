@@ -5,9 +5,8 @@ import asyncio
 import pytest
 
 from quorate.lab.cap import Answers, PartitionResult, measure_partition
-from quorate.lab.processes import program
 from quorate.lab.real_locks import SERVERS, measure_lock
-from quorate.lab.systems.postgres import debian_places
+from quorate.postgresql.programs import Programs
 from tests.timing import expect_in_time
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -59,7 +58,7 @@ def test_the_letters_follow_from_the_answers_during_a_partition(name, leader_sid
 
 
 def test_one_postgresql_is_ca_and_other_rows_say_that_they_were_not_measured(quorate_command):
-    program("postgres", package="postgresql", more=debian_places())
+    Programs()
     done = quorate_command("lab", "compare", "cap", "--systems", "postgres-single,mongodb")
     assert done.returncode == 0
     assert "postgres-single CA reads, writes nothing yes mongodb not measured" in " ".join(done.stdout.split())

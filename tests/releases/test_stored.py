@@ -11,8 +11,7 @@ from rich.console import Console
 
 import quorate
 from quorate.kernel import FORMAT
-from quorate.lab.processes import program
-from quorate.lab.systems.postgres import debian_places
+from quorate.postgresql.programs import Programs
 from quorate.runtime import read_formats
 from tests.releases.stored import free_hundred, toml
 from tests.releases.trees import FIFTH, FIRST, FOURTH, HERE, ROOT, SECOND, THIRD, run_python, source_tree
@@ -76,7 +75,7 @@ def test_all_data_of_the_fourth_release_is_read(source, check_count, tmp_path):
 def test_all_data_of_the_fifth_release_is_read(source, check_count, tmp_path):
     """Its cluster has open tickets and half-done runs beside PostgreSQL, which today's workers must finish."""
     if source == "cluster":
-        program("initdb", package="postgresql", more=debian_places())
+        Programs()
     shutil.unpack_archive(HERE / f"stored-{FIFTH}.tar.xz", tmp_path, filter="data")
     directory = tmp_path / f"stored-{FIFTH}"
     output = run_python(ROOT, "-m", "tests.releases.fifth.sources", "verify", directory, source, cwd=ROOT)

@@ -18,8 +18,7 @@ from sqlalchemy import text
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from quorate.kernel.errors import UsageError
-from quorate.lab.processes import program
-from quorate.lab.systems.postgres import debian_places
+from quorate.postgresql.programs import Programs
 from quorate.sim import NotRepeatable, ProgramFailed, Recipe, Setup, campaign, run_trial, settings
 from quorate.sim.postgres.backend import PROTOCOL_3, Backend, message
 from quorate.sim.postgres.installation import Installation
@@ -39,7 +38,7 @@ APPEND = "UPDATE rows SET log = log || $1 WHERE id = $2"
 
 @pytest.fixture(autouse=True)
 def postgresql(monkeypatch):
-    program("initdb", package="postgresql", more=debian_places())
+    Programs()
     monkeypatch.setattr(settings, "reports", None)
     connect, connections = asyncpg.connect, []
 

@@ -4,13 +4,12 @@ import contextlib
 
 import pytest
 
-from quorate.lab.processes import program
-from quorate.lab.systems.postgres import debian_places
+from quorate.postgresql.programs import Programs
 from tests.contract.interleavings.postgres import Postgres
 
 
 @pytest.fixture(scope="module")
 def postgres():
-    program("initdb", package="postgresql", more=debian_places())
+    Programs()
     with contextlib.closing(Postgres()) as server:
         yield server

@@ -6,8 +6,7 @@ import os
 from functools import cache
 from pathlib import Path
 
-from quorate.lab.processes import program
-from quorate.lab.systems.postgres import debian_places
+from quorate.postgresql.programs import Programs
 from quorate.sim.postgres.installation import _PORT, USER, Installation
 
 NUMBERS = itertools.count()
@@ -15,7 +14,6 @@ NUMBERS = itertools.count()
 
 @cache
 def installation():
-    program("initdb", package="postgresql", more=debian_places())
     return Installation()
 
 
@@ -23,7 +21,7 @@ def installation():
 def newer_installation():
     """Return a server for the forms that version 15 lacks, if NEWER_POSTGRESQL has the folder of its programs."""
     programs = os.environ.get("NEWER_POSTGRESQL")
-    return Installation(Path(programs)) if programs else installation()
+    return Installation(Programs(Path(programs))) if programs else installation()
 
 
 @contextlib.contextmanager

@@ -19,7 +19,6 @@ from typing import Any
 import psycopg
 
 from quorate.lab.processes import program
-from quorate.lab.systems.postgres import debian_places
 from tests.releases.fifth.common import TEXT, WAIT_S, error_of, require, wait_until
 from tests.releases.fifth.shop_files import PROJECT, SHOP_TABLES
 from tests.releases.stored import PHASES, QUORATE, Checks, Verifier
@@ -263,7 +262,7 @@ def run_shop(action: Callable[[Shop], object], framework: str, phase: str, root:
 
 
 def postgresql_tool(name: str, *words: object, **options: Any) -> str:
-    path = program(name, package="postgresql", more=debian_places())
+    path = program(name, package="postgresql", more=sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True))
     return subprocess.run(
         [path, *map(str, words)], check=True, stdout=subprocess.PIPE, text=True, cwd="/", **options
     ).stdout

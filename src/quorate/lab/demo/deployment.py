@@ -14,13 +14,14 @@ from pathlib import Path
 from typing import Any, Final
 
 from quorate.kernel import NodeId, errors
-from quorate.lab.demo.postgres import ShopPostgres, find_programs, shop_postgres
+from quorate.lab.demo.postgres import ShopPostgres, shop_postgres
 from quorate.lab.demo.web import request
 from quorate.lab.processes import Children, free_address, supervised
 from quorate.lab.systems import Leadership
 from quorate.lab.systems.process_system import newest_leader
 from quorate.node.process.config_file import load_config
 from quorate.node.process.local_configs import write_local_configs
+from quorate.postgresql.programs import Programs
 
 NODES: Final = (NodeId(1), NodeId(2), NodeId(3))
 NAMES: Final = {NodeId(1): "node-1", NodeId(2): "node-2", NodeId(3): "node-3", NodeId(4): "web", NodeId(5): "workers"}
@@ -134,7 +135,7 @@ def deployed(directory: Path, *, has_bug: bool, keeps_data: bool, on_postgresql:
             raise errors.UsageError(f"the shop in {directory} has its rows in Quorate; omit --postgresql or --serve")
         on_postgresql = has_postgresql
     if on_postgresql:  # before the data of the last demo is removed
-        find_programs()
+        Programs()
     directory.mkdir(parents=True, exist_ok=True)
     if not (directory / _LOCK_FILE).exists() and any(directory.iterdir()):
         raise errors.UsageError(f"{directory} contains files that are not from a demo; choose another --output")

@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from quorate.lab.processes import program
-from quorate.lab.systems.postgres import debian_places
+from quorate.postgresql.programs import installed_directories
 
 
 class Entrant(msgspec.Struct, frozen=True):
@@ -25,7 +25,7 @@ class Entrant(msgspec.Struct, frozen=True):
         """Return the versions of the installed programs; raise NotInstalled if one is missing."""
         versions = []
         for name, *arguments in self.version_commands:
-            command = [program(name, package=name, more=debian_places()), *arguments]
+            command = [program(name, package=name, more=installed_directories()), *arguments]
             output = subprocess.run(command, capture_output=True, text=True, check=False, timeout=120).stdout
             found = re.search(r"(?<!\d)\d+(\.\d+)+", output)
             versions.append(found[0] if found else "unknown version")

@@ -2,9 +2,10 @@
 
 from quorate.base.runtime import free_address
 from quorate.kernel.deprecation import keep_old_names
+from quorate.kernel.missing_programs import NotInstalled
 from quorate.lab.processes.children import Children
 from quorate.lab.processes.clocks import FakeClocks
-from quorate.lab.processes.programs import NotInstalled, client_library, program
+from quorate.lab.processes.programs import client_library, program
 from quorate.lab.processes.proxy import Conditions, Links
 from quorate.lab.processes.sockets import owner_of
 from quorate.lab.processes.supervisor import supervised

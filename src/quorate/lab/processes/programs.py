@@ -8,18 +8,10 @@ from pathlib import Path
 from typing import Any
 
 from quorate.kernel import errors
+from quorate.kernel.missing_programs import NotInstalled
 
 # Debian installs daemons here, which is not on an ordinary user's PATH.
 _ELSEWHERE = ("/usr/sbin", "/usr/local/sbin")
-
-
-class NotInstalled(errors.UsageError):
-    """A program or library that a trial needs is not installed."""
-
-    def __init__(self, what: str, *, package: str) -> None:
-        super().__init__(f"{what}: install the {package} package")
-        # The system package that contains it.
-        self.package = package
 
 
 def program(name: str, *, package: str, more: Sequence[str | Path] = ()) -> str:

@@ -16,9 +16,10 @@ from quorate.kernel import NodeId, errors
 from quorate.lab.processes import Children, Links, client_library, free_address, program, supervised
 from quorate.lab.systems.base import Client, Leadership
 from quorate.lab.systems.etcd import EtcdSystem
-from quorate.lab.systems.postgres import debian_places, remove_shared_memory
 from quorate.lab.systems.postgres_client import PostgresClient
 from quorate.lab.systems.process_system import ASK_TIMEOUT_S, StartedSystem, newest_leader
+from quorate.postgresql.programs import Programs
+from quorate.postgresql.server import remove_shared_memory
 
 _CLUSTER = {
     # The defaults (30, 10, 10 s) are longer than the faults of a trial. Patroni 3.2 and newer raise ttl to 20.
@@ -65,7 +66,7 @@ class PatroniSystem(StartedSystem):
     async def setup(self, directory: Path, nodes: Sequence[NodeId], links: Links) -> None:
         """Write a configuration per node. Replication, Patroni's API and etcd all pass through proxies."""
         self._program = program("patroni", package="patroni")
-        programs = Path(program("pg_controldata", package="postgresql", more=debian_places())).parent
+        programs = Programs().directory
         self._use_directory(directory, user="postgres")
         (directory / "etcd").mkdir()
         await self._etcd.setup(directory / "etcd", nodes, links)

@@ -11,29 +11,27 @@ Source: PostgreSQL 15 documentation, §27.2.5 to 27.2.8 (streaming, synchronous 
 
 import asyncio
 import contextlib
-import ctypes
 import functools
 import os
 import shlex
 import shutil
-import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
 import msgspec
 
 from quorate.kernel import NodeId, errors
-from quorate.lab.processes import Children, Links, free_address, program
+from quorate.lab.processes import Children, Links, free_address
 from quorate.lab.systems.base import SIGNALS, Client, Leadership
 from quorate.lab.systems.postgres_client import PostgresClient
 from quorate.lab.systems.process_system import ASK_TIMEOUT_S, PrimarySystem
+from quorate.postgresql.programs import Programs
+from quorate.postgresql.server import remove_shared_memory
 
-_MAKE_TIMEOUT_S = 60.0
 # A node whose log has diverged is copied again after this many polls. A standby that does not receive data gets more
 # time: the primary may have removed the log that it needs, but a network fault is more likely.
 _DIVERGED_AFTER_COUNT = 5
 _STUCK_AFTER_COUNT = 30
-_IPC_RMID = 0
 _FENCE_WAIT_S = 0.05
 _FENCE_WAIT_COUNT = 40
 
@@ -91,17 +89,18 @@ class PostgresSystem(PrimarySystem):
         # PostgreSQL refuses to run as root.
         self._user = "postgres" if os.geteuid() == 0 else None
         self._children = Children(with_families=True, user=self._user)
-        self._programs: dict[str, str] = {}
         # Log position of the last promotion, and the nodes that were not fenced at that time. Their logs may have
         # diverged.
         self._fork_bytes = 0
         self._unfenced: set[NodeId] = set()
         self._stray_poll_counts: dict[NodeId, int] = {}
 
+    @functools.cached_property
+    def _programs(self) -> Programs:
+        return Programs()
+
     async def setup(self, directory: Path, nodes: Sequence[NodeId], links: Links) -> None:
         """Create one database and copy it to every node; open a route between every pair of nodes."""
-        for name in ("postgres", "initdb", "pg_basebackup"):
-            self._programs[name] = program(name, package="postgresql", more=debian_places())
         self._use_directory(directory, user="postgres")
         for node in nodes:
             self._addresses[node] = free_address()
@@ -110,13 +109,12 @@ class PostgresSystem(PrimarySystem):
             )
         await self._route_all(nodes, links)
         first = self._home(nodes[0])
-        await self._make(first)
+        await asyncio.to_thread(self._make, first)
         for node in nodes[1:]:
             await asyncio.to_thread(shutil.copytree, first, self._home(node))
         for node in nodes:
             self._configure(node)
-        if self._user is not None:
-            await self._run("chown", "-R", self._user, *(str(self._home(node)) for node in nodes), as_root=True)
+        await asyncio.to_thread(self._programs.give, *map(self._home, nodes))
 
     async def start(self, node: NodeId) -> None:
         """Start or resume a node. A former primary returns as a new copy of the current one."""
@@ -128,7 +126,7 @@ class PostgresSystem(PrimarySystem):
         else:
             if node != self._primary:
                 self._follow(node)
-            self._children.start(node, [self._programs["postgres"], "-D", str(home)], log=self._log(node))
+            self._children.start(node, [self._programs.path("postgres"), "-D", str(home)], log=self._log(node))
 
     async def leader(self) -> Leadership:
         """Poll every node; promote a standby if a majority has lost the primary; repair nodes that do not follow it."""
@@ -227,7 +225,7 @@ class PostgresSystem(PrimarySystem):
         home, route = self._home(node), self._routes[node, self._primary]
         source = f"host={route.host} port={route.port} user=postgres dbname=postgres connect_timeout=2"
         copy = [
-            *(self._programs["pg_basebackup"], "-D", str(home), "-d", source),
+            *(self._programs.path("pg_basebackup"), "-D", str(home), "-d", source),
             *("-X", "stream", "-c", "fast", "--no-sync"),
         ]
         settings = self._node_settings(node)
@@ -235,7 +233,7 @@ class PostgresSystem(PrimarySystem):
             f"until rm -rf {shlex.quote(str(home))}; {shlex.join(copy)}; do sleep 0.2; done; "
             f"touch {shlex.quote(str(home / 'standby.signal'))}; "
             f"printf %s {shlex.quote(settings)} >> {shlex.quote(str(home / 'postgresql.auto.conf'))}; "
-            f"exec {shlex.join([self._programs['postgres'], '-D', str(home)])}"
+            f"exec {shlex.join([self._programs.path('postgres'), '-D', str(home)])}"
         )
         self._children.start(node, ["sh", "-c", script], log=self._log(node))
 
@@ -253,14 +251,11 @@ class PostgresSystem(PrimarySystem):
         """Number of standbys that must have a commit. Together with the primary they are a majority."""
         return len(self._addresses) // 2
 
-    async def _make(self, home: Path) -> None:
+    def _make(self, home: Path) -> None:
         """Create the first database with its table."""
-        await self._run(self._programs["initdb"], "-D", str(home), "-A", "trust", "-U", "postgres", "-E", "UTF8",
-                        "--locale=C", "--no-sync", "--no-instructions")  # fmt: skip
-        with (home / "postgresql.conf").open("a", encoding="utf-8") as file:
-            file.write(_SETTINGS)
+        self._programs.create_throwaway(home, _SETTINGS)
         table = b"CREATE TABLE kv (k text PRIMARY KEY, v bigint NOT NULL);\n"
-        await self._run(self._programs["postgres"], "--single", "-D", str(home), "postgres", given=table)
+        self._programs.run("postgres", "--single", "-D", home, "postgres", given=table)
 
     def _configure(self, node: NodeId) -> None:
         home = self._home(node)
@@ -289,46 +284,6 @@ class PostgresSystem(PrimarySystem):
             "connect_timeout=2 sslmode=disable gssencmode=disable"
         )
 
-    async def _run(self, *command: str, given: bytes = b"", as_root: bool = False) -> None:
-        def run() -> subprocess.CompletedProcess[bytes]:
-            return subprocess.run(
-                command,
-                input=given,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT,
-                cwd=self._directory,
-                user=None if as_root else self._user,
-                timeout=_MAKE_TIMEOUT_S,
-                check=False,
-            )
-
-        try:
-            done = await asyncio.to_thread(run)
-        except subprocess.TimeoutExpired as cause:
-            raise errors.UsageError(f"{command[0]} took more than {_MAKE_TIMEOUT_S:.0f} s") from cause
-        if done.returncode:
-            last = done.stdout.decode("utf-8", "replace").strip().splitlines()[-1:]
-            raise errors.UsageError(f"{Path(command[0]).name} failed: {''.join(last)}")
-
 
 async def _state(client: PostgresClient) -> _State:
     return _State(*(await client.query(_STATE))[0])
-
-
-def remove_shared_memory(home: Path) -> None:
-    """Remove the System V shared memory segment of a killed server.
-
-    Every server has one, to detect a second server on the same data. After a crash it remains until the server starts
-    again in the same directory.
-    Source: postmaster.pid, whose seventh line contains the segment's key and number.
-    """
-    try:
-        number = int((home / "postmaster.pid").read_text(encoding="utf-8").splitlines()[6].split()[1])
-    except (OSError, IndexError, ValueError):
-        return  # the server was shut down cleanly or never ran
-    ctypes.CDLL(None).shmctl(number, _IPC_RMID, None)
-
-
-def debian_places() -> list[Path]:
-    """Return Debian's program directories for each version, newest first."""
-    return sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)

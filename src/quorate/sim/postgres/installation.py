@@ -5,17 +5,16 @@ import atexit
 import contextlib
 import inspect
 import os
-import pwd
 import shutil
-import subprocess
 import tempfile
-import time
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any, Final, TypeAlias
+from typing import Final, TypeAlias
 
 from quorate.kernel.errors import UsageError
+from quorate.postgresql.programs import Programs
+from quorate.postgresql.server import Server
 from quorate.sim.failures import SimulationError
 from quorate.sim.postgres import substitutes
 from quorate.sim.postgres.backend import ANSWER_TIMEOUT_S, Backend
@@ -27,8 +26,6 @@ USER: Final = "postgres"
 DATABASE: Final = "simulated"
 _ORIGIN: Final = "origin"
 _PORT: Final = 5432
-# The user and group without rights that Linux distributions have.
-_UNPRIVILEGED_ID: Final = 65_534
 
 # Only this user can reach the server. Nothing runs in the background or in parallel, and no real timer fires.
 _SETTINGS: Final = """
@@ -49,8 +46,6 @@ timezone = UTC
 log_min_messages = fatal
 quorate.draws = 0
 """ + "".join(f"quorate.{name} = 0\n" for name in substitutes.TIMEOUTS)
-# The input ends when this process ends, even if it is killed.
-_SUPERVISOR: Final = '"$1" -D "$2/data" -k "$2" -p "$3" & read -r _; kill -QUIT $!; wait; rm -rf "$2"'
 # All that a program can change outside its database.
 _SHARED: Final = """SELECT datname::text FROM pg_database UNION ALL SELECT one::text FROM pg_authid one
 UNION ALL SELECT one::text FROM pg_auth_members one UNION ALL SELECT one::text FROM pg_db_role_setting one
@@ -79,88 +74,31 @@ def borrow(schema: Schema) -> "Installation":
         installation.stop()
 
 
-def _programs() -> Path:
-    """Return the directory of the server's programs: from the PATH, or Debian's newest."""
-    versions = sorted(Path("/usr/lib/postgresql").glob("[0-9]*/bin/initdb"), key=lambda path: float(path.parts[-3]))
-    found = shutil.which("initdb") or (versions[-1] if versions else None)
-    if found is None:
-        raise UsageError("world.postgres() needs initdb, which is not on the PATH: install the postgresql package")
-    return Path(found).resolve().parent
-
-
-def _account() -> dict[str, Any]:
-    """Return the arguments that start a program as another user, if this one is root, which PostgreSQL refuses."""
-    if os.geteuid() != 0:
-        return {}
-    try:
-        entry = pwd.getpwnam("postgres")
-    except KeyError:
-        return {"user": _UNPRIVILEGED_ID, "group": _UNPRIVILEGED_ID, "extra_groups": []}
-    return {"user": entry.pw_uid, "group": entry.pw_gid, "extra_groups": []}
-
-
 class Installation:
     """One real server in a temporary directory."""
 
-    def __init__(self, programs: Path | None = None) -> None:
-        self._programs, account = programs or _programs(), _account()
+    def __init__(self, programs: Programs | None = None) -> None:
+        self._programs = programs or Programs()
         self.schema: Schema | None = None
         self._cleanup = contextlib.ExitStack()
         self._owner = os.getpid()
         self._directory = Path(tempfile.mkdtemp(prefix="quorate-postgres-"))
         self._cleanup.callback(shutil.rmtree, self._directory, ignore_errors=True)
         atexit.register(self.stop)
-        if account:
-            os.chown(self._directory, account["user"], account["group"])
+        self._programs.give(self._directory)
         data = self._directory / "data"
-        self._run(
-            "initdb", "-D", str(data), "-A", "trust", "-U", USER, "-E", "UTF8", "--locale=C", "--no-sync", **account
-        )
-        with (data / "postgresql.conf").open("a", encoding="utf-8") as file:
-            file.write(_SETTINGS)
+        self._programs.create_throwaway(data, _SETTINGS)
         self._state = os.open(data / substitutes.STATE_FILE, os.O_WRONLY | os.O_CREAT)
         self._cleanup.callback(os.close, self._state)
         os.fchmod(self._state, 0o644)
-        self.control = self._start(account)
+        server = Server(self._programs, data, self._directory / "log", scratch=self._directory)
+        server.start("-k", self._directory, "-p", str(_PORT))
+        self._cleanup.callback(server.stop, is_immediate=True)
+        server.wait_until_ready(ANSWER_TIMEOUT_S)
+        self.control = self._login("postgres")
+        self._cleanup.callback(self.control.close)
         self._query_in("template1", substitutes.INSTALL)
         self._bare = self._shared = self.control.query(_SHARED)
-
-    def _run(self, name: str, *arguments: str, **options: Any) -> None:
-        done = subprocess.run(
-            [self._programs / name, *arguments], env=self._environment(), capture_output=True, check=False,
-            **{"cwd": self._directory, **options},
-        )  # fmt: skip
-        if done.returncode:
-            raise UsageError(f"{name} of PostgreSQL failed: {done.stderr.decode(errors='replace').strip()}")
-
-    @staticmethod
-    def _environment() -> dict[str, str]:
-        """Return the environment without the settings for the user's own servers."""
-        return {name: value for name, value in os.environ.items() if not name.startswith("PG")} | {"LC_ALL": "C"}
-
-    def _start(self, account: dict[str, Any]) -> Backend:
-        log = self._directory / "log"
-        with log.open("wb") as output:
-            process = subprocess.Popen(
-                ["/bin/sh", "-c", _SUPERVISOR, "sh", self._programs / "postgres", self._directory, str(_PORT)],
-                stdin=subprocess.PIPE, stdout=output, stderr=output, cwd="/", env=self._environment(),
-                start_new_session=True, **account,
-            )  # fmt: skip
-        self._cleanup.callback(process.communicate, b"\n")
-        deadline = time.monotonic() + ANSWER_TIMEOUT_S
-        while True:
-            try:
-                control = self._login("postgres")
-            except (OSError, SimulationError) as error:
-                reasons = [
-                    line for line in log.read_text(errors="replace").splitlines() if "is starting up" not in line
-                ]
-                if any("FATAL" in line for line in reasons) or time.monotonic() > deadline:
-                    raise UsageError(f"PostgreSQL did not start: {' '.join(reasons) or error}") from error
-                time.sleep(0.01)
-            else:
-                self._cleanup.callback(control.close)
-                return control
 
     def connect(self, parameters: dict[bytes, bytes]) -> Backend:
         """Return a new connection whose login has been queued."""
@@ -202,9 +140,10 @@ class Installation:
             with ThreadPoolExecutor(1) as pool:
                 pool.submit(_call, schema, url).result()
         elif isinstance(schema, str):
-            self._run("psql", "-Xq", "-v", "ON_ERROR_STOP=1", url, input=substitutes.rewritten(schema.encode()))
+            script = substitutes.rewritten(schema.encode())
+            self._programs.run("psql", "-Xq", "-v", "ON_ERROR_STOP=1", url, given=script, as_caller=True)
         else:
-            self._run("psql", "-Xq", "-v", "ON_ERROR_STOP=1", "-f", os.fspath(schema), url)
+            self._programs.run("psql", "-Xq", "-v", "ON_ERROR_STOP=1", "-f", os.fspath(schema), url, as_caller=True)
         self.control.query(f"SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE datname = '{_ORIGIN}'")
         definitions = [row[0].encode() for row in self._query_in(_ORIGIN, substitutes.DEFINITIONS)]
         changed = [new.decode() for old in definitions if (new := substitutes.rewritten(old)) != old]

@@ -94,7 +94,8 @@ class Rig:
     def _start_pgbouncer(self):
         host = self.postgres.host
         (host / "pool.ini").write_text(PGBOUNCER.format(host=host))
-        children = self.stack.enter_context(contextlib.closing(Children(user=self.postgres.user)))
+        account = self.postgres.programs.account
+        children = self.stack.enter_context(contextlib.closing(Children(user=account and account.name)))
         command = [program("pgbouncer", package="pgbouncer"), "pool.ini"]
         children.start(1, command, log=self.directory / "pgbouncer.log", directory=host)
         wait_until((host / ".s.PGSQL.6432").exists)

@@ -110,7 +110,7 @@ def replace_primary(rig, copy):
 def failover(rig):
     """Lose the commits of a block, by promoting a standby that has not received them."""
     standby = rig.new_postgres("standby")
-    standby.run_tool("pg_basebackup", "-d", rig.address(), "-D", standby.data, "-c", "fast", "-N", "-R")
+    standby.programs.run("pg_basebackup", "-d", rig.address(), "-D", standby.data, "-c", "fast", "-N", "-R")
     standby.start("--fsync=off")
     wait_until(lambda: rig.sql("SELECT 1 FROM pg_stat_replication WHERE state = 'streaming'", user="postgres"))
     standby.kill()
@@ -126,7 +126,7 @@ def failover(rig):
 def restore(rig):
     """Lose the commits of a block, by a recovery to the point before it."""
     backup = rig.new_postgres("backup")
-    backup.run_tool("pg_basebackup", "-d", rig.address(), "-D", backup.data, "-c", "fast", "-N")
+    backup.programs.run("pg_basebackup", "-d", rig.address(), "-D", backup.data, "-c", "fast", "-N")
     rig.sql("SELECT pg_create_restore_point('before')", user="postgres")
     yield
     former = replace_primary(rig, backup)
