@@ -79,6 +79,16 @@ def _new_path(name: str) -> str | None:
     return f"quorate.{MOVED[old]}{path[len(old) :]}" if old else None
 
 
+def keep_stored_names(*classes: type) -> None:
+    """Give classes of `base` the module names of 0.4.0, which mixed versions exchange.
+
+    Pickles, typed values and the errors of Django's tasks store a class as its module and name. An earlier release
+    could not find the new path, while this one finds both.
+    """
+    for moved_class in classes:
+        moved_class.__module__ = moved_class.__module__.replace("quorate.base.", "quorate.", 1)
+
+
 class OldPaths:
     """A finder and loader. It must be asked first, or a module of a moved package would be loaded a second time."""
 

@@ -11,8 +11,11 @@ import pytest
 from quorate.common.commands import Command
 from quorate.common.reply import ReplyError
 
-from quorate.kernel.old_names import MOVED_NAMES
+import quorate.sql
+from quorate.env import Address
+from quorate.kernel.old_names import MOVED_NAMES, OLD_NAMES
 from quorate.moved import MOVED
+from tests.releases.trees import FIFTH, ROOT, run_python, source_tree
 
 pytestmark = pytest.mark.filterwarnings("error")
 
@@ -56,3 +59,39 @@ def test_a_supervisor_from_before_an_upgrade_can_start_a_worker(tmp_path):
 
     assert report["is_ready"], report
     assert process.returncode == 0
+
+
+def test_the_values_and_errors_of_the_api_are_stored_under_names_that_the_last_release_finds():
+    modules = [importlib.import_module(f"quorate{name}") for name in ("", ".client", ".services", ".sql", ".sync")]
+    exported = [
+        getattr(module, name)
+        for module in modules
+        for name in set(module.__all__) - set(OLD_NAMES.get(module.__name__, ()))
+    ]
+    classes = [one for one in [*exported, Address, ReplyError] if isinstance(one, type)]
+
+    assert [one for one in classes if one.__module__.startswith(("quorate.base.", "quorate.node."))] == []
+
+
+@pytest.mark.slow
+@pytest.mark.real
+def test_the_last_release_loads_what_this_one_pickles():
+    values = [Address("db1", 6380), quorate.sql.Deadlock("two transactions"), ReplyError("ERR", "no")]
+    program = "import pickle, sys; print(pickle.load(sys.stdin.buffer))"
+
+    assert run_python(source_tree(FIFTH), "-c", program, input=pickle.dumps(values)).decode() == f"{values}\n"
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "import quorate; quorate.runtime.server_context",
+        "from quorate.store import limits, leaderless; from quorate.store.reply import OK",
+        "import quorate.doors.resp.parser; quorate.doors.resp.parser.RequestParser",
+        "from quorate import backups, env; from quorate.lab import prove; prove.race",
+    ],
+)
+@pytest.mark.slow
+@pytest.mark.real
+def test_each_way_to_write_an_old_path_works_in_a_new_process(statement):
+    assert run_python(ROOT, "-c", f"{statement}; print('found')") == b"found\n"

@@ -38,6 +38,7 @@ from quorate.base.common.range_messages import (
 from quorate.base.common.range_values import TERM_BYTES_MAX, encode_ordered, term_of
 from quorate.kernel import Codec
 from quorate.kernel.errors import TooLarge, UsageError
+from quorate.moved import keep_stored_names
 
 Term: TypeAlias = str | float | enum.Enum | UUID | date | None
 
@@ -151,3 +152,6 @@ class Indexer:
                 "nothing was written. Split it"
             )
         return Commit(commit.id, old.at, compared, writes, commit.owner, catalog.version)
+
+
+keep_stored_names(Catalog, Indexer)

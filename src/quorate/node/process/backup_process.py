@@ -28,6 +28,8 @@ from quorate.node.server import BackupDuty, Backups, Node, backup_relay
 from quorate.node.store import NodeInfo
 
 log = logging.getLogger("quorate.backups")
+# The path that every release has: after a downgrade, a running node starts its children from the earlier files.
+_PACKAGE = "quorate.backups"
 
 _SILENCE_S_MAX: Final = 300
 _CHECK_INTERVAL: Final = seconds(5)
@@ -93,7 +95,7 @@ class _Readiness:
         if self._probed != (settings, own_key) or time.monotonic() >= self._due_at:
             try:
                 self._result = subprocess.run(
-                    [sys.executable, "-P", "-m", "quorate.backups.probe", settings.repository, str(self._node)],
+                    [sys.executable, "-P", "-m", f"{_PACKAGE}.probe", settings.repository, str(self._node)],
                     env=_environment(settings),
                     stdin=subprocess.DEVNULL,
                     capture_output=True,
@@ -175,7 +177,7 @@ async def _run_child(node: Node, duty: BackupDuty, settings: Backups) -> None:
     with closing(writer):
         with other:
             child = await asyncio.create_subprocess_exec(
-                *(sys.executable, "-P", "-m", "quorate.backups.keeper"),
+                *(sys.executable, "-P", "-m", f"{_PACKAGE}.keeper"),
                 stdin=other.fileno(),
                 env=_environment(settings),
                 start_new_session=True,
