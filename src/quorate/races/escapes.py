@@ -12,7 +12,8 @@ from typing import Any
 
 from quorate.races.native_clients import watch_native_clients
 from quorate.races.points import Points, has_django
-from quorate.sim import World, _running_incarnation
+from quorate.sim import World
+from quorate.sim.running import running_incarnation
 
 
 def _effect(points: Points, what: str, is_safe: Callable[..., bool] = lambda *_: False) -> Callable[..., Any]:
@@ -91,7 +92,7 @@ def refuse_shared_objects(points: Points) -> None:
     owners: dict[int, tuple[object, object]] = {}
 
     def is_own(one: object, *_: object) -> bool:
-        return owners.setdefault(id(one), (one, _running_incarnation()))[1] is _running_incarnation()
+        return owners.setdefault(id(one), (one, running_incarnation()))[1] is running_incarnation()
 
     hook = points.escaping("shares a model or a session with another process; load or open it in the request", is_own)
     if has_django():

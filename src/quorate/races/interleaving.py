@@ -33,7 +33,9 @@ from quorate.races.source import describe
 from quorate.races.stage import Stage
 from quorate.races.templates import Spans
 from quorate.services import Worker, attempts
-from quorate.sim import Host, Incarnation, _is_own_code, _running_incarnation
+from quorate.sim import Host, Incarnation
+from quorate.sim.own_code import is_own_code
+from quorate.sim.running import running_incarnation
 
 T = TypeVar("T")
 
@@ -148,7 +150,7 @@ class Interleaving:
 
     def is_watching(self) -> bool:
         """See `Watcher`."""
-        return (process := _running_incarnation()) is not None and process.host in self._hosts
+        return (process := running_incarnation()) is not None and process.host in self._hosts
 
     def on_escape(self, what: str) -> None:
         """See `Watcher`."""
@@ -188,7 +190,7 @@ class Interleaving:
             self._change_count += 1
 
     def _new_actor(self, name: str = "") -> _Actor:
-        host: Any = getattr(_running_incarnation(), "host", None)
+        host: Any = getattr(running_incarnation(), "host", None)
         if not name:
             unit = next((one.unit for one in reversed(self._actors) if one.host is host), "t0")
             name = f"{unit}.{1 + sum(one.unit == unit for one in self._actors)}"
@@ -431,7 +433,7 @@ class Interleaving:
         for thread, actor in self._by_thread.items():
             top = sys._current_frames().get(thread.ident or 0) if actor.state == "running" else None
             for (frame, _), (caller, line) in pairwise(traceback.walk_stack(top) if top else ()):
-                if frame.f_code.co_qualname.startswith("_acquire_of") and _is_own_code(
+                if frame.f_code.co_qualname.startswith("_acquire_of") and is_own_code(
                     path := caller.f_code.co_filename
                 ):
                     self.on_escape(

@@ -5,7 +5,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from quorate.races.patching import when_imported
-from quorate.sim import _replace_method
+from quorate.sim.foreign.hosted import replace_method
 
 _GRPC_KINDS: Final = ("UnaryUnary", "UnaryStream", "StreamUnary", "StreamStream", "SingleThreadedUnaryStream")
 # Module → class → the methods that send. Not every version has all of them.
@@ -49,4 +49,4 @@ def _precede(owner: type, name: str, announce: Callable[[], None]) -> None:
         setattr(owner, name, wrapper)
     except TypeError:
         # A class of C is immutable. A subclass in its place would miss the handles that exist already.
-        _replace_method(owner, name, wrapper, undo=[])
+        replace_method(owner, name, wrapper, undo=[])

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from quorate.sim import _running_incarnation
+from quorate.sim.running import running_incarnation
 
 
 def intercept(owner: Any, name: str, hook: Callable[..., Any]) -> None:
@@ -16,7 +16,7 @@ def intercept(owner: Any, name: str, hook: Callable[..., Any]) -> None:
 
     @functools.wraps(real)
     def wrapper(*args: Any, **options: Any) -> Any:
-        if _running_incarnation() is None:
+        if running_incarnation() is None:
             return real(*args, **options)
         return hook(real, *args, **options)
 

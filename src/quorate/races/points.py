@@ -23,7 +23,8 @@ from quorate.node.store import Command, named_keys
 from quorate.races.orders import Access
 from quorate.races.statement_texts import command_text, with_parameters
 from quorate.races.statements import Reading, Tables
-from quorate.sim import _is_own_code, _running_incarnation
+from quorate.sim.own_code import is_own_code
+from quorate.sim.running import running_incarnation
 from quorate.sql import Database, dbapi
 
 T = TypeVar("T")
@@ -121,7 +122,7 @@ def own_place() -> str:
     for frame, line in traceback.walk_stack(sys._getframe()):
         if frame.f_globals.get("__name__") == "quorate.sim.scheduler":  # below it is the test that began the proof
             break
-        if _is_own_code(path := frame.f_code.co_filename):
+        if is_own_code(path := frame.f_code.co_filename):
             return _place(path, line)
     return ""
 
@@ -131,7 +132,7 @@ def _package_place() -> str:
     for frame, line in traceback.walk_stack(sys._getframe()):
         module = frame.f_globals.get("__name__", "")
         path = frame.f_code.co_filename
-        if module == "quorate.sim.scheduler" or _is_own_code(path):
+        if module == "quorate.sim.scheduler" or is_own_code(path):
             break
         if (
             module
@@ -145,11 +146,11 @@ def _package_place() -> str:
 
 def _awaiting_place() -> str:
     """Return the line at which a coroutine waits, for the statement that a library runs for it in another thread."""
-    place, process = "", _running_incarnation()
+    place, process = "", running_incarnation()
     for task in [task for loop in (process.loops if process else ()) for task in asyncio.all_tasks(loop)]:
         waiting: Any = task.get_coro()
         while frame := getattr(waiting, "cr_frame", None):
-            place = _place(path, frame.f_lineno) if _is_own_code(path := frame.f_code.co_filename) else place
+            place = _place(path, frame.f_lineno) if is_own_code(path := frame.f_code.co_filename) else place
             waiting = waiting.cr_await
     return place
 
@@ -260,7 +261,7 @@ class Points(contextlib.ExitStack):
         self.visit(point, bool)
 
     def _check_own(self, loop: Any) -> None:
-        if getattr(loop._loop, "incarnation", None) is not _running_incarnation():
+        if getattr(loop._loop, "incarnation", None) is not running_incarnation():
             raise self.escape(_FOREIGN)
 
     def _execute(self, call: Callable[[], T], cursor: Any, text: str, values: object = (), *_: object) -> T:

@@ -41,7 +41,8 @@ from quorate.races.real.servers import RealServers
 from quorate.races.source import Scenario, describe, run_setup
 from quorate.races.statements import Tables
 from quorate.races.templates import ID_SHIFT
-from quorate.sim import DiskPolicy, Host, LinkPolicy, SimulationError, TCPPolicy, World, _running_incarnation, patched
+from quorate.sim import DiskPolicy, Host, LinkPolicy, SimulationError, TCPPolicy, World, patched
+from quorate.sim.running import running_incarnation
 from quorate.sql.typed.sequences import TABLE as SEQUENCES
 from quorate.workers.app import App
 from quorate.workers.connection import Connection
@@ -98,7 +99,7 @@ class Stage:
 
     def _take_over_clients(self) -> None:
         def redirect(place: str) -> str:
-            if _running_incarnation() is None:
+            if running_incarnation() is None:
                 raise UsageError("a proof cannot connect outside of its processes")
             self._need(self._fixtures.clients_at(place))
             return URL

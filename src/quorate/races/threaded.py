@@ -14,7 +14,7 @@ from quorate.races.outside import StandIn, Tap
 from quorate.races.points import Point, Points, current_point, own_place
 from quorate.races.source import PROBE, Scenario, owner_of
 from quorate.races.trial import URL, Process, Trial
-from quorate.sim import _running_incarnation
+from quorate.sim.running import running_incarnation
 from quorate.workers.app import App
 from quorate.workers.connection import Connection
 
@@ -29,7 +29,7 @@ class Threaded:
         self._points = points
         points.watcher = self
         refuse_escapes(points)
-        points.replace(hooks, "redirect", lambda _: URL if _running_incarnation() else "")
+        points.replace(hooks, "redirect", lambda _: URL if running_incarnation() else "")
         points.wrap(Connection, "blocking", lambda *_: self._process().sync)
         points.wrap(App, "_declare", _declare)
         points.wrap(RemoteExecutor, "write", self._write)
@@ -40,7 +40,7 @@ class Threaded:
 
     def _process(self) -> Process:
         assert self.trial is not None, "a process runs"
-        return next(one for one in self.trial.processes if one.incarnation is _running_incarnation())
+        return next(one for one in self.trial.processes if one.incarnation is running_incarnation())
 
     def _write(self, call: Callable[[], T], executor: object, *_: object) -> T:
         if not isinstance(executor, Tap) and current_point() is None and own_place():
@@ -49,7 +49,7 @@ class Threaded:
 
     def is_watching(self) -> bool:
         """See `Watcher`."""
-        running = _running_incarnation()
+        running = running_incarnation()
         return self.trial is not None and any(one.incarnation is running for one in self.trial.processes)
 
     def on_escape(self, what: str) -> None:

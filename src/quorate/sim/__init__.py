@@ -48,18 +48,15 @@ from quorate.sim.faults import (
     kind_of,
 )
 from quorate.sim.foreign import patched, serial_hashes
-from quorate.sim.foreign.hosted import replace_method
 from quorate.sim.graveyard import bury, burying
 from quorate.sim.host import Host, Incarnation
 from quorate.sim.links import LinkPolicy, Links, TCPPolicy
 from quorate.sim.loop import SimLoop
 from quorate.sim.nemesis import Aim, Atlas, Nemesis, Target
 from quorate.sim.observer import Observer
-from quorate.sim.own_code import is_own_code
 from quorate.sim.partitions import SHAPES, Partitions, shape
 from quorate.sim.phases import NoProgress, choose_quorum, demand_progress
 from quorate.sim.repeats import NotRepeatable
-from quorate.sim.running import outside, running_incarnation
 from quorate.sim.scheduler import Scheduler
 from quorate.sim.shrink import RunPlan, minimal, shrink
 from quorate.sim.sights import Sight
@@ -147,10 +144,5 @@ __all__ = [
     "shrink_trial",
     "simulate",
 ]
-
-# For proofs.
-_outside = outside
-_replace_method = replace_method
-_is_own_code, _running_incarnation = is_own_code, running_incarnation
 
 keep_old_names(__name__)

@@ -23,7 +23,7 @@ from quorate.races.real.kept_keys import Usage
 from quorate.races.real.kept_rows import PATIENCE_S
 from quorate.races.real.links import Links, is_ready
 from quorate.races.statement_texts import command_text
-from quorate.sim import _outside, _running_incarnation
+from quorate.sim.running import outside, running_incarnation
 
 _Command: TypeAlias = list[bytes]
 
@@ -118,7 +118,7 @@ class RedisCommands:
     def _send_part(self, real: Any, connection: Any, keeper: Keeper, commands: list[_Command]) -> None:
         def send() -> None:
             """Return when the server has begun to answer. Earlier replies of a pipeline are still unread."""
-            with _outside():
+            with outside():
                 unread_bytes = _unread_bytes(connection._sock)
                 pieces = connection.pack_commands(commands)
                 real(connection, pieces, check_health=False)
@@ -147,7 +147,7 @@ class RedisCommands:
                 elif verb == b"PUBLISH":
                     self.published.append(arguments)
             watched = {key for one in self._sessions.values() for key in one.watched}
-            self._owners.update(dict.fromkeys(keeper.end_command(watched), _running_incarnation()))
+            self._owners.update(dict.fromkeys(keeper.end_command(watched), running_incarnation()))
 
         if any(command[0] in _BLOCKING for command, _ in effective):
             self._poll(keeper, effective, run)
@@ -224,7 +224,7 @@ class RedisCommands:
 
     def age(self, span_s: float) -> None:
         """Make the keys older. Spare those that another running process has set, which may be its locks."""
-        spared = {key for key, owner in self._owners.items() if owner is not _running_incarnation()}
+        spared = {key for key, owner in self._owners.items() if owner is not running_incarnation()}
         for keeper in self._keepers.values() if span_s else ():
             if ended := keeper.age(math.ceil(span_s * 1000), spared):
                 point = _point_of([([b"time runs out for"], Usage(ended, is_write=True, is_wide=False))])
@@ -236,7 +236,7 @@ class RedisCommands:
 
 
 def _really(real: Any, *args: object, **options: object) -> Any:
-    with _outside():
+    with outside():
         return real(*args, **options)
 
 

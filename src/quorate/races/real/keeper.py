@@ -20,7 +20,7 @@ from quorate.kernel.errors import UsageError
 from quorate.operating_system import prepare_forked_child
 from quorate.races.forks import NoVerdict
 from quorate.races.source import describe
-from quorate.sim import _outside
+from quorate.sim.running import outside
 
 # How soon the keeper notices that the test was killed.
 _WATCH_S: Final = 0.1
@@ -52,7 +52,7 @@ class Keeper:
         """Return a method of the kept object."""
 
         def call(*args: object, **options: object) -> Any:
-            with _outside():
+            with outside():
                 self._calls.send(operator.methodcaller(method, *args, **options))
                 return _answer(self._calls)
 

@@ -20,7 +20,7 @@ from quorate.races.real.keeper import Keeper
 from quorate.races.real.kept_rows import PATIENCE_S, Schema
 from quorate.races.real.ticket_offers import TicketOffers
 from quorate.races.statements import ALL_TABLES, Reading
-from quorate.sim import _outside, _running_incarnation
+from quorate.sim.running import outside, running_incarnation
 
 T = TypeVar("T")
 
@@ -79,7 +79,7 @@ class Link:
 
 def is_ready(descriptor: int, events: int, timeout_ms: int | None) -> bool:
     """Wait for a real socket."""
-    with _outside():
+    with outside():
         poll = select.poll()
         poll.register(descriptor, events)
         return bool(poll.poll(timeout_ms))
@@ -110,7 +110,7 @@ class Links:
             raise self._stop(Missing(login))
         connection: Any
         try:
-            with _outside():
+            with outside():
                 connection, level = call()
         except Exception as cause:
             raise self.refuse(f"cannot connect to PostgreSQL: {' '.join(str(cause).split())}") from cause
@@ -118,7 +118,7 @@ class Links:
             connection,
             keeper,
             self.schemas[keeper],
-            _running_incarnation(),
+            running_incarnation(),
             connection.info.backend_pid,
             asked_level=lambda: asked_level(connection),
             is_serializable=level == "serializable",
@@ -132,7 +132,7 @@ class Links:
     def of(self, connection: object) -> Link:
         """Return the link of a connection, which the running process must have opened."""
         link = self._links.get(id(connection))
-        if link is None or link.process is not _running_incarnation():
+        if link is None or link.process is not running_incarnation():
             raise self.refuse(
                 "uses a connection or session that another process has opened; open it in the request or invariant"
             )
@@ -290,7 +290,7 @@ class Links:
 
         So a statement always resumes in the step that has freed its lock. PostgreSQL itself ends a deadlock.
         """
-        with _outside():
+        with outside():
             deadline = time.monotonic() + PATIENCE_S
             while self._waiting:
                 own = {link.pid for link in self._links.values() if not link.connection.closed}
@@ -310,7 +310,7 @@ class Links:
     def release(self, connection: Any) -> None:
         """Free the locks of a connection as closing it would, but as points, and at once."""
         link = self._links.get(id(connection))
-        if link is None or link.process is not _running_incarnation() or connection.closed or link.is_in_statement:
+        if link is None or link.process is not running_incarnation() or connection.closed or link.is_in_statement:
             return
         if link.is_in_transaction:
             connection.cursor().execute("ROLLBACK")
@@ -357,7 +357,7 @@ def _is_wide(link: Link, read: Reading, direct: Footprint, whole: Footprint) -> 
 def _wait_for_real_clock() -> None:
     """Keep the server from finding the times of the code in its future. Only the first runs are ahead of real time."""
     simulated_s = time.time()
-    with _outside():
+    with outside():
         if 0 < (lead_s := simulated_s - time.time()) <= _CLOCK_LEAD_S_MAX:
             time.sleep(lead_s)
 

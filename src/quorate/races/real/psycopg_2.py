@@ -14,7 +14,7 @@ from quorate.races.patching import intercept
 from quorate.races.real.access import Login
 from quorate.races.real.links import LOCAL_VERBS, Links, is_ready
 from quorate.races.statements import Reading
-from quorate.sim import _running_incarnation
+from quorate.sim.running import running_incarnation
 
 _COPY_LOCK_TIMEOUT: Final = "1s"
 
@@ -75,7 +75,7 @@ class Psycopg2:
         return self._links.connect(login, connect, lambda one: levels.get(one.isolation_level, ""))
 
     def _wait(self, connection: Any) -> None:
-        link = self._links.of(connection) if _running_incarnation() else None
+        link = self._links.of(connection) if running_incarnation() else None
         while (state := connection.poll()) != self._extensions.POLL_OK:
             events = select.POLLIN if state == self._extensions.POLL_READ else select.POLLOUT
             if link is None:  # it is connecting

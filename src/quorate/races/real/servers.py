@@ -19,7 +19,8 @@ from quorate.races.real.links import Links
 from quorate.races.real.psycopg_2 import Psycopg2, separate_pools
 from quorate.races.real.psycopg_3 import Psycopg3, bypass_pools
 from quorate.races.real.uncommitted import open_connections
-from quorate.sim import Host, Incarnation, _running_incarnation
+from quorate.sim import Host, Incarnation
+from quorate.sim.running import running_incarnation
 
 
 class RealServers:
@@ -92,7 +93,7 @@ class RealServers:
             yield
         finally:
             self.links.release_all()
-            self._redis.on_end(_running_incarnation())
+            self._redis.on_end(running_incarnation())
 
     def outcome(self) -> Outcome:
         """Return all rows and keys."""
