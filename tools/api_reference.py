@@ -24,6 +24,7 @@ MODULES = (
     ".services",
     ".services.objects",
     ".client",
+    ".sqlalchemy",
     ".sql",
     ".sql.alchemy",
     ".django",

@@ -24,7 +24,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 import quorate
 from quorate.services import Job
-from quorate.sql.alchemy import connection_of, exactly_once, ticket_tables, use_tickets
+from quorate.sqlalchemy import connection_of, exactly_once, ticket_tables, use_tickets
 
 PRICES_CENTS = {"tea": 450, "coffee": 790}
 

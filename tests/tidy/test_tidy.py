@@ -15,7 +15,7 @@ SOURCE = ROOT / "src" / "quorate"
 PURE = ("kernel", "clocks", "crdt", "sketches", "placement", "crypto", "protocols", "check")
 IMPORTED_BY_MODULE = (
     *("api.", "backups.", "common.", "datatypes.", "process.", "sql.older", "sql.pgapi", "sql.typed", "workers."),
-    "sqlalchemy.",
+    *("postgresql.", "sqlalchemy."),
     *(
         "client.identity",
         "client.lock_cycles",
@@ -26,6 +26,7 @@ IMPORTED_BY_MODULE = (
         "kernel.errors",
         "kernel.exports",
         "kernel.file_kinds",
+        "kernel.missing_programs",
         "lab.demo.run",
         "kernel.processes",
         "races.finder",
@@ -35,6 +36,10 @@ IMPORTED_BY_MODULE = (
         "services.objects.fetching",
         "services.objects.peers",
         "services.sql_activity",
+        "sim.foreign.hosted",
+        "sim.own_code",
+        "sim.running",
+        "sql.databases",
         "sql.files",
         "sqlcore.btrees",
     ),

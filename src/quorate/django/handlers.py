@@ -24,7 +24,6 @@ from quorate.django.cluster_wrapper import ClusterWrapper
 from quorate.django.tickets.blocks import block_on_postgresql, is_in_transaction
 from quorate.kernel.errors import UsageError
 from quorate.services import attempts, handler_calls, running_loop, tickets
-from quorate.sql import _joined_sources
 
 log = logging.getLogger("quorate.workers")
 
@@ -166,6 +165,8 @@ def _block_of_handler(block: transaction.Atomic, above: list[str] | None, *, is_
         with block:
             yield
         return
+    from quorate.sql.databases import joined_sources  # a site on PostgreSQL does not load the SQL engine
+
     with contextlib.ExitStack() as joined:
         ending = None
         decorators = []
@@ -175,13 +176,13 @@ def _block_of_handler(block: transaction.Atomic, above: list[str] | None, *, is_
                 joined.enter_context(_connection_on(attempt, wrapper))
                 ending = handler.ending
                 decorators = above
-            except _joined_sources.OtherClusterError as error:
+            except joined_sources.OtherClusterError as error:
                 if is_required:
                     raise
                 _warn_once(f"atomic({wrapper.alias!r}) commits at its end, and may be repeated: {error}")
         if decorators:
             with wrapper.wrap_database_errors:
-                _joined_sources.await_commits(wrapper._database, decorators)
+                joined_sources.await_commits(wrapper._database, decorators)
         with block:
             yield
             if is_outermost and wrapper._is_joined and not (wrapper.needs_rollback or wrapper.closed_in_transaction):
@@ -193,10 +194,12 @@ def _block_of_handler(block: transaction.Atomic, above: list[str] | None, *, is_
 
 def _prepare_commit(wrapper: JoiningWrapper, decorators: list[str]) -> None:
     """Raise the error of a deferred constraint where Django would, so that only this block is undone."""
+    from quorate.sql.databases import joined_sources
+
     with wrapper.wrap_database_errors:
-        if _joined_sources.may_violate_constraint(wrapper._database):
+        if joined_sources.may_violate_constraint(wrapper._database):
             wrapper.check_constraints()
-        _joined_sources.promise_commit(wrapper._database, decorators)
+        joined_sources.promise_commit(wrapper._database, decorators)
 
 
 @functools.cache
@@ -206,12 +209,14 @@ def _warn_once(text: str) -> None:
 
 @contextlib.contextmanager
 def _connection_on(attempt: attempts.WorkAttempt, wrapper: JoiningWrapper) -> Iterator[None]:
+    from quorate.sql.databases import joined_sources
+
     own = {name: getattr(wrapper, name) for name in internals.CONNECTION_STATE}
     name = (wrapper, wrapper.settings_dict["NAME"])  # `connect` also prepares the wrapper, of which each thread has one
     wrapper._attempt = attempt
     try:
-        with _joined_sources.joining(attempt), wrapper.wrap_database_errors:
-            if kept := _joined_sources.reuse(attempt, name):
+        with joined_sources.joining(attempt), wrapper.wrap_database_errors:
+            if kept := joined_sources.reuse(attempt, name):
                 (wrapper.connection, wrapper.close_at), wrapper.closed_in_transaction = kept, False
                 wrapper.autocommit = True
             else:
@@ -220,7 +225,7 @@ def _connection_on(attempt: attempts.WorkAttempt, wrapper: JoiningWrapper) -> It
         try:
             yield
             if not wrapper.closed_in_transaction:
-                _joined_sources.keep(attempt, name, connection, wrapper.connection, wrapper.close_at)
+                joined_sources.keep(attempt, name, connection, wrapper.connection, wrapper.close_at)
         finally:
             if connection.in_transaction:  # it was closed inside the block, which must undo its rows
                 connection.rollback()

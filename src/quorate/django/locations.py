@@ -20,7 +20,8 @@ from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.creation import TEST_DATABASE_PREFIX
 from django.db.utils import load_backend
 
-from quorate.api import CONNECTION_OPTIONS, SyncDatabase
+from quorate.api import CONNECTION_OPTIONS, SyncDatabase, parse_url, shared_client
+from quorate.api.url_parts import url_of_parts, with_client_options
 from quorate.base.common.slots import place_of
 from quorate.client import Database
 from quorate.django import internals
@@ -30,8 +31,6 @@ from quorate.kernel.errors import QuorateError, UsageError
 from quorate.kernel.processes import hooks
 from quorate.services import scopes
 from quorate.shutdown import closers
-from quorate.sql import parse_url, shared_client
-from quorate.sql.pgapi.options import url_of_parts, with_client_options
 
 REAL_NAME: Final = "QUORATE_REAL_NAME"
 """Under this key the settings of a database keep the NAME that the test runner has replaced."""

@@ -19,12 +19,11 @@ from django.utils import timezone
 from django.utils.deconstruct import deconstructible
 from django.utils.encoding import filepath_to_uri
 
-from quorate.api import SyncBucket
+from quorate.api import SyncBucket, shared_client
 from quorate.django.locations import locate_service
 from quorate.django.stored_files import StoredFile
 from quorate.kernel import parse_span
 from quorate.services import objects
-from quorate.sql import shared_client
 
 _Name: TypeAlias = str | os.PathLike[str]
 _Span: TypeAlias = float | str | timedelta

@@ -20,7 +20,7 @@ from quorate.base.common.sql_errors import (
 )
 from quorate.sql.asynchronous import AsyncDatabase, open_async
 from quorate.sql.database_script import DatabaseScript, Shell, reported
-from quorate.sql.databases import Database, drop, joined_sources, names, open, parse_url, shared_client  # noqa: A004
+from quorate.sql.databases import Database, drop, names, open, parse_url, shared_client  # noqa: A004
 from quorate.sql.files import export_file, import_file
 from quorate.sql.output import OUTPUT_FORMATS
 from quorate.sql.script import Script
@@ -29,7 +29,6 @@ from quorate.sql.text import split_statements
 
 apilevel, threadsafety, paramstyle = "2.0", 1, "qmark"
 connect = Connection
-_joined_sources = joined_sources  # for the backend of Django
 
 __all__ = [
     "OUTPUT_FORMATS",

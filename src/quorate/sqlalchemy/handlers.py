@@ -16,9 +16,8 @@ from sqlalchemy.util import greenlet_spawn
 
 from quorate.kernel.errors import UsageError
 from quorate.services import attempts, handler_calls, tickets
-from quorate.sql.alchemy.engines import QuorateDialect
-from quorate.sql.databases.joined_sources import joining
 from quorate.sqlalchemy import internals
+from quorate.sqlalchemy.embedded import EmbeddedDialect
 from quorate.sqlalchemy.ticket_handlers import join_engine, running_rows
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -53,7 +52,7 @@ def _engines_of(source: Any) -> list[Engine]:
 
 
 def _is_ours(engine: Engine) -> bool:
-    return isinstance(engine.dialect, QuorateDialect)
+    return isinstance(engine.dialect, EmbeddedDialect)
 
 
 def _source_of(engine: Engine) -> tickets.TicketSource | None:
@@ -68,9 +67,10 @@ def _join_postgresql(source: object) -> None:
 
 def _connect(pool: Any) -> Any:
     """Replace `Pool.connect`. The connection of a handler ends with its transaction, so it is not pooled."""
-    if (opened := _opened_with(internals.dialect_of(pool))) is None:
+    dialect: EmbeddedDialect = internals.dialect_of(pool)
+    if (opened := _opened_with(dialect)) is None:
         return type(pool).connect(pool)
-    with joining(attempts.uncommitted()):
+    with dialect.joining(attempts.uncommitted()):
         connection = internals.connect_beside(pool)
     opened.connections.append(connection)
     return connection

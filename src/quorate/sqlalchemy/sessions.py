@@ -9,7 +9,7 @@ from sqlalchemy.orm import Session, scoped_session
 
 from quorate.kernel.errors import UsageError
 from quorate.services import tickets
-from quorate.sql.alchemy.engines import QuorateDialect
+from quorate.sqlalchemy.embedded import EmbeddedDialect
 from quorate.sqlalchemy.ticket_outbox import outbox_on
 
 
@@ -31,7 +31,7 @@ def connection_of(session: Any) -> Any:
     source = tickets.source_named(connection.dialect) if isinstance(connection, Connection) else None
     if source is not None and source.is_postgresql:
         return outbox_on(source, connection)
-    if not isinstance(connection, Connection) or not isinstance(connection.dialect, QuorateDialect):
+    if not isinstance(connection, Connection) or not isinstance(connection.dialect, EmbeddedDialect):
         raise UsageError(
             f"expected a session or connection of an engine for postgresql+quorate://, got {session!r}; "
             "an engine for PostgreSQL needs use_tickets()"

@@ -13,8 +13,8 @@ from quorate.api import SyncDatabase
 from quorate.client import Database
 from quorate.kernel.errors import UsageError
 from quorate.services import TicketRelay, tickets
-from quorate.sql.alchemy.engines import QuorateDialect
 from quorate.sqlalchemy import internals
+from quorate.sqlalchemy.embedded import EmbeddedDialect
 from quorate.sqlalchemy.ticket_handlers import watch_handlers
 from quorate.sqlalchemy.ticket_outbox import in_style, watch_transactions
 from quorate.workers.app import App
@@ -68,7 +68,7 @@ def _name_database(_table: object, connection: Connection, **_options: object) -
 
 
 def _has_moved(engine: Engine) -> bool:
-    return isinstance(engine.dialect, QuorateDialect) and engine.name == "postgresql"
+    return isinstance(engine.dialect, EmbeddedDialect) and engine.name == "postgresql"
 
 
 def use_tickets(engine: Any, cluster: App | SyncDatabase | Database) -> None:

@@ -21,9 +21,10 @@ from psycopg.types.numeric import FloatLoader, Int8
 
 import quorate.sql
 import quorate.sync
+from quorate.api.url_parts import url_of_parts
 from quorate.kernel.errors import UsageError
 from quorate.sql.pgapi.connection import connect
-from quorate.sql.pgapi.options import session_options, url_of_parts
+from quorate.sql.pgapi.options import session_options
 
 TABLE = """DROP TABLE IF EXISTS t;
 CREATE TABLE t (id int PRIMARY KEY, name varchar(9) NOT NULL DEFAULT 'é', price numeric(6, 2) CHECK (price > 0));

@@ -1,5 +1,6 @@
 """A Django project whose rows are in a real PostgreSQL."""
 
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -18,6 +19,24 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 NOTES = "CREATE TABLE notes (id serial PRIMARY KEY, text text)"
 MIGRATE = "from django.core.management import call_command\ncall_command('migrate', verbosity=0)\nfrom shop import *\n"
+SITE_AT_WORK = """
+import time
+from django.conf import settings
+from django.core.management import call_command
+from quorate.django.cache import QuorateCache
+import quorate.django.urls, quorate.django.work_admin, quorate.sqlalchemy
+from shop import write
+
+call_command("check", verbosity=0)
+cache = QuorateCache(settings.OPTIONS["LOCATION"], {})
+cache.set("greeting", "hello")
+assert cache.get("greeting") == "hello"
+result = write.enqueue("one")
+while not result.is_finished:
+    time.sleep(0.05)
+    result.refresh()
+assert result.return_value == {"wrote": "one"}
+"""
 
 
 class Site(Project):
@@ -182,3 +201,16 @@ def test_a_worker_has_the_receivers_that_views_connect(site, tmp_path, ending):
         wait_until(lambda: "task" in site.notes())
 
     assert site.notes() == ["received", "task"]
+
+
+def test_a_site_with_tasks_and_a_cache_loads_neither_the_node_nor_the_sql_engine(site):
+    site.cluster.start()
+    site.shell(MIGRATE)
+    site.environment["PYTHONPROFILEIMPORTTIME"] = "1"
+    with site.start("django", "quorate_worker") as worker:
+        loaded = re.findall(r"(?m)^import time:.* (\S+)$", site.shell(SITE_AT_WORK) + "\n" + worker.text())
+
+    assert {"quorate.django.cache", "quorate.django.tasks.runner", "quorate.sqlalchemy"} <= set(loaded)
+    assert [
+        name for name in loaded if name.startswith(("quorate.node", "quorate.sql.", "quorate.base.sql", "apsw"))
+    ] == []

@@ -2,9 +2,7 @@
 
 from quorate.sql.alchemy.old_tables import upgrade_tables
 from quorate.sql.alchemy.older.dialect import AsyncDialect, Dialect
-from quorate.sqlalchemy.handlers import exactly_once, on_commit
-from quorate.sqlalchemy.sessions import connection_of
-from quorate.sqlalchemy.ticket_source import ticket_tables, use_tickets
+from quorate.sqlalchemy import connection_of, exactly_once, on_commit, ticket_tables, use_tickets
 
 __all__ = [
     "AsyncDialect",

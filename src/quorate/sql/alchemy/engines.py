@@ -1,19 +1,21 @@
 """What the dialects for all names have in common: their pools."""
 
 from collections.abc import Callable
-from contextlib import closing, suppress
+from contextlib import AbstractContextManager, closing, suppress
 from typing import Any
 from weakref import WeakKeyDictionary
 
 from sqlalchemy import URL, Engine, Pool, QueuePool, event, exc
-from sqlalchemy.engine.default import DefaultDialect
 
 from quorate.kernel.processes import per_process
+from quorate.services import attempts
 from quorate.sql import dbapi
+from quorate.sql.databases.joined_sources import joining
 from quorate.sqlalchemy import internals
+from quorate.sqlalchemy.embedded import EmbeddedDialect
 
 
-class QuorateDialect(DefaultDialect):
+class QuorateDialect(EmbeddedDialect):
     """Connects with `quorate.sql.open`. `connect_args` may give its `source` and `name` instead of the URL."""
 
     driver = "quorate"
@@ -42,6 +44,10 @@ class QuorateDialect(DefaultDialect):
         def check(connection: Any, *_: object) -> None:
             if getattr(dialect._database_of(connection), "_has_old_client", False):
                 raise exc.DisconnectionError("the app of this connection now uses another client")
+
+    def joining(self, attempt: attempts.WorkAttempt | None) -> AbstractContextManager[None]:
+        """Open new connections on the transaction of an attempt during a block."""
+        return joining(attempt)
 
     def _without_level(self, url: URL) -> URL:
         """Take `isolation_level` from a URL, as the default of that of `create_engine`."""

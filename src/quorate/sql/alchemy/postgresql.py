@@ -8,13 +8,14 @@ from sqlalchemy.dialects.postgresql import HSTORE
 from sqlalchemy.dialects.postgresql.psycopg import PGDialect_psycopg
 from sqlalchemy.util import await_only
 
+from quorate.api.url_parts import url_of_parts, with_client_options
 from quorate.kernel.errors import UsageError
 from quorate.sql.alchemy.awaited import AwaitedConnection
 from quorate.sql.alchemy.compilers import NUMBER_TYPES
 from quorate.sql.alchemy.old_tables import restore_declarations
 from quorate.sql.alchemy.typed import TypedDialect
 from quorate.sql.pgapi import require_psycopg
-from quorate.sql.pgapi.options import session_options, url_of_parts, with_client_options
+from quorate.sql.pgapi.options import session_options
 from quorate.sql.typed.type_oids import PG_TYPES
 
 require_psycopg("postgresql+quorate://", ImportError)

@@ -1,22 +1,14 @@
-"""Turns the keywords of `psycopg.connect`, and our own, into a URL and the arguments of a connection."""
+"""Turns the keywords of `psycopg.connect`, and our own, into the arguments of a connection."""
 
 import re
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
-from urllib.parse import quote, urlencode
+from urllib.parse import urlencode
 
 from quorate.api import connection_options, parse_url
+from quorate.api.url_parts import CLIENT_OPTIONS
 from quorate.kernel.errors import UsageError
 
-_DEFAULT_PORT: Final = "6380"
-_LOGIN: Final = ("user", "password", "authority", "certificate", "key")
-# The options that choose the client, with their names in a URL.
-_OF_URL: Final = {
-    **{name: name for name in (*_LOGIN, "directory", "keyspace", "node", "request_timeout")},
-    "sslrootcert": "authority",
-    "sslcert": "certificate",
-    "sslkey": "key",
-}
 _OF_CONNECTION: Final = (
     *("isolation", "timeout", "connect_timeout", "statement_timeout", "idle_timeout"),
     *("collation", "cache_bytes", "cached_statements"),
@@ -34,33 +26,6 @@ class SessionOptions(NamedTuple):
 
     keywords: dict[str, Any]
     settings: dict[str, str]
-
-
-def url_of_parts(hosts: str, ports: object, name: str) -> str:
-    """Return the URL of a database. As in libpq, commas separate several hosts, with one port for all or for each."""
-    host_list = [one.strip() for one in hosts.split(",") if one]
-    port_list = [one.strip() or _DEFAULT_PORT for one in str(ports or "").split(",")]
-    if len(port_list) == 1:
-        port_list *= len(host_list)
-    if len(port_list) != len(host_list):
-        raise UsageError(f"could not match {len(port_list)} port numbers to {len(host_list)} hosts")
-    return f"quorate://{','.join(map(_address, host_list, port_list))}/{quote(name, safe='')}"
-
-
-def _address(host: str, port: str) -> str:
-    if "/" in host:
-        raise UsageError(f"the host must be the address of a node, got the path {host!r}")
-    if host.count(":") == 1 or "]:" in host:
-        return host
-    return f"[{host.strip('[]')}]:{port}" if ":" in host else f"{host}:{port}"
-
-
-def with_client_options(url: str, options: Mapping[str, Any]) -> str:
-    """Add those of some options to a URL that choose the client."""
-    own = {_OF_URL[name]: value for name, value in options.items() if name in _OF_URL and value}
-    if not own:
-        return url
-    return f"{url}{'&' if '?' in url else '?'}{urlencode(own, doseq=True)}"
 
 
 def _settings_in(text: str) -> dict[str, str]:
@@ -97,8 +62,8 @@ def session_options(source: object, options: Mapping[str, Any]) -> SessionOption
     for name in ("fallback_application_name", "application_name", "client_encoding"):
         if name in rest:
             settings[name.removeprefix("fallback_")] = str(rest.pop(name))
-    if unknown := sorted(rest.keys() - {*_OF_URL, *_OF_CONNECTION}):
-        known = ", ".join(sorted([*_OF_URL, *_OF_CONNECTION, "application_name", "options", "sslmode"]))
+    if unknown := sorted(rest.keys() - {*CLIENT_OPTIONS, *_OF_CONNECTION}):
+        known = ", ".join(sorted([*CLIENT_OPTIONS, *_OF_CONNECTION, "application_name", "options", "sslmode"]))
         raise UsageError(f"the option {unknown[0]!r} is unknown; known are: {known}")
     if (collation := rest.get("collation", "C")) != "C":
         raise UsageError(f"collation must be 'C' for the order of bytes, or be left out, got {collation!r}")
