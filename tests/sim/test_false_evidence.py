@@ -1,4 +1,4 @@
-"""Wrong clocks delete nothing. docs/operations/automatic-deletions.md lists every deletion, with these tests and others."""
+"""Wrong clocks delete nothing. docs/contributing/automatic-deletions.md lists every deletion, with its tests."""
 
 import asyncio
 
