@@ -1,4 +1,4 @@
-"""Every example runs and prints what its docstring says; so does the one in the README."""
+"""Every example runs and prints what its docstring says; so do those on the page about SQL databases."""
 
 import asyncio
 import inspect
@@ -6,7 +6,6 @@ import re
 import runpy
 import textwrap
 from pathlib import Path
-from types import CodeType
 from typing import Any
 
 import pytest
@@ -74,23 +73,18 @@ def test_a_redis_client_needs_no_change(shared_cluster: Any, capsys: pytest.Capt
     assert capsys.readouterr().out == promised(example)
 
 
-def python_of(page: Path) -> CodeType:
-    """The first Python example of a page, as a program."""
-    found = re.search(r"```python\n(.*?)```", page.read_text(encoding="utf-8"), re.DOTALL)
-    assert found, f"{page.name} has a Python example"
-    return compile(found.group(1), page.name, "exec")
-
-
-def test_the_example_of_the_readme_runs(
+def test_the_programs_on_the_page_about_databases_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """The program that a visitor copies works as it stands, and prints what its comments say."""
+    """A program that a visitor copies works as it stands, and prints what its comments say."""
     monkeypatch.chdir(tmp_path)
-    program = python_of(ROOT / "README.md")
+    text = (ROOT / "docs" / "sql" / "databases.md").read_text(encoding="utf-8")
+    programs = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
+    assert any("put_in" in program for program in programs)
 
-    exec(program, {"__name__": "__main__"})
+    for program in programs:
+        exec(compile(program, "databases.md", "exec"), {"__name__": "__main__"})
 
-    text = (ROOT / "README.md").read_text(encoding="utf-8")
-    expected = re.findall(r"print\(.*\)  # (.*)", text)
-    assert expected
-    assert capsys.readouterr().out.splitlines() == expected
+        expected = re.findall(r"print\(.*\)  # (.*)", program)
+        assert expected
+        assert capsys.readouterr().out.splitlines() == expected

@@ -6,18 +6,23 @@ load        operations, workers, the recorded history, and its statistics
 trials      `quorate lab trial`: a real cluster under load and faults
 demo        `quorate demo`: a Django shop under buyers and faults
 bench       `quorate lab bench`: real clusters in comparison
+league      the same trials on every installed system
 histories   `quorate lab check`: files of histories, and all checkers by name
+simulated   SimCluster and Fleet: the shipped server on simulated machines, which `quorate.races` uses too
+clusters    simulated clusters at core level, with the request handling of the product
 campaigns   `quorate lab sim`: many seeds of a simulated cluster
 museum      planted bugs; hunts searches for them (`quorate lab museum`)
 compare     `quorate lab compare`: replication designs under the same faults
 elections, membership, locks   experiments on leaders, on failure detection and on locks
-prove       `quorate prove`: a user's own code with a fault at every await
-finder      `pytest --find-races`: races and crashes the requests of an existing suite
+cap, real_locks   partitions and locks on real servers
 explore     `quorate lab explore`: every state of a small scope
 show        `quorate lab show`: one mechanism, step by step
+tour        `quorate lab tour`: the topics of distributed systems, each with live output
 maelstrom   nodes and tests that speak Maelstrom's protocol
 jobs        runs any of this on other processes and machines
 charts      pictures of results, as SVG and as text
+
+The tools for a user's own code are in `quorate.races`. The file `prove.py` is only their earlier path, for type checkers.
 """
 
 from typing import TYPE_CHECKING

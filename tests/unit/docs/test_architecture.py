@@ -106,6 +106,7 @@ def test_the_picture_of_the_layers_shows_every_package() -> None:
     """A new package needs its building and its layer in the pictures."""
     house, layers = re.findall(r"```text\n(.*?)```", (ROOT / "ARCHITECTURE.md").read_text(encoding="utf-8"), re.DOTALL)
     shown = set(re.findall(r"\w+", " ".join(line[:32] for line in layers.splitlines())))
-    packages = sorted(file.parent.name for file in SOURCE.glob("*/__init__.py"))
+    folders = [SOURCE, SOURCE / "node", SOURCE / "base"]
+    packages = sorted(file.parent.name for folder in folders for file in folder.glob("*/__init__.py"))
     assert [name for name in packages if name not in shown] == []
     assert [name for name in packages if name not in re.findall(r"\w+", house)] == ["deprecated"]

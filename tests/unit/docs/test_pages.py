@@ -142,3 +142,22 @@ def test_the_figures_of_the_readme_are_those_of_the_benchmarks() -> None:
     measured = rows((ROOT / "docs" / "reference/benchmarks.md").read_text(encoding="utf-8"))
     assert quoted
     assert [row for row in quoted if not any(row <= other for other in measured)] == []
+
+
+def section_of_the_readme(heading: str) -> str:
+    return (ROOT / "README.md").read_text(encoding="utf-8").split(f"\n## {heading}\n")[1].split("\n## ")[0]
+
+
+def test_the_task_of_the_readme_is_that_of_the_tutorial() -> None:
+    """Another test runs the tutorial, so the task that a visitor copies works."""
+    (task,) = re.findall(r"^@task\n.*?(?=```)", section_of_the_readme("A task"), re.DOTALL | re.MULTILINE)
+    assert task in (ROOT / "docs" / "start" / "replace-redis-and-celery.md").read_text(encoding="utf-8")
+
+
+def test_the_readme_names_the_packages_of_each_step() -> None:
+    """A reader must find each step in a listing of src/quorate."""
+    cells = re.findall(r"^\| \[\d\..*\| (.*) \|$", section_of_the_readme("Three steps"), re.MULTILINE)
+    steps = [set(re.findall(r"`(\w+)`", cell)) for cell in cells]
+    packages = {file.parent.name for file in (ROOT / "src" / "quorate").glob("*/__init__.py")}
+    assert len(steps) == 3
+    assert [step for step in steps if not step or not step <= packages] == []
