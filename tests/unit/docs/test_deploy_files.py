@@ -96,7 +96,8 @@ def test_probes_and_the_autoscaler_ask_for_what_the_http_port_serves(files):
 def test_every_extra_is_documented_and_part_of_all():
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["optional-dependencies"]
     assert set(re.findall(r"(\w+)[,\]]", str(extras["all"] + extras["lab"]))) == extras.keys() - {"all"}
-    assert [name for name in extras if f"`{name}`" not in PAGE] == []
+    page = (ROOT / "docs" / "start" / "installation.md").read_text()
+    assert [name for name in extras if f"`{name}`" not in page] == []
 
 
 def test_a_release_needs_notes_for_its_version():
