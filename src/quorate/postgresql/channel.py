@@ -1,0 +1,163 @@
+"""The messages between a node, its supervisor and its port. Each child has a socket as its standard input."""
+
+import struct
+from typing import IO, Final, TypeAlias
+
+import msgspec
+
+LEASE_S: Final = 1.0
+"""A primary may answer for this long after the beginning of a commit that a majority has acknowledged."""
+OPERATOR_SESSION_COUNT: Final = 3
+"""The port admits this many sessions of the role `postgres` beyond its limit."""
+
+HEADER: Final = struct.Struct("!I")
+
+
+class _Message(msgspec.Struct, frozen=True, tag=True):
+    pass
+
+
+# -- from the node to the supervisor --------
+
+
+class Setup(_Message, kw_only=True):
+    """The first message: the node's configuration."""
+
+    node: int
+    # The folder for everything of PostgreSQL.
+    home: str
+    # Where the port and the server listen, and the host under which other nodes reach both.
+    listen: str
+    server: str
+    host: str
+    programs: str
+    app_password: str
+    # All three files, or none.
+    certificate: str
+    key: str
+    authority: str
+    session_count_max: int
+    suspect_after_s: float
+    # What the node needs of the disk.
+    free_bytes_min: int
+    settings: dict[str, str]
+
+
+class View(_Message):
+    """The record, and the nodes of the cluster. The first view is current, and later ones never go back."""
+
+    # Empty if there is no record.
+    record: bytes
+    version: int
+    voters: tuple[int, ...]
+    removed: tuple[int, ...]
+
+
+class WalBytes(_Message):
+    """The answer to `ReadWal`; empty at the end of the file, and None after a failure."""
+
+    token: int
+    data: bytes | None
+
+
+class Stop(_Message):
+    """Stop in order. If the socket is closed instead, the server is stopped at once."""
+
+
+# -- from the supervisor to the node --------
+
+
+class Put(_Message):
+    """Replace the record if it still has a version. Only the next view tells whether that has happened."""
+
+    record: bytes
+    version: int
+
+
+class ReadWal(_Message):
+    """Read a part of a file in `pg_wal` of another node."""
+
+    token: int
+    node: int
+    name: str
+    offset: int
+
+
+class LogLine(_Message):
+    """A line for the node's log."""
+
+    level: int
+    text: str
+
+
+class Report(_Message, kw_only=True):
+    """The state of the supervisor, twice a second."""
+
+    # Such as "primary", "standby" or "cloning".
+    activity: str
+    session_count: int = 0
+    # On a primary: for each standby that streams, the WAL that it has not flushed.
+    lag_bytes: dict[int, int] = {}
+    problems: list[str] = []
+    # The ways around the guarantees that the databases use.
+    bypasses: list[str] = []
+
+
+# -- between the supervisor and the port --------
+
+
+class PortSetup(_Message, kw_only=True):
+    """The first message. It comes again when the certificate has been renewed."""
+
+    listen: str
+    # The server of this node, and the password of `OWN_ROLE`.
+    server: str
+    password: str
+    # The server has the same files. Empty without TLS.
+    certificate: str
+    key: str
+    session_count_max: int
+
+
+class Route(_Message):
+    """Where connections go. A new route ends all sessions, so the outcome of their open statements is unknown."""
+
+    # 0: there is no primary now.
+    epoch: int = 0
+    # The port of the primary's node; empty if that is this node.
+    address: str = ""
+
+
+class PortReport(_Message):
+    """The state of the port, twice a second. The first one says that it listens."""
+
+    # The last route, whose predecessors have no session left.
+    route: Route
+    session_count: int
+    # Why it refuses connections, or has ended sessions recently; empty if it does not.
+    problem: str = ""
+
+
+Message: TypeAlias = Setup | View | WalBytes | Stop | Put | ReadWal | LogLine | Report | PortSetup | Route | PortReport
+_DECODER: Final[msgspec.msgpack.Decoder[Message]] = msgspec.msgpack.Decoder(Message)
+
+
+def framed(message: Message) -> bytes:
+    """Return a message with its `HEADER`, which is its length."""
+    data = msgspec.msgpack.encode(message)
+    return HEADER.pack(len(data)) + data
+
+
+def decode_message(data: bytes) -> Message:
+    """Return the message that has followed a header."""
+    return _DECODER.decode(data)
+
+
+def read_message(file: IO[bytes]) -> Message | None:
+    """Wait for a message. Return None if the other process has ended."""
+    try:
+        (size_bytes,) = HEADER.unpack(file.read(HEADER.size))
+        data = file.read(size_bytes)
+    except (OSError, struct.error):
+        return None
+    return decode_message(data) if len(data) == size_bytes else None

@@ -1,0 +1,316 @@
+"""Decides which node is the primary of PostgreSQL. It is a machine without I/O: role, record and signs give a step.
+
+A commit is acknowledged when a majority of the members has it. A member votes only after a fence, so from then on it
+acknowledges nothing of an earlier epoch. Each majority of votes therefore includes every acknowledged commit, and a
+member whose position is at least that of such a majority has them all. This is Raft's election restriction, with
+timelines as terms. Clocks decide only when an election begins, and how long a deposed primary may answer reads.
+
+PostgreSQL does not check that a standby's WAL is a prefix of the primary's: a diverged standby acknowledges commits
+that it does not have. So a standby takes the name that counts only after this machine has checked its position.
+
+A supervisor takes one step at a time, and sees the versions of the record in order, beginning with a current one. So
+it never acts on an older epoch after it has voted in a newer one, although it stores no promise.
+
+Invariants  An epoch has at most one promotion. The primary has every acknowledged commit. A node without a whole copy
+            has no vote. A node gives up WAL only to a primary that has won a majority, and foreign data to none.
+            `lab/explore/postgresql.py` checks them with a model of the WAL.
+Source      Ongaro and Ousterhout 2014, §5.4 (election restriction) and §6 (joint consensus).
+"""
+
+from collections.abc import Iterator
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.postgresql.positions import History, Position
+from quorate.postgresql.record import MEMBER_COUNT_MAX, Copy, Readiness, Record, Vote, is_majority
+from quorate.postgresql.steps import (
+    Change,
+    Confirm,
+    Create,
+    Fence,
+    Fenced,
+    FetchWal,
+    Follow,
+    Following,
+    HandOver,
+    Leading,
+    Promote,
+    Repair,
+    Require,
+    Role,
+    Signs,
+    Start,
+    Step,
+    Unfenced,
+    Wait,
+)
+
+# The best candidate waits this long for further votes, if one of those might be better. Others wait twice as long.
+_PATIENCE_S: Final = 0.5
+# The same for nodes that have not started at the founding, and for a founder that has.
+_FOUNDING_PATIENCE_S: Final = 15.0
+# A server that has the newest WAL gets this long to start, before another node fetches its files.
+_FETCH_PATIENCE_S: Final = 3.0
+# A larger cluster may run PostgreSQL on only this many of its nodes.
+_FOUNDER_COUNT_ENOUGH: Final = 3
+
+
+class Election:
+    """The rules for one node."""
+
+    def __init__(self, node: int) -> None:
+        self.node = node
+
+    def next_step(self, role: Role, record: Record, signs: Signs) -> Step:
+        """Return what the node must do now."""
+        if self._is_outdated(role, record):
+            return Fence()
+        if record.primary == self.node and not self._holds_claim(role, record):
+            # A second promotion would write the same timeline again, and a restarted primary would show commits that
+            # no standby has.
+            return Change(record.next_epoch(), "the primary has stopped")
+        if isinstance(role, Unfenced):
+            return Fence()
+        if change := self._maybe_register(role, record, signs):
+            return change
+        if record.nodes[self.node].foreign_copy or not runs_server(self.node, record, signs):
+            is_stopped = isinstance(role, Fenced) and signs.readiness is Readiness.DOWN
+            return Wait() if is_stopped else Fence(stops_server=True)
+        if record.primary and (change := self._maybe_change_suspicion(record, signs)):
+            return change
+        match role:
+            case Leading():
+                return self._lead(role, record, signs)
+            case Following():
+                return Wait()
+            case Fenced():
+                return self._from_fence(role, record, signs)
+
+    def _is_outdated(self, role: Role, record: Record) -> bool:
+        return isinstance(role, Following | Leading) and role.epoch != record.epoch
+
+    def _holds_claim(self, role: Role, record: Record) -> bool:
+        return isinstance(role, Leading) or (isinstance(role, Fenced) and role.claim == record.claim)
+
+    def _maybe_register(self, role: Role, record: Record, signs: Signs) -> Change | None:
+        entry, former = signs.entry, record.nodes.get(self.node)
+        if isinstance(role, Fenced) and role.copy is not None and _is_foreign(role.copy, record):
+            entry = replace(entry, foreign_copy=role.copy)
+        if entry == former:
+            return None
+        changed = replace(record, nodes=record.nodes | {self.node: entry})
+        if former is not None and former.server != entry.server and record.primary:
+            # This may be a copy of the cluster's directories. The record then names the original's primary, and a
+            # standby of the copy would acknowledge the original's commits.
+            return Change(changed.next_epoch(), "a server has another address")
+        return Change(changed, "the state of this node has changed")
+
+    def _maybe_change_suspicion(self, record: Record, signs: Signs) -> Change | None:
+        """A failover needs a majority of suspects, so one broken link causes none."""
+        has_failed = signs.suspects_primary or record.primary in signs.removed
+        is_suspecting = has_failed and self.node in record.all_members and len(record.all_members) > 1
+        others = tuple(node for node in record.suspects if node != self.node)
+        suspects = tuple(sorted((*others, self.node))) if is_suspecting else others
+        if suspects == record.suspects:
+            return None
+        if record.is_quorum(suspects):
+            return Change(record.next_epoch(), f"the primary, node {record.primary}, has failed")
+        reason = "the primary seems to have failed" if is_suspecting else "the primary works again"
+        return Change(replace(record, suspects=suspects), reason)
+
+    # -- without a place in the epoch --------
+
+    def _from_fence(self, role: Fenced, record: Record, signs: Signs) -> Step:
+        position = self._usable_position(role.copy, record)
+        if record.primary == self.node:
+            assert position is not None, "it has claimed with this fence"
+            return Promote(position, record.member_lists[-1])
+        history = signs.history if self._is_complete(signs.history, record) else None
+        if history is not None and signs.may_start and (position is None or signs.needs_clone):
+            return Repair(history, may_rewind=False)
+        if position is not None and signs.readiness is Readiness.DOWN and signs.may_start:
+            return Start()
+        if not record.primary:
+            return self._elect(role, position, record, signs) if record.has_served else self._found(role, record, signs)
+        if history is None or position is None or signs.readiness is Readiness.DOWN:
+            return Wait()
+        return Follow(history) if self._is_prefix(position, history) else Repair(history, may_rewind=True)
+
+    def _usable_position(self, copy: Copy | None, record: Record) -> Position | None:
+        """Return None for a copy that is missing or damaged, or is left from a founding that another node has won."""
+        may_found = not record.has_served and not record.primary
+        if copy is not None and (may_found or copy.system_id == record.system_id):
+            return copy.position
+        return None
+
+    def _is_complete(self, history: History | None, record: Record) -> bool:
+        """A damaged primary may end its recovery before the position with which it has won."""
+        if history is None or history.timeline != record.epoch or not record.primary:
+            return False
+        return history.contains(record.votes[record.primary].position)
+
+    def _is_prefix(self, position: Position, history: History) -> bool:
+        return history.contains(position)
+
+    def _elect(self, role: Fenced, position: Position | None, record: Record, signs: Signs) -> Step:
+        if position is None or self.node not in record.all_members:
+            return Wait()
+        vote = Vote(position, signs.readiness)
+        if record.votes.get(self.node) != vote:
+            return Change(replace(record, votes=record.votes | {self.node: vote}), f"voted with {position}")
+        if signs.readiness is Readiness.DOWN:
+            return Wait()
+        eligible = [node for node in record.votes if self._has_all_commits(node, record)]
+        candidates = [node for node in eligible if record.votes[node].readiness is not Readiness.DOWN]
+        if self.node in candidates and self._is_first_choice(candidates, record, signs):
+            return Change(self._claimed(role, record), "claimed the epoch")
+        if eligible and not candidates and signs.waited_s > _FETCH_PATIENCE_S:
+            return FetchWal(eligible[0], record.votes[eligible[0]].position)
+        return Wait()
+
+    def _has_all_commits(self, node: int, record: Record) -> bool:
+        own = record.votes[node].position
+        return record.is_quorum([voter for voter, vote in record.votes.items() if vote.position <= own])
+
+    def _is_first_choice(self, candidates: list[int], record: Record, signs: Signs) -> bool:
+        """Any candidate is safe. This only gives the best one a head start."""
+
+        def merit(node: int) -> tuple[object, ...]:
+            vote = record.votes[node]
+            return record.nodes[node].fitness, node == record.preferred, vote.readiness, vote.position, -node
+
+        if max(candidates, key=merit) != self.node:
+            return signs.waited_s > 2 * _PATIENCE_S
+        is_ideal = all(signs.entry.fitness) and signs.readiness is Readiness.READY
+        if is_ideal and record.preferred in (0, self.node):
+            return True
+        return len(record.votes) == len(record.all_members) or signs.waited_s > _PATIENCE_S
+
+    def _claimed(self, role: Fenced, record: Record) -> Record:
+        if self.node not in record.member_lists[-1]:  # a primary counts itself as one of the copies
+            record = _reversed(record)
+        return replace(record, primary=self.node, claim=role.claim, preferred=0)
+
+    def _found(self, role: Fenced, record: Record, signs: Signs) -> Step:
+        """No commit has been acknowledged, so any copy will do, and no votes are needed."""
+        founders = _founders(record, signs)
+        if self.node not in founders:
+            return Wait()
+        is_complete = len(founders) == min(len(signs.voters), MEMBER_COUNT_MAX)
+        turn_count = founders.index(self.node) if is_complete else founders.index(self.node) + 1
+        if signs.waited_s < turn_count * _FOUNDING_PATIENCE_S:
+            return Wait()
+        if role.copy is None or role.copy.position is None:
+            versions = common_versions(record, founders)
+            return Create(max(versions)) if versions and signs.may_start else Wait()
+        if signs.readiness is Readiness.DOWN:
+            return Wait()
+        votes = {self.node: Vote(role.copy.position, signs.readiness)}
+        record = replace(
+            record, members=founders, system_id=role.copy.system_id, version=role.copy.version, votes=votes
+        )
+        return Change(self._claimed(role, record), "founded the cluster")
+
+    # -- as the primary --------
+
+    def _lead(self, role: Leading, record: Record, signs: Signs) -> Step:
+        if not record.has_served and _founders(record, signs) != record.members:
+            return Change(record.next_epoch(), "the founders have changed")
+        if role.members != record.member_lists[-1]:
+            return Require(record.member_lists[-1])
+        present = (self.node, *signs.streaming)
+        if not self._is_confirmed(role):
+            is_stuck = record.next_members and not is_majority(present, record.next_members)
+            if is_stuck and self.node in record.members and is_majority(present, record.members):
+                return Change(_reversed(record), "went back to the former members, because too few others answer")
+            return Confirm()
+        if record.next_members:
+            changed = replace(record, members=record.next_members, next_members=())
+            return Change(changed, f"the members are now {list(changed.members)}")
+        if step := self._maybe_hand_over(record, signs):
+            return step
+        if record.is_serving and signs.entry.lacks:
+            return Change(replace(record, is_serving=False), f"stopped serving: {signs.entry.lacks}")
+        if not record.is_serving:
+            if signs.entry.lacks or not signs.is_examined or not self._is_lease_over(record, signs):
+                return Wait()
+            return Change(replace(record, is_serving=True, has_served=True, lease_holder=self.node), "serving")
+        for members in self._better_members(record, signs):
+            if is_majority(present, members):
+                return Change(replace(record, next_members=members), f"began to change the members to {list(members)}")
+        return Wait()
+
+    def _is_confirmed(self, role: Leading) -> bool:
+        """A new primary may have WAL that no other member has, and must not show it yet (Raft, figure 8)."""
+        return role.is_confirmed
+
+    def _is_lease_over(self, record: Record, signs: Signs) -> bool:
+        """A former primary that has voted has stopped its server."""
+        return signs.has_lease_ended or record.lease_holder in (0, self.node, *record.votes)
+
+    def _maybe_hand_over(self, record: Record, signs: Signs) -> Step | None:
+        successors = [
+            node
+            for node in signs.streaming
+            if node in record.members and not _is_gone(node, record, signs) and not record.nodes[node].lacks
+        ]
+        if record.preferred in successors:
+            return HandOver()
+        if record.preferred:
+            return Change(replace(record, preferred=0), f"node {record.preferred} cannot take over")
+        best = max(successors, key=lambda node: record.nodes[node].fitness, default=0)
+        if best and (_is_gone(self.node, record, signs) or record.nodes[best].fitness > signs.entry.fitness):
+            return Change(replace(record, preferred=best), f"node {best} should take over")
+        return None
+
+    def _better_members(self, record: Record, signs: Signs) -> Iterator[tuple[int, ...]]:
+        """Yield lists that differ by one node. Additions come first, so that a replacement keeps all copies."""
+        for node in signs.streaming:
+            if node not in record.members and runs_server(node, record, signs):
+                yield tuple(sorted((*record.members, node)))
+        is_alone = all(node == self.node or _is_gone(node, record, signs) for node in signs.voters)
+        for node in record.members:
+            # A single copy is enough only for a cluster that an administrator has reduced to one node.
+            if node != self.node and _is_gone(node, record, signs) and (len(record.members) > 2 or is_alone):
+                yield tuple(member for member in record.members if member != node)
+
+
+def runs_server(node: int, record: Record, signs: Signs) -> bool:
+    """Return whether a node is a member, or should become one. Any other node only has a port."""
+    if node in record.all_members:
+        return True
+    staying = [member for member in record.all_members if not _is_gone(member, record, signs)]
+    return node in signs.voters and not _is_gone(node, record, signs) and len(staying) < MEMBER_COUNT_MAX
+
+
+def common_versions(record: Record, nodes: tuple[int, ...]) -> list[int]:
+    """Return the major versions that all of some nodes have."""
+    lists = [record.nodes[node].versions for node in nodes]
+    return [version for version in lists[0] if all(version in versions for versions in lists)]
+
+
+def _is_gone(node: int, record: Record, signs: Signs) -> bool:
+    return node in record.leaving or node in signs.removed
+
+
+def _reversed(record: Record) -> Record:
+    """Return a record whose change of members leads back. An election still needs a majority of both lists."""
+    return replace(record, members=record.next_members, next_members=record.members)
+
+
+def _founders(record: Record, signs: Signs) -> tuple[int, ...]:
+    """Return the first members; none while they are too few, or while a node has data from before this record."""
+    if any(entry.foreign_copy for entry in record.nodes.values()):
+        return ()
+    founders = tuple(node for node in sorted(record.nodes) if node in signs.voters)[:MEMBER_COUNT_MAX]
+    return founders if is_majority(founders, signs.voters) or len(founders) >= _FOUNDER_COUNT_ENOUGH else ()
+
+
+def _is_foreign(copy: Copy, record: Record) -> bool:
+    """Return whether a copy belongs to another cluster, or the record is older than the copy."""
+    is_same_system = record.system_id != 0 and copy.system_id == record.system_id
+    if not is_same_system:
+        return copy.has_served or copy.secret != record.secret
+    is_ahead = copy.position is not None and copy.position.timeline > record.epoch
+    return is_ahead or (copy.has_served and not record.has_served)

@@ -1,0 +1,148 @@
+"""The record of the election: one value in the cluster's system database, which nodes change by compare-and-set.
+
+An epoch has three phases:
+
+    electing   `primary` is 0. Each member stops acknowledging WAL, and adds its position as a vote.
+    claimed    A member that has all the WAL of a majority has written itself as `primary`, and is promoted.
+    serving    A majority has the first commit of the epoch, and the ports lead to the primary.
+"""
+
+from collections.abc import Collection
+from enum import IntEnum
+from typing import Final
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.kernel.errors import Corrupt
+from quorate.postgresql.positions import Position
+
+RECORD_KEY: Final = b"postgresql:record"
+MEMBER_COUNT_MAX: Final = 5
+_FORMAT: Final = 1
+
+
+class Readiness(IntEnum):
+    """How soon the server of a node could be promoted."""
+
+    DOWN = 0
+    RECOVERING = 1
+    READY = 2
+
+
+class Vote(msgspec.Struct, frozen=True):
+    """The promise of a member to acknowledge no more WAL of earlier epochs, and the WAL that it has."""
+
+    position: Position
+    readiness: Readiness
+
+
+class Copy(msgspec.Struct, frozen=True):
+    """What a node finds in its data directory."""
+
+    # The `secret` of the record under which it was made; empty if that is not known.
+    secret: str
+    system_id: int
+    # None if it is damaged, or in the middle of a rewind.
+    position: Position | None
+    # Whether its cluster has served, so that it may hold acknowledged commits.
+    has_served: bool = False
+    version: int = 0
+
+
+class Entry(msgspec.Struct, frozen=True):
+    """What a node says about itself."""
+
+    # Where other nodes reach its port and its server, as host:port.
+    port: str
+    server: str
+    # The major versions that it has installed.
+    versions: tuple[int, ...] = ()
+    # Why it must not serve, such as a missing extension. It still replicates and votes.
+    lacks: str = ""
+    is_short_of_space: bool = False
+    has_damaged_pages: bool = False
+    # Data that does not belong to this record. The node keeps it, and takes no part.
+    foreign_copy: Copy | None = None
+
+    @property
+    def fitness(self) -> tuple[bool, bool, bool]:
+        """Greater for a node that makes a better primary."""
+        return not self.lacks, not self.has_damaged_pages, not self.is_short_of_space
+
+
+class Record(msgspec.Struct, frozen=True, kw_only=True):
+    """The state of the election. Nodes are named by their ids, and 0 names none."""
+
+    format: int = _FORMAT
+    # Random. It identifies this cluster's copies, and the passwords of its own roles are derived from it.
+    secret: str
+    nodes: dict[int, Entry] = {}
+
+    # Chosen by the founder. Until the cluster has served once, another founder may choose again.
+    system_id: int = 0
+    version: int = 0
+    has_served: bool = False
+
+    # A commit is acknowledged when a majority of the members has it. During a change, it is a majority of either list,
+    # so an election needs a majority of both.
+    members: tuple[int, ...] = ()
+    next_members: tuple[int, ...] = ()
+    # The nodes that an administrator is removing.
+    leaving: tuple[int, ...] = ()
+
+    # Also the timeline of the primary. `initdb` has written timeline 1.
+    epoch: int = 2
+    votes: dict[int, Vote] = {}
+    primary: int = 0
+    # Random, and known to one run of the primary's server. It is a part of the names under which standbys count.
+    claim: str = ""
+    # The primary raises it while its recovery makes progress.
+    beat: int = 0
+    is_serving: bool = False
+    # The members to which the primary seems to have failed.
+    suspects: tuple[int, ...] = ()
+
+    # The last primary that has served. It may answer reads until its lease ends.
+    lease_holder: int = 0
+    # The member that should become the primary.
+    preferred: int = 0
+
+    @property
+    def member_lists(self) -> tuple[tuple[int, ...], ...]:
+        """The members, and during a change the next ones."""
+        return (self.members, self.next_members) if self.next_members else (self.members,)
+
+    @property
+    def all_members(self) -> tuple[int, ...]:
+        """The members of both lists, sorted."""
+        return tuple(sorted({*self.members, *self.next_members}))
+
+    def is_quorum(self, nodes: Collection[int]) -> bool:
+        """Return whether some nodes include one that has each acknowledged commit."""
+        return all(is_majority(nodes, members) for members in self.member_lists)
+
+    def standby_name(self, node: int) -> str:
+        """Return the name under which a standby counts in this epoch."""
+        return f"node_{node}_epoch_{self.epoch}_{self.claim}"
+
+    def next_epoch(self) -> "Record":
+        """Return the record with which an election begins."""
+        return replace(self, epoch=self.epoch + 1, votes={}, primary=0, claim="", beat=0, is_serving=False, suspects=())
+
+
+def is_majority(nodes: Collection[int], members: Collection[int]) -> bool:
+    """Return whether more than half of the members are among some nodes."""
+    return 2 * len([member for member in members if member in nodes]) > len(members)
+
+
+def encode_record(record: Record) -> bytes:
+    """Return the stored form."""
+    return msgspec.json.encode(record)
+
+
+def decode_record(data: bytes) -> Record:
+    """Read the stored form. Raise Corrupt for that of a later release, whose fields a change would drop."""
+    if (found := msgspec.json.decode(data)["format"]) != _FORMAT:
+        raise Corrupt(f"the record of PostgreSQL has format {found}, but this version knows only {_FORMAT}; upgrade it")
+    return msgspec.json.decode(data, type=Record)

@@ -1,0 +1,200 @@
+"""A blocking connection to PostgreSQL, for the supervisor, the port and the command line.
+
+It never sends a cancel request. Drivers do so when their caller gives up, which ends the wait of a commit for the
+standbys and shows its rows to other sessions. This class only closes its socket, and the backend goes on waiting.
+It also keeps a driver out of the core install.
+"""
+
+import contextlib
+import hmac
+import socket
+import ssl
+import struct
+from dataclasses import dataclass, field
+from typing import Final, Self
+
+from quorate.base.env import Address
+from quorate.kernel.errors import IndefiniteError
+from quorate.postgresql.scram import ScramLogin
+
+OWN_ROLE: Final = "quorate"
+"""The superuser of supervisors and ports. Standbys replicate with it too."""
+OPERATOR_ROLE: Final = "postgres"
+"""The superuser of `quorate postgresql shell`."""
+
+_PROTOCOL: Final = 3 << 16
+_TLS_REQUEST: Final = struct.pack("!ii", 8, 80877103)
+_MESSAGE_BYTES_MAX: Final = 64 << 20
+_LOGGED_IN, _SASL, _SASL_CONTINUE, _SASL_FINAL = 0, 10, 11, 12
+# These override what an administrator has set for a database, and the read-only mode of a server without space.
+_OPTIONS: Final = (
+    "-c default_transaction_read_only=off -c statement_timeout=0 -c idle_session_timeout=0 -c search_path=pg_catalog"
+    " -c client_encoding=UTF8 -c standard_conforming_strings=on"
+)
+
+
+class SqlFailed(IndefiniteError):
+    """A login or a statement has failed, or its outcome is unknown."""
+
+    def __init__(self, message: str, state: str = "") -> None:
+        super().__init__(message)
+        # The SQLSTATE; empty if the server has not answered.
+        self.state = state
+
+
+def password_of(role: str, secret: str) -> str:
+    """Return the password of one of the cluster's own roles, given the secret of its record."""
+    return hmac.digest(secret.encode(), role.encode(), "sha256").hex()[:32]
+
+
+def quoted_text(text: str) -> str:
+    """Return a literal of SQL."""
+    return "'" + text.replace("'", "''") + "'"
+
+
+def quoted_name(name: str) -> str:
+    """Return an identifier of SQL."""
+    return '"' + name.replace('"', '""') + '"'
+
+
+@dataclass(frozen=True)
+class Login:
+    """Where and as whom a session connects."""
+
+    address: Address
+    user: str
+    password: str = field(repr=False)
+    database: str = "postgres"
+    tls: ssl.SSLContext | None = None
+    # Whether it takes the commands of replication instead of SQL.
+    is_replication: bool = False
+
+
+class Session:
+    """Connects at its first statement, and again after an error. Only `interrupt` may be called by another thread.
+
+    Args:
+        login: its server and user.
+        timeout_s: the longest silence of the server, also during the login; None for no limit.
+    """
+
+    def __init__(self, login: Login, timeout_s: float | None) -> None:
+        self.login = login
+        self._timeout_s = timeout_s
+        self._socket: socket.socket | None = None
+        self._received = bytearray()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_exception: object) -> None:
+        self.close()
+
+    def rows(self, statements: str) -> list[list[str]]:
+        """Run some statements, and return the rows of all as text. NULL is empty. Raise SqlFailed."""
+        try:
+            if self._socket is None:
+                self._connect()
+            self._send(b"Q", statements.encode() + b"\0")
+            return self._read_rows()
+        except (OSError, ValueError, struct.error) as cause:
+            self.close()
+            raise SqlFailed(f"PostgreSQL at {self.login.address}: {cause}") from cause
+        except SqlFailed:
+            self.close()
+            raise
+
+    def value(self, statement: str) -> str:
+        """Return the first column of the first row; empty if there is none."""
+        rows = self.rows(statement)
+        return rows[0][0] if rows else ""
+
+    def interrupt(self) -> None:
+        """Make a waiting statement raise SqlFailed. The server is not told to cancel it."""
+        if (connection := self._socket) is not None:
+            with contextlib.suppress(OSError):
+                socket.socket.shutdown(connection, socket.SHUT_RDWR)  # below TLS, whose state the reader is using
+
+    def close(self) -> None:
+        """Close the connection, if there is one."""
+        if self._socket is not None:
+            with contextlib.suppress(OSError):  # without this message, the server logs a lost client
+                self._socket.settimeout(0)
+                self._send(b"X", b"")
+            self._socket.close()
+        self._socket = None
+        self._received.clear()
+
+    def _connect(self) -> None:
+        login = self.login
+        self._socket = socket.create_connection((login.address.host, login.address.port), self._timeout_s)
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if login.tls is not None:
+            self._socket.sendall(_TLS_REQUEST)
+            if self._socket.recv(1) != b"S":
+                raise ValueError("it does not accept TLS")
+            self._socket = login.tls.wrap_socket(self._socket, server_hostname=login.address.host)
+        parameters = {"user": login.user, "database": login.database, "application_name": "quorate"}
+        parameters |= {"replication": "true"} if login.is_replication else {"options": _OPTIONS}
+        text = "".join(f"{name}\0{value}\0" for name, value in parameters.items())
+        self._send(b"", struct.pack("!i", _PROTOCOL) + text.encode() + b"\0")
+        self._log_in()
+        self._read_rows()
+
+    def _log_in(self) -> None:
+        scram = ScramLogin(self.login.password)
+        while True:
+            kind, body = self._next_message()
+            request, data = int.from_bytes(body[:4]), body[4:]
+            if kind == b"R" and request == _SASL:
+                first = scram.first_message()
+                self._send(b"p", b"SCRAM-SHA-256\0" + struct.pack("!i", len(first)) + first)
+            elif kind == b"R" and request == _SASL_CONTINUE:
+                self._send(b"p", scram.final_message(data))
+            elif kind == b"R" and request == _SASL_FINAL:
+                scram.verify(data)
+            elif kind == b"R" and request == _LOGGED_IN and scram.is_verified:
+                return
+            else:
+                raise ValueError("it does not ask for SCRAM-SHA-256, so it is not a server of this cluster")
+
+    def _read_rows(self) -> list[list[str]]:
+        rows = []
+        while (message := self._next_message())[0] != b"Z":
+            if message[0] == b"D":
+                rows.append(_columns_of(message[1]))
+        return rows
+
+    def _send(self, kind: bytes, body: bytes) -> None:
+        assert self._socket is not None, "it is connected"
+        self._socket.sendall(kind + struct.pack("!i", len(body) + 4) + body)
+
+    def _next_message(self) -> tuple[bytes, bytes]:
+        """Return the type and the body of a message. Raise SqlFailed if it is an error."""
+        kind, size_bytes = struct.unpack("!ci", self._take(5))
+        if not 4 <= size_bytes <= _MESSAGE_BYTES_MAX:
+            raise ValueError("it does not speak the protocol of PostgreSQL")
+        body = self._take(size_bytes - 4)
+        if kind == b"E":
+            fields = {part[:1]: part[1:].decode(errors="replace") for part in body.split(b"\0")}
+            raise SqlFailed(fields.get(b"M", "an error without a message"), fields.get(b"C", "XX000"))
+        return kind, body
+
+    def _take(self, size_bytes: int) -> bytes:
+        assert self._socket is not None, "it is connected"
+        while len(self._received) < size_bytes:
+            if not (data := self._socket.recv(1 << 16)):
+                raise ConnectionError("the connection was closed")
+            self._received += data
+        taken = bytes(self._received[:size_bytes])
+        del self._received[:size_bytes]
+        return taken
+
+
+def _columns_of(row: bytes) -> list[str]:
+    columns, offset = [], 2
+    for _ in range(int.from_bytes(row[:2])):
+        size_bytes = max(0, struct.unpack_from("!i", row, offset)[0])
+        columns.append(row[offset + 4 : offset + 4 + size_bytes].decode(errors="replace"))
+        offset += 4 + size_bytes
+    return columns

@@ -1,0 +1,148 @@
+"""The inputs and outputs of the election: the role of a node, what it observes, and the steps that it can take."""
+
+from typing import TypeAlias
+
+import msgspec
+
+from quorate.postgresql.positions import History, Position
+from quorate.postgresql.record import Copy, Entry, Readiness, Record
+
+# -- roles --------
+# A role lasts for one run of the supervisor. It is never stored, because every run begins with a fence.
+
+
+class Unfenced(msgspec.Struct, frozen=True, tag=True):
+    """Nothing is known about the server. A step that fails leaves this role."""
+
+
+class Fenced(msgspec.Struct, frozen=True, tag=True):
+    """The server acknowledges no WAL and writes none, so its position stays as it is."""
+
+    # None if the data directory is empty.
+    copy: Copy | None
+    # Random. If the record has it, then this very fence has won the epoch, and has not been promoted yet.
+    claim: str
+
+
+class Following(msgspec.Struct, frozen=True, tag=True):
+    """The server may acknowledge the WAL of one epoch."""
+
+    epoch: int
+
+
+class Leading(msgspec.Struct, frozen=True, tag=True):
+    """The server has been promoted in an epoch."""
+
+    epoch: int
+    # Its commits wait for a majority of these. Empty while the list is being replaced.
+    members: tuple[int, ...]
+    # Whether such a majority has all the WAL that was written before the list took effect.
+    is_confirmed: bool = False
+
+
+Role: TypeAlias = Unfenced | Fenced | Following | Leading
+
+
+class Signs(msgspec.Struct, frozen=True, kw_only=True):
+    """What a node observes. Only `history` and `has_lease_ended` must be true for the election to be safe."""
+
+    entry: Entry
+    # The voters of the cluster's first group, and the nodes that have been removed from the cluster.
+    voters: tuple[int, ...]
+    removed: tuple[int, ...] = ()
+
+    readiness: Readiness = Readiness.DOWN
+    # False while the server could not run, or has just failed.
+    may_start: bool = True
+    # The copy seems whole, but it cannot catch up, or the server keeps failing on it.
+    needs_clone: bool = False
+    # The time since the last vote or the last new node.
+    waited_s: float = 0.0
+
+    # That of the record's primary, once it has been promoted.
+    history: History | None = None
+    suspects_primary: bool = False
+
+    # Only on a primary: the standbys that stream under the names that count.
+    streaming: tuple[int, ...] = ()
+    # A lease that began before the claim has ended.
+    has_lease_ended: bool = False
+    # The databases have been examined since the promotion, so `entry.lacks` is current.
+    is_examined: bool = False
+
+
+# -- steps --------
+
+
+class Wait(msgspec.Struct, frozen=True):
+    """Do nothing."""
+
+
+class Change(msgspec.Struct, frozen=True):
+    """Replace the record, unless another node has changed it. The change may take effect later, or never."""
+
+    record: Record
+    reason: str
+
+
+class Fence(msgspec.Struct, frozen=True):
+    """Stop acknowledging and writing WAL, and read the position. A primary is stopped. Leads to `Fenced`."""
+
+    stops_server: bool = False
+
+
+class Start(msgspec.Struct, frozen=True):
+    """Start the server as a standby without a primary."""
+
+
+class Create(msgspec.Struct, frozen=True):
+    """Make a new copy with `initdb`. Leads to `Unfenced`."""
+
+    version: int
+
+
+class Promote(msgspec.Struct, frozen=True):
+    """Replay the WAL up to a position, and begin the timeline of the epoch. Leads to `Leading`."""
+
+    position: Position
+    members: tuple[int, ...]
+
+
+class Require(msgspec.Struct, frozen=True):
+    """Make commits wait for a majority of other members. Afterwards no commit is acknowledged by the old list."""
+
+    members: tuple[int, ...]
+
+
+class Confirm(msgspec.Struct, frozen=True):
+    """Write a commit, and see whether a majority of the role's members gets it."""
+
+
+class HandOver(msgspec.Struct, frozen=True):
+    """Stop the primary in order, so that the standbys have all its WAL. Leads to `Unfenced`."""
+
+
+class Follow(msgspec.Struct, frozen=True):
+    """Stream from the primary under the name that counts. Leads to `Following`."""
+
+    history: History
+
+
+class Repair(msgspec.Struct, frozen=True):
+    """Make the copy a prefix of the primary's, under a name that does not count. Leads to `Unfenced`."""
+
+    history: History
+    # Otherwise, and if the rewind fails, it is replaced by a clone.
+    may_rewind: bool
+
+
+class FetchWal(msgspec.Struct, frozen=True):
+    """Extend the WAL with the files of a member whose server cannot run. Leads to `Unfenced`."""
+
+    donor: int
+    position: Position
+
+
+Step: TypeAlias = (
+    Wait | Change | Fence | Start | Create | Promote | Require | Confirm | HandOver | Follow | Repair | FetchWal
+)
