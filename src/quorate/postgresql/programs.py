@@ -43,7 +43,8 @@ class Account:
         try:
             entry = pwd.getpwnam("postgres")
         except KeyError:
-            return Account("nobody", _UNPRIVILEGED_ID, _UNPRIVILEGED_ID)
+            names = (entry.pw_name for entry in pwd.getpwall() if entry.pw_uid == _UNPRIVILEGED_ID)
+            return Account(next(names, str(_UNPRIVILEGED_ID)), _UNPRIVILEGED_ID, _UNPRIVILEGED_ID)
         return Account(entry.pw_name, entry.pw_uid, entry.pw_gid)
 
 

@@ -15,7 +15,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from quorate.kernel import NodeId
-from quorate.lab.processes.programs import NotInstalled
+from quorate.kernel.missing_programs import NotInstalled
 from quorate.operating_system import preloading
 
 _PLACES = ("/usr/lib/*/faketime", "/usr/lib/faketime", "/usr/lib64/faketime", "/usr/local/lib/faketime")
