@@ -1,0 +1,14 @@
+"""The port of one node: a process that leads clients to the primary. docs/postgresql/port.md has its behaviour.
+
+process    obeys the supervisor, listens, and holds or refuses new connections
+forwarder  passes connections to the port of another node
+primary    serves connections from the server of this node
+gate       decides when a reply may pass (no I/O)
+barriers   the port's own statements
+admission  decides which connections get a place (no I/O)
+opening    negotiates TLS with a client and with the server
+messages   the few messages that the port reads and writes (no I/O)
+link       one socket, with TLS and back-pressure
+limits     all limits
+context    what these parts share
+"""

@@ -1,0 +1,108 @@
+"""What the parts of the port share: the settings, the clock, the log and the newcomers."""
+
+import asyncio
+import functools
+import logging
+import math
+import resource
+import time
+from collections.abc import Callable, Coroutine
+from typing import Any, Final
+
+from quorate.operating_system import raise_file_limit
+from quorate.postgresql.channel import LogLine, PortSetup
+from quorate.postgresql.port.admission import Newcomers
+from quorate.postgresql.port.limits import Capacity, Limits
+from quorate.postgresql.port.link import Link
+from quorate.postgresql.port.messages import Refusal, Startup
+from quorate.postgresql.port.opening import Tls, read_request
+
+now_s: Final[Callable[[], float]] = functools.partial(time.clock_gettime, time.CLOCK_MONOTONIC)
+
+_LOG_INTERVAL_S: Final = 10.0
+_RECENT_S: Final = 30.0
+
+
+class Context:
+    """The state that outlives a route. Raises OSError if the certificate cannot be loaded."""
+
+    setup: PortSetup
+    tls: Tls | None
+    capacity: Capacity
+
+    def __init__(self, setup: PortSetup, limits: Limits, send: Callable[[LogLine], None]) -> None:
+        self.limits = limits
+        self.newcomers: Newcomers[Link] = Newcomers()
+        # Gets the exception of a background task, which is a bug and ends the process.
+        self.failure: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._send = send
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._logged_at: dict[str, float] = {}
+        self._loss = ""
+        self._loss_at = -math.inf
+        self._changed = asyncio.Event()
+        self.configure(setup)
+
+    def configure(self, setup: PortSetup) -> None:
+        """Use a setup for new connections. Raise OSError, and keep the old one, if its certificate is unusable."""
+        self.tls = Tls.load(setup.certificate, setup.key) if setup.certificate else None
+        self.setup = setup
+        wanted = Capacity(setup.session_count_max, self.limits.newcomer_count_max)
+        raise_file_limit(wanted.file_count)
+        file_count, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        self.capacity = wanted if file_count == resource.RLIM_INFINITY else wanted.within(file_count)
+        if self.capacity != wanted:
+            self.log(
+                "files",
+                f"may open only {file_count} files, so it takes {self.capacity.session_count} sessions and "
+                f"{self.capacity.newcomer_count} that have not logged in; raise the limit to {wanted.file_count}",
+            )
+
+    def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Run a task in the background."""
+        task = asyncio.create_task(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._forget)
+        return task
+
+    def announce_change(self) -> None:
+        """Wake the held connections, because the route or the state of the primary has changed."""
+        self._changed.set()
+        self._changed.clear()
+
+    async def wait_for_change(self) -> None:
+        """Return after the next `announce_change`."""
+        await self._changed.wait()
+
+    def log(self, topic: str, predicate: str, level: int = logging.WARNING) -> None:
+        """Log a sentence about the port, unless one with that topic was logged in the last seconds."""
+        if now_s() >= self._logged_at.get(topic, -math.inf) + _LOG_INTERVAL_S:
+            self._logged_at[topic] = now_s()
+            self._send(LogLine(level, f"the port of PostgreSQL {predicate}"))
+
+    def report_loss(self, reason: str) -> None:
+        """Log that the port has ended sessions, and keep the reason for `recent_loss`."""
+        self._loss, self._loss_at = f"has ended sessions, because {reason}", now_s()
+        self.log("loss", self._loss)
+
+    def recent_loss(self) -> str:
+        """Return why the port has ended sessions recently; empty if it has not."""
+        return self._loss if now_s() < self._loss_at + _RECENT_S else ""
+
+    def _forget(self, task: asyncio.Task[None]) -> None:
+        self._tasks.remove(task)
+        if not task.cancelled() and (error := task.exception()) is not None and not self.failure.done():
+            self.failure.set_exception(error)
+
+
+def expire(deadline: asyncio.Timeout) -> None:
+    """Raise TimeoutError in the task that is within a deadline."""
+    if not deadline.expired():
+        deadline.reschedule(-math.inf)
+
+
+async def refuse(context: Context, client: Link, refusal: Refusal) -> None:
+    """Read the request of a new client, and raise a refusal if it asks for a session. libpq ignores earlier errors."""
+    async with asyncio.timeout(context.limits.login_s):
+        if isinstance(await read_request(client, context.tls), Startup):
+            raise refusal

@@ -1,0 +1,126 @@
+"""Passes connections, still encrypted, to the port of the primary's node.
+
+Each connection begins with a preamble. The other port accepts it only if it serves that epoch from its own server, and
+no byte of the client is sent before. So a connection is never forwarded twice, and can be held while the nodes differ.
+A probe is a connection with only a preamble. Probes tell when to try again, and that the primary has vanished.
+"""
+
+import asyncio
+import math
+from typing import Final
+
+from quorate.base.env import parse_address
+from quorate.postgresql.channel import LEASE_S, Route
+from quorate.postgresql.port import messages
+from quorate.postgresql.port.context import Context, expire, now_s, refuse
+from quorate.postgresql.port.link import Link
+from quorate.postgresql.port.messages import Refusal
+
+_PROBE_INTERVAL_S: Final = 0.25
+_RETRY_INTERVAL_S: Final = 0.05
+# The kernel repeats a lost SYN at growing intervals, so a new attempt finds a healed network sooner.
+_CONNECT_S: Final = 2.0
+
+
+class Forwarder:
+    """The route to another node."""
+
+    def __init__(self, context: Context, route: Route) -> None:
+        # When the other port last accepted a connection.
+        self.usable_at = -math.inf
+        self._context = context
+        self._route = route
+        self._address = parse_address(route.address, "the address of the primary")
+        self._error = ""
+        self._is_closed = False
+        self._attempts: set[asyncio.Timeout] = set()
+        # For each client, its connection to the other port.
+        self._links: dict[Link, Link] = {}
+        self._probes = context.start(self._probe())
+
+    @property
+    def session_count(self) -> int:
+        """The number of forwarded connections."""
+        return len(self._links)
+
+    @property
+    def obstacle(self) -> str:
+        """Why it is not ready."""
+        return f"the primary's port at {self._address} is not usable: {self._error or 'it does not answer'}"
+
+    def is_ready(self) -> bool:
+        """Return whether a new connection should be tried now."""
+        return not self._error and now_s() < self.usable_at + LEASE_S
+
+    async def serve(self, client: Link) -> bool:
+        """Forward a client until its end. Return False, with its bytes unread, if that cannot begin. Raise Refusal."""
+        if (remote := await self._connect()) is None:
+            return False
+        if len(self._links) >= (count_max := self._context.capacity.forwarded_count):
+            remote.close()
+            text = f"sorry, too many clients already: this port forwards at most {count_max}"
+            await refuse(self._context, client, Refusal(messages.TOO_MANY_CONNECTIONS, text))
+            return True
+        try:
+            self._context.newcomers.discard(client)
+            self._links[client] = remote
+            client.relay_to(remote)
+            await remote.pump(client.write)
+        finally:
+            self._links.pop(client, None)
+            remote.abort()
+        return True
+
+    def end_sessions(self) -> None:
+        """Close all forwarded connections."""
+        for client, remote in self._links.items():
+            client.abort()
+            remote.abort()
+        self._links.clear()
+
+    def close(self) -> None:
+        """End the sessions and the probes. Clients that were not yet forwarded return to being held."""
+        self._is_closed = True
+        self._probes.cancel()
+        for attempt in self._attempts:
+            expire(attempt)
+        self.end_sessions()
+
+    async def _probe(self) -> None:
+        while not self._is_closed:
+            if (remote := await self._connect()) is None:
+                await asyncio.sleep(_RETRY_INTERVAL_S)
+            else:
+                remote.close()
+                self._context.announce_change()
+                await asyncio.sleep(_PROBE_INTERVAL_S)
+
+    async def _connect(self) -> Link | None:
+        """Return a connection that the other port has accepted, or None."""
+        try:
+            async with asyncio.timeout(self._context.limits.hold_s) as attempt:
+                self._attempts.add(attempt)
+                try:
+                    remote = await self._send_preamble()
+                finally:
+                    self._attempts.remove(attempt)
+        except (OSError, UnicodeError) as cause:  # the latter for a malformed name of a host
+            self._error = str(cause) or "it does not answer"
+            return None
+        if self._is_closed:
+            remote.abort()
+            return None
+        self._error, self.usable_at = "", now_s()
+        return remote
+
+    async def _send_preamble(self) -> Link:
+        async with asyncio.timeout(_CONNECT_S):
+            remote = await Link.connect(self._address)
+        try:
+            remote.write(messages.preamble(self._route.epoch))
+            if await remote.take(1) != messages.ACCEPTED:
+                raise ConnectionError(f"it does not serve the epoch {self._route.epoch}")
+        except BaseException:
+            remote.abort()
+            raise
+        return remote

@@ -1,0 +1,147 @@
+"""Decides when a reply of the primary may pass. It does no I/O, and is told the time.
+
+A barrier is a commit of the port itself. Its acknowledgement proves that a majority has all earlier WAL, and that no
+other node serves until LEASE_S after its beginning. The gate is open during that lease, unless a cancel is in
+progress. Otherwise a reply waits for a barrier that begins after it has arrived, or until the gate opens.
+
+A cancel shuts the gate because it can end the wait of a commit for the standbys. PostgreSQL then reports success, and
+shows the rows to all sessions. So a cancel is in progress from before its request is sent, until the acknowledgement of
+a barrier that began when its signal could no longer reach a commit.
+"""
+
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass
+from typing import Final, Generic, NamedTuple, TypeVar
+
+from quorate.postgresql.channel import LEASE_S
+
+Reply = TypeVar("Reply")
+
+_IDLE_STATES: Final = ("idle", "idle in transaction", "idle in transaction (aborted)")
+
+
+class Backend(NamedTuple):
+    """A row of `pg_stat_activity`."""
+
+    # With `track_activities = off`, these are "disabled" and empty.
+    state: str
+    statement_start: str
+    is_waiting_for_client: bool
+    has_written: bool
+
+
+@dataclass(eq=False)
+class Cancel:
+    """A cancel in progress."""
+
+    pid: int
+    begun_at: float
+    # Whether the server has closed the connection of the request, which it does after it has sent the signal.
+    is_signalled: bool = False
+    # The backend at the latest look after the signal.
+    backend: Backend | None = None
+
+
+class Barrier(NamedTuple):
+    """The state of the gate before the port looks at the backends of the cancels, and then commits."""
+
+    begun_at: float
+    held_count: int
+    cancels: tuple[Cancel, ...]
+    signalled: frozenset[Cancel]
+
+
+class Gate(Generic[Reply]):
+    """The lease, the cancels in progress, and the held replies of all sessions. One barrier runs at a time."""
+
+    def __init__(self) -> None:
+        # A reply passes at once if the clock, read after the reply, is below this. Otherwise it goes to `hold`.
+        self.open_until = -math.inf
+        self._held: list[Reply] = []
+        self._cancels: dict[int, Cancel] = {}
+
+    @property
+    def is_holding(self) -> bool:
+        """Whether a reply waits, so that the next barrier should begin at once."""
+        return bool(self._held)
+
+    def hold(self, reply: Reply) -> None:
+        """Keep a reply until `acknowledge` returns it."""
+        self._held.append(reply)
+
+    def shut(self) -> None:
+        """Give up the lease."""
+        self.open_until = -math.inf
+
+    def reset(self) -> None:
+        """Give up the lease, the replies and the running barrier. Cancels stay, since backends outlive sessions."""
+        self.shut()
+        self._held.clear()
+
+    def begin_cancel(self, pid: int, now: float) -> Cancel | None:
+        """Shut the gate for a cancel request. Return None if one for that backend is still being sent."""
+        earlier = self._cancels.get(pid)
+        if earlier is not None and not earlier.is_signalled:
+            return None
+        self.shut()
+        self._cancels[pid] = Cancel(pid, now)
+        return self._cancels[pid]
+
+    def stalled_cancels(self, begun_before: float) -> list[int]:
+        """Return the backends whose old cancels would end if their connections were closed."""
+        return [
+            cancel.pid
+            for cancel in self._cancels.values()
+            if cancel.begun_at < begun_before
+            and (not cancel.is_signalled or (cancel.backend is not None and cancel.backend.is_waiting_for_client))
+        ]
+
+    def begin_barrier(self, now: float) -> Barrier:
+        """Return what a barrier that begins now will cover."""
+        cancels = tuple(self._cancels.values())
+        return Barrier(now, len(self._held), cancels, frozenset(cancel for cancel in cancels if cancel.is_signalled))
+
+    def acknowledge(self, barrier: Barrier, backends: Mapping[int, Backend], now: float) -> list[Reply]:
+        """Handle the commit of a barrier, given the backends as they were before it. Return the replies that pass."""
+        for cancel in barrier.cancels:
+            if self._cancels.get(cancel.pid) is not cancel:
+                continue  # a later cancel has replaced it
+            backend = backends.get(cancel.pid)
+            if backend is None:
+                del self._cancels[cancel.pid]
+            elif cancel in barrier.signalled:
+                if _is_past_signal(backend, cancel.backend):
+                    del self._cancels[cancel.pid]
+                cancel.backend = backend
+        if not self._cancels:
+            self.open_until = barrier.begun_at + LEASE_S
+        count = len(self._held) if now < self.open_until else barrier.held_count
+        released, self._held = self._held[:count], self._held[count:]
+        return released
+
+    def check_invariants(self, now: float) -> None:
+        """Assert what must hold between calls."""
+        if now < self.open_until:
+            assert not self._held, "no reply overtakes a held one"
+            assert not self._cancels, "a cancel shuts the gate"
+
+
+def _is_past_signal(backend: Backend, earlier: Backend | None) -> bool:
+    """Return whether a signal that was sent before both looks at a backend can no longer end the wait of a commit.
+
+    The signal sets a flag. The backend clears it after reading each message of the client, and turns it into an error
+    between reporting a statement and running it (PostgresMain, exec_simple_query and exec_execute_message). So the flag
+    is harmless once the backend is idle or has reported another statement, also in a pipeline.
+
+    Any other state, such as "disabled", says nothing. Nor does a wait for the client alone, because the flag survives
+    the wait for the data of COPY, and the commit can follow at once. But without a transaction id there is nothing to
+    commit yet, and writing a row of COPY turns the flag into an error.
+    """
+    if backend.state in _IDLE_STATES:
+        return True
+    if backend.is_waiting_for_client and not backend.has_written:
+        return True
+    if earlier is None or not earlier.statement_start or not backend.statement_start:
+        return False
+    return backend.statement_start != earlier.statement_start

@@ -1,0 +1,53 @@
+"""The limits of the port. docs/postgresql/port.md has the behaviour at each."""
+
+from typing import Final, NamedTuple
+
+from quorate.postgresql.channel import OPERATOR_SESSION_COUNT
+
+# For the listener, the channel, the barriers and the event loop.
+_OWN_FILE_COUNT: Final = 64
+_NEWCOMER_COUNT_MIN: Final = 16
+
+
+class Limits(NamedTuple):
+    """The limits that no configuration changes."""
+
+    # Without a usable primary, new connections are held for `hold_s`, and all sessions end after `outage_s`.
+    hold_s: float = 6.0
+    outage_s: float = 20.0
+    # The replies of one session that wait for a barrier.
+    held_reply_s: float = 15.0
+    held_bytes_max: int = 256 << 10
+    # The time for a login, and the part of it in which no other client can take its place.
+    login_s: float = 10.0
+    protected_login_s: float = 2.0
+    # How long a client may keep its cancel from taking effect.
+    cancel_s: float = 5.0
+    # Connections that are neither logged in nor forwarded.
+    newcomer_count_max: int = 1_024
+
+
+class Capacity(NamedTuple):
+    """How many connections of each kind the port takes."""
+
+    session_count: int
+    newcomer_count: int
+
+    @property
+    def forwarded_count(self) -> int:
+        """More than the primary's port keeps, which can tell sessions from newcomers and drops only the latter."""
+        return self.session_count + OPERATOR_SESSION_COUNT + self.newcomer_count + _NEWCOMER_COUNT_MIN
+
+    @property
+    def file_count(self) -> int:
+        """The files that this needs. A connection has two sockets, and a session may have one more for a cancel."""
+        return 2 * (self.forwarded_count + self.newcomer_count) + self.session_count + _OWN_FILE_COUNT
+
+    def within(self, file_count: int) -> "Capacity":
+        """Return the capacity for a limit on open files. Newcomers are reduced first."""
+        capacity = self
+        while capacity.file_count > file_count and capacity.newcomer_count > _NEWCOMER_COUNT_MIN:
+            capacity = capacity._replace(newcomer_count=capacity.newcomer_count - 1)
+        while capacity.file_count > file_count and capacity.session_count > 1:
+            capacity = capacity._replace(session_count=capacity.session_count - 1)
+        return capacity

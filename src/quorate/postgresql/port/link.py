@@ -1,0 +1,255 @@
+"""One socket, with TLS and back-pressure.
+
+A coroutine reads the first bytes with `peek` and `take`. Later bytes go straight to a function, without a task switch.
+TLS is done here and not by the event loop, which cannot begin it with bytes that were already read (direct TLS), and
+cannot end one direction alone.
+"""
+
+import asyncio
+import contextlib
+import enum
+import ssl
+from collections.abc import Callable
+from typing import Final, cast
+
+from quorate.base.env import Address
+from quorate.operating_system import keep_alive
+
+_BUFFER_BYTES_MAX: Final = 16 << 10
+_RECORD_BYTES_MAX: Final = 16 << 10  # of TLS
+_LINGER_S: Final = 10.0
+
+
+class Pause(enum.Enum):
+    """A reason not to read from a socket."""
+
+    UNREAD_BYTES = enum.auto()
+    SLOW_RECEIVER = enum.auto()
+    HELD_REPLIES = enum.auto()
+
+
+class Link(asyncio.Protocol):
+    """A connection to a client, a server or another port. Writing to one that has ended does nothing."""
+
+    _transport: asyncio.Transport
+
+    def __init__(self, on_connection: Callable[["Link"], None] | None = None) -> None:
+        self.host = ""
+        self.tls: ssl.SSLObject | None = None
+        self._on_connection = on_connection
+        self._incoming = ssl.MemoryBIO()
+        self._outgoing = ssl.MemoryBIO()
+        self._buffer = bytearray()
+        self._receiver: Callable[[bytes], None] = self._keep
+        self._changed = asyncio.Event()
+        self._pauses: set[Pause] = set()
+        self._has_input_ended = False
+        self._has_output_ended = False
+        self._is_closed = False
+        # The link whose bytes are written to this one, and the link that is told of the end of this one.
+        self._source: Link | None = None
+        self._follower: Link | None = None
+
+    @staticmethod
+    async def connect(address: Address) -> "Link":
+        """Open a connection, or raise OSError."""
+        _, link = await asyncio.get_running_loop().create_connection(Link, address.host, address.port)
+        return link
+
+    # -- reading --------
+
+    @property
+    def has_unread_bytes(self) -> bool:
+        """Whether bytes have arrived that were not taken."""
+        return bool(self._buffer)
+
+    async def peek(self, size_bytes: int) -> bytes:
+        """Return the next bytes, and keep them. Raise ConnectionError if the input ends before."""
+        while len(self._buffer) < size_bytes:
+            if self._has_input_ended:
+                raise ConnectionError("the connection was closed")
+            self.resume(Pause.UNREAD_BYTES)
+            self._changed.clear()
+            await self._changed.wait()
+        return bytes(self._buffer[:size_bytes])
+
+    async def take(self, size_bytes: int) -> bytes:
+        """Return the next bytes. Raise ConnectionError if the input ends before."""
+        data = await self.peek(size_bytes)
+        del self._buffer[:size_bytes]
+        return data
+
+    async def pump(self, receiver: Callable[[bytes], None]) -> None:
+        """Give all further bytes to a function, and return at the end of the input."""
+        self._divert(receiver)
+        while not self._has_input_ended:
+            self._changed.clear()
+            await self._changed.wait()
+
+    def relay_to(self, server: "Link") -> None:
+        """Pass all further bytes of a client on, and their end. Each link pauses while the other cannot write."""
+        self._source, server._source = server, self
+        self._follower = server
+        self._divert(server.write)
+        self._tell_follower()
+
+    def pause(self, reason: Pause) -> None:
+        """Stop reading until all reasons are gone."""
+        if not self._pauses and not self._transport.is_closing():
+            self._transport.pause_reading()
+        self._pauses.add(reason)
+
+    def resume(self, reason: Pause) -> None:
+        """Remove a reason not to read."""
+        if reason in self._pauses:
+            self._pauses.remove(reason)
+            if not self._pauses and not self._has_input_ended and not self._transport.is_closing():
+                self._transport.resume_reading()
+
+    async def start_tls(self, context: ssl.SSLContext, *, is_server: bool) -> ssl.SSLObject:
+        """Do the handshake, of which unread bytes are the beginning. Raise OSError."""
+        tls = context.wrap_bio(self._incoming, self._outgoing, server_side=is_server)
+        while True:
+            self._incoming.write(self._buffer)
+            self._buffer.clear()
+            try:
+                with contextlib.suppress(ssl.SSLWantReadError):
+                    tls.do_handshake()
+                    break
+            finally:
+                self.write(self._outgoing.read())  # after an error, this is the alert
+            await self.peek(1)
+        self.tls = tls
+        self._decrypt(tls)
+        return tls
+
+    # -- writing --------
+
+    def write(self, data: bytes) -> None:
+        """Send bytes without waiting."""
+        if self._has_output_ended or self._transport.is_closing():
+            return
+        if self.tls is not None:
+            try:
+                self.tls.write(data)
+            except ssl.SSLError:
+                self.abort()
+                return
+            data = self._outgoing.read()
+        self._transport.write(data)
+
+    def close(self) -> None:
+        """Close it after the peer has taken what was written, or after a time."""
+        if self._transport.is_closing():
+            return
+        if self.tls is not None and not self._has_output_ended:
+            with contextlib.suppress(ssl.SSLError):  # the answer of the peer is not needed
+                self.tls.unwrap()
+            self._transport.write(self._outgoing.read())
+        self._transport.close()
+        if self._transport.get_write_buffer_size():
+            asyncio.get_running_loop().call_later(_LINGER_S, self.abort)
+
+    def abort(self) -> None:
+        """Close it at once."""
+        if not self._is_closed:
+            self._transport.abort()
+
+    # -- calls of the event loop --------
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        """Turn on keepalives, and announce the connection."""
+        self._transport = cast("asyncio.Transport", transport)  # uvloop's are not asyncio's by inheritance
+        if peer := transport.get_extra_info("peername"):
+            self.host = peer[0]
+            with contextlib.suppress(OSError):  # it has been reset
+                keep_alive(transport.get_extra_info("socket"), idle_s=30, interval_s=10, count=3)
+        if self._on_connection is not None:
+            self._on_connection(self)
+
+    def data_received(self, data: bytes) -> None:
+        """Give the bytes to the receiver."""
+        if self.tls is None:
+            self._receiver(data)
+        elif not self._has_input_ended:
+            self._incoming.write(data)
+            self._decrypt(self.tls)
+
+    def eof_received(self) -> bool:
+        """End the input, but not the output."""
+        self._end_input()
+        return True
+
+    def connection_lost(self, _error: Exception | None) -> None:
+        """End the input, and close the follower."""
+        self._is_closed = True
+        self._end_input()
+        # Without cycles, the buffers of TLS are freed at once.
+        self._receiver = _ignore
+        self._source = self._follower = None
+
+    def pause_writing(self) -> None:
+        """Pause the source, because the peer reads too slowly."""
+        if self._source is not None:
+            self._source.pause(Pause.SLOW_RECEIVER)
+
+    def resume_writing(self) -> None:
+        """Resume the source."""
+        if self._source is not None:
+            self._source.resume(Pause.SLOW_RECEIVER)
+
+    def _decrypt(self, tls: ssl.SSLObject) -> None:
+        records = []
+        is_closed = False
+        try:
+            while self._incoming.pending and not is_closed:
+                records.append(tls.read(_RECORD_BYTES_MAX))
+                is_closed = not records[-1]
+        except ssl.SSLWantReadError:
+            pass  # OpenSSL keeps the beginning of the next record
+        except ssl.SSLError:
+            self.abort()
+            return
+        if data := b"".join(records):
+            self._receiver(data)
+        if is_closed:
+            self._end_input()
+
+    def _keep(self, data: bytes) -> None:
+        self._buffer += data
+        self._changed.set()
+        if len(self._buffer) > _BUFFER_BYTES_MAX:
+            self.pause(Pause.UNREAD_BYTES)
+
+    def _divert(self, receiver: Callable[[bytes], None]) -> None:
+        self._receiver = receiver
+        if self._buffer:
+            receiver(bytes(self._buffer))
+            self._buffer.clear()
+        self.resume(Pause.UNREAD_BYTES)
+
+    def _end_input(self) -> None:
+        self._has_input_ended = True
+        self._changed.set()
+        self._tell_follower()
+
+    def _tell_follower(self) -> None:
+        if self._follower is None or not self._has_input_ended:
+            return
+        if self._transport.is_closing():
+            self._follower.close()
+        else:
+            # The backend may still run a statement. Its session keeps its place until the server closes the connection.
+            self._follower._end_output()
+
+    def _end_output(self) -> None:
+        if not self._has_output_ended and not self._transport.is_closing():
+            self._has_output_ended = True
+            try:
+                self._transport.write_eof()
+            except OSError:
+                self.abort()
+
+
+def _ignore(_data: bytes) -> None:
+    pass

@@ -1,0 +1,111 @@
+"""The few messages that the port reads and writes. Source: "Message Formats" in the manual of PostgreSQL."""
+
+import struct
+from typing import Final, NamedTuple
+
+from quorate.kernel.errors import DefiniteError
+
+TOO_MANY_CONNECTIONS: Final = "53300"
+CANNOT_CONNECT_NOW: Final = "57P03"
+PROTOCOL_VIOLATION: Final = "08P01"
+NOT_AUTHORIZED: Final = "28000"
+NOT_SUPPORTED: Final = "0A000"
+
+# The first packets of a connection begin with their length and a code, and have no type.
+_PACKET_HEADER: Final = struct.Struct("!II")
+PACKET_BYTES_MIN: Final = _PACKET_HEADER.size
+_PACKET_BYTES_MAX: Final = 10_004  # MAX_STARTUP_PACKET_LENGTH, and the length itself
+_CANCEL_CODE: Final = 1234 << 16 | 5678
+_SECRET_BYTES_MAX: Final = 256  # protocol 3.0 has 4
+
+TLS_REQUEST: Final = _PACKET_HEADER.pack(8, 1234 << 16 | 5679)
+GSS_REQUEST: Final = _PACKET_HEADER.pack(8, 1234 << 16 | 5680)
+TLS_HANDSHAKE: Final = b"\x16"
+
+# A port begins a forwarded connection with this header and its epoch. No client of PostgreSQL sends that code.
+PREAMBLE_HEADER: Final = struct.pack("!I4s", 16, b"QRT1")
+PREAMBLE_BYTES: Final = 16
+ACCEPTED: Final = b"Y"
+DECLINED: Final = b"N"
+
+MESSAGE_HEADER_BYTES: Final = 5
+AUTHENTICATION_OK: Final = b"R" + struct.pack("!II", 8, 0)
+BACKEND_KEY_DATA: Final = b"K"
+READY_FOR_QUERY: Final = b"Z"
+
+
+class Refusal(DefiniteError):
+    """The port does not serve a connection, and tells the client why."""
+
+    def __init__(self, state: str, message: str) -> None:
+        super().__init__(message)
+        self.state = state
+
+    def response(self) -> bytes:
+        """Return it as an ErrorResponse."""
+        fields = f"SFATAL\0VFATAL\0C{self.state}\0M{self}\0\0".encode(errors="replace")
+        return b"E" + struct.pack("!I", len(fields) + 4) + fields
+
+
+class Startup(NamedTuple):
+    """A request for a session."""
+
+    packet: bytes
+    user: bytes
+
+
+class CancelKey(NamedTuple):
+    """What a cancel request must have."""
+
+    pid: int
+    secret: bytes
+
+    def request(self) -> bytes:
+        """Return the CancelRequest."""
+        return _PACKET_HEADER.pack(12 + len(self.secret), _CANCEL_CODE) + self.pid.to_bytes(4) + self.secret
+
+
+def preamble(epoch: int) -> bytes:
+    """Return the first bytes of a forwarded connection."""
+    return PREAMBLE_HEADER + epoch.to_bytes(8)
+
+
+def packet_size(start: bytes) -> int:
+    """Return the size of a packet, given its first bytes. Raise Refusal."""
+    size_bytes = int.from_bytes(start[:4])
+    if not PACKET_BYTES_MIN <= size_bytes <= _PACKET_BYTES_MAX:
+        raise Refusal(PROTOCOL_VIOLATION, "invalid length of startup packet; this port is for clients of PostgreSQL")
+    return size_bytes
+
+
+def parse_packet(packet: bytes) -> Startup | CancelKey:
+    """Read the packet that follows the negotiation of encryption. Raise Refusal."""
+    _, code = _PACKET_HEADER.unpack_from(packet)
+    body = packet[_PACKET_HEADER.size :]
+    if code == _CANCEL_CODE:
+        if not 4 < len(body) <= 4 + _SECRET_BYTES_MAX:
+            raise Refusal(PROTOCOL_VIOLATION, "invalid length of cancel request packet")
+        return _key_of(body)
+    major, minor = divmod(code, 1 << 16)
+    if major != 3:
+        raise Refusal(NOT_SUPPORTED, f"unsupported frontend protocol {major}.{minor}: the port supports version 3")
+    words = body.split(b"\0")
+    names, values = words[:-2:2], words[1:-2:2]
+    if words[-2:] != [b"", b""] or len(names) != len(values) or not all(names):
+        raise Refusal(PROTOCOL_VIOLATION, "invalid startup packet layout")
+    # As in the server, the last value of a name counts.
+    return Startup(packet, dict(zip(names, values, strict=True)).get(b"user", b""))
+
+
+def message_size(header: bytes) -> int:
+    """Return the size of a message of the server, with its header."""
+    return max(MESSAGE_HEADER_BYTES, 1 + int.from_bytes(header[1:MESSAGE_HEADER_BYTES]))
+
+
+def parse_backend_key(message: bytes) -> CancelKey:
+    """Read BackendKeyData."""
+    return _key_of(message[MESSAGE_HEADER_BYTES:])
+
+
+def _key_of(body: bytes) -> CancelKey:
+    return CancelKey(int.from_bytes(body[:4]), body[4:])

@@ -1,0 +1,80 @@
+"""Negotiates TLS with a client and with the server. Source: "Message Flow" in the manual of PostgreSQL."""
+
+import ssl
+from typing import Final, NamedTuple
+
+from quorate.base.env import Address
+from quorate.postgresql.port import messages
+from quorate.postgresql.port.link import Link
+from quorate.postgresql.port.messages import CancelKey, Refusal, Startup
+
+_ALPN: Final = "postgresql"
+
+
+class Tls(NamedTuple):
+    """The port's two sides of TLS."""
+
+    for_clients: ssl.SSLContext
+    for_server: ssl.SSLContext
+
+    @staticmethod
+    def load(certificate: str, key: str) -> "Tls":
+        """Read the files, or raise OSError."""
+        for_clients = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+        for_clients.load_cert_chain(certificate, key, password="")  # without one, OpenSSL would ask the terminal
+        for_clients.set_alpn_protocols([_ALPN])
+        # As in PostgreSQL, sessions are neither resumed nor negotiated again.
+        for_clients.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
+        for_clients.num_tickets = 0
+        # The server is on this machine, and SCRAM proves to each client that it knows the password. TLS is needed
+        # because the server offers channel binding only with it.
+        for_server = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        for_server.check_hostname = False
+        for_server.verify_mode = ssl.CERT_NONE
+        return Tls(for_clients, for_server)
+
+
+async def read_request(client: Link, tls: Tls | None) -> Startup | CancelKey:
+    """Negotiate encryption with a client, and return what it asks for. Raise Refusal or OSError."""
+    negotiable = {messages.TLS_REQUEST, messages.GSS_REQUEST}
+    if await client.peek(1) == messages.TLS_HANDSHAKE:
+        await _accept_direct_tls(client, tls)
+    while True:
+        packet = await client.take(messages.packet_size(await client.peek(messages.PACKET_BYTES_MIN)))
+        if client.tls is not None or packet not in negotiable:
+            break
+        negotiable.remove(packet)
+        if client.has_unread_bytes:  # an attacker on the network may have added them (CVE-2021-23214)
+            raise Refusal(messages.PROTOCOL_VIOLATION, "received unencrypted data after a request for encryption")
+        if packet == messages.TLS_REQUEST and tls is not None:
+            client.write(b"S")
+            await client.start_tls(tls.for_clients, is_server=True)
+        else:
+            client.write(b"N")
+    request = messages.parse_packet(packet)
+    # Before version 17, libpq never encrypts a cancel request.
+    if isinstance(request, Startup) and tls is not None and client.tls is None:
+        raise Refusal(messages.NOT_AUTHORIZED, "this port requires TLS; connect with sslmode=verify-full or require")
+    return request
+
+
+async def _accept_direct_tls(client: Link, tls: Tls | None) -> None:
+    if tls is None:
+        raise ConnectionError("the client would not understand an answer without TLS")
+    if (await client.start_tls(tls.for_clients, is_server=True)).selected_alpn_protocol() != _ALPN:
+        raise Refusal(messages.PROTOCOL_VIOLATION, f'direct TLS requires the ALPN protocol "{_ALPN}"')
+
+
+async def connect_to_server(address: Address, tls: Tls | None) -> Link:
+    """Return a connection that is ready for a startup packet. Raise OSError."""
+    server = await Link.connect(address)
+    try:
+        if tls is not None:
+            server.write(messages.TLS_REQUEST)
+            if await server.take(1) != b"S" or server.has_unread_bytes:
+                raise ConnectionError("it does not accept TLS")
+            await server.start_tls(tls.for_server, is_server=False)
+    except BaseException:
+        server.abort()
+        raise
+    return server

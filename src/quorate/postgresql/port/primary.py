@@ -1,0 +1,305 @@
+"""Serves connections from the server of this node. Every byte of the server passes the gate."""
+
+import asyncio
+import contextlib
+import hmac
+import math
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from typing import Final, TypeAlias
+
+from quorate.base.env import Address, parse_address
+from quorate.postgresql.channel import LEASE_S, OPERATOR_SESSION_COUNT
+from quorate.postgresql.port import messages
+from quorate.postgresql.port.admission import Places, Verdict
+from quorate.postgresql.port.barriers import look_and_commit
+from quorate.postgresql.port.context import Context, expire, now_s
+from quorate.postgresql.port.gate import Cancel, Gate
+from quorate.postgresql.port.link import Link, Pause
+from quorate.postgresql.port.messages import CancelKey, Refusal, Startup
+from quorate.postgresql.port.opening import connect_to_server, read_request
+from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Login, Session, SqlFailed
+
+# The gate holds functions that deliver a reply.
+Delivery: TypeAlias = Callable[[], None]
+
+_BARRIER_INTERVAL_S: Final = LEASE_S / 4
+_RETRY_INTERVAL_S: Final = 0.05
+_REVIEW_INTERVAL_S: Final = 0.1
+_CANCEL_ANSWER_S: Final = 0.5
+
+
+class _Connection:
+    """A client, from its first packet on, and the replies that are held for it."""
+
+    # Set before the first reply.
+    server: Link
+
+    def __init__(self, client: Link, gate: Gate[Delivery], hold: Callable[[Delivery], None], bytes_max: int) -> None:
+        self.client = client
+        self.task = asyncio.current_task()
+        self.key: CancelKey | None = None
+        self.login_deadline: asyncio.Timeout | None = None
+        self.verdict = Verdict.WAITING
+        self.has_verdict = asyncio.Event()
+        # With the times of their arrival.
+        self.held: deque[tuple[float, bytes]] = deque()
+        self._held_bytes = 0
+        self._held_bytes_max = bytes_max
+        self._gate = gate
+        self._hold = hold
+
+    def reply(self, data: bytes) -> None:
+        """Pass bytes of the server to the client, now or after a barrier."""
+        now = now_s()  # after the bytes were read: the process may have been paused for any time before
+        if now < self._gate.open_until:
+            self.client.write(data)
+            return
+        self.held.append((now, data))
+        self._held_bytes += len(data)
+        if self._held_bytes >= self._held_bytes_max:
+            self.server.pause(Pause.HELD_REPLIES)
+        self._hold(self._deliver_oldest)
+
+    def end(self) -> None:
+        """Close the connection at once, so that the client gets no held reply."""
+        self.client.abort()
+        if self.task is not None:
+            self.task.cancel()
+
+    def _deliver_oldest(self) -> None:
+        _, data = self.held.popleft()
+        self._held_bytes -= len(data)
+        self.client.write(data)
+        if self._held_bytes < self._held_bytes_max:
+            self.server.resume(Pause.HELD_REPLIES)
+
+
+class Primary:
+    """The route to the server of this node. It begins without a lease."""
+
+    def __init__(self, context: Context, gate: Gate[Delivery]) -> None:
+        # When the last barrier was acknowledged.
+        self.usable_at = -math.inf
+        self._context = context
+        self._gate = gate
+        self._error = ""
+        self._needs_barrier = asyncio.Event()
+        self._places: Places[_Connection] = Places(context.limits.protected_login_s)
+        self._connections: set[_Connection] = set()
+        self._by_pid: dict[int, _Connection] = {}
+        self._tasks = [context.start(self._run_barriers()), context.start(self._enforce_limits())]
+
+    @property
+    def session_count(self) -> int:
+        """The number of clients that have logged in, also through other ports."""
+        return self._places.session_count
+
+    @property
+    def obstacle(self) -> str:
+        """Why it is not ready."""
+        return self._error or "the commits of the primary are not acknowledged by a majority"
+
+    def is_ready(self) -> bool:
+        """Return whether a new connection should be served now. Slow barriers give no lease, but let replies pass."""
+        return not self._error and now_s() < self.usable_at + LEASE_S
+
+    async def serve(self, client: Link) -> None:
+        """Serve a client until its end. Raise Refusal or OSError."""
+        connection = _Connection(client, self._gate, self._hold, self._context.limits.held_bytes_max)
+        self._connections.add(connection)
+        try:
+            with contextlib.ExitStack() as cleanup:
+                if await self._open(connection, cleanup):
+                    await self._run_session(connection)
+        finally:
+            self._connections.discard(connection)
+            self._places.leave(connection)
+            if connection.key is not None and self._by_pid.get(connection.key.pid) is connection:
+                del self._by_pid[connection.key.pid]
+
+    def end_sessions(self) -> None:
+        """Close all connections."""
+        for connection in self._connections:
+            connection.end()
+            self._places.leave(connection)
+
+    def close(self) -> None:
+        """End the sessions and the barriers, and drop the held replies."""
+        for task in self._tasks:
+            task.cancel()
+        self.end_sessions()
+        self._gate.reset()
+
+    @property
+    def _server_address(self) -> Address:
+        return parse_address(self._context.setup.server, "the address of the server")
+
+    # -- sessions --------
+
+    async def _open(self, connection: _Connection, cleanup: contextlib.ExitStack) -> bool:
+        """Handle the request of a client. Return whether it has logged in."""
+        login_s = self._context.limits.login_s
+        try:
+            async with asyncio.timeout(login_s) as connection.login_deadline:
+                request = await read_request(connection.client, self._context.tls)
+                if isinstance(request, CancelKey):
+                    await self._cancel(request)
+                    return False
+                await self._take_place(connection, request)
+                connection.server = await self._connect()
+                cleanup.callback(connection.server.close)
+                connection.server.write(request.packet)
+                connection.client.relay_to(connection.server)
+                while (message := await self._pass_message(connection)) != messages.AUTHENTICATION_OK:
+                    if not message:
+                        await self._wait_for_replies(connection)
+                        return False
+        except TimeoutError:
+            if connection.verdict is Verdict.EVICTED:
+                raise self._too_many() from None
+            raise Refusal(messages.CANNOT_CONNECT_NOW, f"the login did not finish within {login_s:g} s") from None
+        finally:
+            connection.login_deadline = None
+        if connection.verdict is Verdict.EVICTED:  # in the same turn of the event loop
+            raise self._too_many()
+        self._places.confirm(connection)
+        self._context.newcomers.discard(connection.client)
+        return True
+
+    async def _take_place(self, connection: _Connection, startup: Startup) -> None:
+        count_max = self._context.capacity.session_count
+        if startup.user == OPERATOR_ROLE.encode():
+            count_max += OPERATOR_SESSION_COUNT
+        connection.verdict = self._places.request(connection, connection.client.host, count_max, now_s())
+        if connection.verdict is Verdict.WAITING:
+            await connection.has_verdict.wait()
+        if connection.verdict is not Verdict.ADMITTED:
+            raise self._too_many()
+
+    def _too_many(self) -> Refusal:
+        count = self._context.capacity.session_count
+        return Refusal(messages.TOO_MANY_CONNECTIONS, f"sorry, too many clients already: the limit is {count}")
+
+    async def _connect(self) -> Link:
+        try:
+            return await connect_to_server(self._server_address, self._context.tls)
+        except OSError as cause:
+            self._needs_barrier.set()  # if that fails too, further connections are held
+            raise Refusal(messages.CANNOT_CONNECT_NOW, f"cannot connect to the primary's server: {cause}") from cause
+
+    async def _run_session(self, connection: _Connection) -> None:
+        while (message := await self._pass_message(connection)) and not message.startswith(messages.READY_FOR_QUERY):
+            if message.startswith(messages.BACKEND_KEY_DATA):
+                connection.key = messages.parse_backend_key(message)
+                self._by_pid[connection.key.pid] = connection
+        await connection.server.pump(connection.reply)
+        await self._wait_for_replies(connection)
+
+    async def _pass_message(self, connection: _Connection) -> bytes:
+        """Pass one message of the server to the client, and return it; empty at the end of the connection."""
+        try:
+            header = await connection.server.peek(messages.MESSAGE_HEADER_BYTES)
+            message = await connection.server.take(messages.message_size(header))
+        except ConnectionError:
+            return b""
+        connection.reply(message)
+        return message
+
+    async def _wait_for_replies(self, connection: _Connection) -> None:
+        if connection.held:
+            await self._pass_gate()
+
+    async def _enforce_limits(self) -> None:
+        limits = self._context.limits
+        while True:
+            await asyncio.sleep(_REVIEW_INTERVAL_S)
+            now = now_s()
+            for connection, verdict in self._places.review(now):
+                connection.verdict = verdict
+                connection.has_verdict.set()
+                if verdict is Verdict.EVICTED and connection.login_deadline is not None:
+                    expire(connection.login_deadline)
+            for connection in self._connections if self._gate.is_holding else ():
+                if connection.held and connection.held[0][0] < now - limits.held_reply_s:
+                    connection.end()
+                    self._context.report_loss(f"their replies have waited {limits.held_reply_s:g} s for a majority")
+            for pid in self._gate.stalled_cancels(now - limits.cancel_s):
+                if pid in self._by_pid:
+                    self._by_pid[pid].end()
+                    self._context.report_loss(f"their cancels had no effect within {limits.cancel_s:g} s")
+
+    # -- cancels --------
+
+    async def _cancel(self, key: CancelKey) -> None:
+        """Handle a cancel request. One with an unknown key reaches neither the gate nor the server."""
+        target = self._by_pid.get(key.pid)
+        if target is None or target.key is None or not hmac.compare_digest(target.key.secret, key.secret):
+            return
+        if (cancel := self._gate.begin_cancel(key.pid, now_s())) is None:
+            return
+        await asyncio.shield(self._context.start(self._send_cancel(cancel, key)))
+        # Drivers send their next statement once this connection is closed. If the look at the backend came after that,
+        # it would take the new statement for the cancelled one, and the gate would be shut until its end.
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(_CANCEL_ANSWER_S):
+                await self._pass_gate()
+
+    async def _send_cancel(self, cancel: Cancel, key: CancelKey) -> None:
+        """Send a request, and wait without a limit: until the server closes the connection, the signal may come."""
+        try:
+            server = await Link.connect(self._server_address)
+        except OSError as cause:
+            self._context.log("cancel", f"cannot pass a cancel request to the server: {cause}")
+        else:
+            server.write(key.request())
+            await server.pump(lambda _answer: None)
+            server.close()
+        cancel.is_signalled = True
+
+    # -- barriers --------
+
+    def _hold(self, delivery: Delivery) -> None:
+        self._gate.hold(delivery)
+        self._needs_barrier.set()
+
+    async def _pass_gate(self) -> None:
+        """Wait as long as a reply would that arrives now."""
+        if now_s() >= self._gate.open_until:
+            has_passed = asyncio.Event()
+            self._hold(has_passed.set)
+            await has_passed.wait()
+
+    def _own_login(self) -> Login:
+        tls = self._context.tls
+        return Login(self._server_address, OWN_ROLE, self._context.setup.password, tls=tls.for_server if tls else None)
+
+    async def _run_barriers(self) -> None:
+        # There is no timeout: an abandoned commit would keep its backend until a standby returns.
+        session, thread = Session(self._own_login(), None), ThreadPoolExecutor(1, "barriers")
+        try:
+            while True:
+                self._needs_barrier.clear()
+                barrier = self._gate.begin_barrier(now_s())
+                pids = [cancel.pid for cancel in barrier.cancels]
+                try:
+                    backends = await asyncio.wrap_future(thread.submit(look_and_commit, session, pids))
+                except SqlFailed as cause:
+                    self._gate.shut()
+                    self._error = f"the port cannot commit on the primary: {cause}"
+                    self._context.log("barrier", f"cannot commit: {cause}")
+                    session.login = self._own_login()
+                    await asyncio.sleep(_RETRY_INTERVAL_S)
+                    continue
+                self._error, self.usable_at = "", now_s()
+                for deliver in self._gate.acknowledge(barrier, backends, self.usable_at):
+                    deliver()
+                self._context.announce_change()
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(barrier.begun_at + _BARRIER_INTERVAL_S - now_s()):
+                        await self._needs_barrier.wait()
+        finally:
+            session.interrupt()
+            thread.submit(session.close)
+            thread.shutdown(wait=False)

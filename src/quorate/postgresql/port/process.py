@@ -1,0 +1,256 @@
+"""Obeys the supervisor, listens, and holds or refuses new connections.
+
+A port without a usable primary refuses connections by closing its listener. Only a failed `connect` makes all drivers
+try their next host: libpq gives up after a closed connection, and older asyncpg after any error message.
+"""
+
+import asyncio
+import logging
+import os
+import signal
+import socket
+import traceback
+from typing import Final, NoReturn
+
+from quorate.base.env import parse_address
+from quorate.kernel.errors import ConfigError
+from quorate.postgresql.channel import HEADER, Message, PortReport, PortSetup, Route, decode_message, framed
+from quorate.postgresql.port import messages
+from quorate.postgresql.port.context import Context, now_s, refuse
+from quorate.postgresql.port.forwarder import Forwarder
+from quorate.postgresql.port.gate import Gate
+from quorate.postgresql.port.limits import Limits
+from quorate.postgresql.port.link import Link
+from quorate.postgresql.port.messages import Refusal
+from quorate.postgresql.port.primary import Delivery, Primary
+
+_TICK_S: Final = 0.1
+_REPORT_INTERVAL_S: Final = 0.5
+# A port that refuses connections holds them again for this long after a route to a primary.
+_NEW_ROUTE_S: Final = 2.0
+_BACKLOG_COUNT: Final = 1_024
+_UNSENT_BYTES_MAX: Final = 64 << 10
+
+
+class _Channel:
+    """The socket to the supervisor."""
+
+    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        self._reader = reader
+        self._writer = writer
+
+    async def receive(self) -> Message:
+        """Wait for a message. End the process if the supervisor has ended."""
+        try:
+            (size_bytes,) = HEADER.unpack(await self._reader.readexactly(HEADER.size))
+            return decode_message(await self._reader.readexactly(size_bytes))
+        except (OSError, EOFError):
+            os._exit(0)
+
+    def send(self, message: Message) -> None:
+        """Send a message, unless the supervisor has long stopped reading."""
+        if not self._writer.is_closing() and self._writer.transport.get_write_buffer_size() < _UNSENT_BYTES_MAX:
+            self._writer.write(framed(message))
+
+
+class _Port:
+    """The listener and the current route."""
+
+    def __init__(self, context: Context, channel: _Channel) -> None:
+        self._context = context
+        self._channel = channel
+        self._route = Route()
+        self._target: Primary | Forwarder | None = None
+        self._gate: Gate[Delivery] = Gate()
+        self._routed_at = now_s()
+        self._holds_until = now_s() + context.limits.hold_s
+        self._listener: asyncio.Server | None = None
+        self._listener_lock = asyncio.Lock()
+        # Why it refuses connections; empty while it listens.
+        self._refusal = ""
+        self._setup_problem = ""
+        self._tasks: dict[Link, asyncio.Task[None]] = {}
+
+    async def listen(self) -> None:
+        """Open the listener, or raise OSError."""
+        address = parse_address(self._context.setup.listen, "the address of the port")
+        self._listener = await asyncio.get_running_loop().create_server(
+            lambda: Link(self._accept), sock=_bind(address.host, address.port), backlog=_BACKLOG_COUNT
+        )
+
+    async def obey(self) -> None:
+        """Apply the messages of the supervisor."""
+        while True:
+            match await self._channel.receive():
+                case Route() as route:
+                    self._change_route(route)
+                    await self._review()
+                    self._report()
+                case PortSetup() as setup:
+                    self._configure(setup)
+
+    async def watch(self) -> None:
+        """Follow the state of the primary, and report."""
+        while True:
+            self._report()
+            for _ in range(round(_REPORT_INTERVAL_S / _TICK_S)):
+                await asyncio.sleep(_TICK_S)
+                await self._review()
+
+    def _configure(self, setup: PortSetup) -> None:
+        try:
+            self._context.configure(setup)
+            self._setup_problem = ""
+        except OSError as cause:
+            self._setup_problem = f"keeps its old certificate, because it cannot load {setup.certificate}: {cause}"
+            self._context.log("certificate", self._setup_problem, logging.ERROR)
+
+    def _change_route(self, route: Route) -> None:
+        if self._target is not None:
+            self._holds_until = max(self._holds_until, self._target.usable_at + self._context.limits.hold_s)
+            self._target.close()
+        self._route, self._routed_at = route, now_s()
+        if not route.epoch:
+            self._target = None
+        else:
+            self._target = Forwarder(self._context, route) if route.address else Primary(self._context, self._gate)
+            self._holds_until = max(self._holds_until, now_s() + _NEW_ROUTE_S)
+        self._context.announce_change()
+
+    def _report(self) -> None:
+        session_count = 0 if self._target is None else self._target.session_count
+        refusal = self._refusal and f"refuses connections, because {self._refusal}"
+        problem = refusal or self._context.recent_loss() or self._setup_problem
+        self._channel.send(PortReport(self._route, session_count, problem and f"the port {problem}"))
+
+    async def _review(self) -> None:
+        """End the sessions of a long outage, and open or close the listener."""
+        async with self._listener_lock:
+            limits, target = self._context.limits, self._target
+            obstacle = "the cluster has no primary" if target is None else target.obstacle
+            if target is not None:
+                self._holds_until = max(self._holds_until, target.usable_at + limits.hold_s)
+                if target.session_count and now_s() > max(target.usable_at, self._routed_at) + limits.outage_s:
+                    target.end_sessions()
+                    self._context.report_loss(obstacle)
+            if now_s() > self._holds_until:
+                self._refuse(obstacle)
+            elif self._listener is None:
+                try:
+                    await self.listen()
+                except OSError as cause:
+                    self._refuse(f"it cannot listen on {self._context.setup.listen} again: {cause}")
+                else:
+                    self._refusal = ""
+                    self._context.log("listening", "accepts connections again", logging.INFO)
+
+    def _refuse(self, reason: str) -> None:
+        self._refusal = reason
+        if self._listener is not None:
+            self._listener.close()
+            self._listener = None
+            self._context.log("refusing", f"refuses connections, because {reason}")
+            self._context.announce_change()
+
+    # -- one connection --------
+
+    def _accept(self, client: Link) -> None:
+        self._tasks[client] = self._context.start(self._handle(client))
+        self._tasks[client].add_done_callback(lambda _task: self._forget(client))
+        count_max = self._context.capacity.newcomer_count
+        if (evicted := self._context.newcomers.add(client, client.host, count_max)) is not None:
+            evicted.abort()
+            self._tasks[evicted].cancel()
+            self._context.log("newcomers", f"drops connections from {evicted.host}: {count_max} have not logged in")
+
+    def _forget(self, client: Link) -> None:
+        del self._tasks[client]
+        self._context.newcomers.discard(client)
+        client.close()
+
+    async def _handle(self, client: Link) -> None:
+        try:
+            async with asyncio.timeout(self._context.limits.login_s):
+                is_forwarded = await client.peek(len(messages.PREAMBLE_HEADER)) == messages.PREAMBLE_HEADER
+                preamble = await client.take(messages.PREAMBLE_BYTES) if is_forwarded else b""
+            if is_forwarded:
+                await self._serve_forwarded(client, preamble)
+            else:
+                await self._serve(client)
+        except Refusal as refusal:
+            client.write(refusal.response())
+            self._context.log(refusal.state, f"has refused a connection from {client.host}: {refusal}", logging.INFO)
+        except OSError:
+            pass  # the client has left, is silent, or has failed in the handshake of TLS
+        except Exception:  # noqa: BLE001 - a bug that one client meets must not end the sessions of all
+            self._context.log("bug", f"has failed with a connection: {traceback.format_exc()}", logging.ERROR)
+
+    async def _serve_forwarded(self, client: Link, preamble: bytes) -> None:
+        target = self._target
+        if isinstance(target, Primary) and preamble == messages.preamble(self._route.epoch):
+            while self._target is target and not self._refusal:
+                if target.is_ready():
+                    client.write(messages.ACCEPTED)
+                    await target.serve(client)
+                    return
+                await self._context.wait_for_change()
+        client.write(messages.DECLINED)
+
+    async def _serve(self, client: Link) -> None:
+        """Hold a client until a primary takes it. Raise Refusal if none does."""
+        gives_up_at = now_s() + 2 * self._context.limits.hold_s  # for a primary that passes only the probes
+        while not self._refusal and now_s() < gives_up_at:
+            target = self._target
+            if target is None or not target.is_ready():
+                await self._context.wait_for_change()
+            elif isinstance(target, Primary):
+                await target.serve(client)
+                return
+            elif await target.serve(client):
+                return
+        reason = self._refusal or "the primary does not take the connection"
+        await refuse(self._context, client, Refusal(messages.CANNOT_CONNECT_NOW, f"cannot connect now: {reason}"))
+
+
+def _bind(host: str, port: int) -> socket.socket:
+    """Return a listening socket. uvloop would leave its own open if the address is in use."""
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    return socket.create_server((host, port), family=family, backlog=_BACKLOG_COUNT, dualstack_ipv6=host == "::")
+
+
+def _fail(text: str) -> NoReturn:
+    os.write(2, f"the port of PostgreSQL {text}\n".encode(errors="replace"))
+    os._exit(1)  # a normal exit would wait for the thread of a barrier
+
+
+async def _run(limits: Limits) -> None:
+    channel = _Channel(*await asyncio.open_unix_connection(sock=socket.socket(fileno=os.dup(0))))
+    setup = await channel.receive()
+    assert isinstance(setup, PortSetup), "the supervisor sends the setup first"
+    try:
+        context = Context(setup, limits, channel.send)
+    except OSError as cause:
+        _fail(f"cannot load the certificate {setup.certificate} with the key {setup.key}: {cause}")
+    port = _Port(context, channel)
+    try:
+        await port.listen()
+    except (OSError, ConfigError) as cause:
+        _fail(f"cannot listen on {setup.listen}: {cause}")
+    context.start(port.watch())
+    context.start(port.obey())
+    await context.failure
+
+
+def main(limits: Limits) -> NoReturn:
+    """Run the port until the supervisor closes the socket that is the standard input."""
+    signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches all processes, and the supervisor decides the order
+    try:
+        import uvloop
+    except ImportError:
+        loop = asyncio.new_event_loop()
+    else:
+        loop = uvloop.new_event_loop()
+    try:
+        loop.run_until_complete(_run(limits))
+    finally:
+        _fail(f"has failed: {traceback.format_exc()}")
