@@ -9,8 +9,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, Literal, NamedTuple
 
-from quorate.races.card_page import render_card
+from quorate.races.card_page import render_card, render_page
+from quorate.races.columns import side_by_side
 
+SERIAL: Final = "the outcome is that of a serial order"
+ONCE_OR_NEVER: Final = "the request takes effect once, or not at all"
+ONCE: Final = "the request takes effect once"
+# The names of the properties are part of the API. A card prints these words instead.
+_PLAIN_CLAIMS: Final = {SERIAL: "each order ends as if the requests had run one after the other"}
 _STORY_LINE_COUNT_MAX: Final = 30
 
 
@@ -45,8 +51,12 @@ class Card:
     _remarks: list[tuple[str, str]] = field(default_factory=list, init=False, repr=False)
     # The work and the values that the verdict does not cover.
     _left_out: list[str] = field(default_factory=list, init=False, repr=False)
-    # The two steps of the failing run that race.
-    _blamed: list[int] = field(default_factory=list, init=False, repr=False)
+    # For a refuted race or crash: what has gone wrong, in whole sentences.
+    _finding: str = field(default="", init=False, repr=False)
+    # A remark for each of the two steps of the failing run that race.
+    _marks: dict[int, str] = field(default_factory=dict, init=False, repr=False)
+    # A longer name for some actors, such as the route of "request 1".
+    _names: dict[str, str] = field(default_factory=dict, init=False, repr=False)
     # The limit on switches, if it has excluded an order.
     _switch_count_max: int | None = field(default=None, init=False, repr=False)
 
@@ -76,7 +86,7 @@ class Card:
 
     def summary(self) -> str:
         """Return the card without the failing run."""
-        lines = [self._headline()]
+        lines = textwrap.wrap(self._finding, 120, break_long_words=False) or [self._headline()]
         for label, text in self._rows():
             first, *rest = textwrap.wrap(text, 108) if label in ("cure", "note", "left out") else [text]
             lines += [f"  {label:<10}{first}", *(f"{'':<12}{part}" for part in rest)]
@@ -84,14 +94,21 @@ class Card:
 
     def write_html(self, path: str | os.PathLike[str]) -> None:
         """Write a page that shows the card, and the requests of the failing run side by side."""
+        Path(path).write_text(render_page(self.target, [self._html()]), encoding="utf-8")
+
+    def _html(self) -> str:
         rows = self._rows()
         _, schedule, story = next(iter(self.refuted.values()), Refutation("", "", []))
         if schedule:
             rows.append(("replay", f"schedule={schedule!r}"))
-        page = render_card(f"{self.target} ({self.kind})", self._full_verdict(), rows, story, self._blamed)
-        Path(path).write_text(page, encoding="utf-8")
+        if self._finding:
+            return render_card(self._finding, "found", rows, story, self._marks, self._names)
+        return render_card(f"{self.target} ({self.kind})", self._full_verdict(), rows, story, {}, {})
 
     def _rows(self) -> list[tuple[str, str]]:
+        if self._finding:
+            wrong = [("wrong", refutation.violation) for refutation in self.refuted.values()]
+            return [("in", self.target), *wrong, *self._remarks, ("tried", _runs(self.run_count))]
         faults = ", ".join(f"{count} {name}" for name, count in sorted(self.faults.items())) or "no"
         rows = [
             (
@@ -100,9 +117,10 @@ class Card:
                 + f"; faults: {faults}" * (self.kind != "race"),
             )
         ]
-        for claim, count in self.tested.items():
-            if claim in self.refuted:
-                rows += [("REFUTED", claim), ("", self.refuted[claim].violation)]
+        for name, count in self.tested.items():
+            claim = _PLAIN_CLAIMS.get(name, name)
+            if name in self.refuted:
+                rows += [("REFUTED", claim), ("", self.refuted[name].violation)]
             elif self.kind in ("race", "crash") and self.verdict != "held":  # the search has not ended
                 rows.append(("open", claim))
             else:
@@ -115,18 +133,21 @@ class Card:
         if not self.refuted:
             return self.summary()
         _, schedule, story = next(iter(self.refuted.values()))
+        replay = f"\nThe failing run, which schedule={schedule!r} replays:"
+        if self.kind == "race":
+            return "\n".join([self.summary(), replay, *side_by_side(story, self._marks, self._names)])
         width = max((len(place) for _, _, place, _ in story), default=0)
-        event_width = 240 if self.kind in ("race", "crash") else 100
+        event_width = 240 if self.kind == "crash" else 100
         lines = [
             (f"  {at:7.2f} s" if at else "")
             + f"  {process:<10} {place:<{width}}  {textwrap.shorten(event, event_width, placeholder=' …')}"
             for at, process, place, event in story
         ]
-        if len(lines) > _STORY_LINE_COUNT_MAX and self.kind != "race":
+        if len(lines) > _STORY_LINE_COUNT_MAX:
             half = _STORY_LINE_COUNT_MAX // 2
             lines[half:-half] = ["  …", *(f"{line}\n  …" for line in lines[half:-half] if "FAULT" in line)]
-        if self.kind in ("race", "crash"):
-            return "\n".join([self.summary(), f"\nThe failing run, which schedule={schedule!r} replays:", *lines])
+        if self.kind == "crash":
+            return "\n".join([self.summary(), replay, *lines])
         scenario = ", scenario" if self.has_own_scenario else ""
         return "\n".join(
             [

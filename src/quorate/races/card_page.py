@@ -1,11 +1,13 @@
 """A card as a page that works offline, with the requests of the failing run side by side."""
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from html import escape
 from importlib.resources import files
 from typing import Final
 
-_BADGES: Final = {"held": "valid", "refuted": "invalid", "unknown": "unknown"}
+from quorate.races.columns import Story
+
+_BADGES: Final = {"held": "valid", "refuted": "invalid", "found": "invalid", "unknown": "unknown"}
 # In addition to the style of the report of a trial.
 _STYLE: Final = """
 header { margin-bottom: 16px; }
@@ -19,45 +21,56 @@ header { margin-bottom: 16px; }
 .steps td + td { border-left: 1px solid var(--line); }
 .steps small { display: block; color: var(--soft); }
 .steps .blame { background: var(--band); box-shadow: inset 3px 0 var(--invalid); }
-a { color: var(--update); }
+.steps strong { display: block; color: var(--invalid); }
+pre { white-space: pre-wrap; overflow-wrap: anywhere; }
 """
+
+
+def render_page(title: str, parts: Iterable[str]) -> str:
+    """Return a whole page with some parts in HTML."""
+    style = files("quorate.lab").joinpath("trials/report/page.css").read_text(encoding="utf-8")
+    lines = [
+        '<!doctype html><html lang="en"><head><meta charset="utf-8">',
+        '<meta name="viewport" content="width=device-width, initial-scale=1">',
+        f"<title>{escape(title)}</title><style>{style}{_STYLE}</style></head><body>",
+    ]
+    return "\n".join([*lines, *parts, "</body></html>\n"])
 
 
 def render_card(
     title: str,
     verdict: str,
     rows: Sequence[tuple[str, str]],
-    story: Sequence[tuple[float, str, str, str]],
-    blamed: Collection[int],
+    story: Story,
+    marks: Mapping[int, str],
+    names: Mapping[str, str],
 ) -> str:
-    """Return the page. `blamed` are the steps of the story that race."""
-    style = files("quorate.lab").joinpath("trials/report/page.css").read_text(encoding="utf-8")
+    """Return a card as a part of a page. See `side_by_side` for the last three arguments."""
     badge = _BADGES[verdict.partition(" ")[0]]
     lines = [
-        '<!doctype html><html lang="en"><head><meta charset="utf-8">',
-        '<meta name="viewport" content="width=device-width, initial-scale=1">',
-        f"<title>{escape(title)}: {verdict}</title><style>{style}{_STYLE}</style></head><body>",
         f'<header><h1>{escape(title)}</h1><span class="badge {badge}">{verdict}</span></header>',
         '<section class="panel"><table class="card">',
         *(f"<tr><td>{escape(label)}</td><td>{escape(text)}</td></tr>" for label, text in rows),
         "</table></section>",
     ]
     if story:
-        lines += _steps(story, blamed)
-    return "\n".join([*lines, "</body></html>\n"])
+        lines += _steps(story, marks, names)
+    return "\n".join(lines)
 
 
-def _steps(story: Sequence[tuple[float, str, str, str]], blamed: Collection[int]) -> Iterator[str]:
+def _steps(story: Story, marks: Mapping[int, str], names: Mapping[str, str]) -> Iterator[str]:
     actors = sorted({actor for _, actor, _, _ in story})
     yield '<section class="panel"><h2>The failing run</h2>'
-    if blamed:
-        links = " and ".join(f'<a href="#step-{index + 1}">step {index + 1}</a>' for index in sorted(blamed))
-        yield f'<p class="hint">The race is between {links}.</p>'
-    heads = "".join(f"<th>{escape(actor)}</th>" for actor in actors)
+    if marks:
+        steps = " and ".join(f"step {index + 1}" for index in sorted(marks))
+        yield f'<p class="hint">The race is between {steps}.</p>'
+    heads = "".join(f"<th>{escape(f'{actor}: {names[actor]}' if actor in names else actor)}</th>" for actor in actors)
     yield f'<table class="card steps"><thead><tr><th></th>{heads}</tr></thead><tbody>'
     for index, (_, actor, place, text) in enumerate(story):
-        mark = ' class="blame"' if index in blamed or text.startswith("FAULT") else ""
+        style = ' class="blame"' if index in marks or text.startswith("FAULT") else ""
+        mark = f"<strong>{escape(marks[index])}</strong>" if index in marks else ""
+        cell = f"<td{style}>{mark}<code>{escape(text)}</code><small>{escape(place)}</small></td>"
         cells = ["<td></td>"] * len(actors)
-        cells[actors.index(actor)] = f"<td{mark}><code>{escape(text)}</code><small>{escape(place)}</small></td>"
-        yield f'<tr id="step-{index + 1}"><td>{index + 1}</td>{"".join(cells)}</tr>'
+        cells[actors.index(actor)] = cell
+        yield f"<tr><td>{index + 1}</td>{''.join(cells)}</tr>"
     yield "</tbody></table></section>"

@@ -36,6 +36,18 @@ class Observation(NamedTuple):
     spans: Spans
 
 
+class Mismatch(NamedTuple):
+    """How a run differs from the nearest right outcome."""
+
+    # Subject → a sentence that begins with it. Empty if the run is right.
+    differences: dict[str, str]
+    expected: Outcome
+
+    def detail(self, subject: str) -> str:
+        """Return the sentence about a subject, without that subject."""
+        return self.differences[subject].removeprefix(f"{subject}: ")
+
+
 @dataclass(eq=False)
 class _Expected:
     """A record of a reference that has gaps."""

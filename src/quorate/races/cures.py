@@ -5,10 +5,10 @@ import textwrap
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 
-from quorate.races.interleaving import Event
+from quorate.races.interleaving import Event, Trace
 from quorate.races.points import Point
 from quorate.races.row_sets import both
-from quorate.races.statement_texts import Precautions, shortened
+from quorate.races.statement_texts import Precautions, may_change_result, shortened
 
 _LOCK: Final = "select_for_update() (in SQLAlchemy, with_for_update())"
 _READS: Final = ("select", "read", "lock")
@@ -26,9 +26,14 @@ class RacingPair(NamedTuple):
     second: Event
 
 
+def is_task(actor: str) -> bool:
+    """Return whether an actor is a task or one of its threads."""
+    return actor.startswith("t")
+
+
 def title_of(actor: str) -> str:
     """Return an actor as the card names it."""
-    return f"task {actor[1:]}" if actor[0] == "t" else f"request {actor}"
+    return f"task {actor[1:]}" if is_task(actor) else f"request {actor}"
 
 
 def shown(point: Point) -> str:
@@ -46,13 +51,35 @@ def _key_name(text: str) -> str:
     return re.sub(r"django:\{[^{}]*+\}:", "cache ", text)
 
 
-def find_race(events: Sequence[Event], subjects: Collection[str]) -> RacingPair | None:
+def find_race(trace: Trace, subjects: Collection[str]) -> RacingPair | None:
     """Return the most likely cause of a failure. `subjects` are those in which the outcome is wrong."""
-    passed = [one for one in events if not one.remark]
-    if pair := _deadlock(events) or _failed_reread(passed, subjects):
+    passed = [one for one in trace.events if not one.remark]
+    if pair := _deadlock(trace.events) or _failed_reread(passed, subjects):
         return pair
     ranked = list(_pairs(passed, subjects))
-    return max(ranked, key=lambda one: one[0])[1] if ranked else None
+    if not ranked:
+        return None
+    _, pair = max(ranked, key=lambda one: one[0])
+    return pair._replace(kind="conflict") if trace.conflicts else pair
+
+
+def _roles_of(pair: RacingPair) -> tuple[tuple[str, str], tuple[str, str]]:
+    """Return the label and the mark of both steps."""
+    other = title_of(pair.second.actor)
+    if pair.kind == "deadlock":
+        return ("waits", f"waits for {other}"), ("waits", f"waits for {title_of(pair.first.actor)}")
+    if pair.kind == "reread":
+        return ("read", "misses the row"), ("write", "takes the row away")
+    if pair.first.point.verb in _READS or pair.first.point.has_check:
+        return ("read", "stale read"), ("write", "makes that read stale")
+    return ("write", f"{other} comes in between"), ("write", "uses the same row or key")
+
+
+def marks_of(pair: RacingPair, events: Sequence[Event]) -> dict[int, str]:
+    """Return a remark for the two steps of a race, by their places among some events."""
+    (_, first), (_, second) = _roles_of(pair)
+    marks = {id(pair.first): first, id(pair.second): second}
+    return {index: marks[id(event)] for index, event in enumerate(events) if id(event) in marks}
 
 
 def _deadlock(events: Sequence[Event]) -> RacingPair | None:
@@ -74,7 +101,7 @@ def _deadlock(events: Sequence[Event]) -> RacingPair | None:
 def _failed_reread(events: Sequence[Event], subjects: Collection[str]) -> RacingPair | None:
     """Return a query after which a request fails, if another actor has changed its row since the request used it."""
     for end in events:
-        has_failed = end.point.text.startswith(("raises", "returns status=404", "returns status=500"))
+        has_failed = end.point.has_raised or end.point.status in (404, 500)
         if not has_failed or f"result {end.actor}" not in subjects:
             continue
         own = [at for at, one in enumerate(events) if one.actor == end.actor and one.point.verb in _READS + _WRITES]
@@ -101,7 +128,7 @@ def explain(pair: RacingPair, events: Sequence[Event]) -> list[tuple[str, str]]:
     if pair.kind == "deadlock":  # each waits for a row that the other has taken before
         names = [_common(one.point, one.point) for one in pair[1:]]
     rows = [("row" if pair.second.point.kind == "statement" else "key", "; ".join(dict.fromkeys(filter(None, names))))]
-    for label, (actor, point, _) in (("race", pair.first), ("", pair.second)):
+    for (label, _), (actor, point, _) in zip(_roles_of(pair), (pair.first, pair.second), strict=True):
         rows.append((label, f"{point.line} ({title_of(actor)}): {shown(point)}"))
         if point.place not in ("", point.line):
             rows.append(("", f"  called from {point.place}"))
@@ -111,14 +138,14 @@ def explain(pair: RacingPair, events: Sequence[Event]) -> list[tuple[str, str]]:
 def crash_cure(events: Sequence[Event], victim: str, *, has_retry: bool) -> str:
     """Return the cure for the crash of an actor, from the run without a crash."""
     own = [one.point for one in events if one.actor == victim]
-    has_tasks = victim[0] != "t" and any(one.actor[0] == "t" for one in events)
+    has_tasks = not is_task(victim) and any(is_task(one.actor) for one in events)
     commits = [one for one in own if one.committed]
     cures = []
     if has_tasks and any(one.kind in ("call", "outside") and one.verb != "read" for one in own):
         cures.append("commit the writes and their tasks in one transaction")
     elif len(commits) > 1:
         cures.append(f"make the commits at {commits[0].line} and {commits[-1].line} one transaction")
-    if has_retry or victim[0] == "t":
+    if has_retry or is_task(victim):
         cures.append("make what may be repeated check a unique key, and pass that key to outside systems")
     return "; ".join(cures) or "move the outside effect into a task that commits with the writes"
 
@@ -140,13 +167,21 @@ def _common(point: Point, write: Point) -> str:
     return min(names)[2] if names else ""
 
 
-def _pairs(events: Sequence[Event], subjects: Collection[str]) -> Iterator[tuple[tuple[bool, ...], RacingPair]]:
-    """Yield each point with a write of another actor that it has not seen, ranked by the signs of a race."""
-    writes = [(n, _visible_at(events, n), one) for n, one in enumerate(events) if one.point.verb in _WRITES]
+def _pairs(events: Sequence[Event], subjects: Collection[str]) -> Iterator[tuple[tuple[int, ...], RacingPair]]:
+    """Yield each point with a write of another actor that it has not seen, ranked by the signs of a race.
+
+    Of several stale reads with the same signs, the last one has usually decided. Earlier ones authenticate or load.
+    """
+    writes = [
+        (n, _visible_at(events, n), one)
+        for n, one in enumerate(events)
+        if one.point.verb in _WRITES or one.point.has_check
+    ]
     for index, first in enumerate(events):
         own = [(seen_at, one.point) for n, seen_at, one in writes if one.actor == first.actor and n > index]
         for at, seen_at, write in writes:
-            if write.actor == first.actor or seen_at < index or not _common(first.point, write.point):
+            is_check = first.point.has_check and write.point.has_check  # a function hides its rows
+            if write.actor == first.actor or seen_at < index or not (is_check or _common(first.point, write.point)):
                 continue
             is_read = first.point.verb in _READS
             changed = [one for _, one in own if _common(first.point, one)]
@@ -155,8 +190,10 @@ def _pairs(events: Sequence[Event], subjects: Collection[str]) -> Iterator[tuple
                 one.actor == write.actor and _common(one.point, later) for end, later in own for one in events[:end]
             )
             kind = _kind_of(write.point, [one for _, one in own])
-            if first.actor[0] == "t" and write.actor[0] != "t" and not (changed and at > index):
+            if is_task(first.actor) and not is_task(write.actor) and not (changed and at > index):
                 kind = "early"
+            elif is_check:
+                kind = "check"
             elif not is_read or not (own or "mail" in subjects):
                 kind = "split"
             elif kind != "write" and any(name.startswith("cache") for name in subjects):
@@ -164,8 +201,10 @@ def _pairs(events: Sequence[Event], subjects: Collection[str]) -> Iterator[tuple
             is_wrong = any(name.lower() in write.point.subjects for name in subjects) or any(
                 one.error for one in changed
             )
-            rank = (is_read, is_mutual, kind == "cache", first.point.verb != "lock", is_wrong, bool(changed))
-            yield rank, RacingPair(kind, first, write)
+            is_stale = write.point.kind != "statement" or may_change_result(write.point.text, first.point.text)
+            signs = (is_read or is_check, is_stale, is_mutual or is_check, kind == "cache", first.point.verb != "lock")
+            is_overtaken = any(seen_at < end for end, _ in own)
+            yield (*signs, is_wrong, bool(changed), is_overtaken, index), RacingPair(kind, first, write)
 
 
 def _kind_of(write: Point, others: Sequence[Point]) -> str:
@@ -206,6 +245,12 @@ class _Advice:
         elif kind == "reread":
             yield f"expect at {self._read.line} that the row has changed or is gone since this request last used it"
             yield "keep the row locked from its first use until this query"
+        elif kind == "conflict":
+            yield "catch the serialization failure (SQLSTATE 40001), and run the whole transaction again"
+            yield f'use the level "read committed", and in both, first lock a common row with {_LOCK}'
+        elif kind == "check":
+            yield "add a unique constraint, because a check inside a statement does not see uncommitted rows"
+            yield f"in both, use one transaction that first locks a common row with {_LOCK}"
         elif kind == "early":
             yield self._for_task()
         elif self._write.kind != "statement":
@@ -219,7 +264,7 @@ class _Advice:
             if kind == "update":
                 yield from self._for_update()
             if not (self._read.is_serializable and self._write.is_serializable):
-                yield 'run both as transactions at the level "serializable"'
+                yield 'run both as transactions at the level "serializable", and retry those that fail'
 
     def _with_lock(self) -> str:
         locks = [one for one in self._reader if one.verb == "lock"]
@@ -256,7 +301,7 @@ class _Advice:
         for points in (self._reader, self._writer):
             for one in points:
                 if one.verb == "insert" and one.error and one.subjects == self._write.subjects:
-                    if points[-1].text.startswith("raises"):
+                    if points[-1].has_raised or points[-1].status == 500:
                         yield f"catch IntegrityError at {one.line}, and then use the row of the other request"
                     return
         if self._own_write is not None and self._own_write.subjects == self._write.subjects:

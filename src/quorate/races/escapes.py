@@ -11,6 +11,7 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 from quorate.races.native_clients import watch_native_clients
+from quorate.races.patching import intercept, when_imported
 from quorate.races.points import Points, has_django
 from quorate.sim import World
 from quorate.sim.running import running_incarnation
@@ -73,6 +74,17 @@ def refuse_native_clients(points: Points) -> None:
             raise points.escape(f"uses the network through {package}; replace that call with a stand-in in `outside`")
 
     watch_native_clients(refuse)
+
+
+def keep_caches_in_memory() -> None:
+    """Keep Python, Jinja and Mako from saving what they compile, which would count as a write to a file."""
+
+    def without_file(real: Any, template: object, _module_path: object, filename: str) -> Any:
+        return real(template, None, filename)
+
+    sys.dont_write_bytecode = True
+    when_imported("jinja2.bccache", lambda module: intercept(module.BytecodeCache, "set_bucket", lambda *_: None))
+    when_imported("mako.template", lambda module: intercept(module.Template, "_compile_from_file", without_file))
 
 
 def refuse_files(points: Points) -> None:

@@ -16,11 +16,21 @@ T = TypeVar("T")
 
 KEY_COUNT_MAX: Final = 10_000
 DATABASE_BYTES_MAX: Final = 64 << 20
+_HEAP_TYPE: Final = 1 << 9
 
 
 def instances(kind: type[T]) -> list[T]:
-    """Return the objects of a class. `isinstance` would run the code of lazy proxies."""
-    return [one for one in gc.get_objects() if issubclass(type(one), kind)]
+    """Return the objects of a class. `isinstance` would run the code of lazy proxies.
+
+    An object of a class in Python refers to that class. To look for such references is much faster than to list all
+    objects, which after a fork also copies every page of the heap.
+    """
+    if not kind.__flags__ & _HEAP_TYPE:
+        return [one for one in gc.get_objects() if issubclass(type(one), kind)]
+    family: list[type] = [kind]
+    for member in family:
+        family += type.__subclasses__(member)
+    return [one for one in gc.get_referrers(*family) if issubclass(type(one), kind)]
 
 
 def user_keys(db: SyncDatabase) -> Iterator[bytes]:
@@ -49,6 +59,8 @@ class Fixtures:
         }
         for key, one in urls._shared.clients.items():
             self._places.get(id(one), []).extend(filter(None, key[:2]))
+        # A project on its own servers has no client. If its code opens one, the proof begins again with a node.
+        self.needs_node = bool(self.clients)
         if is_empty:
             self.copied.update(self.clients)
         elif has_django():

@@ -22,7 +22,7 @@ class NoVerdict(Exception):
 
 
 class Missing(Exception):
-    """The code uses a store of the test that the proof has not opened: the `id` of a client, or a `Login`."""
+    """The code uses a store that the proof has not opened: the `id` of a client, a `Login`, or `NODE`."""
 
 
 def in_child(function: Callable[[], T], *, timeout_s: int) -> T:

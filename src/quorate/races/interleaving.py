@@ -26,7 +26,7 @@ from quorate.races.deliveries import Delivery
 from quorate.races.details import Details, details_of
 from quorate.races.forks import NoVerdict
 from quorate.races.orders import Access, Move, Order, Sleepers, still_asleep
-from quorate.races.outcomes import Outcome, Record, text_of
+from quorate.races.outcomes import Outcome, Record, status_of, text_of
 from quorate.races.points import SERVICES, Point, current_point, own_place
 from quorate.races.serial_orders import kept_orders
 from quorate.races.source import describe
@@ -63,6 +63,10 @@ class Plan(NamedTuple):
     fault: tuple[str, int] = ("", -1)
     # Whether a request is made again after its fault.
     has_retry: bool = False
+    # Whether a request is made again after a serialization failure.
+    retries_conflicts: bool = True
+    # The requests that do nothing in this run.
+    absent: tuple[str, ...] = ()
 
 
 class Event(NamedTuple):
@@ -85,6 +89,8 @@ class Trace:
     details: set[Details] = field(default_factory=set)
     # Actor → the exception with which it has ended.
     errors: dict[str, str] = field(default_factory=dict)
+    # The requests among those that have ended with a serialization failure.
+    conflicts: set[str] = field(default_factory=set)
     # How the invariant has failed.
     violation: str = ""
     notes: set[str] = field(default_factory=set)
@@ -214,14 +220,14 @@ class Interleaving:
                 began = len(self.trace.moves)
                 try:
                     with self._stage.servers.working():
-                        result = self._requests[index]()
+                        result = None if actor.name in self._plan.absent else self._requests[index]()
                     if inspect.isawaitable(result) or inspect.isgenerator(result) or hasattr(result, "_result_cache"):
                         self.on_escape(
                             f"request {actor.name} returns a {type(result).__name__}, whose code has not run"
                         )
                 except BaseException as error:  # noqa: BLE001  (an outcome like any other)
                     result = error
-                if _is_conflict(result):
+                if _is_conflict(result) and self._plan.retries_conflicts:
                     self.trace.notes.add(
                         "a request was made again after a serialization failure; its caller must do so too"
                     )
@@ -235,12 +241,15 @@ class Interleaving:
                 if isinstance(result, BaseException)
                 else f"returns {text_of(record.fields)}"
             )
-            self._stage.points.visit(Point("end", text), bool)
+            end = Point("end", text, has_raised=isinstance(result, BaseException), status=status_of(record))
+            self._stage.points.visit(end, bool)
             self.results[index] = result
             self.trace.outcome[record] += 1
             self.trace.details.update(details_of(record.subject, result))
             if isinstance(result, BaseException):
                 self.trace.errors[actor.name] = describe(result)
+                if _is_conflict(result):
+                    self.trace.conflicts.add(actor.name)
                 if isinstance(result, AssertionError) and not self._plan.fault[0]:
                     self.trace.violation = describe(result)
 
@@ -256,7 +265,7 @@ class Interleaving:
                 return call()
             except Exception as error:
                 cause = error.__cause__ if type(error).__name__ == "Drop" and error.__cause__ else error
-                end.text = f"raises {describe(cause)}"
+                end.text, end.has_raised = f"raises {describe(cause)}", True
                 if not _is_conflict(error) and not isinstance(error, Conflict):
                     self.trace.errors[actor.name] = describe(cause)
                     self.trace.outcome[Record.of("task", cause)] += 1
@@ -274,7 +283,7 @@ class Interleaving:
                 with self._stage.servers.working(delivery.delay_s):
                     delivery.run()
             except Exception as error:  # noqa: BLE001  (an outcome like any other)
-                end.text = f"raises {describe(error)}"
+                end.text, end.has_raised = f"raises {describe(error)}", True
                 self.trace.errors[actor.name] = describe(error)
                 self.trace.outcome[Record.of("task", error)] += 1
                 self.trace.details.update(details_of("task", error))

@@ -75,6 +75,17 @@ class Record(NamedTuple):
 Outcome: TypeAlias = Counter[Record]
 
 
+def result_of(outcome: Outcome, request: str) -> Record | None:
+    """Return what a request, such as "1", has returned or raised."""
+    return next((record for record in outcome if record.subject == f"result {request}"), None)
+
+
+def status_of(result: Record) -> int:
+    """Return the status of a response, or 0 for any other result."""
+    status = dict(result.fields).get(".status", "")
+    return int(status) if status.isdecimal() else 0
+
+
 def _flattened(path: str, value: Any, depth: int) -> Iterator[tuple[str, str]]:
     if isinstance(value, memoryview | bytearray):
         value = bytes(value)
@@ -111,7 +122,7 @@ def _parts_of(value: Any) -> Mapping[Any, object]:
         return dict(enumerate(value if isinstance(value, list | tuple) else sorted(value, key=repr)))
     if hasattr(value, "status_code"):
         location = getattr(value, "headers", {}).get("Location")
-        parts = {"status": value.status_code, "location": location, "body": _body_of(value)}
+        parts = {"status": _number_of(value.status_code), "location": location, "body": _body_of(value)}
         if changed := _changed_cookies(value):
             parts["cookies"] = changed
         return parts
@@ -121,6 +132,10 @@ def _parts_of(value: Any) -> Mapping[Any, object]:
         or getattr(value, "__dict__", ())
     )
     return {name: getattr(value, name) for name in sorted(names or ()) if not name.startswith("_")}
+
+
+def _number_of(status: object) -> object:
+    return int(status) if isinstance(status, enum.IntEnum) else status
 
 
 def _body_of(response: Any) -> object:
@@ -220,13 +235,16 @@ def key_record(name: str, value: object) -> Record:
 
 
 class Stored:
-    """Reads what a store contains. Its first reading also finds the schemas, and the highest id of each table."""
+    """Reads what a store contains."""
 
-    def __init__(self, db: SyncDatabase) -> None:
+    def __init__(self) -> None:
         self.entries: list[tuple[str, str, str]] = []
         self.rows: dict[str, list[dict[str, object]]] = {}
         # For each database and table, the `ids` of `row_record`.
         self._ids: dict[tuple[str, str], dict[str, tuple[str, int]]] = {}
+
+    def learn(self, db: SyncDatabase) -> None:
+        """Find the schemas, the first rows, and the highest id of each table."""
         for name, sql, tables in _databases(db):
             self.entries += sql.execute("SELECT type, tbl_name, sql FROM sqlite_schema WHERE sql NOT NULL")
             last = {}

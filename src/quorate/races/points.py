@@ -72,6 +72,11 @@ class Point:
     own_access: Access = field(default_factory=Access)
     is_in_transaction: bool = False
     is_serializable: bool = False
+    # For a write: whether it first reads rows that it does not lock, in a subquery, a function or a trigger.
+    has_check: bool = False
+    # For an end: whether the request or task has raised, and the status of its response.
+    has_raised: bool = False
+    status: int = 0
     # The tables, as (database, table), and the keys whose changes it has made visible.
     committed: set[tuple[str, str] | bytes] = field(default_factory=set)
     # Whether it writes in the transaction of a job or step.

@@ -6,7 +6,7 @@ import inspect
 import re
 import sys
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import chain, groupby
 from typing import Final
@@ -16,34 +16,36 @@ from quorate.kernel import SECOND
 from quorate.kernel.annotations import signature_of
 from quorate.kernel.errors import UsageError
 from quorate.races.bounds import RaceSearch
-from quorate.races.card import Card, Refutation
-from quorate.races.comparison import Comparison, Observation, Reference
-from quorate.races.cures import crash_cure, explain, find_race, shown, title_of
+from quorate.races.card import ONCE, ONCE_OR_NEVER, SERIAL, Card, Refutation
+from quorate.races.comparison import Comparison, Mismatch, Observation, Reference
+from quorate.races.cures import crash_cure, explain, find_race, marks_of, shown, title_of
 from quorate.races.details import Details, varying_names
 from quorate.races.fixtures import Fixtures
 from quorate.races.forks import Missing, NoVerdict, in_child, in_grandchild
 from quorate.races.id_flow import IdFlow
 from quorate.races.interleaving import Interleaving, Plan, Trace
 from quorate.races.orders import Order, Sleepers
-from quorate.races.outcomes import Outcome
+from quorate.races.outcomes import Outcome, result_of
 from quorate.races.real.access import Login, RealAccess
+from quorate.races.refusals import Refusals, has_effect
 from quorate.races.serial_orders import serial_orders
 from quorate.races.source import RUN_COUNT, Scenario, call_plain, describe
-from quorate.races.stage import URL, Stage
+from quorate.races.stage import NODE, URL, Stage
 from quorate.races.stand_ins import StandIns
 from quorate.races.trial import FAULTS, INVARIANT
+from quorate.races.wording import crash_sentences, race_sentences
 
-SERIAL: Final = "the outcome is that of a serial order"
-ONCE_OR_NEVER: Final = "the request takes effect once, or not at all"
-ONCE: Final = "the request takes effect once"
 REAL_S_MAX: Final = 300
 # Three requests have this many serial orders.
 _RECHECK_COUNT_MAX: Final = 6
 
+_NO_MISMATCH: Final = Mismatch({}, Counter())
 _COUNTED_ONLY: Final = {"mock": "the arguments of the mock", "queue": "the jobs that still wait in the queue"}
 _EXPIRY_READS: Final = ("TTL ", "PTTL ", "EXPIRETIME ", "PEXPIRETIME ")
 _LOOSE: Final = {"token": "tokens are renamed in", "time": "times may differ by the duration of a run in"}
 Request = Callable[..., object]
+# The requests that a serial order leaves out.
+_Absent = tuple[str, ...]
 
 
 def race(
@@ -57,6 +59,7 @@ def race(
     schedule: str | None = None,
     redis: str | Sequence[str] = (),
     allow_database: str | Sequence[str] = (),
+    retry_conflicts: bool = True,
 ) -> Card:
     """Run up to three functions at once, with their tasks, in every order of their statements: `race(a, b).check()`.
 
@@ -73,6 +76,7 @@ def race(
         schedule: Replay only this order, as a card prints it.
         redis: The URL of each real Redis database that the runs may change.
         allow_database: The name of a real PostgreSQL database to use although it lacks "test".
+        retry_conflicts: Make a request again if it raises a serialization failure. With False, that failure refutes.
     """
     scenario = Scenario(
         kind="race",
@@ -82,6 +86,7 @@ def race(
         ignore=ignore,
         runs=runs,
         switches=switches,
+        retry_conflicts=retry_conflicts,
         redis=redis,
         allow_database=allow_database,
     )
@@ -167,6 +172,8 @@ def prove_requests(
                     keeper.undo_all()
                 if isinstance(store, Login):
                     access.open_database(store)
+                elif store == NODE:
+                    fixtures.needs_node = True
                 else:
                     fixtures.copy(fixtures.clients[store])
         except NoVerdict as obstacle:
@@ -191,9 +198,11 @@ class _Proof:
         self._stand_ins = StandIns(self._stage.points, scenario.outside)
         self._stage.before.update(self._stand_ins.records())
         self._comparison = Comparison(scenario.ignore, self._stage.before)
-        # The serial orders that have run, by their beginnings.
-        self._references: dict[Order, Reference] = {}
-        self._repetitions: dict[Order, Plan] = {}
+        # The serial orders that have run, by their beginnings, and the makers of further ones.
+        self._references: defaultdict[_Absent, dict[Order, Reference]] = defaultdict(dict)
+        self._repetitions: dict[tuple[_Absent, Order], Plan] = {}
+        self._further_orders: dict[_Absent, Iterator[Order]] = {}
+        self._refusals = Refusals()
         self._id_flow = IdFlow()
         self._left_out: set[str] = set()
         self._details: set[Details] = set()
@@ -238,10 +247,9 @@ class _Proof:
 
     def _race(self, plan: Plan | None) -> None:
         orders = RaceSearch(self._scenario.switches)
-        serial = serial_orders(lambda beginning, sleepers: self._reference(beginning, sleepers).moves)
         for beginning, sleepers in orders if plan is None else [plan[:2]]:
-            trace = self._run(Plan(beginning, sleepers))
-            wrong = self._compare(trace, serial) if SERIAL in self._card.tested else {}
+            trace = self._run(Plan(beginning, sleepers, retries_conflicts=self._scenario.retry_conflicts))
+            wrong = self._compare_race(trace) if SERIAL in self._card.tested else _NO_MISMATCH
             schedule = ",".join(f"{actor}x{len(list(steps))}" for actor, steps in groupby(trace.order))
             if self._judge(trace, wrong, schedule):
                 self._explain(trace, wrong)
@@ -256,20 +264,24 @@ class _Proof:
             return {name for move in trace.moves for name in move.access.draws}
         return self._id_flow.compared(trace.events)
 
-    def _explain(self, trace: Trace, wrong: dict[str, str]) -> None:
+    def _explain(self, trace: Trace, wrong: Mismatch) -> None:
+        card = self._card
         units = [unit for unit, _ in groupby(actor.partition(".")[0] for actor in trace.order)]
         if len(units) == len(set(units)):
-            self._card._remarks.append(("note", "this order is serial, so the failure needs no race"))
-        elif pair := find_race(trace.events, wrong):
-            self._card._remarks += explain(pair, trace.events)
-            told = [one for one in trace.events if one.point.text or one.remark]
-            self._card._blamed = [index for index, one in enumerate(told) if one is pair.first or one is pair.second]
+            card._finding = f"Failure: {next(iter(card.refuted.values())).violation}."
+            card._remarks.append(("note", "the requests ran one after the other, so the failure needs no race"))
+            return
+        card._finding = race_sentences(trace, wrong)
+        if pair := find_race(trace, wrong.differences):
+            card._remarks += explain(pair, trace.events)
+            card._marks = marks_of(pair, [one for one in trace.events if one.point.text or one.remark])
 
-    def _reference(self, beginning: Order, sleepers: Sleepers) -> Trace:
+    def _reference(self, beginning: Order, sleepers: Sleepers, absent: _Absent = ()) -> Trace:
         """Add a serial order to the references."""
-        trace = self._run(Plan(beginning, sleepers, is_serial=True))
-        self._repetitions[beginning] = Plan(beginning, sleepers, is_serial=True, is_shifted=True)
-        repeated = self._run(self._repetitions[beginning])
+        plan = Plan(beginning, sleepers, is_serial=True, absent=absent)
+        trace = self._run(plan)
+        self._repetitions[absent, beginning] = plan._replace(is_shifted=True)
+        repeated = self._run(self._repetitions[absent, beginning])
         if [one.place for one in trace.points] != [
             one.place for one in repeated.points
         ] and self._card.tested.keys() != {INVARIANT}:
@@ -278,32 +290,63 @@ class _Proof:
                 'fix that choice in the test, or use an invariant with ignore=["*"]'
             )
         self._id_flow.learn(trace.points, repeated.points)
-        self._references[beginning] = self._comparison.reference([self._observe(trace), self._observe(repeated)])
+        self._refusals.learn(trace)
+        self._refusals.learn(repeated)
+        observations = [self._observe(trace, absent), self._observe(repeated, absent)]
+        self._references[absent][beginning] = self._comparison.reference(observations)
         return trace
 
-    def _observe(self, trace: Trace) -> Observation:
-        return Observation(trace.outcome if self._card.kind == "race" else _effects(trace.outcome), trace.spans)
+    def _observe(self, trace: Trace, absent: _Absent = ()) -> Observation:
+        if self._card.kind != "race":
+            return Observation(_effects(trace.outcome), trace.spans)
+        answers = Counter(filter(None, (result_of(trace.outcome, request) for request in absent)))
+        return Observation(trace.outcome - answers if absent else trace.outcome, trace.spans)
 
-    def _compare(self, trace: Trace, more: Iterator[Order]) -> dict[str, str]:
+    def _serial_orders(self, absent: _Absent) -> Iterator[Order]:
+        """Return an iterator that runs the serial orders which have not run yet."""
+        if absent not in self._further_orders:
+            self._further_orders[absent] = serial_orders(lambda *start: self._reference(*start, absent).moves)
+        return self._further_orders[absent]
+
+    def _compare_race(self, trace: Trace) -> Mismatch:
+        """Compare with the serial orders of all requests, and then with those of the ones that were not refused."""
+        mismatch = self._compare(trace, self._serial_orders(()))
+        refused = self._refusals.refused(trace) if mismatch.differences else ()
+        if refused and not self._compare(trace, self._serial_orders(refused), refused).differences:
+            self._notes.add("in some orders a request is refused and has no effect; its caller may try again")
+            return _NO_MISMATCH
+        return mismatch
+
+    def _compare(self, trace: Trace, more: Iterator[Order], absent: _Absent = ()) -> Mismatch:
         """Return how an outcome differs from the nearest right one. Further ones are run only if none fits."""
-        found = self._observe(trace)
+        found = self._observe(trace, absent)
+        references = self._references[absent]
         wrong = {}
-        for beginning in chain(list(self._references), more):
-            wrong[beginning] = self._comparison.differences(found, self._references[beginning])
+        for beginning in chain(list(references), more):
+            wrong[beginning] = self._comparison.differences(found, references[beginning])
             if not wrong[beginning]:
-                return {}
+                return _NO_MISMATCH
         # The second or the minute of a real server may have changed since the references ran. Then one more
         # repetition shows which values follow from it.
         for beginning in sorted(wrong, key=lambda one: len(wrong[one]))[:_RECHECK_COUNT_MAX]:
-            late = self._observe(self._timed(self._repetitions[beginning]))
-            reference = self._comparison.reference([*self._references[beginning].observations, late])
-            self._references[beginning] = reference
-            wrong[beginning] = self._comparison.differences(found, reference)
-        return min(wrong.values(), key=len)
+            if self._is_known(trace, wrong[beginning]):
+                break
+            late = self._observe(self._timed(self._repetitions[absent, beginning]), absent)
+            references[beginning] = self._comparison.reference([*references[beginning].observations, late])
+            wrong[beginning] = self._comparison.differences(found, references[beginning])
+        nearest = min(wrong, key=lambda beginning: len(wrong[beginning]))
+        return Mismatch(wrong[nearest], references[nearest].observations[0].outcome)
+
+    def _is_known(self, _trace: Trace, differences: Mapping[str, str]) -> bool:
+        """Return whether some differences add nothing to the verdict."""
+        return not differences
 
     def _crash(self, plan: Plan | None) -> None:
         calm = self._reference((), {})
-        if self._failing or self._judge(calm, {}, ""):
+        if self._failing:
+            return
+        if self._judge(calm, _NO_MISMATCH, ""):
+            self._card._finding = crash_sentences(calm, None)
             return
         untouched = self._comparison.reference([Observation(self._stage.before, calm.spans)])
         faults = [("crash", index) for index, point in enumerate(calm.points) if point.kind != "start"]
@@ -323,20 +366,23 @@ class _Proof:
             )
             self._card.faults[name] += 1
             may_vanish = not self._scenario.retry and trace.order[index][0] != "t"
-            wrong: dict[str, str] | None = None
+            wrong: Mismatch | None = None
             if name == "crash":
                 has_vanished = may_vanish and not self._comparison.differences(self._observe(trace), untouched)
-                wrong = {} if has_vanished else self._compare(trace, iter(()))
+                wrong = _NO_MISMATCH if has_vanished else self._compare(trace, iter(()))
             if self._judge(trace, wrong, f"{name}@{index}"):
+                self._card._finding = crash_sentences(trace, wrong)
                 self._card._remarks.append(
                     ("cure", crash_cure(calm.events, calm.order[index], has_retry=self._scenario.retry))
                 )
                 return
 
-    def _judge(self, trace: Trace, wrong: dict[str, str] | None, schedule: str) -> bool:
+    def _judge(self, trace: Trace, wrong: Mismatch | None, schedule: str) -> bool:
         """Count a run, and return whether it refutes."""
         card = self._card
-        findings = {claim: "; ".join(list(wrong.values())[:4]) for claim in card.tested if wrong is not None}
+        findings = {
+            claim: "; ".join(list(wrong.differences.values())[:4]) for claim in card.tested if wrong is not None
+        }
         if self._scenario.invariant or trace.violation:
             findings[INVARIANT] = trace.violation
         for claim, violation in findings.items():
@@ -366,10 +412,7 @@ class _Proof:
         for kind, _, name in (record.subject.partition(" ") for record in changed):
             if kind in _COUNTED_ONLY and name and not self._comparison.is_ignored(f"{kind} {name}"):
                 self._left_out.add(f"{_COUNTED_ONLY[kind]} {name}")
-        self._has_effect |= (
-            any(one.committed or one.kind == "outside" or one.verb == "write" for one in trace.points)
-            or _effects(trace.outcome) != self._stage.before
-        )
+        self._has_effect |= any(map(has_effect, trace.points)) or _effects(trace.outcome) != self._stage.before
         self._ending = "; ".join(
             f"{title_of(one.actor)} {one.point.text}" for one in trace.events if one.point.kind == "end"
         )
@@ -404,8 +447,10 @@ class _Proof:
             known = {"results": run.results, **self._stand_ins.systems}
             try:
                 if invariant := self._scenario.invariant:
-                    known.setdefault("db", shared_client(URL))
-                    answer = invariant(**{name: known[name] for name in signature_of(invariant).parameters})
+                    names = signature_of(invariant).parameters
+                    if "db" in names:
+                        known.setdefault("db", shared_client(URL))
+                    answer = invariant(**{name: known[name] for name in names})
                     if answer is not None and not answer:
                         run.trace.violation = f"the invariant returned {answer!r}"
             except BaseException as error:  # noqa: BLE001  (`pytest.fail` raises no Exception)

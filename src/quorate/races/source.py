@@ -51,6 +51,7 @@ class Scenario:
         redis: For race and crash: the URL of each real Redis database that the runs may change.
         allow_database: For race and crash: the name of a real PostgreSQL database to use although it lacks "test".
         switches: For race: try only the orders that interrupt a request or task at most this many times.
+        retry_conflicts: For race: whether a request that raises a serialization failure is made again.
     """
 
     inputs: Sequence[Any] = ((),)
@@ -67,6 +68,7 @@ class Scenario:
     redis: str | Sequence[str] = ()
     allow_database: str | Sequence[str] = ()
     switches: int | None = None
+    retry_conflicts: bool = True
 
     def __post_init__(self) -> None:
         if not isinstance(self.inputs, list | tuple) or not 1 <= len(self.inputs) <= 20:
@@ -243,11 +245,11 @@ def call_plain(function: Callable[..., object], db: Callable[[], object]) -> obj
     return function(db=db()) if wanted and wanted.default is wanted.empty else function()
 
 
-def run_setup(scenario: Scenario, db: object) -> None:
+def run_setup(scenario: Scenario, db: Callable[[], object]) -> None:
     """Call the setup of a scenario, if it has one. Raise UsageError."""
     try:
         if scenario.setup:
-            call_plain(scenario.setup, lambda: db)
+            call_plain(scenario.setup, db)
     except Exception as cause:
         raise UsageError(f"the setup of the proof fails: {describe(cause)}") from cause
 

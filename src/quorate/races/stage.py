@@ -1,6 +1,7 @@
-"""The state from which every run of plain functions begins: one simulated node with the fixtures of the test.
+"""The state from which every run of plain functions begins: a simulated world with the fixtures of the test.
 
-It is built in a child of the test's process, and nothing here is undone. Each run is a child of that child.
+The world has one node of Quorate if the code uses one. It is built in a child of the test's process, and nothing here
+is undone. Each run is a child of that child.
 """
 
 import contextlib
@@ -30,7 +31,13 @@ from quorate.node.server import Storage
 from quorate.races.celery_tasks import CeleryTasks
 from quorate.races.deliveries import Delivery
 from quorate.races.django_tasks import DjangoTasks
-from quorate.races.escapes import refuse_escapes, refuse_files, refuse_native_clients, refuse_shared_objects
+from quorate.races.escapes import (
+    keep_caches_in_memory,
+    refuse_escapes,
+    refuse_files,
+    refuse_native_clients,
+    refuse_shared_objects,
+)
 from quorate.races.fixtures import Fixtures, instances
 from quorate.races.forks import Missing, NoVerdict
 from quorate.races.outcomes import Record, Stored, shift_sequences
@@ -50,6 +57,7 @@ from quorate.workers.connection import Connection
 T = TypeVar("T")
 
 URL: Final = "quorate://node-1:6379"
+NODE: Final = "the simulated node"
 _BRIEF: Final = Duration(10 * MICROSECOND)
 # For the election, and for the leases of a process that has loaded the fixtures.
 _REST_S: Final = 4
@@ -63,7 +71,8 @@ class Stage:
     def __init__(self, fixtures: Fixtures, access: RealAccess) -> None:
         self._fixtures = fixtures
         self._is_node_used = False
-        self._missing = self.shift_ns = 0
+        self._missing: int | str = 0
+        self.shift_ns = 0
         # The connections of the apps that the code has used, and the aliases of Django's TASKS.
         self.workloads: dict[Connection | str, None] = {}
         self._apps: dict[Connection, App] = {}
@@ -73,6 +82,7 @@ class Stage:
         logging.disable()
         warnings.simplefilter("ignore")
         sys.stdout = io.StringIO()
+        keep_caches_in_memory()
         self.points = Points()
         self._take_over_clients()
         self.servers = RealServers(self.points, access)
@@ -95,7 +105,15 @@ class Stage:
             disk=DiskPolicy(sync_min=_BRIEF, sync_max=_BRIEF),
         )
         self.host("node-1")
-        SimCluster(self.world, node_count=1, storage=Storage(reserve_bytes=4 << 10, free_bytes_min=0)).start()
+        if fixtures.needs_node:
+            SimCluster(self.world, node_count=1, storage=Storage(reserve_bytes=4 << 10, free_bytes_min=0)).start()
+        else:
+            self.points.replace(RemoteExecutor, "__init__", self._ask_for_node)
+
+    def _ask_for_node(self, *_: object, **__: object) -> None:
+        """End the run, also if the code catches the error."""
+        self._missing = NODE
+        raise self.points.escape("uses Quorate")
 
     def _take_over_clients(self) -> None:
         def redirect(place: str) -> str:
@@ -148,17 +166,23 @@ class Stage:
         """Load the fixtures, and run the setup of the proof."""
 
         def load() -> None:
-            self._fixtures.write_keys(db := shared_client(URL))
-            run_setup(scenario, db)
-            self.stored = Stored(db)
-            self._first_records = list(self.stored.records(db))
-            self.before = Counter(self._first_records)
+            if has_node:
+                self._fixtures.write_keys(shared_client(URL))
+            run_setup(scenario, lambda: shared_client(URL))
+            if has_node:
+                self.stored.learn(db := shared_client(URL))
+                self._first_records = list(self.stored.records(db))
             time.sleep(0.2)  # it releases the database lock
 
+        has_node = self._fixtures.needs_node
+        self.stored = Stored()
+        self._first_records: list[Record] = []
         self.world.run_for(seconds(_REST_S))
-        self.call("fixtures", lambda: self._fixtures.write_rows(shared_client(URL)))
+        if has_node:
+            self.call("fixtures", lambda: self._fixtures.write_rows(shared_client(URL)))
         self.world.run_for(seconds(_REST_S))
         self.call("setup", load)
+        self.before = Counter(self._first_records)
         self.before.update(self.servers.begin_runs())
         refuse_escapes(self.points, drivers=("psycopg", "psycopg2"))  # now the project is imported
         for refuse in (refuse_files, refuse_native_clients, refuse_shared_objects):
@@ -169,10 +193,11 @@ class Stage:
             entries += schema.entries
             rows |= keeper.first_rows()
         self.points.tables = Tables(entries, rows)
-        opened = {id(one): one for one in instances(SyncDatabase) if id(one) not in self._fixtures.clients}
-        self._fixtures.clients |= opened
-        self._fixtures.copied |= opened.keys()
-        self.points.wrap(RemoteExecutor, "__init__", self._connect)
+        if has_node:
+            opened = {id(one): one for one in instances(SyncDatabase) if id(one) not in self._fixtures.clients}
+            self._fixtures.clients |= opened
+            self._fixtures.copied |= opened.keys()
+            self.points.wrap(RemoteExecutor, "__init__", self._connect)
         self.warm_up(())
 
     def _connect(self, call: Callable[[], None], *_: object) -> None:
@@ -210,6 +235,8 @@ class Stage:
         if any(table == SEQUENCES for _, table, _ in self.stored.entries):
             self.call("sequences", lambda: shift_sequences(shared_client(URL)))
         apsw.randomness(ID_SHIFT)
+        if not self._fixtures.needs_node:
+            return
         coordinator = pkgutil.resolve_name("quorate.node.server.sql.coordinator:Coordinator")
         new_ids = coordinator._new_ids
         first_ids: dict[str, int] = {}

@@ -95,5 +95,17 @@ class Precautions(NamedTuple):
         )
 
 
+def may_change_result(write: str, query: str) -> bool:
+    """Return False if an update assigns no column that a query uses."""
+    change = Reading.of(write, (), POSTGRESQL).tree
+    tree = Reading.of(query, (), POSTGRESQL).tree
+    if not isinstance(change, nodes.Change) or change.verb != "update" or tree is None:
+        return True
+    has_star = any(
+        isinstance(term, nodes.Star) for node in walk(tree) if isinstance(node, nodes.Select) for term, _ in node.items
+    )
+    return has_star or any(name in _columns_in(tree) for names, _ in change.assignments for name in names)
+
+
 def _columns_in(tree: object) -> set[str]:
     return {node.column for node in walk(tree) if isinstance(node, nodes.Reference)}

@@ -290,7 +290,7 @@ class Trial:
         sync = BorrowedDatabase(db, asyncio.get_running_loop())
         getattr(sys.modules.get("django.core.mail"), "outbox", []).clear()
         if self.scenario.setup:
-            await asyncio.to_thread(run_setup, self.scenario, sync)
+            await asyncio.to_thread(run_setup, self.scenario, lambda: sync)
         await self.drive()
         await self.settle()
         self.is_recording = False

@@ -176,12 +176,12 @@ def test_a_polling_lock_holds_with_fresh_globals_and_a_fixed_clock(url, sql):
 
 
 @pytest.mark.parametrize(
-    "way", search(["asyncpg", "async", "shared 3", "shared 2", "pipeline", "schema", "bare cursor"], quick_count=1)
+    "way", search(["asyncpg", "async copy", "shared 3", "shared 2", "pipeline", "schema", "bare cursor"], quick_count=1)
 )
 def test_what_is_not_observed_gives_no_verdict(url, sql, way):
     ways = {
         "asyncpg": lambda: asyncio.run(asyncpg.connect(url)),
-        "async": lambda: asyncio.run(psycopg.AsyncConnection.connect(url)),
+        "async copy": lambda: asyncio.run(psycopg.AsyncConnection.connect(url)).cursor().copy("COPY account TO STDOUT"),
         "shared 3": lambda: sql(ADD % 2),
         "shared 2": lambda: shared.cursor().execute(ADD % 2),
         "pipeline": lambda: psycopg.connect(url).pipeline(),

@@ -56,7 +56,8 @@ def test_only_the_headers_and_messages_that_vary_are_left_out(url, sql):
 
 def test_a_key_that_the_code_chooses_is_not_called_chance(url, sql):
     def book(number):
-        with psycopg.connect(url, autocommit=True) as connection:
+        with psycopg.connect(url) as connection:
+            connection.execute("LOCK TABLE account")
             connection.execute(f"INSERT INTO account SELECT {number}, 0 WHERE (SELECT count(*) FROM account) = 2")
 
     [left_out] = race(partial(book, 7), partial(book, 8))._left_out

@@ -112,7 +112,9 @@ def test_the_code_behind_a_mock_is_raced():
     assert race(request, request).verdict == "refuted"
 
 
-@pytest.mark.parametrize(("is_of_anyio", "words"), [(True, "refuted"), (False, "a thread that two processes share")])
+@pytest.mark.parametrize(
+    ("is_of_anyio", "words"), [(True, "Race: cache n"), (False, "a thread that two processes share")]
+)
 def test_a_global_pool_of_threads_does_not_hide_a_race(monkeypatch, is_of_anyio, words):
     class Pool:
         """Reuses idle threads as that of anyio 4.17 does."""

@@ -117,7 +117,7 @@ def test_a_lost_update_names_its_two_lines_and_leaves_the_fixtures_alone(connect
         connect.__wrapped__.__code__.co_firstlineno + 3,
     )
     expect(
-        card, "refuted", "n=4 instead of n=3", f"py:{line} (request 1): SELECT n", "(request 2): UPDATE stock", "F()"
+        card, "refuted", "n=4 instead of n=3", f"py:{line} (request 2): SELECT n", "(request 1): UPDATE stock", "F()"
     )
     with connect() as query:
         assert query("SELECT n FROM stock") == [(5,)]

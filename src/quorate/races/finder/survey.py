@@ -10,6 +10,7 @@ from typing import Any, NamedTuple
 
 from quorate.kernel.errors import UsageError
 from quorate.races.card import Card
+from quorate.races.comparison import Mismatch
 from quorate.races.cures import crash_cure, find_race
 from quorate.races.forks import NoVerdict
 from quorate.races.interleaving import Plan, Trace
@@ -97,17 +98,21 @@ class _Survey(_Proof):
                 raise OutsideEffect(str(refusal)) from None
             raise
 
-    def _judge(self, trace: Trace, wrong: dict[str, str] | None, schedule: str) -> bool:
+    def _judge(self, trace: Trace, wrong: Mismatch | None, schedule: str) -> bool:
         # An `assert` of a view is an error like any other here, and not the invariant of a test.
         trace.violation = ""
         known = {*self._whole.failures, *self._scenario.ignore}
-        new = {name: text for name, text in (wrong or {}).items() if _subject(name, trace) not in known}
-        if new:
-            failure = self._failure(trace, new, schedule)
+        new = {
+            name: text
+            for name, text in (wrong.differences if wrong else {}).items()
+            if _subject(name, trace) not in known
+        }
+        if wrong and new:
+            failure = self._failure(trace, wrong._replace(differences=new), schedule)
             self._whole.failures.update({_subject(name, trace): failure for name in new})
-        return super()._judge(trace, {}, schedule)
+        return super()._judge(trace, Mismatch({}, trace.outcome), schedule)
 
-    def _failure(self, trace: Trace, wrong: dict[str, str], schedule: str) -> Failure:
+    def _failure(self, trace: Trace, wrong: Mismatch, schedule: str) -> Failure:
         """Make the card that a search would have if it ended at this run."""
         assert self._calm is not None, "a run has been made"
         whole = self._whole
@@ -116,7 +121,7 @@ class _Survey(_Proof):
         super()._judge(trace, wrong, schedule)
         if card.kind == "race":
             self._explain(trace, wrong)
-            pair = find_race(trace.events, wrong)
+            pair = find_race(trace, wrong.differences)
             points = [pair.first.point, pair.second.point] if pair else []
         else:
             victim = next(one.actor for one in trace.events if one.remark == "crash")

@@ -2,6 +2,7 @@
 
 import contextlib
 import graphlib
+import inspect
 import select
 import time
 from collections.abc import Callable, Iterator
@@ -9,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar
 
 from quorate.base.common.sql_errors import CommitUnknown
-from quorate.base.sqlcore import POSTGRESQL
+from quorate.base.sqlcore import POSTGRESQL, Tokens
 from quorate.kernel.errors import UsageError
 from quorate.races.forks import Missing, NoVerdict
 from quorate.races.orders import Access
@@ -41,6 +42,8 @@ _TICKETS: Final = "quorate_tickets"
 # Only a new ticket is the application's business. The rest belongs to the workers.
 _TICKET_TABLES: Final = {_TICKETS, "quorate_receipts", "quorate_binding"}
 _VIEWS_OF_OTHERS: Final = {"pg_locks", "pg_stat_activity"}
+# The `status` of a connection of psycopg2 that has itself begun a transaction.
+_BEGUN_BY_DRIVER: Final = 2
 
 
 @dataclass(eq=False)
@@ -70,11 +73,27 @@ class Link:
         """Whether the server has an open transaction for it."""
         return not self.connection.closed and self.connection.info.transaction_status != _IDLE
 
+    def send(self, text: str) -> None:
+        """Run a statement that the application has not written."""
+        finished(self.connection.cursor().execute(text))
+
     @property
     def keeps_snapshot(self) -> bool:
         """Whether its next statement belongs to a transaction that sees one state of the database throughout."""
         is_in_transaction = self.is_in_transaction or not self.connection.autocommit
         return is_in_transaction and (self.has_snapshot or bool(self.asked_level()))
+
+
+def finished(result: Any) -> Any:
+    """Return the result of a call of a driver, also of an asynchronous one. Its waits block, so it never suspends."""
+    if not inspect.iscoroutine(result):
+        return result
+    try:
+        result.send(None)
+    except StopIteration as end:
+        return end.value
+    result.close()
+    raise NoVerdict("two coroutines use one connection at the same time")
 
 
 def is_ready(descriptor: int, events: int, timeout_ms: int | None) -> bool:
@@ -154,6 +173,9 @@ class Links:
         direct = Footprint.of(text)
         whole = link.schema.consequences.closure(direct)
         self._check_reversible(link, read, direct, whole)
+        has_check = _has_check(link, text, direct, whole)
+        if has_check and connection.autocommit and not link.is_in_transaction:
+            return _with_separate_commit(link, lambda: self.statement(connection, text, call, returned))
         link.has_snapshot |= any("isolation" in word for word in read.words) and "committed" not in read.words
         link.is_serializable |= read.verb in ("begin", "start", "set") and "serializable" in read.words
         link.has_session_locks |= any("advisory_lock" in name for name in whole.calls)
@@ -161,6 +183,7 @@ class Links:
         point = self._point_of(link, text, read, direct, whole)
         if point is None:
             return self._run(link, Point("statement", text, verb=read.verb), whole, call)
+        point.has_check = has_check
         has_snapshot = link.keeps_snapshot
 
         def account() -> None:
@@ -313,12 +336,12 @@ class Links:
         if link is None or link.process is not running_incarnation() or connection.closed or link.is_in_statement:
             return
         if link.is_in_transaction:
-            connection.cursor().execute("ROLLBACK")
-            connection.rollback()
+            link.send("ROLLBACK")
+            finished(connection.rollback())
         if link.has_session_locks:
             link.has_session_locks = False
-            connection.cursor().execute("SELECT pg_advisory_unlock_all()")
-            connection.rollback()
+            link.send("SELECT pg_advisory_unlock_all()")
+            finished(connection.rollback())
 
     def release_all(self) -> None:
         """Free the locks that the running process has left."""
@@ -331,9 +354,39 @@ class Links:
             if link.process is process and not link.connection.closed:
                 self._waiting.pop(link, None)
                 if not link.is_in_statement:
-                    link.connection.close()
+                    finished(link.connection.close())
                 link.keeper.end_backends({link.pid})
         self._settle()
+
+
+def _has_check(link: Link, text: str, direct: Footprint, whole: Footprint) -> bool:
+    """Return whether a single statement writes, and also reads rows that it does not lock."""
+    if not (whole.is_opaque or whole.targets & link.schema.names) or whole.names & _TICKET_TABLES:
+        return False
+    tokens = Tokens(text, POSTGRESQL)
+    if tokens[0] not in ("insert", "update", "delete", "merge", "select", "with") or ";" in tokens.words:
+        return False
+    has_join = "using" in direct.names or (tokens[0] == "update" and "from" in direct.names)
+    return has_join or whole.is_opaque or not whole.names.isdisjoint(("select", "perform"))
+
+
+def _with_separate_commit(link: Link, run: Callable[[], T]) -> T:
+    """Run a statement of autocommit mode in a transaction.
+
+    The server takes the snapshot of such a statement some time before it commits, and another client can run in
+    between. With BEGIN and COMMIT it does the same, but the commit is a point of its own.
+    """
+    link.send("BEGIN")
+    if getattr(link.connection, "status", None) == _BEGUN_BY_DRIVER:  # within `with connection`, which also ends it
+        return run()
+    try:
+        result = run()
+    except Exception:
+        if link.is_in_transaction:
+            link.send("ROLLBACK")
+        raise
+    link.send("COMMIT")
+    return result
 
 
 def _is_wide(link: Link, read: Reading, direct: Footprint, whole: Footprint) -> bool:

@@ -117,10 +117,16 @@ class Psycopg2:
     def _execute(self, real: Any, cursor: Any, query: Any, vars: object = None) -> Any:  # noqa: A002  (the driver's name)
         cursor._total = None
         text = self._text(cursor, query, vars)
-        call = functools.partial(real, cursor, query, vars)
         if cursor.name:
-            return self._links.declare(cursor.connection, text, call)
-        return self._links.statement(cursor.connection, text, call, lambda _: self._returned(cursor))
+            return self._links.declare(cursor.connection, text, functools.partial(real, cursor, query, vars))
+        results = []
+
+        def call() -> Any:
+            results.append(real(cursor, query, vars))
+            return cursor  # its `rowcount` shows whether the statement has changed anything
+
+        self._links.statement(cursor.connection, text, call, self._returned)
+        return results[0]
 
     def _returned(self, cursor: Any) -> list[Any]:
         """Return the rows of a statement, and leave them for the application."""

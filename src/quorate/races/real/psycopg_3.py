@@ -1,5 +1,9 @@
-"""Passes the connections, statements and waits of psycopg 3 to `Links`."""
+"""Passes the connections, statements and waits of psycopg 3 to `Links`.
 
+Its asynchronous interface blocks like the plain one. Each request has an event loop of its own, so the others go on.
+"""
+
+import asyncio
 import contextlib
 import functools
 import select
@@ -9,7 +13,8 @@ from typing import Any
 from quorate.races.patching import intercept
 from quorate.races.real.access import Login
 from quorate.races.real.footprints import Footprint
-from quorate.races.real.links import Links, is_ready
+from quorate.races.real.links import Links, finished, is_ready
+from quorate.sim.running import between_tasks
 
 
 class Psycopg3:
@@ -21,8 +26,6 @@ class Psycopg3:
         connection = psycopg.Connection
         # A module may have imported `connect`, which is a bound method. So the function itself must change.
         _divert(connection.connect.__func__, self._connect)
-        _divert(psycopg.AsyncConnection.connect.__func__, self._refusal("awaits psycopg"))
-        intercept(psycopg.AsyncConnection, "wait", self._refusal("awaits psycopg"))
         intercept(connection, "wait", self._wait)
         intercept(connection, "_exec_command", self._command)
         intercept(connection, "pipeline", self._pipeline)
@@ -33,12 +36,32 @@ class Psycopg3:
         intercept(psycopg.Cursor, "executemany", self._execute_many)
         intercept(psycopg.Cursor, "stream", self._stream)
         intercept(psycopg.Cursor, "copy", self._copy)
+        self._follow_async(statement)
 
-    def _refusal(self, what: str) -> Callable[..., Any]:
-        def hook(*_: object, **__: object) -> None:
-            raise self._links.refuse(f"{what}; here only the calls of plain functions are points")
+    def _follow_async(self, statement: Callable[..., Any]) -> None:
+        def refuse(real: Any, *_: object, **__: object) -> None:
+            raise self._links.refuse(f"awaits {real.__name__}() of psycopg, which only plain functions may use here")
 
-        return hook
+        psycopg = self._psycopg
+        connection = psycopg.AsyncConnection
+        _divert(connection.connect.__func__, self._connect_async)
+        intercept(connection, "wait", _awaitable(self._wait))
+        intercept(connection, "_exec_command", self._command)
+        intercept(connection, "pipeline", self._pipeline)
+        intercept(connection, "close", _awaitable(self._close))
+        intercept(psycopg.AsyncCursor, "execute", _awaitable(self._execute, statement))
+        intercept(psycopg.AsyncServerCursor, "execute", _awaitable(self._execute, self._links.declare))
+        intercept(psycopg.AsyncCursor, "executemany", _awaitable(self._execute_many))
+        for name in ("stream", "copy"):
+            intercept(psycopg.AsyncCursor, name, refuse)
+
+    async def _connect_async(self, real: Any, *args: Any, **options: Any) -> Any:
+        def on_real_loop(*args: Any, **options: Any) -> Any:
+            with contextlib.closing(asyncio.SelectorEventLoop()) as loop:
+                return loop.run_until_complete(real(*args, **options))
+
+        with between_tasks():
+            return self._connect(on_real_loop, *args, **options)
 
     def _connect(self, real: Any, kind: type, conninfo: str = "", **options: Any) -> Any:
         def connect() -> tuple[Any, str]:
@@ -76,7 +99,8 @@ class Psycopg3:
         steps = real(connection, command, *args, **options)
         if self._links.of(connection).is_in_statement:
             return (yield from steps)
-        return self._links.statement(connection, self._text(connection, command), lambda: connection.wait(steps))
+        text = self._text(connection, command)
+        return self._links.statement(connection, text, lambda: finished(connection.wait(steps)))
 
     def _execute(self, run: Any, real: Any, cursor: Any, query: Any, params: object = None, **options: Any) -> Any:
         text = self._text(cursor.connection, query, params)
@@ -122,6 +146,15 @@ class Psycopg3:
     def _close(self, real: Any, connection: Any) -> None:
         self._links.release(connection)
         real(connection)
+
+
+def _awaitable(hook: Callable[..., Any], *first: object) -> Callable[..., Any]:
+    """Return the hook of an asynchronous method, from that of its plain twin."""
+
+    async def call(real: Any, *args: Any, **options: Any) -> Any:
+        return hook(*first, lambda *args, **options: finished(real(*args, **options)), *args, **options)
+
+    return call
 
 
 def bypass_pools(psycopg_pool: Any) -> None:
