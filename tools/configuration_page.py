@@ -67,6 +67,7 @@ TABLES: tuple[type, ...] = (
     config.Tracing,
     config.Backups,
     config.Quotas,
+    config.Postgresql,
     eviction.Eviction,
     eviction.DatabaseEviction,
     keyspaces.Keyspace,
@@ -89,6 +90,7 @@ SHOWN_BELOW = (
     "eviction",
     "backups",
     "quotas",
+    "postgresql",
     "keyspaces",
     "nodes",
 )

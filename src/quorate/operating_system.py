@@ -225,6 +225,22 @@ def parents_by_process() -> dict[int, int]:
     return parents
 
 
+def command_lines() -> dict[int, str]:
+    """Return the command line of each process of the machine, or the title that it has set. A zombie has none."""
+    if not _has_proc():
+        return _ps("command", "-A", "-ww")
+    lines = {}
+    for name in filter(str.isdigit, os.listdir("/proc")):
+        with suppress(OSError):  # it has exited
+            lines[int(name)] = os.fsdecode(Path("/proc", name, "cmdline").read_bytes().replace(b"\0", b" ").strip())
+    return lines
+
+
+def backends_die_first() -> dict[str, str]:
+    """Return the variables with which the children of a postmaster are ended first if Linux has no memory left."""
+    return {"PG_OOM_ADJUST_FILE": "/proc/self/oom_score_adj", "PG_OOM_ADJUST_VALUE": "500"} if _has_proc() else {}
+
+
 def processor_s(process_id: int) -> float:
     """Return the processor time of a process; 0 if it has ended."""
     with suppress(OSError, LookupError):

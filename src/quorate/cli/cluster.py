@@ -42,12 +42,22 @@ def up(
         int | None,
         typer.Option(help="PostgreSQL port of the first node; 0: none. Default: as before, 5432, or a free one."),
     ] = None,
+    run_postgresql: Annotated[
+        bool, typer.Option("--run-postgresql", help="Run a real PostgreSQL on those ports, with failover.")
+    ] = False,
 ) -> None:
     """Run a local cluster until Ctrl-C and print how to reach it."""
     from quorate.node.process.running import run_local_cluster
 
     exit_status = run_local_cluster(
-        nodes, directory, port, Console(), keyspaces=keyspaces, etcd_port=etcd_port, postgresql_port=postgresql_port
+        nodes,
+        directory,
+        port,
+        Console(),
+        keyspaces=keyspaces,
+        etcd_port=etcd_port,
+        postgresql_port=postgresql_port,
+        runs_postgresql=run_postgresql,
     )
     raise typer.Exit(exit_status)
 
@@ -85,6 +95,10 @@ def status(
         newest = max(infos, key=lambda info: (info.get("restorable_ms", 0), len(info.get("backups", ""))))
         if newest.get("backups"):
             console.print(f"backups: {newest['backups']}", highlight=False, soft_wrap=True)
+    if running := [info["postgresql"] for info in infos if info.get("postgresql")]:
+        from quorate.cli.postgresql import summary_of
+
+        console.print(summary_of(running), highlight=False, soft_wrap=True)
     for info in infos:
         if port := info.get("postgresql_address"):
             line = f"PostgreSQL port {port}, sessions: {info['counters']['postgresql_sessions']}"

@@ -31,11 +31,17 @@ def init(
     mount: Annotated[
         str, typer.Option(help="Where each host mounts its data volume; a node does not start without it.")
     ] = "",
+    run_postgresql: Annotated[
+        bool, typer.Option("--run-postgresql", help="Run a real PostgreSQL. It can be added to an existing cluster.")
+    ] = False,
+    postgresql_port: Annotated[
+        int, typer.Option(help="With that: its port for applications.", min=1, max=64_000)
+    ] = 5432,
 ) -> None:
     """Write configurations, certificates and passwords for a secure cluster."""
     from quorate.kernel.errors import UsageError
     from quorate.node.backups import open_objects
-    from quorate.node.process.provisioning import rewrite_for_restore, write_cluster, write_next_node
+    from quorate.node.process.provisioning import add_postgresql, rewrite_for_restore, write_cluster, write_next_node
 
     if sum(map(bool, (hosts, nodes, add, for_restore))) > 1:
         raise UsageError("give only one of --hosts, --nodes, --add and --for-restore")
@@ -45,7 +51,16 @@ def init(
         raise UsageError("--backups and --keep are for a new cluster; edit [backups] in the files of this one")
     if mount and (add or for_restore):
         raise UsageError("--mount is for a new cluster; set `mount` under [storage] in the files of this one")
+    if run_postgresql and (add or for_restore):
+        raise UsageError("--run-postgresql is for all nodes; run it alone, and --add copies its settings")
     shown = shlex.quote(str(directory))
+    if run_postgresql and any(directory.glob("node-*.toml")) and not (hosts or nodes or backups or keep or mount):
+        add_postgresql(directory, postgresql_port)
+        echo(
+            f"Install PostgreSQL on each host, and copy {shown}/postgresql.* and its node-ID.toml there. Then run here:"
+        )
+        echo(f"  . {shown}/env\n  quorate rollout\n  quorate postgresql status")
+        return
     if for_restore:
         old = rewrite_for_restore(directory, ids := for_restore.split(","))
         options = " ".join(f"--config {shown}/node-{one}.toml" for one in ids)
@@ -69,13 +84,26 @@ def init(
         write_cluster(
             directory, names, port, backups="" if backups == "none" else backups, keep=keep or "7d", mount=mount
         )
+        if run_postgresql:
+            add_postgresql(directory, postgresql_port)
         if hosts and not mount:
             echo("If the data has a volume of its own, name it with --mount, or as `mount` under [storage].")
         if backups in ("", "none"):
             echo("This cluster takes no backups until you set `repository` under [backups] in its files.")
         echo(f"Keep a copy of {shown}/backup-key elsewhere: backups cannot be restored without it.")
         placed, commands = dict(enumerate(names, 1)), ["quorate status"]
-    echo(f"The files are in {shown}. A node needs only its node-ID.*, ca.pem and backup-key. Start:")
+    _print_next_steps(directory, placed, commands, is_new=not add)
+
+
+def _print_next_steps(directory: Path, placed: dict[int, str], commands: list[str], *, is_new: bool) -> None:
+    shown, needed = shlex.quote(str(directory)), "node-ID.*, ca.pem and backup-key"
+    if (directory / "postgresql.pem").exists():
+        needed = f"postgresql.*, {needed}"
+        if is_new:
+            commands = [*commands, 'psql "$QUORATE_POSTGRESQL_URL"    # the role app, which may create databases']
+        else:
+            echo(f"Copy {shown}/postgresql.pem to all other nodes too, because it now names the new host.")
+    echo(f"The files are in {shown}. A node needs only its {needed}. Start:")
     for node, host in placed.items():
         echo(f"  quorate serve --config {shown}/node-{node}.toml    # on {host}")
     echo("\n  ".join(["Then run here:", f". {shown}/env", *commands]))

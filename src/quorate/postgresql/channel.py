@@ -95,6 +95,7 @@ class Report(_Message, kw_only=True):
 
     # Such as "primary", "standby" or "cloning".
     activity: str
+    is_listening: bool = False
     session_count: int = 0
     # On a primary: for each standby that streams, the WAL that it has not flushed.
     lag_bytes: dict[int, int] = {}

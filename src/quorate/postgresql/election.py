@@ -301,9 +301,10 @@ def _reversed(record: Record) -> Record:
 
 def _founders(record: Record, signs: Signs) -> tuple[int, ...]:
     """Return the first members; none while they are too few, or while a node has data from before this record."""
-    if any(entry.foreign_copy for entry in record.nodes.values()):
+    present = tuple(node for node in sorted(record.nodes) if node in signs.voters)
+    if any(record.nodes[node].foreign_copy for node in present):
         return ()
-    founders = tuple(node for node in sorted(record.nodes) if node in signs.voters)[:MEMBER_COUNT_MAX]
+    founders = present[:MEMBER_COUNT_MAX]
     return founders if is_majority(founders, signs.voters) or len(founders) >= _FOUNDER_COUNT_ENOUGH else ()
 
 

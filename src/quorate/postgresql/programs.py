@@ -10,6 +10,7 @@ from typing import Any, Final
 
 from quorate.kernel.errors import UsageError
 from quorate.kernel.missing_programs import NotInstalled
+from quorate.operating_system import backends_die_first
 
 # The user and group without rights that Linux distributions have.
 _UNPRIVILEGED_ID: Final = 65_534
@@ -73,7 +74,7 @@ class Programs:
     def process_options(self) -> dict[str, Any]:
         """Return the arguments of `subprocess` for a program: its user, and no settings for the user's own servers."""
         environment = {name: value for name, value in os.environ.items() if not name.startswith("PG")}
-        options: dict[str, Any] = {"env": environment | {"LC_ALL": "C"}, "cwd": "/"}
+        options: dict[str, Any] = {"env": environment | backends_die_first() | {"LC_ALL": "C"}, "cwd": "/"}
         if self.account is not None:
             options.update(user=self.account.user_id, group=self.account.group_id, extra_groups=[])
         return options

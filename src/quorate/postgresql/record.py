@@ -56,6 +56,7 @@ class Entry(msgspec.Struct, frozen=True):
     # Where other nodes reach its port and its server, as host:port.
     port: str
     server: str
+    has_tls: bool = False
     # The major versions that it has installed.
     versions: tuple[int, ...] = ()
     # Why it must not serve, such as a missing extension. It still replicates and votes.

@@ -3,26 +3,71 @@
 import contextlib
 import ctypes
 import os
+import re
 import signal
 import subprocess
+import tempfile
 import time
+from collections.abc import Callable
 from pathlib import Path
-from typing import Final
+from typing import IO, Final, TypeAlias
 
-from quorate.kernel.errors import UsageError
+from quorate.kernel.errors import Stopped, UsageError
 from quorate.operating_system import parents_by_process
 from quorate.postgresql.programs import Programs
+
+_Process: TypeAlias = subprocess.Popen[bytes]
 
 _IPC_RMID: Final = 0
 _POLL_S: Final = 0.01
 # The guard's input ends when this process ends, even if it is killed. The kernel's signal for the death of a parent
-# would not do: it also comes when only the thread that started the server ends, and macOS lacks it.
+# would not do: it also comes when only the thread that started the program ends, and macOS lacks it.
 _GUARD: Final = """read -r _
-kill -QUIT "$1"; kill -CONT "$1"
-[ -n "$3" ] || exit
-count=0; while [ -e "$2/postmaster.pid" ] && [ $count -lt 100 ]; do sleep 0.1; count=$((count + 1)); done
-rm -rf "$3"
+kill -s "$1" -- "-$2"; kill -s CONT -- "-$2"
+[ -n "$4" ] || exit
+count=0; while [ -e "$3/postmaster.pid" ] && [ $count -lt 100 ]; do sleep 0.1; count=$((count + 1)); done
+rm -rf "$4"
 """
+
+
+def _start_guard(signal_name: str, group_id: int, data: Path | str = "", scratch: Path | str = "") -> _Process:
+    """Have a signal sent to a process group after this process has ended. `scratch` is removed after the server."""
+    return subprocess.Popen(
+        ["/bin/sh", "-c", _GUARD, "quorate-guard", signal_name, str(group_id), data, scratch],
+        stdin=subprocess.PIPE,
+        stdout=subprocess.DEVNULL,
+        stderr=subprocess.DEVNULL,
+        cwd="/",
+        start_new_session=True,
+    )
+
+
+def run_while(programs: Programs, command: list[str], is_wanted: Callable[[], bool]) -> None:
+    """Run a program without a time limit. Raise UsageError if it fails, or Stopped if it is not wanted."""
+    name, *arguments = command
+    with tempfile.TemporaryFile() as output:
+        process = subprocess.Popen(
+            [programs.path(name), *arguments],
+            stdin=subprocess.DEVNULL,
+            stdout=output,
+            stderr=output,
+            start_new_session=True,
+            **programs.process_options(),
+        )
+        with process, _start_guard("KILL", process.pid) as guard:
+            while process.poll() is None:
+                if not is_wanted():  # closing the guard's input ends the program
+                    raise Stopped(f"{name} was interrupted")
+                time.sleep(_POLL_S)
+            guard.kill()
+        if process.returncode:
+            raise UsageError(f"{name} of PostgreSQL failed: {_last_lines(output)}")
+
+
+def _last_lines(file: IO[bytes]) -> str:
+    file.seek(max(0, file.seek(0, os.SEEK_END) - 8_000))
+    lines = [line for line in file.read().decode(errors="replace").splitlines() if "the database system is" not in line]
+    return " ".join([line for line in lines if re.search("FATAL|PANIC|error|terminated by", line)][-2:] or lines[-3:])
 
 
 class Server:
@@ -40,8 +85,8 @@ class Server:
         self.data = data
         self.log = log
         self._scratch = scratch
-        self._process: subprocess.Popen[bytes] | None = None
-        self._guard: subprocess.Popen[bytes] | None = None
+        self._process: _Process | None = None
+        self._guard: _Process | None = None
 
     @property
     def pid(self) -> int | None:
@@ -62,21 +107,14 @@ class Server:
                 start_new_session=True,
                 **self.programs.process_options(),
             )
-        self._guard = subprocess.Popen(
-            ["/bin/sh", "-c", _GUARD, "quorate-guard", str(self._process.pid), self.data, self._scratch or ""],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
-            cwd="/",
-            start_new_session=True,
-        )
+        self._guard = _start_guard("QUIT", self._process.pid, self.data, self._scratch or "")
 
     def status(self) -> str:
-        """Return "starting", "standby" (in recovery without connections), "ready", "stopping" or "stopped"."""
+        """Return "launched" (it takes no signals yet), "starting", "standby", "ready", "stopping" or "stopped"."""
         if (pid := self.pid) is None:
             return "stopped"
         lines = _lock_file_of(self.data)
-        return lines[7].strip() if len(lines) > 7 and lines[0] == str(pid) else "starting"
+        return lines[7].strip() if len(lines) > 7 and lines[0] == str(pid) else "launched"
 
     def is_ready(self) -> bool:
         """Return whether it accepts connections. Raise UsageError if it has ended."""
@@ -94,15 +132,14 @@ class Server:
             time.sleep(_POLL_S)
 
     def last_words(self) -> str:
-        """Return the end of its log."""
+        """Return the last errors in its log, or else the last lines."""
         with self.log.open("rb") as file:
-            file.seek(max(0, file.seek(0, os.SEEK_END) - 2_000))
-            return " ".join(file.read().decode(errors="replace").splitlines()[-3:])
+            return _last_lines(file)
 
     def signal(self, number: signal.Signals) -> None:
-        """Send a signal to the postmaster, if it runs."""
-        if self._process is not None:
-            self._process.send_signal(number)
+        """Send a signal to the postmaster, if it runs. Another thread may call this."""
+        if (process := self._process) is not None:
+            process.send_signal(number)
 
     def stop(self, *, is_immediate: bool = False) -> None:
         """End it and wait. An immediate end writes no checkpoint, so the next start replays the WAL."""

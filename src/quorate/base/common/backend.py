@@ -93,6 +93,28 @@ class Problem(msgspec.Struct, frozen=True):
     is_note: bool = False
 
 
+class PostgresqlInfo(msgspec.Struct, frozen=True, kw_only=True):
+    """The real PostgreSQL that the cluster runs, as one node sees it."""
+
+    version: int = 0
+    epoch: int = 0
+    # 0 during an election.
+    primary: int = 0
+    is_serving: bool = False
+    members: tuple[int, ...] = ()
+    # For each node: the address for applications, and that of its own server.
+    ports: dict[int, str] = {}
+    servers: dict[int, str] = {}
+    has_tls: bool = False
+    # What this node does, such as "standby"; empty if it runs no PostgreSQL.
+    activity: str = ""
+    is_listening: bool = False
+    session_count: int = 0
+    # Only on the primary: for each standby that streams, the WAL that it has not flushed.
+    lag_bytes: dict[int, int] = {}
+    problems: list[Problem] = []
+
+
 class NodeInfo(msgspec.Struct, kw_only=True):
     """The status of a node, as shown by INFO and `quorate status`."""
 
@@ -165,6 +187,8 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     long_commands: list[LongCommandInfo] = []
     # Empty without that port.
     postgresql_address: str = ""
+    # None if the cluster runs no real PostgreSQL.
+    postgresql: PostgresqlInfo | None = None
 
 
 def keyspace_reply(info: KeyspaceInfo) -> dict[bytes, Any]:

@@ -146,7 +146,8 @@ class RealDisk:
 
     def names(self, prefix: str = "") -> list[str]:
         """Return the names that begin with a prefix, sorted."""
-        found = [path.relative_to(self.directory).as_posix() for path in self.directory.rglob("*") if path.is_file()]
+        below = self.directory / prefix.rpartition("/")[0]  # other folders, such as PostgreSQL's, may be large
+        found = [path.relative_to(self.directory).as_posix() for path in below.rglob("*") if path.is_file()]
         return sorted(name for name in found if name.startswith(prefix))
 
     def rename(self, old: str, new: str) -> None:

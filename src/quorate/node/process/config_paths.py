@@ -42,7 +42,15 @@ def with_settled_paths(config: Config, path: Path, text: str) -> Config:
         data = _relative_data(data, path)
     given = {key: getattr(config.backups, key) for key in ("repository", "key", "test_directory")}
     backups = {key: str(directory / one) for key, one in given.items() if one and "://" not in one}
-    return replace(config, data=data, tls=replace(config.tls, **tls), backups=replace(config.backups, **backups))
+    given = {key: getattr(config.postgresql, key) for key in ("certificate", "key", "programs")}
+    postgresql = replace(config.postgresql, **{key: str(directory / file) for key, file in given.items() if file})
+    return replace(
+        config,
+        data=data,
+        tls=replace(config.tls, **tls),
+        backups=replace(config.backups, **backups),
+        postgresql=postgresql,
+    )
 
 
 def _is_as_generated(path: Path, written: str) -> bool:

@@ -13,6 +13,7 @@ from quorate.kernel.errors import ConfigError, Refused, StorageError
 from quorate.node.process.backup_process import take_backups
 from quorate.node.process.mount import require_mount
 from quorate.node.process.postgresql_port import PostgresqlPort
+from quorate.node.process.postgresql_supervisor import SupervisorProcess, check_machine
 from quorate.node.server import BackupDuty, Config, Server, changed_keys, with_reloadable
 from quorate.node.store import OK, Answer, Reply
 
@@ -48,7 +49,7 @@ class Lifecycle:
         self._loading = asyncio.Lock()
         server.node.actions |= {b"RELOAD": self._on_reload, b"RESTART": self._on_restart}
 
-    async def run(self, port: PostgresqlPort | None = None) -> None:
+    async def run(self, port: PostgresqlPort | None = None, postgresql: SupervisorProcess | None = None) -> None:
         """Handle signals and follow the certificate files until the node must stop; then stop it."""
         loop, node = asyncio.get_running_loop(), self._server.node
         for number in (signal.SIGINT, signal.SIGTERM):
@@ -61,6 +62,8 @@ class Lifecycle:
         backups = node.env.background.keep(lambda: take_backups(node, duty), "take backups")
         await self._is_stopping.wait()
         following.cancel()
+        if postgresql is not None:  # while the node can still pass on the vote of a primary
+            await postgresql.close()
         if port is not None:  # first, so that its sessions can still release their locks
             await port.close()
         if not node.failed.done():
@@ -141,6 +144,7 @@ class Lifecycle:
             wanted = await asyncio.to_thread(self._read)
             certificates = await asyncio.to_thread(open_certificates, wanted)
             require_mount(wanted)
+            await asyncio.to_thread(check_machine, wanted, running=self._server.node.config)
         except (ConfigError, StorageError) as cause:
             raise Refused(f"the node would not start again: {cause}") from cause
         if fixed := [key for key in changed_keys(self._server.node.config, wanted) if key in _OF_THE_DIRECTORY]:

@@ -152,8 +152,10 @@ def pin_data(paths: list[Path], configs: list[Config]) -> None:
 def require_free_ports(configs: list[Config], directory: Path) -> None:
     """Raise ConfigError if a port is taken. Otherwise the original of a copy would answer in place of the copy."""
     for config in configs:
-        for kind in ("redis", "peer", "http", "dns", "etcd", "postgresql"):
-            text = getattr(config.listen, kind)
+        listening = [
+            (kind, getattr(config.listen, kind)) for kind in ("redis", "peer", "http", "dns", "etcd", "postgresql")
+        ]
+        for kind, text in [*listening, ("postgresql", config.postgresql.listen), ("server", config.postgresql.server)]:
             if text and is_port_taken(*parse_address(text, kind)):
                 option = f"--{kind}-port" if kind in ("etcd", "postgresql") else "--port"
                 raise ConfigError(
@@ -172,7 +174,7 @@ def move_ports(paths: list[Path], configs: list[Config], first_port: int | None,
     for place, config in enumerate(configs):
         listen = config.listen
         if first_port is not None and not first.redis.endswith(f":{first_port}"):
-            others = (listen.peer, listen.http, listen.dns, listen.postgresql)
+            others = (listen.peer, listen.http, listen.dns, listen.postgresql, *config.postgresql.addresses)
             ports |= {text: free_address().port for text in others} | {listen.redis: first_port + place}
         if etcd_port and not first.etcd.endswith(f":{etcd_port}"):
             ports[listen.etcd] = etcd_port + place
@@ -208,13 +210,18 @@ def place_postgresql_ports(paths: list[Path], first_port: int | None, *, is_new:
             _write_postgresql_address(path, address)
 
 
+def rewrite_config(path: Path, text: str, name: str) -> None:
+    """Replace the file of a node atomically. Raise ConfigError, which begins with `name`, if the text is not valid."""
+    checked_config(text, path, name)
+    _write_secret(path.with_suffix(".new"), text)
+    path.with_suffix(".new").replace(path)
+
+
 def _write_postgresql_address(path: Path, address: str) -> None:
     before, header, rest = read_text(path).partition("[listen]\n")
     line = f'postgresql = "{address}"\n' if address else ""
     text = before + header + line + re.sub(r"""(?m)^postgresql *= *["'][\w.:\[\]-]*+["'].*+\n""", "", rest, count=1)
-    checked_config(text, path, f"{path} with the PostgreSQL port")
-    _write_secret(path.with_suffix(".new"), text)
-    path.with_suffix(".new").replace(path)
+    rewrite_config(path, text, f"{path} with the PostgreSQL port")
 
 
 def _with_ports(path: Path, config: Config, moves: dict[str, int], node_count: int) -> str:
@@ -231,7 +238,12 @@ def _with_ports(path: Path, config: Config, moves: dict[str, int], node_count: i
 
 
 def _addresses(config: Config) -> list[str]:
-    return [*msgspec.structs.astuple(config.listen), *config.peers.values(), *config.redis.values()]
+    return [
+        *msgspec.structs.astuple(config.listen),
+        *config.postgresql.addresses,
+        *config.peers.values(),
+        *config.redis.values(),
+    ]
 
 
 def _port_texts(config: Config) -> list[str]:

@@ -9,10 +9,14 @@ from contextlib import closing
 from pathlib import Path
 from typing import Final, NamedTuple
 
+import msgspec
+
+from quorate.base.common.backend import PostgresqlInfo
 from quorate.base.runtime import client_context
 from quorate.kernel.errors import StorageError
 from quorate.node.process.migration import is_converting
 from quorate.node.server import Config
+from quorate.postgresql.record import MEMBER_COUNT_MAX
 
 # After the first time, a cluster that serves is good enough. After the second, one that does not has failed.
 _HEALTHY_WAIT_S: Final = 30
@@ -51,10 +55,47 @@ def wait_until_serving(nodes: list[LocalNode], warn: Callable[[str], object]) ->
         time.sleep(0.1)
 
 
-def _problem_of(node: LocalNode) -> str | None:
+def wait_for_postgresql(nodes: list[LocalNode], warn: Callable[[str], object]) -> None:
+    """Return when PostgreSQL serves and could fail over, or later when it serves at all. Raise StorageError."""
+    nodes = [node for node in nodes if node.config.postgresql.listen]
+    began, has_warned = time.monotonic(), False
+    while nodes:
+        infos = [_postgresql_of(node) for node in nodes]
+        serving = [info for info in infos if info.is_serving and info.activity == "primary"]
+        member_count = min(len(nodes), MEMBER_COUNT_MAX)
+        is_whole = any(len(info.members) == len(info.lag_bytes) + 1 == member_count for info in serving)
+        if is_whole and all(info.is_listening for info in infos):
+            return
+        waited_s = time.monotonic() - began
+        problems = (problem.text for info in infos for problem in info.problems if not problem.is_note)
+        report = "; ".join(dict.fromkeys(problems)) or "PostgreSQL is starting"
+        if waited_s > _HEALTHY_WAIT_S and serving:
+            warn(f"PostgreSQL serves, but: {report}")
+            return
+        if waited_s > _SERVING_WAIT_S:
+            warn(f"The cluster runs, but PostgreSQL does not serve after {_SERVING_WAIT_S} s: {report}")
+            return
+        if waited_s > _HEALTHY_WAIT_S and not has_warned:
+            has_warned = True
+            warn(f"Still waiting: {report}")
+        time.sleep(0.2)
+
+
+def _postgresql_of(node: LocalNode) -> PostgresqlInfo:
+    _require_running(node)
+    is_fine, text = _ask(node.config, "/status", token=node.config.http_password)
+    found = json.loads(text)["node"]["postgresql"] if is_fine else None
+    return msgspec.convert(found or {}, PostgresqlInfo, str_keys=True)
+
+
+def _require_running(node: LocalNode) -> None:
     if node.process.poll() is not None:
         lines = node.log.read_text(errors="replace").strip().splitlines()
         raise StorageError(f"node {node.config.node} did not start: {lines[-1] if lines else 'no output'}")
+
+
+def _problem_of(node: LocalNode) -> str | None:
+    _require_running(node)
     is_fine, text = _ask(node.config, "/health")
     return None if is_fine else f"node {node.config.node} is not healthy: {text}; see {node.log}"
 

@@ -1,6 +1,7 @@
 """Writes configurations, certificates and passwords for a new cluster, and later for one more node.
 
-A node needs only `node-ID.*`, `ca.pem` and `backup-key`, in one directory. The others stay with the administrator.
+A node needs only `node-ID.*`, `ca.pem`, `backup-key`, and with PostgreSQL `postgresql.*`, in one directory. The others
+stay with the administrator.
 """
 
 import json
@@ -18,9 +19,11 @@ from quorate.kernel.errors import UsageError
 from quorate.node.doors.access import hash_password
 from quorate.node.process.config_file import read_text
 from quorate.node.server import Backups, parse_toml
+from quorate.postgresql.scram import stored_password
 
 _LOOPBACK: Final = ("127.0.0.1", "localhost")
 _PORT_OFFSETS: Final = {"redis": 0, "peer": 720, "http": 800}
+_SERVER_PORT_OFFSET: Final = 900
 _FIND_DIRECTORY: Final = """\
 # bash and zsh know where this file is. For other shells, correct the path after you copy or rename the directory.
 quorate_dir=%s
@@ -120,6 +123,8 @@ def write_next_node(directory: Path, host: str, replaced_node: int | None = None
     for table in ("peers", "redis"):
         config[table] = {other: address for other, address in config[table].items() if other not in replaced}
     _write_node(directory, config, host)
+    if "postgresql" in config:
+        _certify_postgresql(directory, config)
     _write_env(directory, config)
     if replaced and peer not in others.values() and config.get("replication", {}).get("by", "raft") == "raft":
         return node, [f"quorate cluster members replace {old} {node} {peer} {redis}" for old in replaced]
@@ -127,6 +132,52 @@ def write_next_node(directory: Path, host: str, replaced_node: int | None = None
         *(f"quorate cluster members remove {old}" for old in replaced),
         f"quorate cluster members add {node} {peer} {redis}",
     ]
+
+
+def add_postgresql(directory: Path, port: int) -> None:
+    """Add [postgresql] to the files of a cluster, new or running, with `port` for applications. Raise UsageError."""
+    paths = sorted(directory.glob("node-*.toml"))
+    if not paths or not all((directory / name).exists() for name in ("ca.pem", "env")):
+        raise UsageError(f"{directory} was not written by `quorate init`; choose an empty directory for a new cluster")
+    configs = {path: parse_toml(read_text(path), str(path)) for path in paths}
+    if any("postgresql" in config for config in configs.values()):
+        raise UsageError(f"the files in {directory} have [postgresql] already")
+    password, texts = secrets.token_hex(16), {}
+    for path, config in configs.items():
+        redis = parse_address(config["listen"]["redis"], f"{path}: listen.redis")
+        shift = config["node"] - 1 if redis.host in _LOOPBACK else 0
+        config["postgresql"] = {
+            "listen": f"{redis.host}:{port + shift}",
+            "server": f"{redis.host}:{redis.port + _SERVER_PORT_OFFSET}",
+            "certificate": "${dir}/postgresql.pem",
+            "key": "${dir}/postgresql.key",
+            "app_password": stored_password(password),
+        }
+        if config["listen"].get("postgresql", "").endswith(f":{port + shift}"):
+            raise UsageError(
+                f"in {path}, port {port + shift} serves the embedded tables; give another --postgresql-port"
+            )
+        texts[path] = read_text(path) + "".join(_toml_lines({"postgresql": config["postgresql"]}))
+    newest = max(configs.values(), key=lambda config: int(config["node"]))
+    _certify_postgresql(directory, newest)
+    _write_secret(directory / "postgresql-password", password)
+    for path, text in texts.items():
+        _write_secret(path, text)
+    _write_env(directory, newest)
+
+
+def _certify_postgresql(directory: Path, config: Table) -> None:
+    """Any port leads to the primary, so its certificate must name all hosts."""
+    hosts = sorted({*(parse_address(text, "peers").host for text in config["peers"].values()), *_LOOPBACK})
+    make_certificates(directory, ["postgresql"], hosts=hosts, renews=(directory / "postgresql.pem").exists())
+
+
+def _postgresql_addresses(config: Table) -> str:
+    """Return the ports of all nodes. On one machine, they are as far apart as the Redis ports."""
+    port = parse_address(config["postgresql"]["listen"], "postgresql.listen").port
+    distance = port - parse_address(config["listen"]["redis"], "listen.redis").port
+    addresses = (parse_address(text, "redis") for text in config["redis"].values())
+    return ",".join(f"{address.host}:{address.port + distance}" for address in addresses)
 
 
 def rewrite_for_restore(directory: Path, nodes: Sequence[str]) -> str:
@@ -173,6 +224,10 @@ def _add_node(config: Table, node: int, host: str) -> Table:
     for kind, port in ports.items():
         bound = parse_address(listen[kind], kind).host
         listen[kind] = f"{bound if not is_local and bound in ('0.0.0.0', *_LOOPBACK) else host}:{port}"
+    if table := config.get("postgresql"):
+        own = {key: parse_address(table[key], f"postgresql.{key}") for key in ("listen", "server")}
+        moved = {key: f"{at.host if at.host == '0.0.0.0' else host}:{at.port + shift}" for key, at in own.items()}
+        config = config | {"postgresql": table | moved}
     stem = f"${{dir}}/node-{node}"
     tls = config["tls"] | {"certificate": f"{stem}.pem", "key": f"{stem}.key"}
     return config | {"node": node, "data": stem if is_local else config["data"], "listen": listen, "tls": tls}
@@ -214,6 +269,10 @@ def _write_env(directory: Path, config: Table) -> None:
         values["BACKUPS"] = here.join(part and shlex.quote(part) for part in repository.split("${dir}"))
     if http := config["listen"].get("http"):
         values["HTTP"] = f"https://127.0.0.1:{parse_address(http, 'http').port}"
+    if "postgresql" in config and (directory / "postgresql-password").exists():
+        password = f'"$({stripped} {here}/postgresql-password)"'
+        place = f"@{_postgresql_addresses(config)}/app?sslmode=verify-full&sslrootcert="
+        values["POSTGRESQL_URL"] = f"postgresql://app:{password}{shlex.quote(place)}{here}/ca.pem"
     exports = "".join(f"export QUORATE_{name}={value}\n" for name, value in values.items())
     _write_secret(directory / "env", _FIND_DIRECTORY % shlex.quote(str(directory.absolute() / "env")) + exports)
 

@@ -49,10 +49,12 @@ from quorate.node.process.local_configs import (
     require_stopped,
 )
 from quorate.node.process.local_configs import write_local_configs as write_local_configs  # noqa: PLC0414  (its former place)
-from quorate.node.process.local_start import LocalNode, wait_until_serving
+from quorate.node.process.local_postgresql import add_postgresql, postgresql_url, require_postgresql
+from quorate.node.process.local_start import LocalNode, wait_for_postgresql, wait_until_serving
 from quorate.node.process.migration import migrate, read_settings, with_first_meaning, write_settings
 from quorate.node.process.mount import require_mount
 from quorate.node.process.postgresql_port import maybe_open_port
+from quorate.node.process.postgresql_supervisor import SupervisorProcess, check_machine
 from quorate.node.process.resources import allow_all_clients, fit_clients, fit_process, share_process
 from quorate.node.process.tracing import open_tracer
 from quorate.node.server import AUDIT_GROUP, Config, Node, Server, is_in_ranges, is_leaderless
@@ -197,6 +199,7 @@ async def _serve_until_stopped(config: Config, path: Path) -> int | None:
     """Return the exit status; None if the node must start again."""
     allow_all_clients(config)
     certificates = open_certificates(config)
+    check_machine(config)
     note = LaterMembersNote(config, path)
     peers_note = FormerPeersNote(config, path)
     server = await serve_real(config, certificates, note.why_not_new or peers_note.why_not_new, owns_process=True)
@@ -217,7 +220,7 @@ async def _serve_until_stopped(config: Config, path: Path) -> int | None:
         f", etcd {server.etcd_address}" if server.etcd_address else "",
         f", postgresql {port.address}" if port else "",
     )
-    await lifecycle.run(port)
+    await lifecycle.run(port, SupervisorProcess(server.node) if config.postgresql.listen else None)
     log.info("node %d has stopped", config.node)
     if server.node.failed.done():
         return None if has_damage_note(config) else 1
@@ -267,12 +270,15 @@ def run_local_cluster(
     keyspaces: Path | None = None,
     etcd_port: int = 0,
     postgresql_port: int | None = None,
+    runs_postgresql: bool = False,
 ) -> int:
     """Run a cluster of processes on this machine until Ctrl-C or SIGTERM; return the exit status.
 
     An existing cluster moves to the ports that are given. With None it keeps its ports, and a new one begins at 6380.
     """
     is_new = not (directory / "node-1.toml").exists()
+    if runs_postgresql and is_new:
+        require_postgresql(directory, postgresql_port)
     paths = prepare_local_configs(
         node_count, directory, 6380 if first_port is None else first_port, keyspaces, etcd_port
     )
@@ -280,7 +286,10 @@ def run_local_cluster(
     require_stopped(configs)
     pin_data(paths, configs)
     move_ports(paths, configs, first_port, etcd_port)
-    place_postgresql_ports(paths, postgresql_port, is_new=is_new)
+    if runs_postgresql:
+        add_postgresql(paths, postgresql_port, is_new=is_new)
+    else:
+        place_postgresql_ports(paths, postgresql_port, is_new=is_new)
     configs = [load_config(path) for path in paths]
     require_free_ports(configs, directory)
     processes: list[subprocess.Popen[bytes]] = []
@@ -295,7 +304,9 @@ def run_local_cluster(
         for path in paths:
             processes.append(_start_node(path))  # noqa: PERF401  (after an error, the ones already started are stopped)
         nodes = list(map(LocalNode, configs, processes, [path.with_suffix(".log") for path in paths]))
-        wait_until_serving(nodes, partial(console.print, style="yellow", markup=False, highlight=False, soft_wrap=True))
+        warn = partial(console.print, style="yellow", markup=False, highlight=False, soft_wrap=True)
+        wait_until_serving(nodes, warn)
+        wait_for_postgresql(nodes, warn)
         _print_addresses(configs, directory, console)
         return _watch_nodes(processes, paths, console)
     except KeyboardInterrupt:
@@ -369,10 +380,12 @@ def _print_addresses(configs: list[Config], directory: Path, console: "Console")
     if configs[0].listen.dns:
         host, _, port = configs[0].listen.dns.rpartition(":")
         console.print(f"  services: dig @{host} -p {port} NAME.service.quorate SRV", highlight=False)
+    if configs[0].postgresql.listen:
+        console.print(f"  PostgreSQL: {postgresql_url(configs, directory)}", highlight=False, soft_wrap=True)
     if configs[0].listen.postgresql:
         host, _, port = configs[0].listen.postgresql.rpartition(":")
         console.print(f"  psql -h {host} -p {port} -U default postgres", highlight=False, soft_wrap=True)
-    else:
+    elif not configs[0].postgresql.listen:
         console.print("  for psql, add --postgresql-port 5432", highlight=False)
     if configs[0].listen.etcd:
         console.print(f"  etcdctl --endpoints {configs[0].listen.etcd} put greeting hello", highlight=False)

@@ -75,6 +75,9 @@ class Kind(IntEnum):
     USAGE = 36
     # Whether the sender's clients need a password; see `node/server/file_logins.py`.
     LOGINS = 37
+    # A part of a file of PostgreSQL's WAL, and the question for it; see `node/process/postgresql_wal.py`.
+    WAL_REQUEST = 40
+    WAL_REPLY = 41
 
 
 def frame(kind: int, payload: bytes) -> bytes:

@@ -27,6 +27,7 @@ class Administration:
     back_up: Callable[[list[bytes]], Awaitable[Reply]]
     replacements: Replacements
     move: Callable[[list[bytes]], Awaitable[Reply]]
+    postgresql: Callable[[list[bytes]], Awaitable[Reply]]
 
     def __init__(
         self,
@@ -99,6 +100,8 @@ class Administration:
                 return await self.long_control.keep(args)
             case b"BACKUP":
                 return await self.back_up(args)
+            case b"POSTGRESQL":
+                return await self.postgresql(args)
             case b"SNAPSHOT":
                 for part in self._parts.values():
                     await part.checkpoint()

@@ -75,6 +75,10 @@ class Members:
         # Nodes being removed. They still vote, but must not get data again.
         self._leaving: dict[NodeId, None] = {}
         self._removing = asyncio.Lock()
+        # Surrounds the removal of a node, forced or not. It may wait for what is not a part, or raise Refused.
+        self.releasing: Callable[[NodeId, bool], contextlib.AbstractAsyncContextManager[None]] = (
+            lambda _node, _is_forced: contextlib.nullcontext()
+        )
         # Directories that the log records after the last checkpoint. After a restart they are not applied yet, but must
         # be known: otherwise this node could help to elect a peer that forgot its votes.
         self._logged_directories: dict[int, int] = {}
@@ -368,6 +372,11 @@ class Members:
             await self.transfer(max(able or others, key=first.machine.match_index_of))
             raise NotLeader(f"this node gave up leadership to be removed; ask the leader at {self._leader_address()}")
         await self.gather_groups()
+        async with self.releasing(node, is_forced):
+            await self._release_and_remove(node, is_forced=is_forced)
+
+    async def _release_and_remove(self, node: NodeId, *, is_forced: bool) -> None:
+        parts = tuple(self._parts.values())
         self._leaving[node] = None
         try:
             for part in parts:

@@ -61,6 +61,7 @@ def problems_of(overview: Overview, samples: Sequence[Sample], queues: Mapping[s
         *_of_replication(overview),
         *_of_settings(overview, numbers, now_s),
         *_of_backups(info, numbers, now_s),
+        *(info.postgresql.problems if info.postgresql else ()),
         *_of_applications(info, numbers, queues),
         *_of_requests(numbers, samples),
         *_of_trends(numbers, samples),

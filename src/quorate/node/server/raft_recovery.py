@@ -30,7 +30,7 @@ SYSTEM_DB: Final = DATABASE_COUNT
 BACKUP_TIMES: Final = (b"backup:backup", b"backup:backup_log", b"backup:restore_test")
 """Its keys with the times of the last successes, in ms since 1970."""
 _OF_OLD_CLUSTER: Final = (
-    *(b"members", b"etcd:member:", b"directories", b"keyspace:", b"ranges:", b"backup:"),
+    *(b"members", b"etcd:member:", b"directories", b"keyspace:", b"ranges:", b"backup:", b"postgresql:"),
     *(decisions.RECORD_PREFIX, decisions.CLOCK_PREFIX),
 )
 """A restore removes the keys of that database that have these prefixes."""

@@ -23,6 +23,7 @@ _RECORDED_IN_FULL: Final = (
     "acl|setuser",
     "client|kill",
     "quorate.members",
+    "quorate.postgresql",
     "quorate.sqlkill",
     "quorate.transfer",
 )

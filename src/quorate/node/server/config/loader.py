@@ -160,6 +160,7 @@ def check(config: Config, *, name: str = "configuration") -> None:
         raise ConfigError(f"{name}: group_count: must be from 1 to 1024")
     _check_design(config, name)
     _check_access(config, name)
+    _check_postgresql(config, name)
     check_keyspaces(config, name=name)
     for db in config.eviction.databases:
         if config.eviction.databases[db].maxmemory not in ("", 0, "0") and (refusal := config.eviction_refusal(db)):
@@ -198,6 +199,27 @@ def _check_access(config: Config, name: str) -> None:
         raise ConfigError(f"{name}: access.trail_key: must have at least 16 characters, got {len(access.trail_key)}")
     if config.http_password.startswith("scrypt:"):
         raise ConfigError(f"{name}: http_password: cannot be a hash; remove it, and log in as a user with +@monitor")
+
+
+def _check_postgresql(config: Config, name: str) -> None:
+    table = config.postgresql
+    if not table.listen:
+        return
+    promises = config.design.promises(config.node_ids)
+    if config.audit or promises.may_lose_writes or promises.has_stale_reads or promises.witness_count:
+        raise ConfigError(
+            f"{name}: postgresql: every node needs the current record of the election, which replication by "
+            f"{config.design} can lose or withhold. Use raft, or a synchronous design with witnesses = 0"
+        )
+    taken = {text.rpartition(":")[2]: f"listen.{key}" for key, text in msgspec.structs.asdict(config.listen).items()}
+    for key in ("listen", "server"):
+        port = parse_address(getattr(table, key), f"{name}: postgresql.{key}").port
+        if not port or str(port) in taken:
+            other = f"that of {taken[str(port)]}" if port else "0"
+            raise ConfigError(f"{name}: postgresql.{key}: needs a port of its own, got {other}")
+        taken[str(port)] = f"postgresql.{key}"
+    if table.certificate and not config.tls.authority:
+        raise ConfigError(f"{name}: postgresql.certificate: set [tls] too, whose authority the standbys trust")
 
 
 def _check_design(config: Config, name: str) -> None:

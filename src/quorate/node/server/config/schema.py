@@ -9,6 +9,7 @@ from quorate.kernel import Duration, NodeId, milliseconds
 from quorate.node.server.config.backups import Backups
 from quorate.node.server.config.eviction import Eviction
 from quorate.node.server.config.keyspaces import Keyspace, Site
+from quorate.node.server.config.postgresql import Postgresql
 from quorate.node.server.config.quotas import Quotas
 from quorate.node.server.config.signing import Signing
 from quorate.protocols.ordering import Design
@@ -27,7 +28,8 @@ class Listen(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     dns: str = ""
     # etcd clients, gRPC and JSON; needs the extra `etcd`.
     etcd: str = ""
-    # PostgreSQL clients, such as psql; see docs/sql/postgresql-port.md. Only `quorate serve` and `quorate up` open it.
+    # PostgreSQL clients of the embedded tables; see docs/sql/postgresql-port.md. Only `quorate serve` and `quorate up`
+    # open it. A real PostgreSQL has the table [postgresql].
     postgresql: str = ""
 
 
@@ -260,6 +262,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     eviction: Eviction = Eviction()
     backups: Backups = Backups()
     quotas: Quotas = Quotas()
+    postgresql: Postgresql = Postgresql()
 
     @property
     def node_id(self) -> NodeId:

@@ -258,6 +258,11 @@ def _move(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     return _admin(connection, b"MOVE", args[1:])
 
 
+@_declare_admin("QUORATE.POSTGRESQL", -2, "For `quorate postgresql`: QUORATE.POSTGRESQL LOGIN | SWITCHOVER id | ADOPT.")
+def _postgresql(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
+    return _admin(connection, b"POSTGRESQL", [args[1].upper(), *args[2:]])
+
+
 @_declare_admin("QUORATE.BACKUP", -2, "Streams all data to `quorate backup`.", flags="admin readonly noscript")
 def _backup(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     return _admin(connection, b"BACKUP", args[1:])

@@ -1,0 +1,53 @@
+"""The table [postgresql] of a configuration."""
+
+import msgspec
+
+from quorate.postgresql.settings import why_refused
+
+
+class Postgresql(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """[postgresql]: a [real PostgreSQL](../postgresql/README.md), which `quorate serve` and `quorate up` run."""
+
+    # Where applications connect, as host:port. It leads to the primary. "": this node runs no PostgreSQL.
+    listen: str = ""
+    # Where the server of this node listens, for the other nodes. They use this port and the host in [peers].
+    server: str = ""
+    # The folder of `postgres` and `initdb`. Default: that of the PATH, or of the packages of Debian or Red Hat.
+    programs: str = ""
+    # The password of the role `app`, or its SCRAM form. Only the first start uses it. "": there is no such role.
+    app_password: str = ""
+    # A certificate that is valid for the hosts of all nodes, from `tls.authority`. With it, clients must use TLS.
+    certificate: str = ""
+    # Its private key.
+    key: str = ""
+    # Sessions of applications, through all ports together. Above: refused.
+    session_count_max: int = 200
+    # A primary that is silent for this time is replaced. Greater: longer outages, and fewer failovers in a network that
+    # loses packets.
+    suspect_after_ms: int = 2_000
+    # Settings of PostgreSQL, such as shared_buffers = "2GB": name → value. The next start of the node applies them.
+    settings: dict[str, str | int | float | bool] = {}
+
+    def __post_init__(self) -> None:
+        if bool(self.listen) != bool(self.server):
+            raise ValueError("listen and server are needed together")
+        if bool(self.certificate) != bool(self.key):
+            raise ValueError("certificate and key are needed together")
+        if not (self.app_password.isascii() and self.app_password.isprintable()):
+            raise ValueError("app_password must be printable ASCII; change it later with ALTER ROLE")
+        for key, least, most in (("session_count_max", 1, 10_000), ("suspect_after_ms", 500, 600_000)):
+            if not least <= getattr(self, key) <= most:
+                raise ValueError(f"{key} must be from {least} to {most}, got {getattr(self, key)}")
+        for name, value in self.setting_texts.items():
+            if reason := why_refused(name, value):
+                raise ValueError(f"settings.{name}: {reason}")
+
+    @property
+    def addresses(self) -> tuple[str, str]:
+        """Both addresses."""
+        return self.listen, self.server
+
+    @property
+    def setting_texts(self) -> dict[str, str]:
+        """The settings, with values as PostgreSQL reads them."""
+        return {name: str(value) for name, value in self.settings.items()}

@@ -1,0 +1,129 @@
+"""What administrators ask of the real PostgreSQL: QUORATE.POSTGRESQL, and the removal of one of its members."""
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
+from functools import partial
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.kernel import NodeId
+from quorate.kernel.errors import QuorateError, Refused, TimedOut
+from quorate.node.server.members import Members
+from quorate.node.server.postgresql.stored_record import PostgresqlRecord
+from quorate.node.store import OK, Reply
+from quorate.postgresql.record import MEMBER_COUNT_MAX, Record, is_majority
+from quorate.postgresql.session import OPERATOR_ROLE, password_of
+
+_SWITCHOVER_S: Final = 80.0
+_RELEASE_S: Final = 30.0
+# A node that does not run may have written a few timelines more than those of the adopted copies.
+_EPOCH_JUMP: Final = 16
+# No node has this id, so the next primary waits for a lease.
+_UNKNOWN_NODE: Final = -1
+
+
+class PostgresqlCommands:
+    """They only change the record. The supervisors do the work."""
+
+    def __init__(self, stored: PostgresqlRecord, members: Members) -> None:
+        self._stored, self._members = stored, members
+        members.releasing = self._releasing
+
+    async def run(self, args: list[bytes]) -> Reply:
+        """Run a subcommand."""
+        match args:
+            case [b"LOGIN"]:
+                return password_of(OPERATOR_ROLE, (await self._current()).secret).encode()
+            case [b"SWITCHOVER", node] if node.isdigit():
+                return await self._switch_over(int(node))
+            case [b"ADOPT"]:
+                await self._stored.update(partial(_adopted, voters=self._members.first.configuration.voters))
+                return OK
+        raise Refused("QUORATE.POSTGRESQL takes LOGIN, SWITCHOVER id and ADOPT")
+
+    async def _current(self) -> Record:
+        return await self._stored.update(lambda record: record)
+
+    async def _switch_over(self, wanted: int) -> int:
+        """Return the new primary. With 0, any member that keeps up may become it."""
+        before = await self._current()
+        if not before.is_serving:
+            raise Refused("PostgreSQL has no primary now; `quorate postgresql status` says why")
+        if wanted == before.primary:
+            return wanted
+        if wanted and wanted not in before.members:
+            raise Refused(f"node {wanted} has no copy that counts; the members are {list(before.members)}")
+        others = [node for node in before.members if node != before.primary and wanted in (0, node)]
+        for node in (node for node in others if all(before.nodes[node].fitness)):
+            await self._stored.update(partial(_preferring, node=node, epoch=before.epoch))
+            await self._stored.read()  # so that this node has applied that change
+            after = await self._stored.wait_for(
+                lambda record: record.is_serving and not record.preferred, _SWITCHOVER_S
+            )
+            if after is None:
+                raise TimedOut("the switchover has not completed yet; see `quorate postgresql status`")
+            if after.epoch != before.epoch:
+                return after.primary
+        who = f"node {wanted} cannot take over" if wanted else "no standby can take over"
+        raise Refused(f"{who}, so node {before.primary} stays the primary; `quorate postgresql status` says why")
+
+    @asynccontextmanager
+    async def _releasing(self, node: NodeId, is_forced: bool) -> AsyncIterator[None]:  # noqa: FBT001  (a callback)
+        """A removed node can no longer vote, so the others must first have all commits without it."""
+        record = self._stored.last_known()
+        if record is None or node not in record.all_members:
+            yield
+            return
+        if record.members == (node,) and not is_forced:
+            raise Refused(f"node {node} has the only copy of PostgreSQL; run it on another node first, or use --force")
+        try:
+            await self._stored.update(lambda record: replace(record, leaving=tuple(sorted({*record.leaving, node}))))
+            is_out = await self._stored.wait_for(lambda record: node not in record.all_members, _RELEASE_S)
+            if not is_out and not is_forced:
+                raise Refused(
+                    f"node {node} stays a member, because PostgreSQL cannot do without it yet; "
+                    "`quorate postgresql status` says why. Repair that first, or use --force"
+                )
+            yield
+        finally:
+            with suppress(QuorateError):  # repeating the removal clears it too
+                await self._stored.update(partial(_without_leaving, node=node))
+
+
+def _preferring(record: Record, *, node: int, epoch: int) -> Record:
+    if record.epoch != epoch:
+        raise Refused("a failover has begun meanwhile; nothing was done")
+    return replace(record, preferred=node)
+
+
+def _without_leaving(record: Record, *, node: int) -> Record:
+    return replace(record, leaving=tuple(other for other in record.leaving if other != node))
+
+
+def _adopted(record: Record, *, voters: tuple[NodeId, ...]) -> Record:
+    """Return a record for the copies that the nodes have from before the present one. An election then follows."""
+    copies = {node: entry.foreign_copy for node, entry in record.nodes.items() if entry.foreign_copy and node in voters}
+    if not copies:
+        raise Refused("no node has data that the record does not know; nothing was done")
+    first = next(iter(copies.values()))
+    if not first.secret or any(
+        (copy.system_id, copy.secret) != (first.system_id, first.secret) for copy in copies.values()
+    ):
+        raise Refused(f"the data of the nodes {list(copies)} was not made by one cluster of Quorate; nothing was done")
+    if record.has_served and record.system_id != first.system_id:
+        raise Refused("this cluster has served other data, which would be lost; move the nodes' data to a new cluster")
+    members = tuple(sorted(sorted(voters, key=lambda node: node not in copies)[:MEMBER_COUNT_MAX]))
+    if not record.has_served and not is_majority(copies, members):
+        raise Refused(f"only the nodes {list(copies)} have that data, so it may lack commits; start the other nodes")
+    timelines = [copy.position.timeline for copy in copies.values() if copy.position is not None]
+    return Record(
+        secret=first.secret,
+        nodes={node: replace(entry, foreign_copy=None) for node, entry in record.nodes.items()},
+        system_id=first.system_id,
+        version=max(copy.version for copy in copies.values()),
+        has_served=True,
+        members=members,
+        epoch=max(record.epoch, *timelines, 0) + _EPOCH_JUMP,
+        lease_holder=_UNKNOWN_NODE,
+    )

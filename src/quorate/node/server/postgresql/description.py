@@ -1,0 +1,98 @@
+"""The state and the problems of the real PostgreSQL, in words, for `quorate status` and the console."""
+
+from collections.abc import Iterator
+
+from quorate.base.common.backend import PostgresqlInfo, Problem
+from quorate.kernel.errors import Corrupt
+from quorate.node.server.config import Config
+from quorate.node.server.members import removed_nodes
+from quorate.node.server.postgresql.stored_record import PostgresqlRecord
+from quorate.postgresql.channel import Report
+from quorate.postgresql.election import common_versions
+from quorate.postgresql.record import Entry, Readiness, Record
+
+
+def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlInfo | None:
+    """Return what one node knows; None if the cluster runs no PostgreSQL."""
+    try:
+        record = stored.last_known()
+    except Corrupt as cause:
+        return PostgresqlInfo(problems=[Problem(str(cause))])
+    if record is None and not config.postgresql.listen:
+        return None
+    record, report = record or Record(secret=""), stored.report or Report(activity="")
+    removed = removed_nodes(stored.members)
+    entries = {node: entry for node, entry in sorted(record.nodes.items()) if node not in removed}
+    shared = [*_of_election(record), *(text for node, entry in entries.items() for text in _of_entry(node, entry))]
+    if report.activity == "primary":
+        shared += _of_standbys(record, report)
+    own = list(report.problems)
+    if stored.report is None and config.postgresql.listen:
+        own.append("its supervisor is starting, or waits for a majority of the nodes")
+    notes = list(report.bypasses)
+    if config.backups.repository:
+        notes.append("the backups of the cluster do not include it; use pg_dump")
+    return PostgresqlInfo(
+        version=record.version,
+        epoch=record.epoch,
+        primary=record.primary,
+        is_serving=record.is_serving,
+        members=record.members,
+        ports={node: entry.port for node, entry in entries.items()},
+        servers={node: entry.server for node, entry in entries.items()},
+        has_tls=any(entry.has_tls for entry in entries.values()),
+        activity=report.activity,
+        is_listening=report.is_listening,
+        session_count=report.session_count,
+        lag_bytes=report.lag_bytes,
+        problems=[
+            *(Problem(f"PostgreSQL: {text}", is_of_cluster=True) for text in shared),
+            *(Problem(f"PostgreSQL: {text}") for text in own),
+            *(Problem(f"PostgreSQL: {text}", is_of_cluster=True, is_note=True) for text in notes),
+        ],
+    )
+
+
+def _of_election(record: Record) -> Iterator[str]:
+    if record.is_serving:
+        return
+    if record.primary:
+        if not record.nodes[record.primary].lacks:
+            yield f"node {record.primary} will serve when a majority of the members {list(record.members)} has its WAL"
+    elif not record.has_served:
+        if record.nodes and not common_versions(record, tuple(record.nodes)):
+            yield "it cannot be created, because no major version is installed on all nodes"
+        else:
+            yield f"it is created when a majority of the nodes has [postgresql]; so far {sorted(record.nodes)} have"
+    elif not record.is_quorum(record.votes):
+        missing = [node for node in record.all_members if node not in record.votes]
+        yield (
+            f"there is no primary, because the members {missing} have not voted. They are down, or have lost their "
+            "data, and one of them may be the only one with the last commits"
+        )
+    else:
+        down = [node for node, vote in record.votes.items() if vote.readiness is Readiness.DOWN]
+        yield "there is no primary yet" + (f", and the servers of the nodes {down} do not run" if down else "")
+
+
+def _of_entry(node: int, entry: Entry) -> Iterator[str]:
+    if entry.lacks:
+        yield f"node {node} does not serve, because it lacks {entry.lacks}"
+    if entry.is_short_of_space:
+        yield f"node {node} is short of disk space; as the primary it is read-only"
+    if entry.has_damaged_pages:
+        yield f"node {node} has pages with wrong checksums; it is cloned again when another node has taken over"
+    if entry.foreign_copy:
+        yield (
+            f"node {node} takes no part, because the cluster's record does not know its data. To serve that data, run "
+            "`quorate postgresql adopt`. To give it up, stop the node, and move the folder `postgresql` out of its "
+            "data directory"
+        )
+
+
+def _of_standbys(record: Record, report: Report) -> Iterator[str]:
+    for node in record.all_members:
+        if node != record.primary and node not in report.lag_bytes:
+            yield f"node {node} does not replicate"
+    if len(record.members) == 2:
+        yield f"only the nodes {list(record.members)} have copies, so the loss of either stops it"

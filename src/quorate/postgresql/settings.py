@@ -1,0 +1,118 @@
+"""The settings of a supervised server: those that the guarantees need, and the defaults that a user may replace."""
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from quorate.base.env import parse_address
+from quorate.postgresql.channel import OPERATOR_SESSION_COUNT, Setup
+from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE
+
+NO_STANDBY: Final = "none_yet"
+"""A list of standbys that no standby matches. An empty list would acknowledge every commit."""
+
+# For the supervisor, the port, `pg_rewind`, and an operator who connects to the server itself.
+_OWN_SESSION_COUNT: Final = 12
+_MEGABYTE: Final = 1 << 20
+
+_FIXED: Final = {
+    "fsync": "on",
+    "full_page_writes": "on",
+    "synchronous_commit": "on",
+    # A primary that restarted by itself would show commits that no standby has.
+    "restart_after_crash": "off",
+    "hot_standby": "on",
+    # Each of four standbys streams or clones, and watches the primary.
+    "max_wal_senders": "32",
+    "max_replication_slots": "32",
+    "wal_retrieve_retry_interval": "50ms",
+    "unix_socket_directories": "",
+    "password_encryption": "scram-sha-256",
+    # The supervisor tells two states of a starting server apart by their messages.
+    "lc_messages": "C",
+}
+_RESERVED: Final = re.compile(
+    r"synchronous_standby_names|primary_conninfo|primary_slot_name|promote_trigger_file|restore_command|recovery_target.*"
+    r"|recovery_min_apply_delay|archive_.*|listen_addresses|port|ssl|ssl_cert_file|ssl_key_file|cluster_name"
+    r"|data_directory|.*_file|include.*|max_connections|superuser_reserved_connections|allow_alter_system"
+    r"|default_transaction_read_only|data_sync_retry|zero_damaged_pages|ignore_checksum_failure|ignore_invalid_pages"
+)
+OF_THE_PRIMARY: Final = {
+    "max_connections setting": ("max_connections", 100),
+    "max_worker_processes setting": ("max_worker_processes", 8),
+    "max_wal_senders setting": ("max_wal_senders", 10),
+    "max_prepared_xacts setting": ("max_prepared_transactions", 0),
+    "max_locks_per_xact setting": ("max_locks_per_transaction", 64),
+}
+"""A standby needs at least the primary's values of these: their line in `pg_controldata` → name and default."""
+
+
+def why_refused(name: str, value: str) -> str:
+    """Return why a user cannot give a setting; empty if the user can."""
+    if not re.fullmatch(r"[a-z_][a-z0-9_]{0,62}(\.[a-z_][a-z0-9_]{0,62})?", name):
+        return "this is not the name of a setting in lower case"
+    if name == "max_connections":
+        return "set postgresql.session_count_max instead"
+    if name in _FIXED or ("." not in name and _RESERVED.fullmatch(name)):
+        return "Quorate sets this itself, because its guarantees depend on it"
+    if name == "wal_level" and value not in ("replica", "logical"):
+        return f"must be replica or logical, got {value!r}"
+    if name == "max_slot_wal_keep_size" and value.startswith("-"):
+        return "without a limit, a stopped standby would fill the disk"
+    if any(name == limit for limit, _default in OF_THE_PRIMARY.values()) and not value.isdecimal():
+        return f"must be a whole number, got {value!r}"
+    return "a value must be one line" if re.search(r"[\r\n\0]", value) else ""
+
+
+def server_settings(setup: Setup, *, version: int, disk_bytes: int) -> dict[str, str]:
+    """Return the settings that do not depend on the role or on the paths of the server."""
+
+    def share_of_disk(divisor: int, least_mb: int, most_mb: int) -> str:
+        return f"{min(max(disk_bytes // divisor // _MEGABYTE, least_mb), most_mb)}MB"
+
+    defaults = {
+        "timezone": "UTC",
+        "log_timezone": "UTC",
+        "default_text_search_config": "pg_catalog.english",
+        "max_wal_size": share_of_disk(20, 32, 1_024),
+        "min_wal_size": share_of_disk(100, 32, 80),
+        # For standbys that are behind at a failover, because only the primary has their slots.
+        "wal_keep_size": share_of_disk(50, 32, 256),
+        "max_slot_wal_keep_size": share_of_disk(10, 64, 65_536),
+        # A standby that returns from a partition needs its slot, which a dead connection holds until then.
+        "wal_sender_timeout": "10s",
+        "wal_receiver_timeout": "10s",
+        # A statement ends when the port has closed its session. A commit keeps waiting for the standbys.
+        "client_connection_check_interval": "1s",
+    }
+    address = parse_address(setup.server, "postgresql.server")
+    reserved_count = OPERATOR_SESSION_COUNT + _OWN_SESSION_COUNT
+    own = {
+        "listen_addresses": address.host,
+        "port": str(address.port),
+        "max_connections": str(setup.session_count_max + reserved_count),
+        "superuser_reserved_connections": str(reserved_count),
+    }
+    if version >= 17:
+        own["allow_alter_system"] = "off"
+    return defaults | setup.settings | _FIXED | own
+
+
+def settings_text(settings: Mapping[str, str]) -> str:
+    """Return the content of postgresql.conf."""
+    escaped = {name: value.replace("\\", "\\\\").replace("'", "''") for name, value in settings.items()}
+    header = "# Written before each start. Change [postgresql.settings] in the file of the node instead.\n"
+    return header + "".join(f"{name} = '{value}'\n" for name, value in escaped.items())
+
+
+def login_rules(*, has_tls: bool) -> str:
+    """Return the content of pg_hba.conf. Applications come through the port, and no rule trusts a login."""
+    remote = "hostssl" if has_tls else "host"
+    rules = [
+        "host all all 127.0.0.0/8",
+        "host all all ::1/128",
+        f"{remote} all {OWN_ROLE},{OPERATOR_ROLE} all",
+        f"{remote} replication {OWN_ROLE} all",
+        "host all all samehost",
+    ]
+    return "".join(f"{rule} scram-sha-256\n" for rule in rules)

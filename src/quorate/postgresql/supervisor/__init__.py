@@ -1,0 +1,16 @@
+"""The process that runs the PostgreSQL of one node. It takes the steps that `postgresql/election.py` chooses.
+
+It is a child of the node, so that a busy node causes no failover. The server and the port are its own children.
+
+supervisor     the loop: observe, ask the election, take the step
+node_link      the record, through the node; port_process keeps the port running
+instance       the server with its settings, and the fence
+home           the files: the copy, its note, and the histories; wal_files reads the position
+primary        promotion, the list of standbys, and their slots
+standby        following, and noticing that it is stuck
+repair         initdb, rewind and clone; wal_fetch gets the WAL of a member that cannot run
+watch          whether the primary works
+inventory      whether this machine has what the databases need
+space          whether the disk has room
+failures       when to try again, and when a copy is beyond repair
+"""

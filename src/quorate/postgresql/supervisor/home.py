@@ -1,0 +1,229 @@
+"""The folder `postgresql` of a node: the copy, what the supervisor has noted about it, and the server's own files.
+
+    data/           the copy. `data.new` is one that is being made, and `data.old` the one that it replaces
+    copy.json       the note (format 1)
+    postgresql.*    the settings and the log of the server
+
+Under root, the folder belongs to root, so the user of the server cannot make the supervisor write through a link.
+"""
+
+import contextlib
+import os
+import shutil
+import struct
+from pathlib import Path
+from typing import Final, NamedTuple
+
+import google_crc32c
+import msgspec
+from msgspec.structs import replace
+
+from quorate.kernel.errors import ForeignData
+from quorate.operating_system import sync_file
+from quorate.postgresql.positions import History, Position
+from quorate.postgresql.programs import Account
+from quorate.postgresql.record import Copy
+from quorate.postgresql.supervisor.wal_files import end_of_wal, history_name, read_history
+
+_FORMAT: Final = 1
+# The beginning of pg_control: the system identifier, two versions, the state, a time, and the last checkpoint.
+_CONTROL: Final = struct.Struct("=QIIi4xqQ")
+_CONTROL_BYTES_MAX: Final = 512
+SLOT_PREFIX: Final = "quorate_node_"
+
+
+class Note(msgspec.Struct, frozen=True, kw_only=True):
+    """What the files of PostgreSQL do not say about a copy."""
+
+    format: int = _FORMAT
+    # Of the record under which the copy was made.
+    secret: str = ""
+    # The system identifier, once the cluster has served.
+    served_system_id: int = 0
+    # Why the copy must be replaced, such as an unfinished rewind; empty if it is whole.
+    defect: str = ""
+    # The last promotion: its timeline, and the position that its history must contain.
+    promoted_timeline: int = 0
+    promised: Position | None = None
+
+
+class _Control(NamedTuple):
+    system_id: int
+    checkpoint_lsn: int
+
+
+class Home:
+    """Only the main thread of the supervisor changes it."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.data = path / "data"
+        self.wal = self.data / "pg_wal"
+        self.new_data = path / "data.new"
+        self._old_data = path / "data.old"
+        self._account = Account.needed()
+        self.prepare()
+        if self._old_data.exists() and not self.data.exists():  # a crash between the two renames of `install`
+            self._old_data.rename(self.data)
+        for leftover in (self._old_data, self.new_data):
+            shutil.rmtree(leftover, ignore_errors=True)
+
+    def prepare(self) -> None:
+        """Create the folder. An operator may have deleted it while the node ran."""
+        self.path.mkdir(mode=0o700, exist_ok=True)
+        if self._account is not None:
+            os.chown(self.path, os.geteuid(), self._account.group_id)
+            self.path.chmod(0o750)
+
+    def write(self, path: Path, content: str | bytes, *, is_durable: bool = False) -> None:
+        """Replace a file atomically. Only the user of the server can read it."""
+        partial = self.path / "partial"
+        with open(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+            file.write(content.encode() if isinstance(content, str) else content)
+            file.flush()
+            if self._account is not None:
+                os.fchown(file.fileno(), self._account.user_id, self._account.group_id)
+            if is_durable:
+                sync_file(file.fileno())
+        partial.replace(path)
+        if is_durable:
+            sync_directory(path.parent)
+
+    # -- the note --------
+
+    def note(self) -> Note:
+        """Return the note; an empty one if it is missing or damaged. Raise ForeignData for that of a later release."""
+        try:
+            note = msgspec.json.decode((self.path / "copy.json").read_bytes(), type=Note)
+        except (FileNotFoundError, msgspec.DecodeError):
+            return Note()
+        if note.format != _FORMAT:
+            raise ForeignData(
+                f"{self.path} has format {note.format}, but this version knows only {_FORMAT}; upgrade it"
+            )
+        return note
+
+    def save_note(self, note: Note) -> None:
+        """Store the note durably, unless it is unchanged."""
+        if note != self.note():
+            self.write(self.path / "copy.json", msgspec.json.encode(note), is_durable=True)
+
+    def mark_defect(self, defect: str) -> None:
+        """Take the vote from the copy, or with "" give it back."""
+        self.save_note(replace(self.note(), defect=defect))
+
+    # -- the copy --------
+
+    def examine(self, replayed_lsn: int = 0) -> Copy | None:
+        """Return the copy; None if there is none. No server may write its WAL meanwhile."""
+        if not self.data.exists() or not any(self.data.iterdir()):
+            return None
+        note, control = self.note(), self._control()
+        if control is None:
+            return Copy(note.secret, note.served_system_id, None, has_served=note.served_system_id != 0)
+        if note.served_system_id not in (0, control.system_id):  # an operator has put other data here
+            note = Note()
+        position = None
+        if not note.defect and self.version() and self.wal.is_dir():
+            position = end_of_wal(self.wal, max(control.checkpoint_lsn, replayed_lsn))
+        if position is not None and (
+            position.lsn <= control.checkpoint_lsn or not self.keeps_promise(position.timeline)
+        ):
+            position = None
+        return Copy(note.secret, control.system_id, position, note.served_system_id != 0, self.version())
+
+    def keeps_promise(self, timeline: int) -> bool:
+        """Return False if the promotion to a timeline has left out WAL with which this node had won.
+
+        Such a timeline would outrank copies that have acknowledged commits which it lacks.
+        """
+        note = self.note()
+        if note.promised is None or note.promoted_timeline != timeline:
+            return True
+        history = read_history(self.wal, timeline)
+        return history is not None and history.contains(note.promised)
+
+    def version(self) -> int:
+        """Return the major version of the copy; 0 if it is not known."""
+        try:
+            return int((self.data / "PG_VERSION").read_bytes())
+        except (OSError, ValueError):
+            return 0
+
+    def _control(self) -> _Control | None:
+        for _ in range(3):  # a running server may be writing it
+            try:
+                content = (self.data / "global" / "pg_control").read_bytes()[:_CONTROL_BYTES_MAX]
+            except (FileNotFoundError, NotADirectoryError):
+                return None
+            # The checksum follows the fields, whose length depends on the version.
+            for end in range(_CONTROL.size, len(content) - 3, 4):
+                if struct.pack("=I", google_crc32c.value(content[:end])) == content[end : end + 4]:
+                    fields = _CONTROL.unpack_from(content)
+                    return _Control(fields[0], fields[-1])
+        return None
+
+    def identity(self) -> tuple[int, ...]:
+        """Return numbers that change if the copy or its WAL is deleted or replaced."""
+        try:
+            return tuple(path.stat().st_ino for path in (self.data / "global" / "pg_control", self.wal))
+        except (FileNotFoundError, NotADirectoryError):
+            return ()
+
+    def make_new_data(self) -> None:
+        """Create an empty `new_data` for the user of the server."""
+        shutil.rmtree(self.new_data, ignore_errors=True)
+        self.new_data.mkdir(mode=0o700)
+        if self._account is not None:
+            os.chown(self.new_data, self._account.user_id, self._account.group_id)
+
+    def install(self, secret: str) -> None:
+        """Replace the copy by `new_data`, which is on disk. The former one stays whole until then."""
+        if self.data.exists():
+            shutil.rmtree(self._old_data, ignore_errors=True)
+            self.data.rename(self._old_data)
+        else:
+            self.save_note(Note(secret=secret))
+        self.new_data.rename(self.data)
+        sync_directory(self.path)
+        self.save_note(Note(secret=secret))
+        shutil.rmtree(self._old_data, ignore_errors=True)
+
+    def discard(self) -> None:
+        """Delete the copy, to make room for a clone."""
+        self.mark_defect("it was deleted to make room for a clone")
+        shutil.rmtree(self.data, ignore_errors=True)
+
+    # -- timelines --------
+
+    def write_histories(self, history: History, *, below: int = 0) -> None:
+        """Write a history, and a file for each lower number. With `below`, also one for each number up to there.
+
+        A standby follows, and a promotion exceeds, the highest number up to which all files exist. A number that is
+        not an ancestor gets an empty file. They are written from the top, so the server sees all of them or none.
+        """
+        for timeline in reversed(range(2, max(history.timeline + 1, below))):
+            ancestor = history.of_ancestor(timeline)
+            path = self.wal / history_name(timeline)
+            if not path.exists() or read_history(self.wal, timeline) != ancestor:
+                self.write(path, ancestor.to_text() if ancestor else "", is_durable=ancestor is not None)
+
+    def histories_after(self, timeline: int) -> list[Path]:
+        """Return the history files of higher numbers, the highest first."""
+        found = sorted(self.wal.glob(f"{'[0-9A-F]' * 8}.history"), reverse=True)
+        return [path for path in found if int(path.stem, 16) > timeline]
+
+    def prepare_start(self) -> None:
+        """Make the copy that of a standby, and remove what only a primary needs."""
+        self.write(self.data / "standby.signal", "")
+        self.write(self.data / "postgresql.auto.conf", "")
+        (self.data / "promote").unlink(missing_ok=True)
+        for slot in (self.data / "pg_replslot").glob(f"{SLOT_PREFIX}*"):
+            shutil.rmtree(slot)
+
+
+def sync_directory(path: Path) -> None:
+    """Make the names in a folder durable."""
+    with contextlib.ExitStack() as stack:
+        stack.callback(os.close, descriptor := os.open(path, os.O_RDONLY))
+        sync_file(descriptor)

@@ -1,0 +1,295 @@
+"""The server of this node: its settings, its start as a standby, its end, and the fence."""
+
+import contextlib
+import hashlib
+import os
+import re
+import shutil
+import signal
+import ssl
+import time
+from collections.abc import Callable
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from quorate.base.env import Address, parse_address
+from quorate.kernel.errors import TimedOut, UsageError
+from quorate.operating_system import command_lines, is_port_taken
+from quorate.postgresql.channel import Setup
+from quorate.postgresql.positions import parse_lsn
+from quorate.postgresql.programs import Programs
+from quorate.postgresql.record import Copy, Readiness, Record
+from quorate.postgresql.server import Server
+from quorate.postgresql.session import OWN_ROLE, Login, Session, SqlFailed, password_of
+from quorate.postgresql.settings import NO_STANDBY, OF_THE_PRIMARY, login_rules, server_settings, settings_text
+from quorate.postgresql.supervisor.clock import AwakeClock
+from quorate.postgresql.supervisor.home import Home
+
+_POLL_S: Final = 0.005
+_SQL_TIMEOUT_S: Final = 3.0
+_CONNECT_TIMEOUT_S: Final = 20
+# A process that takes longer to obey a signal is killed.
+_SIGNAL_S: Final = 0.5
+_KILL_S: Final = 10.0
+_LOG_BYTES_MAX: Final = 16 << 20
+
+
+class Instance:
+    """It always starts as a standby without a primary. Only a promotion lets it write."""
+
+    def __init__(self, setup: Setup, home: Home, secret: str, clock: AwakeClock) -> None:
+        self.setup, self.home, self.clock = setup, home, clock
+        listen = parse_address(setup.server, "postgresql.server")
+        own = Address({"0.0.0.0": "127.0.0.1", "::": "::1"}.get(listen.host, listen.host), listen.port)
+        self.login = Login(own, OWN_ROLE, password_of(OWN_ROLE, secret))
+        # For the main thread. Its commits do not wait for standbys if they say so.
+        self.sql = Session(self.login, _SQL_TIMEOUT_S)
+        self.may_be_primary = False
+        self.server: Server | None = None
+        self._log = home.path / "postgresql.log"
+        # It is in the title of each process, which finds those that have outlived their postmaster.
+        self._name = f"quorate-{setup.node}-{hashlib.sha256(bytes(home.path.resolve())).hexdigest()[:8]}"
+        self._of_start: dict[str, str] = {}
+        self._of_role: dict[str, str] = {}
+        self._identity: tuple[int, ...] = ()
+        self._tls: ssl.SSLContext | None = None
+
+    # -- observations --------
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the postmaster exists."""
+        return self.server is not None and self.server.pid is not None
+
+    @property
+    def was_started(self) -> bool:
+        """Whether it should run, because it has not been stopped since its start."""
+        return self.server is not None
+
+    def has_foreign_settings(self) -> bool:
+        """Return whether a superuser has run ALTER SYSTEM."""
+        return (self.home.data / "postgresql.auto.conf").stat().st_size > 0
+
+    def readiness(self) -> Readiness:
+        """Return how far it has started."""
+        status = "stopped" if self.server is None else self.server.status()
+        return {"stopped": Readiness.DOWN, "ready": Readiness.READY}.get(status, Readiness.RECOVERING)
+
+    def has_lost_files(self) -> bool:
+        """Return whether its copy was deleted or replaced. It would go on acknowledging WAL into deleted files."""
+        return self.home.identity() != self._identity
+
+    def processes(self, kind: str = "") -> list[int]:
+        """Return the children of any postmaster of this copy whose titles begin with a word, such as "startup"."""
+        return [pid for pid, line in command_lines().items() if line.startswith(f"postgres: {self._name}: {kind}")]
+
+    def wait_until(self, is_so: Callable[[], object], timeout_s: float) -> bool:
+        """Return whether a condition has become true in time."""
+        began_s = self.clock.now_s
+        while not is_so():
+            if self.clock.since(began_s) > timeout_s:
+                return False
+            time.sleep(_POLL_S)
+        return True
+
+    # -- settings --------
+
+    def install_certificates(self) -> bool:
+        """Copy the files of TLS to where the server can read them. Return whether they have changed."""
+        setup, has_changed = self.setup, False
+        if not setup.certificate:
+            return False
+        sources = {"server.pem": setup.certificate, "server.key": setup.key, "authority.pem": setup.authority}
+        contents = {self.home.path / name: Path(source).read_bytes() for name, source in sources.items()}
+        # This raises for a key that does not match yet, because an operator is still copying the files.
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(setup.certificate, setup.key, password="")
+        for path, content in contents.items():
+            if not path.exists() or path.read_bytes() != content:
+                self.home.write(path, content)
+                has_changed = True
+        if has_changed or self._tls is None:
+            context = ssl.create_default_context(cafile=setup.authority)
+            # The certificate may lack a host that was added later. The server also proves that it has the password.
+            context.check_hostname = False
+            context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+            self._tls = context
+        return has_changed
+
+    def configure(self, **of_role: str) -> None:
+        """Change some settings of this run, and have the server read its files again."""
+        self._of_role |= of_role
+        self.home.write(self.home.path / "postgresql.conf", settings_text(self._of_start | self._of_role))
+        self.reload()
+
+    def reload(self) -> None:
+        """Have a running server read its files again."""
+        if self.is_running:
+            self.home.write(self.home.data / "postgresql.auto.conf", "")  # that of ALTER SYSTEM, which would prevail
+            self._signal(signal.SIGHUP)
+
+    def _signal(self, number: signal.Signals) -> None:
+        server = self.server
+        assert server is not None, "it was started"
+        if not self.wait_until(lambda: server.status() != "launched", _KILL_S):  # until then, any signal ends it
+            raise TimedOut("PostgreSQL does not start")
+        server.signal(number)
+
+    def login_at(self, record: Record, *, is_replication: bool = False) -> Login:
+        """Return the login at the primary."""
+        address = parse_address(record.nodes[record.primary].server, "the primary")
+        return replace(self.login, address=address, tls=self._tls, is_replication=is_replication)
+
+    def source(self, record: Record, name: str) -> str:
+        """Allow the programs of PostgreSQL to log in at the primary under a name, and return their `conninfo`.
+
+        Each epoch has its own file with the password, which the next fence deletes. A receiver that starts with
+        outdated settings thus cannot log in.
+        """
+        passfile = self.home.path / f"passfile-{record.epoch}"
+        self.home.write(passfile, f"*:*:*:{OWN_ROLE}:{self.login.password}\n")
+        address = self.login_at(record).address
+        words = {
+            "host": address.host,
+            "port": address.port,
+            "user": OWN_ROLE,
+            "passfile": passfile,
+            "dbname": "postgres",
+        }
+        words |= {"application_name": name, "connect_timeout": _CONNECT_TIMEOUT_S, "gssencmode": "disable"}
+        if self._tls is None:
+            words["sslmode"] = "disable"
+        else:
+            words |= {"sslmode": "verify-ca", "sslrootcert": self.home.path / "authority.pem"}
+            # Otherwise libpq looks in the home directory of this process, which the user of the server may not read.
+            words |= {"sslcert": self.home.path / "no-certificate", "channel_binding": "require"}
+        escaped = {key: re.sub(r"['\\]", r"\\\g<0>", str(value)) for key, value in words.items()}
+        return " ".join(f"{key}='{value}'" for key, value in escaped.items())
+
+    # -- start and end --------
+
+    def start(self, programs: Programs) -> None:
+        """Start the server, without waiting for it."""
+        home = self.home
+        self.kill()
+        self.install_certificates()
+        settings = server_settings(self.setup, version=home.version(), disk_bytes=shutil.disk_usage(home.path).total)
+        settings |= {"cluster_name": self._name, "hba_file": str(home.path / "pg_hba.conf")}
+        settings["ident_file"] = str(home.path / "pg_ident.conf")
+        if self.setup.certificate:
+            files = {"ssl_cert_file": str(home.path / "server.pem"), "ssl_key_file": str(home.path / "server.key")}
+            settings |= {"ssl": "on", **files}
+        control = programs.run("pg_controldata", "-D", home.data)
+        for label, of_primary in re.findall(r"(?m)^(\w+ setting): +(\d+)$", control):
+            if label in OF_THE_PRIMARY:
+                name, default = OF_THE_PRIMARY[label]
+                settings[name] = str(max(int(of_primary), int(settings.get(name, default))))
+        self._of_start, self._of_role = settings, {"synchronous_standby_names": NO_STANDBY}
+        home.prepare_start()
+        home.write(home.path / "pg_hba.conf", login_rules(has_tls=bool(self.setup.certificate)))
+        home.write(home.path / "pg_ident.conf", "")
+        self.configure()
+        self._identity = home.identity()
+        server = Server(programs, home.data, self._log)
+        server.start(*self._options())
+        self.server = server
+
+    def _options(self) -> list[str]:
+        return ["-c", f"config_file={self.home.path / 'postgresql.conf'}"]
+
+    def why_ended(self) -> tuple[str, bool]:
+        """Return why the server has ended by itself, and whether the cause may be in its copy."""
+        assert self.server is not None, "it was started"
+        server = self.server
+        self.kill()
+        if is_port_taken(*parse_address(self.setup.server, "postgresql.server")):
+            return f"postgresql.server: {self.setup.server} is in use", False
+        try:  # this reads the settings and loads their libraries
+            server.programs.run("postgres", "-D", self.home.data, *self._options(), "-C", "shared_memory_size")
+        except (UsageError, OSError) as cause:
+            return str(cause), False
+        return server.last_words(), True
+
+    def stop(self, timeout_s: float) -> None:
+        """End the server with a checkpoint, after which a primary sends all its WAL. Kill it if that takes too long."""
+        self.sql.close()
+        if self.is_running:
+            self._signal(signal.SIGINT)
+            self.wait_until(lambda: not self.is_running, timeout_s)
+        self.kill()
+
+    def quit(self) -> None:
+        """Have the server end at once, without waiting. Another thread may call this."""
+        if (server := self.server) is not None:
+            server.signal(signal.SIGQUIT)
+
+    def kill(self) -> None:
+        """Return when no process of this copy is left, also of an earlier supervisor. Raise TimedOut if one hangs."""
+        self.sql.close()
+        self.quit()
+        self.wait_until(lambda: not self.is_running, _SIGNAL_S)
+
+        def has_killed_all() -> bool:
+            own = (f"postgres: {self._name}: ", f"postgres -D {self.home.data} {' '.join(self._options())}")
+            left = [pid for pid, line in command_lines().items() if line.startswith(own[0]) or line.endswith(own[1])]
+            _send(left, signal.SIGKILL)
+            return not left and not self.is_running
+
+        if not self.wait_until(has_killed_all, _KILL_S):
+            raise TimedOut("a process of PostgreSQL does not end; its disk may hang")
+        # It may name a process that has ended, but has not been reaped yet.
+        with contextlib.suppress(FileNotFoundError, NotADirectoryError):
+            (self.home.data / "postmaster.pid").unlink()
+        self.server, self.may_be_primary = None, False
+
+    def limit_log(self) -> None:
+        """Keep the log below a size, with one older part."""
+        if self._log.exists() and self._log.stat().st_size > _LOG_BYTES_MAX:
+            shutil.copyfile(self._log, self._log.with_suffix(".log.1"))
+            os.truncate(self._log, 0)
+
+    # -- the fence --------
+
+    def fence(self, *, stops_server: bool) -> Copy | None:
+        """Return the copy, once no process will acknowledge or write its WAL. A standby may keep running."""
+        self.home.prepare()
+        for passfile in self.home.path.glob("passfile-*"):
+            passfile.unlink()
+        if stops_server or self.may_be_primary or not self.is_running or not self._has_ended_receiver():
+            self.kill()
+        copy = self.home.examine(self._replayed_lsn())
+        if copy is None or copy.position is None:
+            self.kill()
+        elif later := self.home.histories_after(copy.position.timeline):
+            # The server aims at a timeline of which it has no record. It would take that one for the parent of its
+            # own, and refuse to follow a primary that does not descend from it.
+            self.kill()
+            for path in later:
+                path.unlink()
+        return copy
+
+    def _has_ended_receiver(self) -> bool:
+        """A reload is not enough: the server ends the receiver only when it has no WAL left to replay."""
+        if not self._of_role.get("primary_conninfo"):
+            return True
+
+        def has_none() -> bool:
+            _send(receivers := self.processes("walreceiver"), signal.SIGTERM)
+            return not receivers
+
+        self.configure(primary_conninfo="", primary_slot_name="")
+        return self.wait_until(has_none, _SIGNAL_S)
+
+    def _replayed_lsn(self) -> int:
+        """Return 0 if the server does not say. It only saves reading."""
+        if self.readiness() is not Readiness.READY:
+            return 0
+        with contextlib.suppress(SqlFailed, ValueError), Session(self.login, _SIGNAL_S) as session:
+            return parse_lsn(session.value("SELECT pg_last_wal_replay_lsn()"))
+        return 0
+
+
+def _send(pids: list[int], number: signal.Signals) -> None:
+    for pid in pids:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, number)

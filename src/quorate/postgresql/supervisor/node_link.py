@@ -1,0 +1,98 @@
+"""The supervisor's side of the socket to its node."""
+
+import itertools
+import logging
+import os
+import queue
+import socket
+import threading
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from quorate.kernel.errors import Unreachable
+from quorate.postgresql.channel import LogLine, Message, Put, ReadWal, Setup, Stop, View, WalBytes, framed, read_message
+from quorate.postgresql.record import Record, decode_record, encode_record
+
+_READ_TIMEOUT_S: Final = 10.0
+# While the node is busy, further messages are dropped. Each of them is sent again, or is only a report.
+_OUTBOX_COUNT_MAX: Final = 1_000
+
+
+class Seen(NamedTuple):
+    """The last view."""
+
+    record: Record | None = None
+    version: int = -1
+    voters: tuple[int, ...] = ()
+    removed: tuple[int, ...] = ()
+
+
+class NodeLink(logging.Handler):
+    """No method waits for the node, except `read_wal`. This process ends when the node does."""
+
+    def __init__(self, connection: socket.socket) -> None:
+        super().__init__()
+        self._connection, self._input = connection, connection.makefile("rb")
+        setup = read_message(self._input)
+        assert isinstance(setup, Setup), "it is the first message"
+        self.setup = setup
+        self.seen = Seen()
+        self.is_stopping = False
+        # Set after each message. Other threads set it too, to wake the main one.
+        self.has_news = threading.Event()
+        # Called in the thread of this link.
+        self.on_view: Callable[[], None] = lambda: None
+        self._outbox: queue.Queue[Message] = queue.Queue(_OUTBOX_COUNT_MAX)
+        self._wal_bytes: queue.Queue[WalBytes] = queue.Queue()
+        self._tokens = itertools.count()
+        for work in (self._read, self._write):
+            threading.Thread(target=work, name="node", daemon=True).start()
+
+    def send(self, message: Message) -> None:
+        """Queue a message."""
+        if not self._outbox.full():
+            self._outbox.put(message)
+
+    def emit(self, record: logging.LogRecord) -> None:
+        """Pass a line to the node's log."""
+        self.send(LogLine(record.levelno, self.format(record)))
+
+    def put(self, record: Record, version: int) -> None:
+        """Ask for a compare-and-set."""
+        self.send(Put(encode_record(record), version))
+
+    def read_wal(self, node: int, name: str) -> bytes:
+        """Return a file in `pg_wal` of another node, or raise Unreachable."""
+        content = bytearray()
+        while True:
+            self.send(ReadWal(token := next(self._tokens), node, name, len(content)))
+            try:
+                while (answer := self._wal_bytes.get(timeout=_READ_TIMEOUT_S)).token != token:
+                    pass
+            except queue.Empty:
+                raise Unreachable(f"node {node} does not answer") from None
+            if answer.data is None:
+                raise Unreachable(f"node {node} cannot give its file {name}")
+            if not answer.data:
+                return bytes(content)
+            content += answer.data
+
+    def _read(self) -> None:
+        while (message := read_message(self._input)) is not None:
+            match message:
+                case View(data, version, voters, removed):
+                    self.seen = Seen(decode_record(data) if data else None, version, voters, removed)
+                    self.on_view()
+                case WalBytes():
+                    self._wal_bytes.put(message)
+                case Stop():
+                    self.is_stopping = True
+            self.has_news.set()
+        os._exit(0)  # the server and the port end with this process
+
+    def _write(self) -> None:
+        while True:
+            try:
+                self._connection.sendall(framed(self._outbox.get()))
+            except OSError:
+                os._exit(0)

@@ -1,0 +1,88 @@
+"""Keeps the process of the port running, and tells it where the primary is."""
+
+import contextlib
+import logging
+import socket
+import subprocess
+import sys
+import threading
+import time
+from typing import Final
+
+from quorate.postgresql.channel import LogLine, Message, PortReport, PortSetup, Route, framed, read_message
+from quorate.postgresql.supervisor.clock import AwakeClock
+
+log = logging.getLogger("quorate.postgresql")
+
+_START_S_MAX: Final = 60.0
+_SILENCE_S_MAX: Final = 5.0
+_RESTART_PAUSE_S: Final = 1.0
+_CLOSE_S_MAX: Final = 1.0
+
+
+class PortProcess:
+    """Any thread may use it."""
+
+    def __init__(self, setup: PortSetup, clock: AwakeClock) -> None:
+        # None while the port does not listen.
+        self.report: PortReport | None = None
+        self._setup, self._clock = setup, clock
+        self._route = Route()
+        self._lock = threading.Lock()
+        self._heard_s = clock.now_s
+        self._process, self._connection = self._start()
+        threading.Thread(target=self._run, name="port", daemon=True).start()
+
+    def set_route(self, route: Route) -> None:
+        """Send connections elsewhere, if the route differs."""
+        with self._lock:
+            if route != self._route:
+                self._route = route
+                self._send(route)
+
+    def wait_until_closed(self) -> None:
+        """Return when no session is left of the routes before an empty one."""
+        began_s = self._clock.now_s
+        while (report := self.report) is None or report.route != Route():
+            if self._clock.since(began_s) > _CLOSE_S_MAX:
+                self._process.kill()
+                return
+            time.sleep(0.002)
+
+    def reload_certificate(self) -> None:
+        """Have the port read its files again."""
+        with self._lock:
+            self._send(self._setup)
+
+    def look(self) -> None:
+        """Replace a port that hangs."""
+        if self._clock.since(self._heard_s) > (_START_S_MAX if self.report is None else _SILENCE_S_MAX):
+            self._process.kill()
+
+    def _start(self) -> tuple[subprocess.Popen[bytes], socket.socket]:
+        own, other = socket.socketpair()
+        with other:
+            process = subprocess.Popen([sys.executable, "-P", "-m", "quorate.postgresql.port"], stdin=other)
+        own.sendall(framed(self._setup) + framed(self._route))
+        return process, own
+
+    def _send(self, message: Message) -> None:
+        # It never blocks for long: the messages are small, and a port that does not read them is soon killed.
+        with contextlib.suppress(OSError):
+            self._connection.sendall(framed(message))
+
+    def _run(self) -> None:
+        while True:
+            with self._connection, self._connection.makefile("rb") as messages:
+                while (message := read_message(messages)) is not None:
+                    if isinstance(message, PortReport):
+                        self._heard_s, self.report = self._clock.now_s, message
+                    elif isinstance(message, LogLine):
+                        log.log(message.level, "%s", message.text)
+            self._process.kill()
+            log.warning("the port has ended with status %d, and is started again", self._process.wait())
+            if self.report is None:
+                time.sleep(_RESTART_PAUSE_S)
+            with self._lock:
+                self._heard_s, self.report = self._clock.now_s, None
+                self._process, self._connection = self._start()

@@ -1,0 +1,198 @@
+"""The server as the primary: its promotion, the standbys that its commits wait for, and their slots."""
+
+import contextlib
+import signal
+import time
+from collections.abc import Callable, Collection
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.kernel.errors import Corrupt, Stopped, TimedOut
+from quorate.operating_system import processor_s
+from quorate.postgresql.positions import Position
+from quorate.postgresql.record import Record, is_majority
+from quorate.postgresql.session import Session, SqlFailed, quoted_text
+from quorate.postgresql.supervisor.home import SLOT_PREFIX
+from quorate.postgresql.supervisor.instance import Instance
+from quorate.postgresql.supervisor.wal_files import read_history
+
+_POLL_S: Final = 0.01
+_BEAT_S: Final = 1.0
+_CONFIRM_S: Final = 0.25
+_RELOAD_S: Final = 5.0
+_CHECKPOINT_S: Final = 600.0
+# A standby still counts as streaming while it connects again.
+_ABSENCE_S_MAX: Final = 2.0
+# A commit is flushed only if it has a transaction id and has written WAL. This one needs no table and no lock.
+_LOCAL_COMMIT: Final = "SET synchronous_commit = local; SELECT pg_logical_emit_message(true, 'quorate', '')"
+_STANDBYS: Final = """SELECT application_name, pg_current_wal_flush_lsn() - flush_lsn, flush_lsn >= {}
+FROM pg_stat_replication WHERE state IN ('streaming', 'catchup') AND flush_lsn IS NOT NULL"""
+# A standby that is further behind would hold up commits if it became a member, and would be slow to take over.
+_LAG_BYTES_MAX: Final = 64 << 20
+
+
+class Primary:
+    """One epoch of this node as the primary. The constructor does nothing to the server."""
+
+    def __init__(self, instance: Instance, record: Record) -> None:
+        self._instance, self._record = instance, record
+        self._node = instance.setup.node
+        self.claimed_s = instance.clock.now_s
+        self.lag_bytes: dict[int, int] = {}
+        self._seen_s: dict[int, float] = {}
+        # The end of the commit that `confirm` waits for.
+        self._marker = ""
+        self._may_skip_standbys = False
+
+    @property
+    def streaming(self) -> tuple[int, ...]:
+        """The standbys that keep up."""
+        clock = self._instance.clock
+        return tuple(node for node, seen_s in sorted(self._seen_s.items()) if clock.since(seen_s) < _ABSENCE_S_MAX)
+
+    def _standby_list(self, members: tuple[int, ...]) -> str:
+        names = [self._record.standby_name(node) for node in members if node != self._node]
+        assert len(names) == len(members) - 1, "the primary has one of the copies"
+        return f"ANY {len(members) // 2} ({', '.join(names)})" if names else ""
+
+    # -- promotion --------
+
+    def promote(
+        self, position: Position, members: tuple[int, ...], *, is_wanted: Callable[[], bool], beat: Callable[[], None]
+    ) -> None:
+        """Replay all WAL, and begin the timeline of the epoch. It takes as long as it needs.
+
+        Args:
+            position: the one with which this node has won.
+            members: commits will wait for a majority of them.
+            is_wanted: returns False when the epoch has ended.
+            beat: tells the other nodes that the recovery makes progress.
+        """
+        instance, home, epoch = self._instance, self._instance.home, self._record.epoch
+        assert instance.server is not None, "it has claimed with a running server"
+        home.save_note(replace(home.note(), promoted_timeline=epoch, promised=position))
+        instance.configure(synchronous_standby_names=self._standby_list(members))
+        self._may_skip_standbys = len(members) == 1
+        # A server that starts beside the empty history files would take one of them for its target, and fail.
+        self._wait_in_recovery(self._has_begun_recovery, is_wanted, beat)
+        history = read_history(home.wal, position.timeline)
+        assert history is not None, "the position was read with it"
+        home.write_histories(history, below=epoch)
+        instance.may_be_primary = True
+        home.write(home.data / "promote", "")  # as `pg_ctl` does; the server may accept no connection
+        instance.server.signal(signal.SIGUSR1)
+        self._wait_in_recovery(self._is_promoted, is_wanted, beat)
+        if not home.keeps_promise(epoch):
+            home.mark_defect(f"its recovery has ended before {position}")
+            raise Corrupt(f"the WAL is damaged: the promotion to timeline {epoch} has not reached {position}")
+
+    def _wait_in_recovery(
+        self, is_so: Callable[[], bool], is_wanted: Callable[[], bool], beat: Callable[[], None]
+    ) -> None:
+        instance, looked_s, used_s = self._instance, self._instance.clock.now_s, 0.0
+        while not is_so():
+            if not instance.is_running or not is_wanted():
+                raise Stopped("the promotion was not completed")
+            if instance.clock.since(looked_s) > _BEAT_S:
+                looked_s = instance.clock.now_s
+                if used_s != (used_s := sum(map(processor_s, instance.processes("startup")))):
+                    beat()
+            time.sleep(_POLL_S if instance.clock.since(self.claimed_s) < _BEAT_S else 10 * _POLL_S)
+
+    def _has_begun_recovery(self) -> bool:
+        try:
+            return bool(self._instance.sql.value("SELECT 1"))
+        except SqlFailed as error:  # before that, the message is "is starting up"
+            return "not yet accepting connections" in str(error)
+
+    def _is_promoted(self) -> bool:
+        with contextlib.suppress(SqlFailed):
+            return self._instance.sql.value("SELECT pg_is_in_recovery()") == "f"
+        return False
+
+    # -- the members --------
+
+    def require(self, members: tuple[int, ...]) -> None:
+        """Return when every commit waits for a majority of other members."""
+        instance, wanted = self._instance, self._standby_list(members)
+        self._marker = ""
+        instance.configure(synchronous_standby_names=wanted)
+
+        def is_loaded() -> bool:
+            with Session(instance.login, _RELOAD_S) as new:  # its backend is a copy of the postmaster
+                return new.value("SHOW synchronous_standby_names") == wanted
+
+        if not instance.wait_until(is_loaded, _RELOAD_S):
+            raise TimedOut("PostgreSQL has not read its settings again")
+        if self._may_skip_standbys:
+            # Commits skip the wait until the checkpointer has seen a list, which it does between two checkpoints.
+            with Session(instance.login, _CHECKPOINT_S) as patient:
+                patient.rows("CHECKPOINT; CHECKPOINT")
+        self._may_skip_standbys = len(members) == 1
+        # Each sender releases commits by its own copy of the list. The standbys connect again at once.
+        senders = instance.sql.rows("SELECT pid FROM pg_stat_replication WHERE starts_with(application_name, 'node_')")
+        left = f"FROM pg_stat_replication WHERE pid = ANY ('{{{','.join(pid for (pid,) in senders)}}}')"
+        if not instance.wait_until(
+            lambda: not instance.sql.rows(f"SELECT pg_terminate_backend(pid) {left}"), _RELOAD_S
+        ):
+            raise TimedOut("a WAL sender of PostgreSQL does not end")
+
+    def confirm(self, members: tuple[int, ...]) -> bool:
+        """Return whether a majority has a commit that was written after the promotion, or after `require`."""
+        instance = self._instance
+        if not self._marker:
+            instance.sql.rows(_LOCAL_COMMIT)
+            self._marker = instance.sql.value("SELECT pg_current_wal_flush_lsn()")
+        return instance.wait_until(lambda: is_majority([self._node, *self._look_at_standbys()], members), _CONFIRM_S)
+
+    def _look_at_standbys(self) -> list[int]:
+        """Note their lag, and return those that have the marker."""
+        instance = self._instance
+        rows = instance.sql.rows(_STANDBYS.format(quoted_text(self._marker) if self._marker else "NULL"))
+        self.lag_bytes, holders = {}, []
+        for name, lag_bytes, has_marker in rows:
+            number = name.removeprefix("node_").partition("_")[0]
+            if number.isdecimal() and name == self._record.standby_name(node := int(number)):
+                self.lag_bytes[node] = max(0, int(lag_bytes))
+                if self.lag_bytes[node] <= _LAG_BYTES_MAX:
+                    self._seen_s[node] = instance.clock.now_s
+                if has_marker == "t":
+                    holders.append(node)
+        return holders
+
+    # -- routine --------
+
+    def look(self, standbys: Collection[int], *, is_space_tight: bool) -> None:
+        """Look at the standbys, keep a slot for each, and write a commit, by which they see that this server works."""
+        self._keep_slots(standbys, is_space_tight=is_space_tight)
+        self._look_at_standbys()
+        self._instance.sql.rows(_LOCAL_COMMIT)
+
+    def _keep_slots(self, standbys: Collection[int], *, is_space_tight: bool) -> None:
+        sql, wanted = self._instance.sql, {f"{SLOT_PREFIX}{node}" for node in standbys}
+        query = f"SELECT slot_name, active, wal_status FROM pg_replication_slots WHERE slot_name ^@ '{SLOT_PREFIX}'"
+        for name, is_active, wal_status in sql.rows(query):
+            is_in_the_way = is_space_tight and wal_status in ("extended", "unreserved")
+            if is_active == "f" and (name not in wanted or wal_status == "lost" or is_in_the_way):
+                sql.rows(f"SELECT pg_drop_replication_slot({quoted_text(name)})")
+            else:
+                wanted.discard(name)
+        for name in sorted(wanted):
+            sql.rows(f"SELECT pg_create_physical_replication_slot('{name}', true)")
+
+    def has_damaged_pages(self) -> bool:
+        """Return whether a read has found a wrong checksum since the promotion."""
+        return self._instance.sql.value("SELECT sum(checksum_failures) > 0 FROM pg_stat_database") == "t"
+
+    def end_sessions(self) -> None:
+        """End all other sessions. The port must be closed, because this reveals commits that wait for a standby."""
+        others = "FROM pg_stat_activity WHERE backend_type = 'client backend' AND usename <> current_user"
+        self._instance.sql.rows(f"SELECT pg_terminate_backend(pid) {others}")
+        if not self._instance.wait_until(lambda: not self._instance.sql.rows(f"SELECT pid {others}"), _RELOAD_S):
+            raise TimedOut("a session of PostgreSQL does not end")
+
+    def checkpoint(self, timeout_s: float) -> None:
+        """Write the changed pages while the server still serves, so that its shutdown is short."""
+        with contextlib.suppress(SqlFailed), Session(self._instance.login, timeout_s) as patient:
+            patient.rows("CHECKPOINT")

@@ -1,0 +1,77 @@
+"""The server as a standby: it follows the primary, and notices when it is stuck."""
+
+import contextlib
+from enum import Enum, auto
+from typing import Final
+
+from quorate.postgresql.positions import History
+from quorate.postgresql.record import Record
+from quorate.postgresql.session import Session, SqlFailed
+from quorate.postgresql.supervisor.home import SLOT_PREFIX
+from quorate.postgresql.supervisor.instance import Instance
+from quorate.postgresql.supervisor.wal_files import segment_name
+
+_STATE: Final = """SELECT pg_last_wal_replay_lsn(), (SELECT status FROM pg_stat_wal_receiver),
+pg_get_wal_replay_pause_state()"""
+_OLDEST_SEGMENT: Final = """SELECT min(substr(name, 9) COLLATE "C") FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'"""
+_IDLE_S: Final = 3.0
+_STUCK_S: Final = 15.0
+
+
+class Condition(Enum):
+    """The result of a look."""
+
+    STREAMING = auto()
+    WAITING = auto()
+    # It is frozen, or needs the larger limits of a new primary, or has not streamed for no known reason.
+    NEEDS_RESTART = auto()
+    # The primary has removed the WAL that it needs next.
+    NEEDS_CLONE = auto()
+
+
+def stream_from(instance: Instance, record: Record, name: str) -> None:
+    """Have the server stream from the primary under a name."""
+    slot = f"{SLOT_PREFIX}{instance.setup.node}"
+    instance.configure(primary_conninfo=instance.source(record, name), primary_slot_name=slot)
+
+
+class Standby:
+    """One epoch of this node as a standby that counts. Its WAL must be a prefix of the primary's."""
+
+    def __init__(self, instance: Instance, record: Record, history: History) -> None:
+        self._instance, self._record = instance, record
+        self._answered_s = self._moved_s = self._asked_s = instance.clock.now_s
+        self._replayed = ""
+        instance.home.write_histories(history)
+        stream_from(instance, record, record.standby_name(instance.setup.node))
+
+    def look(self, *, is_primary_up: bool) -> Condition:
+        """Judge by progress and not by time, so that a long recovery is never interrupted."""
+        clock = self._instance.clock
+        try:
+            [[replayed, receiver, pause]] = self._instance.sql.rows(_STATE)
+        except SqlFailed as error:
+            if not error.state:
+                return Condition.NEEDS_RESTART if clock.since(self._answered_s) > _STUCK_S else Condition.WAITING
+            replayed, receiver, pause = "", "", ""  # it accepts no connection yet
+        self._answered_s = clock.now_s
+        if pause == "paused":
+            return Condition.NEEDS_RESTART
+        has_moved = replayed != self._replayed
+        self._replayed = replayed
+        if has_moved or not is_primary_up:
+            self._moved_s = clock.now_s
+            return Condition.STREAMING if has_moved and receiver == "streaming" else Condition.WAITING
+        if min(clock.since(self._moved_s), clock.since(self._asked_s)) > _IDLE_S and self._lacks_wal():
+            return Condition.NEEDS_CLONE
+        is_stuck = replayed and receiver != "streaming" and clock.since(self._moved_s) > _STUCK_S
+        return Condition.NEEDS_RESTART if is_stuck else Condition.WAITING
+
+    def _lacks_wal(self) -> bool:
+        instance = self._instance
+        self._asked_s = instance.clock.now_s
+        with contextlib.suppress(SqlFailed, OSError), Session(instance.login_at(self._record), _IDLE_S) as primary:
+            oldest = primary.value(_OLDEST_SEGMENT)
+            copy = instance.home.examine()
+            return copy is not None and copy.position is not None and segment_name(0, copy.position.lsn)[8:] < oldest
+        return False

@@ -1,0 +1,479 @@
+"""The loop of the supervisor: it observes, asks the election for a step, and takes that step.
+
+Only the main thread changes the server and its files, one step at a time. Other threads observe, and keep the route
+of the port current, so the port still leads to a new primary while this node's disk hangs.
+"""
+
+import contextlib
+import logging
+import os
+import secrets
+import socket
+import sys
+import threading
+import time
+import traceback
+from collections.abc import Iterator
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.base.env import parse_address
+from quorate.kernel.errors import QuorateError
+from quorate.postgresql import steps
+from quorate.postgresql.channel import LEASE_S, PortSetup, Report, Route
+from quorate.postgresql.election import Election, runs_server
+from quorate.postgresql.programs import Programs
+from quorate.postgresql.record import Entry, Record
+from quorate.postgresql.steps import Fenced, Following, Leading, Role, Signs, Step, Unfenced
+from quorate.postgresql.supervisor.clock import AwakeClock
+from quorate.postgresql.supervisor.failures import Failures
+from quorate.postgresql.supervisor.home import Home
+from quorate.postgresql.supervisor.instance import Instance
+from quorate.postgresql.supervisor.inventory import Inventory
+from quorate.postgresql.supervisor.node_link import NodeLink, Seen
+from quorate.postgresql.supervisor.port_process import PortProcess
+from quorate.postgresql.supervisor.primary import Primary
+from quorate.postgresql.supervisor.repair import Repairer, create
+from quorate.postgresql.supervisor.space import Space, SpaceGuard
+from quorate.postgresql.supervisor.standby import Condition, Standby
+from quorate.postgresql.supervisor.wal_fetch import fetch_wal, history_of_donor
+from quorate.postgresql.supervisor.watch import Watch
+from quorate.postgresql.versions import why_missing
+
+log = logging.getLogger("quorate.postgresql")
+
+_TICK_S: Final = 0.05
+_LOOK_S: Final = 0.5
+_CHORES_S: Final = 5.0
+_PUT_S: Final = 0.5
+# The old primary's clock may run 10 % slower than ours.
+_LEASE_WAIT_S: Final = LEASE_S / 0.9 + 0.05
+_CHECKPOINT_S: Final = 60.0
+_SHUTDOWN_S: Final = 4.0
+# A node that stops spends this long on its vote, which makes the failover quick.
+_LAST_VOTE_S: Final = 1.0
+
+
+class Supervisor:
+    """Runs the server and the port of a node, for the record that has a secret."""
+
+    def __init__(self, link: NodeLink, secret: str) -> None:
+        self._link, self._secret = link, secret
+        self._setup = setup = link.setup
+        self._clock = clock = AwakeClock()
+        self._election = Election(setup.node)
+        self._home = Home(Path(setup.home))
+        self._instance = Instance(setup, self._home, secret, clock)
+        self._instance.install_certificates()
+        self._inventory = Inventory(self._instance.login, setup.programs, link.has_news)
+        self._failures = Failures(clock)
+        self._port = PortProcess(self._port_setup(), clock)
+
+        self._role: Role = Unfenced()
+        # What belongs to the roles `Leading` and `Following`.
+        self._primary: Primary | None = None
+        self._standby: Standby | None = None
+        self._watch: Watch | None = None
+        self._activity = "starting"
+
+        self._space = SpaceGuard(self._home.path.parent, setup.free_bytes_min, self._instance.quit)
+        self._is_read_only = False
+        self._is_port_closed = False
+        self._route_lock = threading.Lock()
+        self._looked_s = self._chores_s = self._changed_s = clock.now_s
+        self._last_shape: object = None
+
+    def _port_setup(self) -> PortSetup:
+        setup, login = self._setup, self._instance.login
+        certificate, key = (
+            str(self._home.path / name) if setup.certificate else "" for name in ("server.pem", "server.key")
+        )
+        return PortSetup(
+            listen=setup.listen,
+            server=str(login.address),
+            password=login.password,
+            certificate=certificate,
+            key=key,
+            session_count_max=setup.session_count_max,
+        )
+
+    def run(self) -> None:
+        """Return when the node stops, or the record has been replaced by that of another cluster."""
+        self._link.on_view = self._update_route
+        self._update_route()
+        threading.Thread(target=self._report, name="report", daemon=True).start()
+        while not self._link.is_stopping and self._take_next_step():
+            pass
+        self._leave()
+
+    def _leave(self) -> None:
+        was_primary = isinstance(self._role, Leading)
+        if self._primary is not None:
+            self._primary.checkpoint(_SHUTDOWN_S)
+        with contextlib.suppress(QuorateError, OSError):
+            self._stop_in_order()
+        began_s = self._clock.now_s
+        while was_primary and self._clock.since(began_s) < _LAST_VOTE_S and self._take_next_step():
+            record = self._link.seen.record
+            if record is not None and record.primary != self._setup.node and self._setup.node in record.votes:
+                break
+
+    def _take_next_step(self) -> bool:
+        self._link.has_news.clear()
+        seen = self._link.seen
+        if (record := seen.record) is None or record.secret != self._secret:
+            return False
+        try:
+            self._notice_end_of_server()
+            signs = self._observe(record, seen)
+            self._take(self._election.next_step(self._role, record, signs), record, seen.version, signs)
+        except (QuorateError, OSError) as cause:
+            # A primary keeps its role, because a slow statement is no reason for a failover. Any other step that
+            # fails has left the role `Unfenced`.
+            self._failures.note_failed_step(cause)
+            time.sleep(_TICK_S)
+        return True
+
+    # -- observations --------
+
+    def _notice_end_of_server(self) -> None:
+        instance = self._instance
+        if not instance.was_started:
+            return
+        if instance.has_lost_files():
+            log.warning("the files in %s were deleted or replaced while PostgreSQL ran", self._home.data)
+            self._become(Unfenced())
+            instance.kill()
+        elif not instance.is_running:
+            self._become(Unfenced())
+            reason, may_be_in_copy = instance.why_ended()
+            self._failures.note_end_of_server(reason, may_be_in_copy=may_be_in_copy and self._space.level < Space.SHORT)
+
+    def _version(self, record: Record) -> int:
+        """Return that of the cluster, or before its founding that of this node's copy, or 0."""
+        return record.version if record.has_served or record.primary else self._home.version()
+
+    def _programs(self, record: Record) -> Programs | None:
+        return self._inventory.versions.get(self._version(record))
+
+    def _public(self, listen: str) -> str:
+        return f"{self._setup.host}:{parse_address(listen, 'postgresql').port}"
+
+    def _entry(self, record: Record) -> Entry:
+        setup, versions = self._setup, self._inventory.versions
+        lacks = self._inventory.findings.lacks
+        if self._version(record) and self._programs(record) is None:
+            lacks = f"PostgreSQL {self._version(record)}"
+        return Entry(
+            port=self._public(setup.listen),
+            server=self._public(setup.server),
+            has_tls=bool(setup.certificate),
+            versions=tuple(sorted(versions)),
+            lacks=lacks,
+            is_short_of_space=self._space.level >= Space.SHORT,
+            has_damaged_pages=self._failures.has_damaged_pages,
+        )
+
+    def _observe(self, record: Record, seen: Seen) -> Signs:
+        clock, watch, primary = self._clock, self._watch_of(record), self._primary
+        if (shape := (record.epoch, [*record.votes], [*record.nodes])) != self._last_shape:
+            self._last_shape, self._changed_s = shape, clock.now_s
+        has_programs = self._programs(record) is not None or not self._version(record)
+        is_able = has_programs and self._space.level < Space.FULL and not self._link.is_stopping
+        return Signs(
+            entry=self._entry(record),
+            voters=seen.voters,
+            removed=seen.removed,
+            readiness=self._instance.readiness(),
+            may_start=is_able and self._failures.may_try_again(),
+            needs_clone=self._failures.needs_clone(),
+            waited_s=clock.since(self._changed_s),
+            history=watch.history if watch and not watch.suspicion() else None,
+            suspects_primary=bool(watch and watch.suspicion()),
+            streaming=primary.streaming if primary else (),
+            has_lease_ended=primary is not None and clock.since(primary.claimed_s) > _LEASE_WAIT_S,
+            is_examined=self._inventory.is_current,
+        )
+
+    def _watch_of(self, record: Record) -> Watch | None:
+        if self._watch is not None and self._watch.epoch != record.epoch:
+            self._watch.close()
+            self._watch = None
+        if self._watch is None and record.primary:
+            login = self._instance.login_at(record, is_replication=True)
+            self._watch = Watch(record, login, self._clock, self._setup.suspect_after_s, self._link.has_news)
+        if self._watch is not None:
+            self._watch.note_beat(record.beat)
+        return self._watch
+
+    def _is_epoch(self, epoch: int) -> bool:
+        """Return whether a long step should go on."""
+        record = self._link.seen.record
+        return (
+            record is not None
+            and record.epoch == epoch
+            and not self._link.is_stopping
+            and self._space.level < Space.FULL
+        )
+
+    # -- steps --------
+
+    def _become(self, role: Role) -> None:
+        self._role = role
+        if not isinstance(role, Leading):
+            self._primary = None
+        if not isinstance(role, Following):
+            self._standby = None
+        self._activity = {Leading: "primary", Following: "standby"}.get(type(role), "waiting")
+        self._update_route()
+
+    def _take(self, step: Step, record: Record, version: int, signs: Signs) -> None:
+        match step:
+            case steps.Wait():
+                self._do_routine(record, signs)
+                self._link.has_news.wait(_TICK_S)
+            case steps.Change():
+                self._change(step, version)
+            case steps.Fence(stops_server):
+                self._become(Unfenced())
+                self._become(Fenced(self._instance.fence(stops_server=stops_server), secrets.token_hex(8)))
+            case steps.Start():
+                self._instance.start(self._inventory.versions[self._version(record)])
+            case steps.Create(major):
+                with self._long_step("creating the first copy"):
+                    create(self._instance, self._inventory.versions[major], major, self._secret)
+            case steps.Promote():
+                self._promote(step, record, signs)
+            case steps.Require(members):
+                assert self._primary is not None, "the role is Leading"
+                self._become(Leading(record.epoch, members=()))
+                self._primary.require(members)
+                self._become(Leading(record.epoch, members))
+            case steps.Confirm():
+                assert self._primary is not None and isinstance(self._role, Leading), "the role is Leading"
+                self._do_routine(record, signs)
+                self._become(replace(self._role, is_confirmed=self._primary.confirm(self._role.members)))
+            case steps.HandOver():
+                assert self._primary is not None, "the role is Leading"
+                log.info("handing over to node %d", record.preferred)
+                self._primary.checkpoint(_CHECKPOINT_S)
+                self._stop_in_order()
+            case steps.Follow(history):
+                self._become(Unfenced())
+                standby = Standby(self._instance, record, history)
+                self._become(Following(record.epoch))
+                self._standby = standby
+                log.info("following node %d in epoch %d", record.primary, record.epoch)
+            case steps.Repair():
+                self._repair(step, record)
+            case steps.FetchWal():
+                self._fetch_wal(step)
+
+    def _change(self, step: steps.Change, version: int) -> None:
+        self._link.put(step.record, version)
+        began_s = self._clock.now_s
+        while self._link.seen.version == version and self._clock.since(began_s) < _PUT_S:
+            self._link.has_news.wait(_TICK_S)
+            self._link.has_news.clear()
+        if self._link.seen.record == step.record:
+            log.info("epoch %d: %s", step.record.epoch, step.reason)
+
+    @contextlib.contextmanager
+    def _long_step(self, activity: str) -> Iterator[None]:
+        """Leave the role first. Whatever the step does to the server and its copy, the next one is a fence."""
+        self._become(Unfenced())
+        self._activity = activity
+        log.info("%s", activity)
+        yield
+
+    def _promote(self, step: steps.Promote, record: Record, signs: Signs) -> None:
+        def beat() -> None:
+            seen = self._link.seen
+            if seen.record is not None and seen.record.epoch == record.epoch:
+                self._link.put(replace(seen.record, beat=seen.record.beat + 1), seen.version)
+
+        primary = Primary(self._instance, record)
+        with self._long_step("being promoted"):
+            try:
+                primary.promote(step.position, step.members, is_wanted=partial(self._is_epoch, record.epoch), beat=beat)
+            except (QuorateError, OSError):
+                self._instance.kill()
+                raise
+        self._become(Leading(record.epoch, step.members))
+        self._primary, self._is_read_only = primary, False
+        self._inventory.request()
+        self._look_as_primary(primary, record, signs)
+
+    def _stop_in_order(self) -> None:
+        # First the port: a shutdown reveals the commits that wait for a standby.
+        self._become(Unfenced())
+        if self._instance.may_be_primary:
+            with self._closed_port():
+                self._instance.stop(_SHUTDOWN_S)
+        else:
+            self._instance.stop(_SHUTDOWN_S)
+
+    def _repair(self, step: steps.Repair, record: Record) -> None:
+        assert isinstance(self._role, Fenced), "the election has read its copy"
+        copy, watch = self._role.copy, self._watch
+
+        def is_wanted() -> bool:
+            return self._is_epoch(record.epoch) and not (watch and watch.suspicion())
+
+        repairer = Repairer(self._instance, self._inventory.versions[record.version], record, is_wanted)
+        if step.may_rewind and copy is not None and copy.position is not None:
+            with self._long_step("rewinding the copy, whose last WAL the primary lacks"):
+                if repairer.maybe_rewind(step.history, copy.position.lsn):
+                    return
+        with self._long_step(f"cloning from node {record.primary}"):
+            repairer.clone(reserve_bytes=self._space.reserve_bytes())
+        self._failures.note_clone()
+
+    def _fetch_wal(self, step: steps.FetchWal) -> None:
+        role = self._role
+        assert isinstance(role, Fenced) and role.copy is not None and role.copy.position is not None, "it has voted"
+        if not self._failures.may_try_again():
+            time.sleep(_TICK_S)
+            return
+        read = partial(self._link.read_wal, step.donor)
+        history = history_of_donor(read, role.copy.position, step.position)
+        with self._long_step(f"fetching the newest WAL from node {step.donor}, whose server does not run"):
+            self._instance.stop(_SHUTDOWN_S)
+            fetch_wal(self._home, read, history, role.copy.position, step.position)
+
+    # -- between the steps --------
+
+    def _do_routine(self, record: Record, signs: Signs) -> None:
+        has_space_changed = self._primary is not None and self._is_read_only != self._is_short()
+        if has_space_changed or self._clock.since(self._looked_s) > _LOOK_S:
+            self._looked_s = self._clock.now_s
+            if self._primary is not None:
+                self._look_as_primary(self._primary, record, signs)
+            elif self._standby is not None:
+                self._look_as_standby(self._standby, signs)
+            if record.has_served and isinstance(self._role, Leading | Following):
+                self._home.save_note(
+                    replace(self._home.note(), secret=record.secret, served_system_id=record.system_id)
+                )
+        if self._clock.since(self._chores_s) > _CHORES_S:
+            self._chores_s = self._clock.now_s
+            self._instance.limit_log()
+            if self._instance.install_certificates():
+                self._port.reload_certificate()
+                self._instance.reload()
+
+    def _is_short(self) -> bool:
+        return self._space.level >= Space.SHORT
+
+    def _look_as_primary(self, primary: Primary, record: Record, signs: Signs) -> None:
+        if self._instance.has_foreign_settings():
+            log.warning("ALTER SYSTEM is undone; change [postgresql.settings] in the files of the nodes instead")
+            self._instance.reload()
+        if self._is_read_only != (is_short := self._is_short()):
+            self._instance.configure(default_transaction_read_only="on" if is_short else "off")
+            if is_short:  # the transactions that are open could still write
+                with self._closed_port():
+                    primary.end_sessions()
+            self._is_read_only = is_short
+        standbys = [node for node in record.nodes if node != self._setup.node and runs_server(node, record, signs)]
+        primary.look(standbys, is_space_tight=self._space.level >= Space.TIGHT)
+        self._failures.has_damaged_pages |= primary.has_damaged_pages()
+        self._failures.note_success()
+
+    def _look_as_standby(self, standby: Standby, signs: Signs) -> None:
+        condition = standby.look(is_primary_up=signs.history is not None)
+        if condition is Condition.STREAMING:
+            self._failures.note_success()
+        elif condition is not Condition.WAITING:
+            self._failures.lacks_wal = condition is Condition.NEEDS_CLONE
+            log.warning("the standby is stuck, and is %s", "cloned" if self._failures.lacks_wal else "restarted")
+            self._stop_in_order()
+
+    # -- in any thread --------
+
+    @contextlib.contextmanager
+    def _closed_port(self) -> Iterator[None]:
+        """End the sessions of the port. After the block, its first reply waits until a majority has all commits."""
+        self._is_port_closed = True
+        try:
+            self._update_route()
+            self._port.wait_until_closed()
+            yield
+        finally:
+            self._is_port_closed = False
+            self._update_route()
+
+    def _update_route(self) -> None:
+        with self._route_lock:
+            self._port.set_route(self._route())
+
+    def _route(self) -> Route:
+        record, role, node = self._link.seen.record, self._role, self._setup.node
+        if record is None or not record.is_serving or self._is_port_closed:
+            return Route()
+        if record.primary == node:
+            return Route(record.epoch) if isinstance(role, Leading) and role.epoch == record.epoch else Route()
+        # In a copy of the cluster's directories, the record names the original's ports at first.
+        is_registered = node in record.nodes and record.nodes[node].server == self._public(self._setup.server)
+        return Route(record.epoch, record.nodes[record.primary].port) if is_registered else Route()
+
+    def _report(self) -> None:
+        while True:
+            self._port.look()
+            port, primary = self._port.report, self._primary
+            report = Report(
+                activity=self._activity,
+                is_listening=port is not None,
+                session_count=port.session_count if port else 0,
+                lag_bytes=dict(primary.lag_bytes) if primary else {},
+                problems=list(self._problems()),
+                bypasses=list(self._inventory.findings.bypasses) if primary else [],
+            )
+            self._link.send(report)
+            time.sleep(_LOOK_S)
+
+    def _problems(self) -> Iterator[str]:
+        """Yield what the record does not show."""
+        record, port, watch = self._link.seen.record, self._port.report, self._watch
+        if record is not None and not (self._programs(record) if record.version else self._inventory.versions):
+            yield why_missing(self._setup.programs, record.version)
+        if self._failures.problem:
+            yield self._failures.problem
+        if self._space.level is Space.FULL:
+            yield "the disk is nearly full, so PostgreSQL is stopped; it starts again when there is room"
+        if watch is not None and (suspicion := watch.suspicion()):
+            yield f"seen from here, the primary {suspicion}"
+        if port is None:
+            yield f"the port does not listen on {self._setup.listen}"
+        elif port.problem:
+            yield port.problem
+
+
+def _wait_for_record(link: NodeLink) -> Record | None:
+    """Return the record, and write an empty one if there is none. Return None if the node stops first."""
+    while (record := link.seen.record) is None and not link.is_stopping:
+        if link.seen.version >= 0:
+            link.put(Record(secret=secrets.token_hex(16)), link.seen.version)
+        link.has_news.wait(_PUT_S)
+        link.has_news.clear()
+    return record
+
+
+def _crash(failure: threading.ExceptHookArgs) -> None:
+    """A thread that has failed would leave the supervisor blind. The node starts a new one."""
+    traceback.print_exception(failure.exc_value)
+    sys.stderr.flush()
+    os._exit(1)
+
+
+def main() -> None:
+    """Serve the node at the other end of standard input."""
+    threading.excepthook = _crash
+    link = NodeLink(socket.socket(fileno=os.dup(0)))
+    log.addHandler(link)
+    log.setLevel(logging.INFO)
+    if (record := _wait_for_record(link)) is not None:
+        Supervisor(link, record.secret).run()
