@@ -34,8 +34,8 @@ def database(request):
             rows[table] = [dict(zip([one[0] for one in cursor.description], row, strict=True)) for row in cursor]
         if request.param == "quorate":
             stored = Stored()
-        stored.learn(db)
-        entries = stored.entries
+            stored.learn(db)
+            entries = stored.entries
         else:
             entries = Catalog(lambda text: execute(text).fetchall()).entries()
         yield SimpleNamespace(name=request.param, connect=connect, connections=connections, entries=entries, rows=rows)
