@@ -17,6 +17,7 @@ import struct
 import subprocess
 import sys
 import tempfile
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
@@ -27,6 +28,8 @@ FULL_SYNC: Final[int | None] = getattr(fcntl, "F_FULLFSYNC", None)
 IS_MACOS: Final = FULL_SYNC is not None
 WALL_CLOCK_IDS: Final = (0,) if IS_MACOS else (0, 5, 8, 11)
 """CLOCK_REALTIME; on Linux also CLOCK_REALTIME_COARSE, CLOCK_REALTIME_ALARM and CLOCK_TAI."""
+LEASE_CLOCK_ID: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+"""A clock that never steps, and also runs while the machine is suspended. On macOS, CLOCK_MONOTONIC does that."""
 _TOOL_ENVIRONMENT: Final = {"PATH": "/bin:/usr/bin:/usr/sbin", "LC_ALL": "C"}
 
 # -- files --------

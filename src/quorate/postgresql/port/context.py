@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
-from quorate.operating_system import raise_file_limit
+from quorate.operating_system import LEASE_CLOCK_ID, raise_file_limit
 from quorate.postgresql.channel import LogLine, PortSetup
 from quorate.postgresql.port.admission import Newcomers
 from quorate.postgresql.port.limits import Capacity, Limits
@@ -17,7 +17,7 @@ from quorate.postgresql.port.link import Link
 from quorate.postgresql.port.messages import Refusal, Startup
 from quorate.postgresql.port.opening import Tls, read_request
 
-now_s: Final[Callable[[], float]] = functools.partial(time.clock_gettime, time.CLOCK_MONOTONIC)
+now_s: Final[Callable[[], float]] = functools.partial(time.clock_gettime, LEASE_CLOCK_ID)
 
 _LOG_INTERVAL_S: Final = 10.0
 _RECENT_S: Final = 30.0
