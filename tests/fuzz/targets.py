@@ -46,6 +46,7 @@ from quorate.node.transfer.importer import open_file
 from quorate.services import Catalog
 from quorate.sql.typed.plain_statements import plain_statements
 from tests.costs import assert_linear, assert_within
+from tests.fuzz import postgresql_port
 from tests.fuzz.rdb_samples import JSON_LINES, RDB_FILE, VALUES
 
 m = etcd.messages
@@ -482,6 +483,7 @@ TARGETS = {
         ],
         [b" ", b"[", b"{", b"(", b'"', b"\\", b"\\ud83d", b"1e999999", b"<!--", b"a_", b"./", b" or "],
     ),
+    "postgresql-port": Target(postgresql_port.opening, postgresql_port.SEEDS, postgresql_port.WORDS),
     "rdb": Target(import_file, [RDB_FILE], RDB_WORDS),
     "restore": Target(restore, [data for data, _ in VALUES.values()], RDB_WORDS),
     "json-lines": Target(
@@ -506,6 +508,7 @@ MODULES = {
     "histories": ("check.formats", "check.history"),
     "sql-text": ("sqlcore.lexer", "sqlcore.statement_ends", "sql.typed.plain_statements", "sql.typed.quotes"),
     "sql-documents": ("sqlvalues",),
+    "postgresql-port": ("postgresql.port.messages", "postgresql.port.opening", "postgresql.port.link"),
     "rdb": ("store.rdb", "transfer.rdb_files", "transfer.pieces"),
     "restore": ("store.rdb", "store.commands.dumps"),
     "json-lines": ("transfer.json_lines", "transfer.pieces", "store.rdb.elements"),

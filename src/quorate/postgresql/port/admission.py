@@ -26,7 +26,8 @@ class Newcomers(Generic[Connection]):
         self._by_host.setdefault(host, {})[connection] = None
         if len(self._hosts) <= count_max:
             return None
-        evicted = next(iter(max(self._by_host.values(), key=len)))
+        largest_group = max(self._by_host.values(), key=len)
+        evicted = next(iter(largest_group))
         self.discard(evicted)
         return evicted
 

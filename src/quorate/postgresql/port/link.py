@@ -8,6 +8,7 @@ cannot end one direction alone.
 import asyncio
 import contextlib
 import enum
+import socket
 import ssl
 from collections.abc import Callable
 from typing import Final, cast
@@ -163,7 +164,9 @@ class Link(asyncio.Protocol):
         if peer := transport.get_extra_info("peername"):
             self.host = peer[0]
             with contextlib.suppress(OSError):  # it has been reset
-                keep_alive(transport.get_extra_info("socket"), idle_s=30, interval_s=10, count=3)
+                connection = transport.get_extra_info("socket")
+                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                keep_alive(connection, idle_s=30, interval_s=10, count=3)
         if self._on_connection is not None:
             self._on_connection(self)
 
