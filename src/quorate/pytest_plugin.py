@@ -7,6 +7,7 @@ only one failure is reported.
 pytest loads this module in every project that it runs, so the simulator and the store are imported only when needed.
 """
 
+import contextlib
 import hashlib
 import os
 import sys
@@ -18,8 +19,10 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
+from quorate.races.finder.options import add_options
+
 if TYPE_CHECKING:
-    from quorate.races.finder import Replays
+    from quorate.races.finder.replays import Replays
     from quorate.sim import World
     from quorate.workers.app import App
     from quorate.workers.skipping import SkippingDatabase, SyncSkippingDatabase
@@ -54,20 +57,16 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         action="store_true",
         help="run one seed in fresh processes and report the first callback that differs",
     )
-    add = parser.getgroup("quorate-races", "finding races").addoption
-    add("--find-races", action="store_true", help="after the suite, race and crash its writing requests")
-    add("--races-budget", metavar="SECONDS", type=float, default=300, help="time for the search (default: 300)")
-    add("--races-switches", metavar="COUNT", type=int, default=1, help="interruptions in a race (default: 1)")
-    add("--races-accept", action="store_true", help="search, and add the new findings to the accepted ones")
-    add("--races-file", metavar="PATH", default="accepted-races.txt", help="accepted findings (default: %(default)s)")
-    add("--races-redis", metavar="URL", action="append", default=[], help="a Redis database that the search may change")
+    add_options(parser.getgroup("quorate-races", "finding races").addoption)
 
 
 @pytest.hookimpl(wrapper=True)
 def pytest_load_initial_conftests(
     early_config: pytest.Config, parser: pytest.Parser, args: list[str]
 ) -> Generator[None, Any, Any]:
-    """Accept the deprecated options, unless a conftest has defined options of the same names."""
+    """Replace SQLite before a conftest uses it. Accept the deprecated options, unless a conftest has such names."""
+    if getattr(early_config.known_args_namespace, "races_postgresql", False):
+        _use_throwaway_postgresql(early_config)
     result = yield
     if any(word.partition("=")[0] in _OLD_OPTIONS for word in args):
         from quorate.kernel.deprecation import old_code
@@ -76,11 +75,23 @@ def pytest_load_initial_conftests(
     return result
 
 
+def _use_throwaway_postgresql(config: pytest.Config) -> None:
+    from quorate.kernel.errors import UsageError
+    from quorate.races.finder.throwaway import throwaway_postgresql
+
+    stack = contextlib.ExitStack()
+    config.add_cleanup(stack.close)
+    try:
+        stack.enter_context(throwaway_postgresql())
+    except UsageError as error:
+        raise pytest.UsageError(str(error)) from None
+
+
 def pytest_configure(config: pytest.Config) -> None:
     """Load the simulator or the race finder if one of its options is given."""
     _add_asyncio_fixture(config)
-    if config.option.find_races or config.option.races_accept:
-        from quorate.races.finder import start_finder
+    if (config.option.find_races or config.option.races_accept) and not config.option.collectonly:
+        from quorate.races.finder.plugin import start_finder
 
         start_finder(config)
     if any(value for name, value in vars(config.option).items() if name.startswith("sim_")):
@@ -301,7 +312,7 @@ def world() -> Iterator["World"]:
 @pytest.fixture
 def quorate_replay(pytestconfig: pytest.Config) -> "Replays":
     """Race or crash one request of another test, as the tests do that `--find-races` prints."""
-    from quorate.races.finder import Replays
+    from quorate.races.finder.replays import Replays
 
     return Replays(pytestconfig)
 

@@ -13,11 +13,13 @@ stage         a simulated node with the fixtures of the test; forks gives each r
 interleaving  one run of requests and their tasks; orders chooses the next one
 bounds        limits the switches of the orders; id_flow says where the order of new ids matters
 row_use       the rows of a statement, from the keys of tables (shapes) and the values that rows can have (row_sets)
-requests      `race` and `crash`; cures explains a race, with statement_texts; card_page shows it
+requests      `race` and `crash`; refusals recognizes a request that has lost and said so
+cures         explains a race, with statement_texts; wording tells it; columns and card_page show it
 outcomes      what a run leaves, opened by decoding; comparison judges it, and templates finds its ids, tokens and times
 real          lets them use a real PostgreSQL and Redis; patching hooks into their drivers
 deliveries    the tasks of other queues, which celery_tasks and django_tasks take from their libraries
 threaded      gives the same points to the plain handlers and steps of a trial
+finder        searches the requests of a whole suite; runner offers that to `manage.py test`
 
 Source: Alvaro and others, "Lineage-driven Fault Injection", 2015 (faults are derived from runs that succeeded).
 
@@ -36,9 +38,14 @@ Each fault is tried alone, at the first six visits of each place. Then pairs fol
 fault reaches, failing steps during a pause, and 20 samples.
 """
 
-from quorate.races.card import Card
-from quorate.races.requests import crash, race
-from quorate.races.search import prove
-from quorate.races.source import Scenario
+from typing import TYPE_CHECKING
+
+from quorate.kernel import maybe_defer_imports
+
+if TYPE_CHECKING or not maybe_defer_imports(__name__):
+    from quorate.races.card import Card
+    from quorate.races.requests import crash, race
+    from quorate.races.search import prove
+    from quorate.races.source import Scenario
 
 __all__ = ["Card", "Scenario", "crash", "prove", "race"]

@@ -17,18 +17,6 @@ from quorate.sim import World
 from quorate.sim.running import running_incarnation
 
 
-def _effect(points: Points, what: str, is_safe: Callable[..., bool] = lambda *_: False) -> Callable[..., Any]:
-    """Return a hook that refuses calls as outside effects."""
-
-    def hook(call: Callable[[], Any], *args: object) -> Any:
-        if is_safe(*args):
-            return call()
-        points.has_outside_effect = True
-        raise points.escape(what)
-
-    return hook
-
-
 def refuse_escapes(points: Points, *, drivers: Collection[str] = ()) -> None:
     """Refuse other databases, other hosts, and sockets that were open before the proof, except for some drivers."""
 
@@ -53,12 +41,11 @@ def refuse_escapes(points: Points, *, drivers: Collection[str] = ()) -> None:
             points.wrap(sys.modules[name], "connect", points.escaping(other))
     for kind in (socket.socket, sys.modules["ssl"].SSLSocket):
         for name in ("send", "sendall", "sendto", "sendmsg"):
-            points.wrap(kind, name, _effect(points, "uses a real connection; replace it with a stand-in in `outside`"))
+            points.wrap(kind, name, points.escaping("uses a real connection; replace it with a stand-in in `outside`"))
 
     def find(call: Callable[[], Any], _world: World, name: object, asker: Any) -> Any:
         found = call()
         if found is None or (found is asker and name not in (asker.ip, asker.name)):
-            points.has_outside_effect = True
             points.escape(f"connects to {name}, which is not simulated; replace that call with a stand-in in `outside`")
         return found
 
@@ -70,7 +57,6 @@ def refuse_native_clients(points: Points) -> None:
 
     def refuse(package: str) -> None:
         if points.watcher is not None and points.watcher.is_watching():
-            points.has_outside_effect = True
             raise points.escape(f"uses the network through {package}; replace that call with a stand-in in `outside`")
 
     watch_native_clients(refuse)
@@ -91,11 +77,11 @@ def refuse_files(points: Points) -> None:
     """Refuse to change or lock files. All runs would share them."""
     what = "changes or locks a file; replace that call with a stand-in in `outside`"
     for name in ("remove", "unlink", "rename", "replace", "mkdir", "rmdir", "link", "symlink", "truncate"):
-        points.wrap(os, name, _effect(points, what))
+        points.wrap(os, name, points.escaping(what))
     for name in ("flock", "lockf"):
-        points.wrap(fcntl, name, _effect(points, what))
+        points.wrap(fcntl, name, points.escaping(what))
     points.wrap(
-        os, "open", _effect(points, what, lambda _, flags=os.O_RDWR, *__: not flags & (os.O_ACCMODE | os.O_CREAT))
+        os, "open", points.escaping(what, lambda _, flags=os.O_RDWR, *__: not flags & (os.O_ACCMODE | os.O_CREAT))
     )
 
 

@@ -149,6 +149,11 @@ def _package_place() -> str:
     return ""
 
 
+def calling_line() -> str:
+    """Return the line that makes the present call, in an installed package or in the application; or ""."""
+    return _package_place() or own_place()
+
+
 def _awaiting_place() -> str:
     """Return the line at which a coroutine waits, for the statement that a library runs for it in another thread."""
     place, process = "", running_incarnation()
@@ -177,8 +182,6 @@ class Points(contextlib.ExitStack):
         super().__init__()
         self.watcher: Watcher | None = None
         self.tables = Tables()
-        # Whether the code has tried to use the network or to change a file.
-        self.has_outside_effect = False
         self._transactions: dict[object, _Transaction] = {}
         self.wrap(dbapi.Cursor, "execute", self._execute)
         for name in ("executemany", "executescript"):

@@ -39,6 +39,7 @@ REAL_S_MAX: Final = 300
 # Three requests have this many serial orders.
 _RECHECK_COUNT_MAX: Final = 6
 
+_FIRST_SERIAL: Final = Plan(is_serial=True)
 _NO_MISMATCH: Final = Mismatch({}, Counter())
 _COUNTED_ONLY: Final = {"mock": "the arguments of the mock", "queue": "the jobs that still wait in the queue"}
 _EXPIRY_READS: Final = ("TTL ", "PTTL ", "EXPIRETIME ", "PEXPIRETIME ")
@@ -203,6 +204,7 @@ class _Proof:
         self._repetitions: dict[tuple[_Absent, Order], Plan] = {}
         self._further_orders: dict[_Absent, Iterator[Order]] = {}
         self._refusals = Refusals()
+        self._spare_run: Trace | None = None
         self._id_flow = IdFlow()
         self._left_out: set[str] = set()
         self._details: set[Details] = set()
@@ -214,9 +216,7 @@ class _Proof:
     def search(self, plan: Plan | None) -> Card:
         card = self._card
         try:
-            self._stage.warm_up(
-                in_grandchild(functools.partial(self._perform, Plan(is_serial=True)), timeout_s=REAL_S_MAX).modules
-            )
+            self._warm_up()
             (self._race if card.kind == "race" else self._crash)(plan)
         except NoVerdict as obstacle:
             card.obstacle = str(obstacle)
@@ -235,6 +235,14 @@ class _Proof:
         card._remarks += [("note", note) for note in sorted(self._notes)]
         return card
 
+    def _warm_up(self) -> Sequence[str]:
+        """Import what the first serial order imports, and return that. If it is nothing, this run is like any other."""
+        trace = self._timed(_FIRST_SERIAL)
+        self._stage.warm_up(trace.modules)
+        if not trace.modules:
+            self._spare_run = trace
+        return trace.modules
+
     def _uncompared_values(self) -> Iterator[str]:
         comparison = self._comparison
         if names := ", ".join(sorted(comparison.left_out)):
@@ -248,6 +256,8 @@ class _Proof:
     def _race(self, plan: Plan | None) -> None:
         orders = RaceSearch(self._scenario.switches)
         for beginning, sleepers in orders if plan is None else [plan[:2]]:
+            if self._is_mirrored(beginning):
+                continue
             trace = self._run(Plan(beginning, sleepers, retries_conflicts=self._scenario.retry_conflicts))
             wrong = self._compare_race(trace) if SERIAL in self._card.tested else _NO_MISMATCH
             schedule = ",".join(f"{actor}x{len(list(steps))}" for actor, steps in groupby(trace.order))
@@ -258,6 +268,10 @@ class _Proof:
                 orders.learn(beginning, trace.moves, self._compared_ids(trace))
         if orders.is_cut:
             self._card._switch_count_max = self._scenario.switches
+
+    def _is_mirrored(self, _beginning: Order) -> bool:
+        """Return whether an order only exchanges the requests of another one. Two calls of a function may differ."""
+        return False
 
     def _compared_ids(self, trace: Trace) -> set[str]:
         if self._scenario.invariant:  # it can see all of them
@@ -305,7 +319,9 @@ class _Proof:
     def _serial_orders(self, absent: _Absent) -> Iterator[Order]:
         """Return an iterator that runs the serial orders which have not run yet."""
         if absent not in self._further_orders:
-            self._further_orders[absent] = serial_orders(lambda *start: self._reference(*start, absent).moves)
+            self._further_orders[absent] = serial_orders(
+                lambda beginning, sleepers: self._reference(beginning, sleepers, absent).moves
+            )
         return self._further_orders[absent]
 
     def _compare_race(self, trace: Trace) -> Mismatch:
@@ -425,6 +441,9 @@ class _Proof:
         return trace
 
     def _timed(self, plan: Plan) -> Trace:
+        if plan == _FIRST_SERIAL and self._spare_run is not None:
+            trace, self._spare_run = self._spare_run, None
+            return trace
         began_s = time.time()
         trace = in_grandchild(functools.partial(self._perform, plan), timeout_s=REAL_S_MAX)
         trace.spans += ((began_s, time.time()),)

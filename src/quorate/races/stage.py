@@ -71,6 +71,8 @@ class Stage:
     def __init__(self, fixtures: Fixtures, access: RealAccess) -> None:
         self._fixtures = fixtures
         self._is_node_used = False
+        self.stored = Stored()
+        self._first_records: list[Record] = []
         self._missing: int | str = 0
         self.shift_ns = 0
         # The connections of the apps that the code has used, and the aliases of Django's TASKS.
@@ -79,6 +81,7 @@ class Stage:
         # The class that runs a task of Django, if the project has such tasks.
         self.task_runner: type | None = None
         self.task_import: object = None
+        gc.disable()  # until `warm_up`; after a fork, a full collection would copy every page of the heap
         logging.disable()
         warnings.simplefilter("ignore")
         sys.stdout = io.StringIO()
@@ -175,8 +178,6 @@ class Stage:
             time.sleep(0.2)  # it releases the database lock
 
         has_node = self._fixtures.needs_node
-        self.stored = Stored()
-        self._first_records: list[Record] = []
         self.world.run_for(seconds(_REST_S))
         if has_node:
             self.call("fixtures", lambda: self._fixtures.write_rows(shared_client(URL)))
@@ -217,6 +218,7 @@ class Stage:
                 importlib.import_module(name)
         self._apps |= {app._connection: app for app in instances(App)}
         gc.freeze()
+        gc.enable()
 
     def app_of(self, workload: Connection | str) -> App | None:
         """Return the app that runs the jobs of one of `workloads`."""

@@ -10,6 +10,7 @@ from quorate.races.outcomes import Outcome, result_of, status_of, text_of
 from quorate.races.refusals import CLIENT_ERROR_MIN
 
 _SYMPTOM_COUNT_MAX: Final = 2
+_TASK_FAILS: Final = "a task fails"
 _NEVER: Final = "that does not happen"
 
 
@@ -18,7 +19,8 @@ def race_sentences(trace: Trace, mismatch: Mismatch) -> str:
     if not mismatch.differences:
         return f"Race: your invariant or an assertion fails with {trace.violation}."
     answer, contrast = _answers(trace, mismatch)
-    symptoms = [*answer, *_effects(trace.outcome, mismatch)][:_SYMPTOM_COUNT_MAX]
+    effects = [effect for effect in _effects(trace.outcome, mismatch) if not (answer and effect == _TASK_FAILS)]
+    symptoms = [*answer, *effects][:_SYMPTOM_COUNT_MAX]
     return f"Race: {', and '.join(symptoms)}. One after the other, {contrast}."
 
 
@@ -27,7 +29,11 @@ def crash_sentences(trace: Trace, mismatch: Mismatch | None) -> str:
     if mismatch is None or not mismatch.differences:
         return f"Failure: your invariant or an assertion fails with {trace.violation}."
     victim = next(event for event in trace.events if event.remark == "crash")
-    moment = "just before it ends" if victim.point.kind == "end" else f"at {victim.point.line}"
+    moment = f"at {victim.point.line}"
+    if victim.point.kind == "end":
+        moment = "just before it ends"
+    elif victim.point.verb == "commit":
+        moment = "just before a commit"
     symptoms = list(_effects(trace.outcome, mismatch))[:_SYMPTOM_COUNT_MAX]
     return f"Crash: if the process of {title_of(victim.actor)} dies {moment}, {', and '.join(symptoms)}."
 
@@ -76,7 +82,7 @@ def _effects(outcome: Outcome, mismatch: Mismatch) -> Iterator[str]:
         elif kind == "mock" and name:
             yield f"{name} gets {abs(excess)} call{plural} {amount}"
         elif subject == "task":
-            yield "a task fails" if excess > 0 else "a task that should fail succeeds"
+            yield _TASK_FAILS if excess > 0 else "a task that should fail succeeds"
         elif name or "." in subject:  # a key, a queue or a stand-in
             yield f"{subject} has {abs(excess)} item{plural} {amount}"
         else:

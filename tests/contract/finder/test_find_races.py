@@ -6,11 +6,13 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+from xml.etree import ElementTree as ET
 
 import psycopg
 import pytest
 
 from tests.contract.races.conftest import url  # noqa: F401
+from tests.searches import search
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -22,7 +24,10 @@ class Project:
         (path / "pytest.ini").write_text("[pytest]\npython_files = *_suite.py\n")
 
     def run(self, *args, status, **variables):
-        command = [sys.executable, "-m", "pytest", "-q", "-p", "quorate.pytest_plugin", *args]
+        return self.python("-m", "pytest", "-q", "-p", "quorate.pytest_plugin", *args, status=status, **variables)
+
+    def python(self, *args, status, **variables):
+        command = [sys.executable, *args]
         variables |= {"ROWS": self.rows, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
         done = subprocess.run(
             command, cwd=self.path, env=os.environ | variables, capture_output=True, text=True, timeout=500
@@ -35,6 +40,10 @@ class Project:
 
     def find(self, tests, *args, **options):
         return self.django("django_suite.py", "-k", tests, "--find-races", "--races-budget=inf", *args, **options)
+
+    def find_in(self, cases, *args, **options):
+        names = [f"booking_suite.py::{case}" for case in cases.split()]
+        return self.django(*names, "--find-races", "--races-budget=inf", *args, **options)
 
     def paste_tests(self, report):
         (self.path / "printed.py").write_text("\n".join(re.findall(r"^def test_.*\n(?: .*\n)+", report, re.MULTILINE)))
@@ -53,21 +62,36 @@ def project(tmp_path, url):  # noqa: F811
 
 
 def test_a_race_and_a_crash_are_found_and_the_suite_keeps_its_results(project):
-    report = project.find("Basic", "--junitxml=suite.xml", status=1)
+    report = project.find(
+        "Basic", "--junitxml=suite.xml", "--races-junitxml=out/races.xml", "--races-html=races.html", status=1
+    )
 
     races, crashes = report.split("new findings of crashes")
     assert "race POST /redeem/<int:shop> -> shop_order" in races
     assert "quorate_replay.race(test, request=3).check()" in races
     assert "crash POST /redeem/<int:shop> -> shop_order" in crashes
-    assert "2 requests: 1 refuted, 1 held up to 1 switch" in report
+    assert "Race: both requests get 200, and shop_order has 1 row too many." in races
+    assert "<-- stale read" in races
+    assert "races: 2 of 2 writing requests covered, 1 new finding\n" in report
+    assert "crashes: 2 of 2 writing requests covered, 1 new finding\n" in report
+    assert re.search(r"find-races: \[ *\d+%\] \d+ s, race POST /redeem/<int:shop>: found something", report)
     assert "FAILED find-races" in report
     assert "1 failed, 1 passed" in report
     assert 'errors="0" failures="0" skipped="0"' in (project.path / "suite.xml").read_text()
+    [suite] = ET.parse(project.path / "out/races.xml").getroot()
+    assert (suite.get("tests"), suite.get("failures")) == ("3", "2")
+    assert [failure.get("message")[:5] for failure in suite.iter("failure")] == ["Race:", "Crash"]
+    page = (project.path / "races.html").read_text()
+    assert "<th>request 1: POST /redeem/&lt;int:shop&gt;</th>" in page
+    assert "<strong>stale read</strong>" in page
 
 
-@pytest.mark.soak
-def test_requests_beyond_the_budget_are_counted(project):
-    assert project.find("Basic", "--races-budget=0", status=0).count("2 requests: 2 beyond the budget") == 2
+@pytest.mark.parametrize("budget", search(["0", "1e-9"], quick_count=1))
+def test_a_search_that_the_budget_prevents_or_cuts_fails(project, budget):
+    report = project.find("Basic", f"--races-budget={budget}", status=1)
+
+    assert "races: 0 of 2 writing requests covered, 0 new findings" in report
+    assert "2 requests not searched for races: the budget has ended" in report
 
 
 def test_without_its_option_the_finder_is_not_imported(project):
@@ -77,9 +101,10 @@ def test_without_its_option_the_finder_is_not_imported(project):
     assert "find-races" not in project.run("plain.py", status=0)
 
 
-@pytest.mark.soak
-def test_a_search_that_the_budget_cuts_does_not_hold(project):
-    assert project.find("Basic", "--races-budget=1e-9", status=0).count("2 requests: 2 beyond the budget") == 2
+def test_a_suite_without_requests_fails(project):
+    (project.path / "plain.py").write_text("def test_nothing():\n    assert True\n")
+
+    assert "no test has sent a writing request" in project.run("plain.py", "--find-races", status=1)
 
 
 @pytest.mark.soak
@@ -99,7 +124,7 @@ def test_an_accepted_finding_survives_an_edit_and_does_not_hide_a_new_one(projec
     views = project.path / "shop/views.py"
     views.write_text("\n\n" + views.read_text())
 
-    assert project.find("webtest", status=0).count("0 new findings, 1 accepted") == 2
+    assert project.find("webtest", status=0).count("; 1 accepted finding") == 2
     project.paste_tests(project.find("webtest", status=1, VERSION="worse"))
     assert "shop_gift: 1 too many" in project.django("printed.py", "-k", "test_race", status=1, VERSION="worse")
 
@@ -114,38 +139,42 @@ def test_the_findings_of_all_clients_and_workers_are_merged(project, driver):
 
     report = project.find("test_more", *args, status=1, DRIVER=driver)
 
-    assert "double clicks: 1 new finding, 0 accepted" in report
-    assert report.count("4 requests: 3 refuted, 1 wrote nothing") == 2, report
-    assert "race POST /api -> shop_order" in report
+    assert "races: 4 of 4 writing requests covered, 1 new finding" in report, report
+    assert "POST /api" in report
+    assert "POST /redeem/<int:shop>" in report
 
 
 @pytest.mark.soak
 def test_what_cannot_be_searched_is_counted_and_has_no_second_effect(project):
     report = project.find("gap", status=1)
 
-    assert report.count("6 requests: 4 skipped for outside effects, 2 without a verdict") == 2, report
+    assert "races: 0 of 5 writing requests covered" in report, report
+    for reason in ("writes to exports", "connects to 127.0.0.1", "an earlier request of the test", "test has failed"):
+        assert reason in report, report
     assert (project.path / "exports").read_text() == "file\nprocess\n"
 
 
-@pytest.mark.soak
-def test_a_suite_on_sqlite_is_told_what_to_change(project):
+def test_a_suite_on_sqlite_fails_and_is_told_the_option(project):
     project.rows = "sqlite://"
 
-    assert "the test uses sqlite; run the suite on PostgreSQL" in project.find("Basic", status=0)
+    report = project.find("Basic", status=1)
+
+    assert "races: 0 of 2 writing requests covered" in report
+    assert "the tests use SQLite; add --races-postgresql" in report
 
 
 @pytest.mark.soak
 def test_sqlalchemy_on_our_tables_is_not_run_again(project):
     project.rows = f"postgresql+quorate:///app?directory={project.path}/data"
 
-    assert "write a test with `race`" in project.run("alchemy_suite.py::test_flask", "--find-races", status=0)
+    assert "write a test with `race`" in project.run("alchemy_suite.py::test_flask", "--find-races", status=1)
 
 
 @pytest.mark.soak
 def test_the_end_of_the_second_process_fails_the_session(project):
     report = project.find("test_exit", status=3)
 
-    assert "1 request: 1 without a verdict" in report
+    assert "1 request not searched for races: the process of the search has ended early" in report
     assert "no second time" in report
 
 
@@ -158,22 +187,27 @@ def test_sqlalchemy_is_searched_in_a_copy_of_its_database(project, client, drive
     project.paste_tests(report)
 
     assert f"race POST /bank/{route} -> account" in report
-    assert "1 request: 1 held\n" in report
+    assert "crashes: 1 of 1 writing request covered, 0 new findings" in report
     assert "balance=5 instead of balance=10" in project.run("printed.py", status=1, DRIVER=driver)
     assert project.query("SELECT balance FROM account") == [(5,)]
 
 
 @pytest.mark.soak
-def test_a_race_that_shows_only_in_a_cookie_is_found_with_each_client(project):
-    report = project.run("client_suite.py", "-k", "cookie", "--find-races", status=1, DRIVER="psycopg")
+@pytest.mark.parametrize("client", ["flask", "webtest", "session"])
+def test_a_race_that_shows_only_in_a_cookie_is_listed_with_each_client(project, client):
+    report = project.run(
+        "client_suite.py", "-k", f"cookie and {client}", "--find-races", "-vv", status=0, DRIVER="psycopg"
+    )
 
-    assert "3 requests: 3 refuted" in report, report
+    assert "1 harmless difference" in report, report
+    assert "cookies." in report
 
 
 def test_a_call_of_grpc_is_counted_and_not_repeated(project):
-    report = project.run("client_suite.py::test_grpc", "--find-races", status=0, DRIVER="psycopg")
+    report = project.run("client_suite.py::test_grpc", "--find-races", status=1, DRIVER="psycopg")
 
-    assert report.count("2 requests: 2 skipped for outside effects") == 2, report
+    assert "1 request not searched for races: the request uses the network through grpc" in report, report
+    assert "1 request not searched for races: an earlier request of the test" in report
     assert (project.path / "charges").read_text() == "charge\n"
 
 
@@ -181,4 +215,4 @@ def test_a_call_of_grpc_is_counted_and_not_repeated(project):
 def test_crashes_after_the_commit_of_a_middleware_are_one_finding(project):
     report = project.find("two_routes", status=1, VERSION="generous")
 
-    assert "crashes: 1 new finding, 0 accepted" in report, report
+    assert "crashes: 2 of 2 writing requests covered, 1 new finding" in report, report

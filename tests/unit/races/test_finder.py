@@ -1,36 +1,190 @@
-"""The order of the requests of `--find-races`, its findings, and its file."""
+"""What `--find-races` predicts from statements, which targets it chooses, its findings, and its file."""
 
 import pytest
 
-from quorate.races.finder.findings import Sighting, add_accepted, merged, read_accepted
-from quorate.races.finder.plans import Ending, SearchResult, Target
-from quorate.races.finder.session import batches_of
-from quorate.races.finder.survey import Failure
-from quorate.races.finder.watch import Position, SeenRequest
+from quorate.kernel.errors import UsageError
+from quorate.races.finder.actions import TASK, Position
+from quorate.races.finder.agenda import Agenda, add_limits
+from quorate.races.finder.coverage import coverage_of
+from quorate.races.finder.findings import Sighting, add_accepted, merged, read_accepted, sightings_of
+from quorate.races.finder.plans import Ending, SearchResult
+from quorate.races.finder.prediction import Recording, Target, predict
+from quorate.races.finder.steps import shape_of
+from quorate.races.finder.survey import Failure, SurveyCard
+
+HEADER = "# Findings that pytest --find-races accepts, format"
+READ = 'SELECT "seat"."id", "seat"."taken" FROM "seat" WHERE "seat"."id" = %s'
+TAKE = 'UPDATE "seat" SET "taken" = true WHERE "seat"."id" = %s'
+LOG = 'INSERT INTO "log" ("seat_id") VALUES (%s) RETURNING "log"."id"'
+COUNT = 'SELECT count(*) FROM "log" WHERE "log"."seat_id" = %s'
 
 
-def sighting(route, *cause):
-    result = SearchResult(Target(Position("test", 1), f"POST {route}"), "race", Ending.REFUTED)
-    return Sighting(result, "orders", Failure(None, cause))
+def step(sql, *parameters, **fields):
+    """Each statement stands for a line of its own."""
+    made = shape_of(sql, has_parameters=True).step(sql, parameters)
+    vars(made).update(fields)
+    return made
 
 
-def test_new_routes_come_first_and_a_flush_ends_a_batch():
-    requests = [
-        SeenRequest(Position("a", 1), "POST", "/login", {"users"}),
-        SeenRequest(Position("b", 1), "POST", "/login", {"users"}),
-        SeenRequest(Position("c", 1), "POST", "/search"),
-        SeenRequest(Position("d", 1), "POST", "/pay", {"orders"}, is_flushed=True),
-        SeenRequest(Position("e", 1), "POST", "/buy", {"orders"}),
+def recorded(*actions, test="test", **fields):
+    """An action is its name, followed by its steps."""
+    recordings = [
+        Recording(Position(number), *name.split(), list(steps), **fields)
+        for number, (name, *steps) in enumerate(actions, 1)
     ]
+    return predict(test, recordings)
 
-    assert ["".join(one.position.test for one in batch) for batch in batches_of(requests)] == ["aed", "bc"]
+
+def take(seat, name="POST /take"):
+    return name, step(READ, seat), step(TAKE, seat)
 
 
-def test_a_write_that_all_routes_make_does_not_delay_the_others():
-    requests = [SeenRequest(Position(name, 1), "GET", f"/{name}", {"visits"}) for name in "abc"]
-    requests.append(SeenRequest(Position("d", 1), "POST", "/buy", {"visits", "orders"}))
+def titles(test, kind="race"):
+    return [target.title for target in test.targets if target.kind == kind]
 
-    assert [one.position.test for one in batches_of(requests)[0]] == list("adbc")
+
+def searched(*tests, failing=()):
+    """Return the results of a search in which every target holds, except in some tests."""
+    agenda = Agenda(tests, [target for test in tests for target in test.targets])
+    results = []
+    while pending := agenda.peek():
+        has_verdict = pending[1].test not in failing
+        agenda.learn(pending[0], has_verdict=has_verdict)
+        results.append(SearchResult(*pending, Ending.HELD if has_verdict else Ending.UNKNOWN, "an upload"))
+    return results
+
+
+def order(results):
+    return "".join(result.target.test for result in results)
+
+
+@pytest.mark.parametrize(
+    ("write", "read", "may_change"),
+    [
+        (step(TAKE, 1), step(READ, 1), True),
+        (step(TAKE, 1), step(READ, 2), False),
+        (step(TAKE, 1), step(READ, "1"), True),
+        (step(TAKE, 1), step(f"{READ} OR taken", 2), True),
+        (step(TAKE, 1), step("SELECT * FROM seat s WHERE s.id IN (%s, %s)", 3, 1), True),
+        (step(TAKE, 1), step("SELECT count(*) FROM seat WHERE price > 3"), False),
+        (step(TAKE, 1), step("SELECT 1 FROM hall WHERE id = 2 AND EXISTS (SELECT * FROM seat)"), True),
+        (step(TAKE, 1), step("SELECT taken FROM seat TABLESAMPLE SYSTEM (5)"), True),
+        (step("UPDATE seat SET state = 'b' WHERE state = 'a'"), step("SELECT 1 FROM seat WHERE state = 'b'"), True),
+        (step("UPDATE seat SET taken = true WHERE id = $1::integer", 1), step(READ, 2), False),
+        (step(LOG, 1), step(COUNT, 1), True),
+        (step(LOG, 1), step(COUNT, 2), False),
+        (step(LOG, 1), step("SELECT * FROM log WHERE id = %s", 1), False),
+        (step("INSERT INTO log (id) VALUES (%s)", 1.0), step("SELECT * FROM log WHERE id = %s", 1), True),
+    ],
+)
+def test_a_write_meets_a_read_unless_their_texts_exclude_it(write, read, may_change):
+    assert any(map(write.write.may_change, read.reads)) == may_change
+
+
+def test_named_parameters_have_their_values():
+    made = shape_of("SELECT 1 FROM t WHERE a LIKE '%%' AND b = %(x)s", has_parameters=True).step("", {"x": 7})
+
+    assert made.reads[0].equal == {"b": {"7"}}
+
+
+def test_a_request_that_reads_only_other_rows_or_its_new_ones_needs_no_search():
+    test = recorded(
+        ("POST /log", step(READ, 1), step(LOG, 1, new_id="8"), step("SELECT * FROM log WHERE id = %s", 8)),
+        ("POST /refused", step(READ, 1)),
+        ("GET /show", step(COUNT, 1)),
+    )
+
+    assert test.targets == []
+    assert [request.name for request in test.requests] == ["POST /log", "POST /refused"]
+
+
+def test_a_request_whose_work_is_not_seen_needs_a_search():
+    assert titles(recorded(("POST /raw",), ("POST /log", step(LOG, 1, is_opaque=True)))) == ["POST /raw", "POST /log"]
+
+
+def test_routes_with_the_same_lines_need_one_search_unless_one_has_a_lock():
+    lock = step("SELECT 1 FROM hall FOR UPDATE", transaction=1)
+    locked = ("POST /safe", lock, step(READ, 1, transaction=1), step(TAKE, 1, transaction=1))
+
+    results = searched(
+        recorded(take(1), test="a"), recorded(take(2, "PUT /seat"), test="b"), recorded(locked, test="c")
+    )
+
+    assert order(results) == "ac"
+
+
+def test_only_requests_on_the_same_rows_are_paired_and_the_earlier_one_is_undone():
+    test = recorded(("POST /free", step(TAKE, 1)), ("POST /other", step(TAKE, 2)), take(1))
+
+    [pair] = [target for target in test.targets if target.earlier]
+    assert (pair.title, pair.earlier.number, pair.rewound) == ("POST /free + POST /take", 1, ["seat"])
+
+
+def test_a_request_is_not_undone_if_the_later_one_uses_its_new_row():
+    create = ("POST /new", step("SELECT count(taken) FROM seat"), step("INSERT INTO seat (id) VALUES (%s)", 5))
+
+    [pair] = [target for target in recorded(create, take(5)).targets if target.earlier]
+    assert pair.rewound == []
+
+
+def test_a_refused_request_and_a_task_without_a_worker_are_paired():
+    test = recorded(take(1), ("POST /cancel", step(READ, 1)), (f"{TASK} expire",))
+
+    assert titles(test) == ["POST /take", "POST /cancel + POST /take", "POST /take + task expire"]
+    assert len(test.requests) == 2
+
+
+def test_the_last_request_that_a_limit_lets_through_is_searched():
+    def claim(count):
+        return ("POST /claim", step(COUNT, 1, numbers=(1, count)), *([step(LOG, 1)] if count < 3 else []))
+
+    tests = [recorded(claim(count), test=str(count)) for count in range(4)]
+    add_limits(tests)
+    in_one_test = searched(recorded(*map(claim, range(4))))
+
+    assert order(searched(*tests)) == "2"
+    assert [result.target.position.number for result in in_one_test if not result.target.earlier] == [3]
+
+
+def test_only_several_commits_need_a_search_for_crashes():
+    assert titles(recorded(("POST /two", step(TAKE, 1), step(LOG, 1))), "crash") == ["POST /two"]
+    assert titles(recorded(("POST /one", step(TAKE, 1, transaction=1), step(LOG, 1, transaction=1))), "crash") == []
+
+
+def test_frequent_code_comes_first_then_flushed_tests_and_then_crashes():
+    rare = recorded(("POST /rare", step(TAKE, 1), step(LOG, 1)), test="a")
+    flushed = recorded(("POST /claim", step(COUNT, 1), step(LOG, 1)), test="b", is_flushed=True)
+    frequent = recorded(*map(take, range(5)), test="c")
+
+    results = searched(rare, flushed, frequent)
+
+    assert order(results) == "caba"
+    assert results[-1].target.kind == "crash"
+
+
+def test_a_target_without_a_verdict_is_replaced_a_few_times_and_covers_nothing():
+    tests = [recorded(take(1), test=name) for name in "abcde"]
+
+    replaced = searched(*tests, failing="a")
+    given_up = searched(*tests, failing="abc")
+
+    assert (order(replaced), order(given_up)) == ("ab", "abc")
+    assert coverage_of("race", tests, (), replaced, "").covered_count == 5
+    assert list(coverage_of("race", tests, (), given_up, "").gaps) == ["an upload"]
+
+
+def test_refused_requests_alone_are_not_a_result():
+    tests = [recorded(take(1), test="a"), recorded(("POST /refused", step(READ, 1)), test="b")]
+
+    coverage = coverage_of("race", tests, (), [], "no time")
+
+    assert (coverage.covered_count, coverage.is_meaningful) == (1, False)
+    assert coverage.gaps == {"no time": ["POST /take in a"]}
+
+
+def sighting(route, *cause, **fields):
+    result = SearchResult(0, Target("race", "test", Position(1), f"POST {route}", **fields), Ending.FOUND)
+    return Sighting(result, "orders", Failure(None, cause))
 
 
 def test_findings_merge_by_their_cause_if_it_is_known():
@@ -41,19 +195,42 @@ def test_findings_merge_by_their_cause_if_it_is_known():
     assert found[2].first_new({"race POST /c -> orders"}) is None
 
 
-def test_accepting_keeps_old_entries_and_comments(tmp_path):
-    old = "# Findings that pytest --find-races accepts, format 1\nrace POST /a -> orders\n# harmless"
-    (path := tmp_path / "accepted").write_text(old)
+def test_a_pair_does_not_revive_the_accepted_double_click_of_its_read():
+    pair = sighting("/b", "x", "z", earlier=Position(1), earlier_name="POST /a")
+
+    [finding] = merged([pair, sighting("/a", "x", "y")])
+
+    assert pair.entry == "race POST /a + POST /b -> orders"
+    assert finding.first_new({"race POST /a -> orders"}) is None
+
+
+def test_a_finding_is_accepted_through_another_route_only_if_that_has_its_write():
+    def target(route, write):
+        return Target("race", "test", Position(1), f"POST {route}", {"middleware", route}, writes={write})
+
+    card = SurveyCard("", "race", {}, failures={"orders": Failure(None, ("read", "write"))})
+    result = SearchResult(0, target("/a", "write"), Ending.FOUND, card=card)
+
+    [found] = sightings_of([result], [target("/b", "write"), target("/c", "another write")])
+
+    assert found.is_accepted({"race POST /b -> orders"})
+    assert not found.is_accepted({"race POST /c -> orders", "race POST /b -> gifts", "crash POST /b -> orders"})
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
+def test_accepting_keeps_old_entries_and_comments(tmp_path, encoding):
+    old = f"{HEADER} 1\nrace POST /a -> orders\n# harmless"
+    (path := tmp_path / "accepted").write_text(old, encoding)
 
     add_accepted(path, ["crash POST /b -> mail"])
 
-    assert path.read_text().startswith(old)
+    assert path.read_text(encoding).startswith(old)
     assert read_accepted(path) == {"race POST /a -> orders", "crash POST /b -> mail"}
 
 
 @pytest.mark.parametrize("ending", ["2", "1\nPOST /a"])
 def test_another_format_or_a_broken_line_is_refused(tmp_path, ending):
-    (path := tmp_path / "accepted").write_text(f"# Findings that pytest --find-races accepts, format {ending}")
+    (path := tmp_path / "accepted").write_text(f"{HEADER} {ending}")
 
-    with pytest.raises(pytest.UsageError, match="got"):
+    with pytest.raises(UsageError, match="got"):
         read_accepted(path)

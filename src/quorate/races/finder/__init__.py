@@ -1,18 +1,24 @@
-"""`pytest --find-races`: races each writing request of a suite against itself, and crashes it at each statement.
+"""`--find-races`: records the requests of a suite, predicts where they can race or be cut by a crash, and tries that.
 
-In the process of the suite:
+Both processes number what a test does in the same way:
 
-watch      notes the requests of each test; clients hooks into the test clients
-session    chooses their order, and ends the session with the report
-findings   merges the results, and keeps the accepted findings; report prints them
-replays    the fixture that the printed tests use
+actions     the requests, views and tasks of a test; clients, views and tasks hook into their libraries
+throwaway   a PostgreSQL for a suite that is written for SQLite
 
-In a second process of pytest, which `plans` starts:
+In the processes of the suite:
 
-rerun      runs a test up to one of its requests, and searches from there
-databases  gives that process its own databases, and commits the fixtures
-survey     is `race` or `crash`, but goes on after the first failure
+recorder    notes the statements of each action; steps says which rows each one reads and writes
+prediction  finds the candidates of a test, and the targets whose search would settle them
+session     has the targets searched after the last test, through plans; agenda chooses them
+findings    merges the results, and keeps the accepted findings; coverage counts the requests
+report      prints both; report_files writes them as HTML and JUnit XML
+
+In a second process:
+
+searcher    runs a test up to a target, and searches from there
+databases   gives that process its own databases, commits the fixtures, and undoes an earlier request
+survey      is `race` or `crash`, but goes on after the first failure
+
+Only plugin, rerun and replays use pytest. `quorate.races.runner` does their work for `manage.py test`. Every start of
+pytest loads options, so this file imports nothing.
 """
-
-from quorate.races.finder.replays import Replays
-from quorate.races.finder.session import start_finder

@@ -1,40 +1,21 @@
-"""Hooks into the test clients of Django, REST framework, WebTest, Flask and Starlette.
+"""Hooks into the test clients of Django, REST framework, WebTest, Flask, Starlette and httpx.
 
 Each hook is below the encoding of the body and the following of redirects, so it sees exactly one request.
 """
 
+import asyncio
+import contextlib
 import copy
 import functools
 import importlib
 import io
 import re
-from collections.abc import Callable
-from contextlib import AbstractContextManager
-from typing import Any, NamedTuple, Protocol
+from collections.abc import AsyncIterator, Callable
+from typing import Any
 
-from quorate.races.forks import NoVerdict
+from quorate.races.finder.actions import Action, Listener, Send
 from quorate.races.patching import when_imported
-
-Send = Callable[[], object]
-
-
-class ClientRequest(NamedTuple):
-    """A request that a test is about to send."""
-
-    method: str
-    path: str
-    # Returns a function that sends it once, and shares no body, cookies or user with another such function.
-    duplicate: Callable[[], Send]
-
-
-class Listener(Protocol):
-    """Hears of the requests of a test."""
-
-    def around(self, request: ClientRequest) -> AbstractContextManager[None]:
-        """Surround a request."""
-
-    def on_route(self, pattern: str) -> None:
-        """Handle that the framework has found the view of the request."""
+from quorate.races.points import has_django
 
 
 def wrap(owner: object, name: str, hook: Callable[..., Any]) -> None:
@@ -56,36 +37,60 @@ def watch_clients(listener: Listener) -> None:
         "werkzeug.test": _watch_werkzeug,
         "flask": _watch_flask_routes,
         "starlette.testclient": _watch_starlette,
+        "starlette.requests": _watch_starlette_routes,
+        "httpx": _watch_httpx,
     }
     for name, install in installers.items():
         when_imported(name, functools.partial(install, listener))
 
 
-def _refuse_async() -> Send:
-    raise NoVerdict("the requests of an asynchronous test client cannot be raced; use the synchronous one")
+@contextlib.asynccontextmanager
+async def _around_async(listener: Listener, action: Action) -> AsyncIterator[None]:
+    """Django keeps the connection of an asynchronous test in another thread, and a search must commit it there."""
+    with contextlib.ExitStack() as stack:
+        if has_django():
+            await importlib.import_module("asgiref.sync").sync_to_async(stack.enter_context)(listener.around(action))
+        else:
+            stack.enter_context(listener.around(action))
+        yield
+
+
+def run_async(function: Callable[..., Any], *args: object, **options: object) -> object:
+    """Run a request on an event loop of its own. The plain code of Django then stays in the calling thread."""
+    if has_django():
+        return importlib.import_module("asgiref.sync").async_to_sync(function)(*args, **options)
+    return asyncio.run(function(*args, **options))
+
+
+def _twin_of(client: Any, *, is_async: bool) -> Any:
+    if client.handler._middleware_chain is None:  # otherwise each run would load it
+        client.handler.load_middleware(is_async=is_async)
+    twin = copy.copy(client)
+    twin.cookies = copy.deepcopy(client.cookies)
+    twin.defaults = dict(client.defaults)
+    twin.handler = copy.copy(client.handler)
+    # REST framework's `force_authenticate` gives one instance of the user to all requests.
+    for name in vars(twin.handler).keys() & {"_force_user", "_force_token"}:
+        setattr(twin.handler, name, copy.deepcopy(getattr(twin.handler, name)))
+    return twin
 
 
 def _watch_django(listener: Listener, module: Any) -> None:
     def request(real: Any, client: Any, **environ: Any) -> Any:
         def duplicate() -> Send:
-            if client.handler._middleware_chain is None:  # otherwise each run would load it
-                client.handler.load_middleware()
-            twin = copy.copy(client)
-            twin.handler = copy.copy(client.handler)
-            # REST framework's `force_authenticate` gives one instance of the user to all requests.
-            for name in vars(twin.handler).keys() & {"_force_user", "_force_token"}:
-                setattr(twin.handler, name, copy.deepcopy(getattr(twin.handler, name)))
             own = dict(environ)
             if "wsgi.input" in own:
                 own["wsgi.input"] = copy.deepcopy(own["wsgi.input"])
-            return functools.partial(real, twin, **own)
+            return functools.partial(real, _twin_of(client, is_async=False), **own)
 
-        found = ClientRequest(environ.get("REQUEST_METHOD", "GET"), environ.get("PATH_INFO", "/"), duplicate)
-        with listener.around(found):
+        with listener.around(Action(environ.get("REQUEST_METHOD", "GET"), environ.get("PATH_INFO", "/"), duplicate)):
             return real(client, **environ)
 
     async def request_async(real: Any, client: Any, **scope: Any) -> Any:
-        with listener.around(ClientRequest(scope.get("method", "GET"), scope.get("path", "/"), _refuse_async)):
+        def duplicate() -> Send:
+            return functools.partial(run_async, real, _twin_of(client, is_async=True), **copy.deepcopy(scope))
+
+        async with _around_async(listener, Action(scope.get("method", "GET"), scope.get("path", "/"), duplicate)):
             return await real(client, **scope)
 
     def resolve(real: Any, *args: object) -> Any:
@@ -108,7 +113,7 @@ def _watch_webtest(listener: Listener, module: Any) -> None:
                 twin.cookiejar.set_cookie(cookie)
             return functools.partial(real, twin, req.copy(), expect_errors=True)
 
-        with listener.around(ClientRequest(req.method, req.path, duplicate)):
+        with listener.around(Action(req.method, req.path, duplicate)):
             return real(client, req, *args, **options)
 
     wrap(module.TestApp, "do_request", do_request)
@@ -128,7 +133,7 @@ def _watch_werkzeug(listener: Listener, module: Any) -> None:
             parts, status, headers = real(app, own, buffered=True)
             return module.TestResponse(parts, status, headers, module.Request(own))
 
-        with listener.around(ClientRequest(environ["REQUEST_METHOD"], environ.get("PATH_INFO", "/"), duplicate)):
+        with listener.around(Action(environ["REQUEST_METHOD"], environ.get("PATH_INFO", "/"), duplicate)):
             return real(app, environ, *args, **options)
 
     wrap(module, "run_wsgi_app", run)
@@ -156,16 +161,45 @@ def _watch_starlette(listener: Listener, module: Any) -> None:
             response.read()
             return response
 
-        with listener.around(ClientRequest(request.method, request.url.path, duplicate)):
+        with listener.around(Action(request.method, request.url.path, duplicate)):
             return real(transport, request)
 
+    wrap(module._TestClientTransport, "handle_request", handle)
+
+
+def _watch_starlette_routes(listener: Listener, module: Any) -> None:
     def connect(real: Any, connection: Any, *args: object, **options: object) -> None:
         real(connection, *args, **options)
         if pattern := getattr(connection.scope.get("route"), "path", ""):
             listener.on_route(_with_prefix(pattern, connection.scope["path"]))
 
-    wrap(module._TestClientTransport, "handle_request", handle)
-    wrap(importlib.import_module("starlette.requests").HTTPConnection, "__init__", connect)
+    wrap(module.HTTPConnection, "__init__", connect)
+
+
+def _watch_httpx(listener: Listener, httpx: Any) -> None:
+    def handle(real: Any, transport: Any, request: Any) -> Any:
+        def send() -> object:
+            response = real(transport, request)
+            response.read()
+            return response
+
+        request.read()
+        with listener.around(Action(request.method, request.url.path, lambda: send, "call")):
+            return real(transport, request)
+
+    async def handle_async(real: Any, transport: Any, request: Any) -> Any:
+        async def send() -> object:
+            response = await real(transport, request)
+            await response.aread()
+            return response
+
+        await request.aread()
+        action = Action(request.method, request.url.path, lambda: functools.partial(run_async, send), "call")
+        async with _around_async(listener, action):
+            return await real(transport, request)
+
+    wrap(httpx.WSGITransport, "handle_request", handle)
+    wrap(httpx.ASGITransport, "handle_async_request", handle_async)
 
 
 def _with_prefix(pattern: str, path: str) -> str:

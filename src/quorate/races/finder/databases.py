@@ -2,14 +2,17 @@
 
 import contextlib
 import functools
+import importlib.util
 import os
 import sys
 import zlib
-from collections.abc import Iterator
-from typing import Any, Final
+from collections.abc import Callable, Collection, Iterator
+from typing import Any, Final, TypeAlias
 
 from quorate.base.sqlcore import quoted
+from quorate.kernel.errors import UsageError
 from quorate.races.finder.clients import wrap
+from quorate.races.finder.throwaway import ENGINE_PREFIX, wrap_create_engine
 from quorate.races.fixtures import instances
 from quorate.races.forks import NoVerdict
 from quorate.races.patching import when_imported
@@ -17,10 +20,23 @@ from quorate.races.points import has_django
 from quorate.races.real.footprints import Footprint
 from quorate.races.real.keeper import Keeper
 from quorate.races.real.kept_rows import Control, KeptRows
+from quorate.races.source import describe
 
 # PostgreSQL cuts a name after 63 bytes, which could cut off the suffix.
 _STEM_BYTES_MAX: Final = 30
 _DRIVERS: Final = ("psycopg", "psycopg2")
+# psycopg does not know these arguments of asyncpg and its dialect. Except for the first, they only tune the client.
+_OF_ASYNCPG: Final = (
+    "server_settings",
+    "ssl",
+    "timeout",
+    "command_timeout",
+    "statement_cache_size",
+    "prepared_statement_cache_size",
+    "prepared_statement_name_func",
+)
+
+_Connector: TypeAlias = Callable[[], Control]
 
 
 def close_idle_connections() -> None:
@@ -31,12 +47,30 @@ def close_idle_connections() -> None:
                 engine.pool.dispose()
 
 
+def why_not_postgresql(vendor: str) -> str:
+    """Return why the search cannot use a kind of database, or ""."""
+    if vendor == "sqlite":
+        return "the tests use SQLite; add --races-postgresql, which runs them on a throw-away PostgreSQL"
+    if vendor != "postgresql":
+        return f"the tests use {vendor}; run them on PostgreSQL"
+    return ""
+
+
+@functools.cache
+def _has_psycopg() -> bool:
+    return importlib.util.find_spec("psycopg") is not None
+
+
 def why_not_copied(dialect: Any, name: str | None) -> str:
     """Return why the search cannot have a copy of the database of an engine, or ""."""
     if dialect.driver.startswith("quorate"):
         return "the search cannot give SQLAlchemy a separate database in Quorate; write a test with `race`"
-    if dialect.driver not in _DRIVERS or dialect.is_async:
-        return f"the search needs a synchronous engine with psycopg or psycopg2, got {dialect.name}+{dialect.driver}"
+    if dialect.name != "postgresql":
+        return why_not_postgresql(dialect.name)
+    if dialect.driver == "asyncpg" and not _has_psycopg():
+        return "the search runs an engine of asyncpg on psycopg; install psycopg"
+    if dialect.driver not in (*_DRIVERS, "asyncpg"):
+        return f"the search needs an engine with psycopg, psycopg2 or asyncpg, got {dialect.driver}"
     if "test" not in (name or "").lower():
         return f"the search copies only a database with 'test' in its name, got {name!r}"
     return ""
@@ -58,6 +92,22 @@ def _control(driver: str, parameters: dict[str, Any], name: str) -> Control:
     return Control(driver, make_dsn(**kept, dbname=name))
 
 
+def replace_asyncpg() -> None:
+    """Give the later engines of asyncpg the driver psycopg, whose statements and waits a proof can follow."""
+
+    def change(url: Any, options: dict[str, Any]) -> Any:
+        if url.drivername != "postgresql+asyncpg" or not _has_psycopg():
+            return url
+        given = dict(options.get("connect_args", {}))
+        options["connect_args"] = {name: value for name, value in given.items() if name not in _OF_ASYNCPG}
+        if settings := given.get("server_settings"):
+            words = [f"-c{name}={value}".replace(" ", "\\ ") for name, value in settings.items()]
+            options["connect_args"]["options"] = " ".join(words)
+        return url.difference_update_query(_OF_ASYNCPG).set(drivername="postgresql+psycopg_async")
+
+    wrap_create_engine(change)
+
+
 class SeparateDatabases(contextlib.ExitStack):
     """See the module. Django removes its databases by itself; closing this removes those of SQLAlchemy."""
 
@@ -66,6 +116,13 @@ class SeparateDatabases(contextlib.ExitStack):
         # The databases in PostgreSQL that only this process uses.
         self.names: list[str] = []
         self._pid = os.getpid()
+        # The keepers that remove the committed fixtures of the present test, and their databases in Django.
+        self._fixtures = contextlib.ExitStack()
+        self._kept_aliases: set[str] = set()
+        self._remembered: list[KeptRows] = []
+        self._controls = contextlib.ExitStack()
+        self._engine_connectors: dict[str, _Connector] = {}
+        self.callback(self.put_back)
         when_imported(
             "django.db.backends.base.creation",
             lambda module: wrap(module.BaseDatabaseCreation, "create_test_db", self._create_for_django),
@@ -91,6 +148,9 @@ class SeparateDatabases(contextlib.ExitStack):
         name = parameters.get("dbname", "")
         if why_not_copied(dialect, name) or name in self.names:
             return
+        if name.startswith(ENGINE_PREFIX):  # this process has created it, perhaps for only one test
+            self._engine_connectors[ENGINE_PREFIX] = functools.partial(_control, dialect.driver, dict(parameters), name)
+            return
         copy = _separate_name(name)
         if copy not in self.names:
             if os.getpid() != self._pid:
@@ -101,39 +161,76 @@ class SeparateDatabases(contextlib.ExitStack):
             control.query(f"CREATE DATABASE {quoted(copy)} TEMPLATE {quoted(name)}")
             self.callback(control.query, drop)
             self.names.append(copy)
+            self._engine_connectors[copy] = functools.partial(_control, dialect.driver, dict(parameters), copy)
         parameters["dbname"] = copy
 
-    @contextlib.contextmanager
-    def committed_fixtures(self) -> Iterator[None]:
-        """Commit what Django has written to PostgreSQL, and remove it afterwards. A proof copies our own tables."""
-        wrappers = sys.modules["django.db"].connections.all() if has_django() else ()
-        with contextlib.ExitStack() as stack:
-            for wrapper in wrappers:
-                if hasattr(wrapper, "_join") or wrapper.vendor != "postgresql" or wrapper.connection is None:
-                    continue
-                if (name := wrapper.settings_dict["NAME"]) not in self.names:
-                    raise NoVerdict(
-                        f"the tests use the existing database {name!r}, but the search needs one of its own; "
-                        "let django_db_setup create the test database"
-                    )
-                if wrapper.in_atomic_block:
-                    stack.enter_context(_committed(wrapper))
-            yield
+    def commit_fixtures(self) -> None:
+        """Commit what Django has written to PostgreSQL, until `put_back`. A proof copies our own tables."""
+        for wrapper in self._django_wrappers():
+            if not wrapper.in_atomic_block:
+                continue
+            if wrapper.alias not in self._kept_aliases:
+                # A flush would also delete the rows of migrations and of the session's fixtures.
+                connect = _connector_of(wrapper)
+                keeper = Keeper(functools.partial(_kept_rows, connect))
+                self._fixtures.enter_context(contextlib.closing(keeper))
+                keeper.begin_write(Footprint(is_opaque=True))
+                self._kept_aliases.add(wrapper.alias)
+            _commit(wrapper)
+
+    def _django_wrappers(self) -> Iterator[Any]:
+        for wrapper in sys.modules["django.db"].connections.all() if has_django() else ():
+            if hasattr(wrapper, "_join") or wrapper.vendor != "postgresql" or wrapper.connection is None:
+                continue
+            if (name := wrapper.settings_dict["NAME"]) not in self.names:
+                raise NoVerdict(
+                    f"the tests use the existing database {name!r}, but the search needs one of its own; "
+                    "let django_db_setup create the test database"
+                )
+            yield wrapper
+
+    def remember(self, tables: Collection[str]) -> None:
+        """Note the present content of some tables in PostgreSQL, for `rewind`."""
+        if not tables:
+            return
+        self.commit_fixtures()
+        connectors = {wrapper.settings_dict["NAME"]: _connector_of(wrapper) for wrapper in self._django_wrappers()}
+        for connect in [*connectors.values(), *self._engine_connectors.values()]:
+            rows = KeptRows(*(self._controls.enter_context(contextlib.closing(connect())) for _ in range(2)))
+            rows.begin_write(Footprint(names={"delete"}, targets=set(tables)))
+            self._remembered.append(rows)
+
+    def rewind(self) -> None:
+        """Give the remembered tables their content back, unless the test has since added rows that need the new one."""
+        with self._controls:
+            while self._remembered:
+                with contextlib.suppress(UsageError):
+                    self._remembered.pop().undo_all()
+
+    def put_back(self) -> None:
+        """Remove the committed fixtures, and forget the remembered tables."""
+        self._remembered.clear()
+        self._controls.close()
+        self._kept_aliases.clear()
+        self._fixtures.close()
 
 
-@contextlib.contextmanager
-def _committed(wrapper: Any) -> Iterator[None]:
-    """A flush would also delete the rows of migrations and of the session's fixtures, so a keeper puts rows back."""
-    connect = functools.partial(
-        _control, wrapper.Database.__name__, wrapper.get_connection_params(), wrapper.settings_dict["NAME"]
-    )
-    with contextlib.closing(Keeper(lambda: KeptRows(connect(), connect()))) as keeper:
-        keeper.begin_write(Footprint(is_opaque=True))
-        try:
-            wrapper.connection.commit()
-            yield
-        finally:
-            # The atomic blocks of the test still expect to roll back to these.
-            with wrapper.connection.cursor() as cursor:
-                for savepoint in filter(None, wrapper.savepoint_ids):
-                    cursor.execute(f"SAVEPOINT {quoted(savepoint)}")
+def _kept_rows(connect: _Connector) -> KeptRows:
+    return KeptRows(connect(), connect())
+
+
+def _connector_of(wrapper: Any) -> _Connector:
+    name = wrapper.settings_dict["NAME"]
+    return functools.partial(_control, wrapper.Database.__name__, wrapper.get_connection_params(), name)
+
+
+def _commit(wrapper: Any) -> None:
+    try:
+        wrapper.connection.commit()
+    except wrapper.Database.IntegrityError as cause:
+        raise NoVerdict(f"the fixtures cannot be committed: {describe(cause)}") from None
+    finally:
+        # The atomic blocks of the test still expect to roll back to these.
+        with wrapper.connection.cursor() as cursor:
+            for savepoint in filter(None, wrapper.savepoint_ids):
+                cursor.execute(f"SAVEPOINT {quoted(savepoint)}")

@@ -1,34 +1,43 @@
 """Merges equal findings, and keeps the accepted ones in a file.
 
-An *entry* of that file names a kind of search, a route, and one subject that turns out wrong. It has no line number
-and no test, so it stays valid when code moves, and when another test is the first to reach the route.
+An *entry* of that file names a kind of search, one or two routes, and one subject that turns out wrong. It has no line
+number and no test, so it stays valid when code moves, and when another test is the first to reach the route.
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, NamedTuple
 
-import pytest
-
-from quorate.races.finder.plans import KINDS, SearchResult
-from quorate.races.finder.survey import Failure
+from quorate.kernel.errors import UsageError
+from quorate.races.finder.plans import SearchResult
+from quorate.races.finder.prediction import KINDS, Target
+from quorate.races.finder.survey import RESPONSE, Failure
 
 _HEADER: Final = "# Findings that pytest --find-races accepts, format 1"
 
 
 class Sighting(NamedTuple):
-    """One wrong subject of one request."""
+    """One wrong subject of one target."""
 
     result: SearchResult
     subject: str
     failure: Failure
+    # The other routes that run the same write. The search could as well have chosen one of them.
+    aliases: frozenset[str] = frozenset()
 
     @property
     def entry(self) -> str:
         """Its line in the file."""
-        return f"{self.result.kind} {self.result.target.name} -> {self.subject}".strip()
+        return self._entry_of(self.result.target.title)
+
+    def _entry_of(self, title: str) -> str:
+        return f"{self.result.target.kind} {title} -> {self.subject}".strip()
+
+    def is_accepted(self, accepted: Collection[str]) -> bool:
+        """Return whether the file has its entry, or that of an alias."""
+        return self.entry in accepted or any(self._entry_of(alias) in accepted for alias in self.aliases)
 
 
 @dataclass
@@ -39,47 +48,70 @@ class Finding:
 
     def first_new(self, accepted: Collection[str]) -> Sighting | None:
         """Return a sighting that is not accepted. Wrong rows and errors tell more than a different response."""
-        new = [one for one in self.sightings if one.entry not in accepted]
-        return min(new, key=lambda one: one.subject == "response", default=None)
+        new = [sighting for sighting in self.sightings if not sighting.is_accepted(accepted)]
+        return min(new, key=lambda sighting: sighting.subject == RESPONSE, default=None)
 
 
-def sightings_of(results: Iterable[SearchResult]) -> list[Sighting]:
-    """Return all that has turned out wrong."""
-    return [Sighting(one, *item) for one in results if one.card for item in one.card.failures.items()]
+def sightings_of(results: Iterable[SearchResult], targets: Sequence[Target] = ()) -> list[Sighting]:
+    """Return all that has turned out wrong, with its aliases among some targets."""
+    return [
+        Sighting(result, subject, failure, _aliases_of(result.target, failure, targets))
+        for result in results
+        for subject, failure in (result.card.failures.items() if result.card else ())
+    ]
+
+
+def _aliases_of(target: Target, failure: Failure, targets: Sequence[Target]) -> frozenset[str]:
+    found = set()
+    for other in targets:
+        if other.kind != target.kind or other.candidates.isdisjoint(target.candidates):
+            continue
+        if other.candidates == target.candidates or (failure.cause and failure.cause[-1] in other.writes):
+            found.add(other.title)
+    return frozenset(found - {target.title})
 
 
 def merged(sightings: Iterable[Sighting]) -> list[Finding]:
-    """Return the findings of one kind of search.
+    """Return the findings among some sightings.
 
-    A route may have several. Otherwise one race in a middleware would merge the findings of all routes.
+    A route may have several. Otherwise one race in a middleware would merge the findings of all routes. A race is
+    cured at its stale read, so that is its cause, whichever write has overtaken it. If a request races there with
+    itself, its races with others add nothing, and need no entries.
     """
     by_cause = defaultdict(list)
-    for one in sightings:
-        by_cause[one.failure.cause or one.result.target.name].append(one)
-    return [Finding(own) for own in by_cause.values()]
+    for sighting in sightings:
+        target = sighting.result.target
+        cause = sighting.failure.cause[:1] if target.kind == "race" else sighting.failure.cause
+        by_cause[target.kind, cause or target.title].append(sighting)
+    return [
+        Finding([sighting for sighting in own if sighting.result.target.earlier is None] or own)
+        for own in by_cause.values()
+    ]
 
 
 def read_accepted(path: Path) -> set[str]:
-    """Return the entries of a file, which need not exist. Raise pytest.UsageError."""
+    """Return the entries of a file, which need not exist. Raise UsageError."""
     try:
-        lines = [line.strip() for line in path.read_text(encoding="utf-8").splitlines()]
+        # Editors of Windows begin a file with a byte order mark.
+        lines = [line.strip() for line in path.read_text(encoding="utf-8-sig").splitlines()]
     except FileNotFoundError:
         return set()
     except (OSError, UnicodeError) as error:
-        raise pytest.UsageError(f"cannot read the accepted findings in {path}: {error}") from None
+        raise UsageError(f"cannot read the accepted findings in {path}, which must be in UTF-8: {error}") from None
     if lines and lines[0] != _HEADER:
-        raise pytest.UsageError(f"{path} must begin with {_HEADER!r}, got {lines[0]!r}")
+        raise UsageError(f"{path} must begin with {_HEADER!r}, got {lines[0]!r}")
     entries = {line for line in lines if line and not line.startswith("#")}
     for entry in sorted(entries):
         if entry.split()[0] not in KINDS or " -> " not in entry:
-            raise pytest.UsageError(f"a line of {path} must look like 'race POST /buy -> shop_order', got {entry!r}")
+            raise UsageError(f"a line of {path} must look like 'race POST /buy -> shop_order', got {entry!r}")
     return entries
 
 
 def add_accepted(path: Path, entries: Iterable[str]) -> None:
     """Append entries. Old ones stay, because this session may not have reached their requests."""
     path.parent.mkdir(parents=True, exist_ok=True)
+    has_header = path.exists() and bool(path.read_text(encoding="utf-8-sig"))
     with path.open("a", encoding="utf-8") as file:
-        if not file.tell():
+        if not has_header:
             file.write(f"{_HEADER}\n")
         file.writelines(f"{line}\n" for line in ["", *sorted(entries)])

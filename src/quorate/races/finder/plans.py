@@ -1,64 +1,62 @@
-"""Starts the second process of pytest, tells it what to search, and reads its results."""
+"""Starts the second process, tells it what to search, and reads its results."""
 
 import contextlib
 import enum
 import math
 import pickle
 import subprocess
-import sys
 import tempfile
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
-from typing import Final, Literal, NamedTuple
+from typing import BinaryIO, Final, NamedTuple
 
-import pytest
-
+from quorate.races.finder.agenda import Agenda
+from quorate.races.finder.prediction import Target
 from quorate.races.finder.survey import SurveyCard
-from quorate.races.finder.watch import Position
 
-PLAN_FILE: Final = "plan"
-RESULTS_FILE: Final = "results"
+_PLAN_FILE: Final = "plan"
+_RESULTS_FILE: Final = "results"
 _LOG_LINE_COUNT: Final = 30
-
-Kind = Literal["race", "crash"]
-KINDS: Final[tuple[Kind, ...]] = ("race", "crash")
+_POLL_S: Final = 0.5
 
 
 class Ending(enum.Enum):
-    """How the search of a request has ended, in the words of the report."""
+    """How a search has ended, in the words of the report."""
 
-    REFUTED = "refuted"
-    HELD = "held"
+    FOUND = "found something"
+    HELD = "found nothing"
     NO_EFFECT = "wrote nothing"
-    OUTSIDE = "skipped for outside effects"
-    UNKNOWN = "without a verdict"
+    UNKNOWN = "not searched"
     OUT_OF_TIME = "beyond the budget"
+    ERROR = "ended by an error of Quorate"
 
-
-class Target(NamedTuple):
-    """A request to search."""
-
-    position: Position
-    name: str
-    kinds: tuple[Kind, ...] = KINDS
+    @property
+    def is_verdict(self) -> bool:
+        """Whether it settles the candidates of its target."""
+        return self in (Ending.FOUND, Ending.HELD, Ending.NO_EFFECT)
 
 
 class SearchPlan(NamedTuple):
     """The work of one process."""
 
-    targets: Sequence[Target]
+    agenda: Agenda
+    # The ids of the tests that it may need, and the modules that their actions import.
+    tests: Sequence[str]
+    modules: Sequence[str]
     switch_count_max: int
     redis: Sequence[str]
     budget_s: float = math.inf
     ignore: Sequence[str] = ()
+    retries_conflicts: bool = False
     needs_one_failure: bool = False
 
 
 class SearchResult(NamedTuple):
-    """What one kind of search has found for one request."""
+    """What the search of one target has found."""
 
+    # Its number in the agenda.
+    number: int
     target: Target
-    kind: Kind
     ending: Ending
     # Why the search is not complete, or "".
     reason: str = ""
@@ -67,34 +65,61 @@ class SearchResult(NamedTuple):
     spent_s: float = 0.0
 
 
+class Command(NamedTuple):
+    """How to start the second process."""
+
+    # Gets the folder of the plan.
+    arguments: Callable[[Path], list[str]]
+    directory: Path
+
+
 class RerunFailed(Exception):
     """The second process has ended early. The message has the end of its output."""
 
 
-def run_plan(config: pytest.Config, plan: SearchPlan, results: list[SearchResult]) -> None:
-    """Append the results of a plan. Raise RerunFailed, after appending those that exist."""
+def read_plan(directory: Path) -> SearchPlan:
+    """Return the plan of this process."""
+    plan: SearchPlan = pickle.loads((directory / _PLAN_FILE).read_bytes())
+    return plan
+
+
+def write_result(directory: Path, result: SearchResult) -> None:
+    """Pass a result to the first process."""
+    with (directory / _RESULTS_FILE).open("ab") as file:
+        file.write(pickle.dumps(result))
+
+
+def run_plan(command: Command, plan: SearchPlan, on_result: Callable[[SearchResult], None]) -> None:
+    """Report each result of a plan as it arrives. Raise RerunFailed, after reporting those that exist."""
     with tempfile.TemporaryDirectory(prefix="quorate-races-") as name:
         directory = Path(name)
-        (directory / PLAN_FILE).write_bytes(pickle.dumps(plan))
-        (directory / RESULTS_FILE).touch()
-        # The arguments of the suite may choose its settings and plugins. `rerun` overrides those that do not apply.
-        command = [sys.executable, "-m", "pytest", "-p", "quorate.races.finder.rerun", f"--races-plan={directory}"]
-        if config.pluginmanager.hasplugin("pytest_cov"):
-            command.append("--no-cov")
-        if config.pluginmanager.hasplugin("cacheprovider"):
-            command.append(f"--override-ini=cache_dir={directory / 'cache'}")
-        command += map(str, config.invocation_params.args)
+        (directory / _PLAN_FILE).write_bytes(pickle.dumps(plan))
+        (directory / _RESULTS_FILE).touch()
         with (directory / "log").open("wb") as log:
             process = subprocess.Popen(
-                command, cwd=config.invocation_params.dir, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+                command.arguments(directory), cwd=command.directory, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
-        # Ctrl-C reaches that process too. It then removes its databases, and its results so far are reported.
-        with contextlib.suppress(KeyboardInterrupt):
-            process.wait()
-        status = process.wait()
-        with (directory / RESULTS_FILE).open("rb") as file, contextlib.suppress(EOFError):
-            while True:
-                results.append(pickle.load(file))
+        with (directory / _RESULTS_FILE).open("rb") as results:
+            # Ctrl-C reaches that process too. It then removes its databases, and its results so far are reported.
+            with contextlib.suppress(KeyboardInterrupt):
+                while process.returncode is None:
+                    with contextlib.suppress(subprocess.TimeoutExpired):
+                        process.wait(_POLL_S)
+                    for result in _new_results(results):
+                        on_result(result)
+            status = process.wait()
+            for result in _new_results(results):
+                on_result(result)
         if status:
             lines = (directory / "log").read_text(errors="replace").splitlines()[-_LOG_LINE_COUNT:]
             raise RerunFailed("\n".join([f"the process of the search has ended with status {status}:", *lines]))
+
+
+def _new_results(file: BinaryIO) -> Iterator[SearchResult]:
+    while True:
+        offset = file.tell()
+        try:
+            yield pickle.load(file)
+        except (EOFError, pickle.UnpicklingError):  # the rest is not written yet
+            file.seek(offset)
+            return

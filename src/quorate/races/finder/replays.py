@@ -1,18 +1,22 @@
-"""The fixture `quorate_replay`, which searches one request of another test."""
+"""The fixture `quorate_replay`, which searches one target in another test."""
 
 from collections.abc import Sequence
 
 import pytest
 
+from quorate.kernel.errors import UsageError
 from quorate.races.card import Card
+from quorate.races.finder.actions import Position
+from quorate.races.finder.agenda import Agenda
 from quorate.races.finder.databases import close_idle_connections
 from quorate.races.finder.findings import Finding, sightings_of
-from quorate.races.finder.plans import SearchPlan, SearchResult, Target, run_plan
-from quorate.races.finder.watch import Position
+from quorate.races.finder.plans import SearchPlan, SearchResult, run_plan
+from quorate.races.finder.plugin import rerun_command
+from quorate.races.finder.prediction import Target
 
 
 class Replays:
-    """Runs a test up to its request with some number, in a separate process and database, and returns a card."""
+    """Runs a test up to one of its requests or calls, in a separate process and database, and returns a card."""
 
     def __init__(self, config: pytest.Config) -> None:
         self._config = config
@@ -21,28 +25,58 @@ class Replays:
         self,
         test: str,
         *,
-        request: int,
+        request: int = 0,
+        call: int = 0,
         fixture: str = "",
+        earlier_request: int = 0,
+        earlier_call: int = 0,
+        earlier_fixture: str = "",
+        rewind: Sequence[str] = (),
         switches: int = 1,
+        retry_conflicts: bool = True,
         ignore: Sequence[str] = (),
         redis: Sequence[str] = (),
     ) -> Card:
-        """Race a request of a test, or of one of its fixtures, against itself. See `quorate.races.race`."""
-        target = Target(Position(test, request, fixture), "", ("race",))
-        return self._card(SearchPlan([target], switches, redis, ignore=ignore))
+        """Race a request or call of a test, or of one of its fixtures, against itself or against an earlier one.
+
+        `rewind` names the tables that get back the content which they had before the earlier one. See
+        `quorate.races.race` for the rest.
+        """
+        target = Target("race", test, _position(request, call, fixture), rewound=list(rewind))
+        if earlier_request or earlier_call:
+            target.earlier = _position(earlier_request, earlier_call, earlier_fixture)
+        return self._card(target, _plan(target, switches, ignore, redis)._replace(retries_conflicts=retry_conflicts))
 
     def crash(
-        self, test: str, *, request: int, fixture: str = "", ignore: Sequence[str] = (), redis: Sequence[str] = ()
+        self,
+        test: str,
+        *,
+        request: int = 0,
+        call: int = 0,
+        fixture: str = "",
+        ignore: Sequence[str] = (),
+        redis: Sequence[str] = (),
     ) -> Card:
-        """Crash a request at each statement."""
-        target = Target(Position(test, request, fixture), "", ("crash",))
-        return self._card(SearchPlan([target], 0, redis, ignore=ignore))
+        """Crash a request or call at each statement."""
+        target = Target("crash", test, _position(request, call, fixture))
+        return self._card(target, _plan(target, 0, ignore, redis))
 
-    def _card(self, plan: SearchPlan) -> Card:
+    def _card(self, target: Target, plan: SearchPlan) -> Card:
         results: list[SearchResult] = []
         close_idle_connections()
-        run_plan(self._config, plan._replace(needs_one_failure=True), results)
+        run_plan(rerun_command(self._config), plan, results.append)
         [result] = results
         if shown := Finding(sightings_of(results)).first_new(()):
             return shown.failure.card
-        return result.card or Card(result.target.position.test, result.kind, {}, obstacle=result.reason)
+        return result.card or Card(target.test, target.kind, {}, obstacle=result.reason)
+
+
+def _position(request: int, call: int, fixture: str) -> Position:
+    if bool(request) == bool(call):
+        raise UsageError(f"give the number of either a request or a call, got {request} and {call}")
+    return Position(request, fixture) if request else Position(call, fixture, "call")
+
+
+def _plan(target: Target, switches: int, ignore: Sequence[str], redis: Sequence[str]) -> SearchPlan:
+    target.candidates.add("the replay")
+    return SearchPlan(Agenda([], [target]), [target.test], [], switches, redis, ignore=ignore, needs_one_failure=True)

@@ -1,91 +1,186 @@
-"""The text with which a session of `pytest --find-races` ends."""
+"""The text with which a search ends."""
 
 import re
 import zlib
-from collections import Counter, defaultdict
-from collections.abc import Collection, Iterator, Sequence
-from typing import Final
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
 
-from quorate.races.finder.findings import Finding, Sighting, merged, sightings_of
-from quorate.races.finder.plans import KINDS, Ending, SearchPlan, SearchResult
+from quorate.races.columns import side_by_side
+from quorate.races.finder.coverage import Coverage
+from quorate.races.finder.findings import Finding, Sighting, sightings_of
+from quorate.races.finder.options import Options
+from quorate.races.finder.plans import SearchResult
+from quorate.races.finder.prediction import KINDS, Kind
 
-_TITLES: Final = {"race": "double clicks", "crash": "crashes"}
-
-
-def sections(
-    results: Sequence[SearchResult], accepted: Collection[str], plan: SearchPlan, *, is_verbose: bool
-) -> Iterator[tuple[str, list[str]]]:
-    """Yield the title and the lines of each part. The last one has the totals."""
-    totals = []
-    for kind in KINDS:
-        own = [one for one in results if one.kind == kind]
-        findings = merged(sightings_of(own))
-        new = [(finding, shown) for finding in findings if (shown := finding.first_new(accepted))]
-        new.sort(key=lambda pair: pair[1].subject == "response")
-        yield f"new findings of {_TITLES[kind]}", [line for pair in new for line in _finding(*pair, accepted, plan)]
-        words = {ending: ending.value for ending in Ending}
-        if kind == "race":
-            words[Ending.HELD] = f"held up to {_counted(plan.switch_count_max, 'switch', 'switches')}"
-        counts = Counter(one.ending for one in own)
-        old_count = len(findings) - len(new)
-        totals += [
-            f"{_TITLES[kind]}: {_counted(len(new), 'new finding', 'new findings')}, {old_count} accepted",
-            f"  {_counted(len(own), 'request', 'requests')}: "
-            + ", ".join(f"{counts[ending]} {words[ending]}" for ending in Ending if counts[ending]),
-        ]
-    yield "not searched in full", list(_gaps(results))
-    if is_verbose:
-        yield "all searches", [f"{one.kind} {_request(one)}: {one.ending.value}" for one in results]
-    yield "find-races", totals
+TITLES: Final = {"race": "races", "crash": "crashes"}
+_ALIAS_COUNT_MAX: Final = 5
+_REASON_COUNT_MAX: Final = 10
+# After each marked step of a run, this many others are shown.
+_CONTEXT_COUNT: Final = 2
 
 
-def _counted(count: int, one: str, many: str) -> str:
-    return f"{count} {one if count == 1 else many}"
+class Shown(NamedTuple):
+    """A finding, and the sighting by which it is told."""
+
+    finding: Finding
+    sighting: Sighting
 
 
-def _request(result: SearchResult) -> str:
-    return f"{result.target.name} in {result.target.position.test}"
+@dataclass
+class Report:
+    """All that a search has to say."""
+
+    options: Options
+    # Returns the lines that tell how to search a finding again.
+    replay: Callable[[Shown, Options], list[str]]
+    results: Sequence[SearchResult]
+    coverage: Mapping[Kind, Coverage]
+    new: list[Shown] = field(default_factory=list)
+    accepted: list[Shown] = field(default_factory=list)
+    harmless: list[Shown] = field(default_factory=list)
+    closing_lines: list[str] = field(default_factory=list)
+    # Why the search fails the session apart from its findings, or "".
+    problem: str = ""
+    has_error: bool = False
+
+    @property
+    def failure(self) -> str:
+        """Why the search fails the session, or ""."""
+        if self.problem or self.options.accepts or not self.new:
+            return self.problem
+        return "there are new findings"
+
+    def sections(self) -> Iterator[tuple[str, list[str]]]:
+        """Yield the title and the lines of each part that has any. The last one has the totals."""
+        parts = [(f"new findings of {TITLES[kind]}", self._findings(_of_kind(self.new, kind))) for kind in KINDS]
+        if self.options.is_verbose:
+            parts.append(("differences that are probably harmless", self._findings(self.harmless)))
+            parts.append(("all searches", [line for result in self.results for line in _search(result)]))
+        parts += [("not covered", self.gaps()), ("find-races", [*self.totals(), *self.closing_lines])]
+        return ((title, lines) for title, lines in parts if lines)
+
+    def _findings(self, findings: Sequence[Shown]) -> list[str]:
+        return [line for shown in findings for line in [*self.finding(shown), "", ""]]
+
+    def finding(self, shown: Shown) -> list[str]:
+        """Return all lines about one finding."""
+        card = shown.sighting.failure.card
+        story = next(iter(card.refuted.values())).story
+        lines = [card.summary(), *_places(shown), ""]
+        if card.kind == "race":
+            kept = range(len(story)) if self.options.is_verbose else _telling_steps(story, card._marks)
+            lines += [*side_by_side(story, card._marks, card._names, kept), ""]
+        return [*lines, *self.replay(shown, self.options)]
+
+    def gaps(self) -> list[str]:
+        """Return why some requests are not covered, with the most frequent reason first."""
+        lines = []
+        told: set[str] = set()
+        for kind, coverage in self.coverage.items():
+            gaps = sorted(coverage.gaps.items(), key=lambda gap: -len(gap[1]))
+            gaps = [(reason, requests) for reason, requests in gaps if reason not in told]
+            told.update(coverage.gaps)
+            count_max = len(gaps) if self.options.is_verbose else _REASON_COUNT_MAX
+            for reason, requests in gaps[:count_max]:
+                lines.append(f"{counted(len(requests), 'request')} not searched for {TITLES[kind]}: {reason}")
+                lines.append(f"  such as {requests[0]}")
+            if rest := gaps[count_max:]:
+                lines.append(
+                    f"{counted(sum(len(requests) for _, requests in rest), 'request')} for other reasons; see -v"
+                )
+        return lines
+
+    def totals(self) -> list[str]:
+        """Return the totals of each kind of search, with a line of details."""
+        lines = []
+        for kind, coverage in self.coverage.items():
+            covered = f"{coverage.covered_count} of {counted(coverage.request_count, 'writing request')} covered"
+            lines.append(f"{TITLES[kind]}: {covered}, {counted(len(_of_kind(self.new, kind)), 'new finding')}")
+            details = []
+            if searched_count := coverage.covered_count - coverage.needless_count:
+                details.append(f"{searched_count} by {counted(coverage.search_count, 'search', 'searches')}")
+            if coverage.needless_count:
+                details.append(f"{coverage.needless_count} without need of a search")
+            if accepted_count := len(_of_kind(self.accepted, kind)):
+                details.append(counted(accepted_count, "accepted finding"))
+            if harmless_count := len(_of_kind(self.harmless, kind)):
+                details.append(f"{counted(harmless_count, 'harmless difference')}, which -v shows")
+            if details:
+                lines.append(f"  {'; '.join(details)}")
+        return lines
 
 
-def _finding(finding: Finding, shown: Sighting, accepted: Collection[str], plan: SearchPlan) -> Iterator[str]:
-    yield shown.failure.card.summary()
-    positions = {one.result.target.position for one in finding.sightings}
-    yield f"  seen in   {_counted(len(positions), 'request', 'requests')}, as:"
-    yield from (f"{'':<12}{entry}" for entry in sorted({one.entry for one in finding.sightings}))
-    # The test must fail for this finding, and not for another one of the same request.
-    own = {one.subject for one in finding.sightings if one.result is shown.result and one.entry not in accepted}
-    ignored = sorted({one.subject for one in sightings_of([shown.result])} - own)
-    yield from ["", *_test(shown.result, ignored, plan), "", ""]
+def counted(count: int, singular: str, plural: str = "") -> str:
+    """Return a number with its noun."""
+    return f"{count} {singular if count == 1 else plural or singular + 's'}"
 
 
-def _test(result: SearchResult, ignored: list[str], plan: SearchPlan) -> list[str]:
-    position, name, _ = result.target
-    words = re.findall(r"[a-z0-9]+", re.sub(r"<[^<>]*+>|\{[^{}]*+\}", "", name.lower()))
-    arguments = ["test", f"request={position.number}"]
-    if position.fixture:
-        arguments.append(f"fixture={position.fixture!r}")
-    if result.kind == "race" and plan.switch_count_max != 1:
-        arguments.append(f"switches={plan.switch_count_max}")
-    if ignored:
+def _of_kind(findings: Sequence[Shown], kind: Kind) -> list[Shown]:
+    return [shown for shown in findings if shown.sighting.result.target.kind == kind]
+
+
+def _search(result: SearchResult) -> Iterator[str]:
+    target = result.target
+    yield f"{target.kind} {target.title} in {target.test}: {result.ending.value}"
+    for what in result.card._left_out if result.card else ():
+        yield f"  left out: {what}"
+
+
+def _places(shown: Shown) -> Iterator[str]:
+    yield f"  test      {shown.sighting.result.target.test}"
+    sightings = shown.finding.sightings
+    routes = {sighting.result.target.title for sighting in sightings}
+    if aliases := sorted({alias for sighting in sightings for alias in sighting.aliases} - routes):
+        more = ", …" if len(aliases) > _ALIAS_COUNT_MAX else ""
+        yield f"  same code {', '.join(aliases[:_ALIAS_COUNT_MAX])}{more}"
+    for index, entry in enumerate(sorted({sighting.entry for sighting in sightings})):
+        yield f"  {'' if index else 'listed as':<10}{entry}"
+
+
+def _telling_steps(story: Sequence[tuple[float, str, str, str]], marks: Mapping[int, str]) -> set[int]:
+    """Return the marked steps, and some that follow. Of each actor, also the step after a switch, and its end."""
+    ends = {actor: index for index, (_, actor, _, _) in enumerate(story)}
+    resumed = {
+        index for index in range(min(marks, default=0) + 1, len(story)) if story[index][1] != story[index - 1][1]
+    }
+    near = {index + distance for index in marks for distance in range(_CONTEXT_COUNT + 1)}
+    return {*ends.values(), *resumed, *near} if marks else set(range(len(story)))
+
+
+def pytest_replay(shown: Shown, options: Options) -> list[str]:
+    """Return a test that fails for this finding, and not for another one of the same target."""
+    result = shown.sighting.result
+    target = result.target
+    arguments = ["test", f"{target.position.series}={target.position.number}"]
+    if target.position.fixture:
+        arguments.append(f"fixture={target.position.fixture!r}")
+    if earlier := target.earlier:
+        arguments.append(f"earlier_{earlier.series}={earlier.number}")
+        if earlier.fixture:
+            arguments.append(f"earlier_fixture={earlier.fixture!r}")
+        if target.rewound:
+            arguments.append(f"rewind={target.rewound!r}")
+    if target.kind == "race" and options.switch_count_max != 1:
+        arguments.append(f"switches={options.switch_count_max}")
+    if shown.sighting.failure.is_conflict:
+        arguments.append("retry_conflicts=False")
+    if ignored := sorted({other.subject for other in sightings_of([result])} - _own_subjects(shown)):
         arguments.append(f"ignore={ignored!r}")
-    if plan.redis:
-        arguments.append(f"redis={plan.redis!r}")
+    if options.redis:
+        arguments.append(f"redis={options.redis!r}")
+    words = re.findall(r"[a-z0-9]+", re.sub(r"<[^<>]*+>|\{[^{}]*+\}", "", target.title.lower()))
     # A route may have several findings, whose tests need different names.
-    digest = zlib.crc32(repr((position, ignored)).encode()) % 0x10000
+    digest = zlib.crc32(repr((target.test, arguments)).encode()) % 0x10000
     return [
-        f"def test_{result.kind}_{'_'.join(words)}_{digest:04x}(quorate_replay):",
-        f"    test = {position.test!r}",
-        f"    quorate_replay.{result.kind}({', '.join(arguments)}).check()",
+        f"def test_{target.kind}_{'_'.join(words)}_{digest:04x}(quorate_replay):",
+        f"    test = {target.test!r}",
+        f"    quorate_replay.{target.kind}({', '.join(arguments)}).check()",
     ]
 
 
-def _gaps(results: Sequence[SearchResult]) -> Iterator[str]:
-    by_reason = defaultdict(list)
-    for one in results:
-        if one.ending in (Ending.OUTSIDE, Ending.UNKNOWN, Ending.REFUTED) and one.reason:
-            by_reason[f"{one.ending.value}: {one.reason}"].append(one)
-        for what in one.card._left_out if one.card else ():
-            by_reason[f"left out: {what}"].append(one)
-    for reason, own in sorted(by_reason.items()):
-        yield reason.replace("a stand-in in `outside`", "a mock").replace("pass redis=", "pass --races-redis=")
-        yield f"  {_counted(len({one.target for one in own}), 'request', 'requests')}, such as {_request(own[0])}"
+def _own_subjects(shown: Shown) -> set[str]:
+    """Return the new subjects of a finding in the target that shows it, and the harmless ones of the same run."""
+    result, card = shown.sighting.result, shown.sighting.failure.card
+    own = {sighting.subject for sighting in shown.finding.sightings if sighting.result is result}
+    return own | {other.subject for other in sightings_of([result]) if other.failure.card is card}

@@ -1,154 +1,152 @@
-"""Gathers the requests of a suite, has them searched after its last test, and fails the session for new findings."""
+"""Gathers the recorded tests of a suite, has them searched after the last one, and makes the report."""
 
 import sys
-from collections import Counter
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Callable
+from typing import Final
 
-import msgspec
-import pytest
-
+from quorate.races.finder.agenda import Agenda, add_limits
+from quorate.races.finder.coverage import BEYOND_BUDGET, coverage_of
 from quorate.races.finder.databases import close_idle_connections
-from quorate.races.finder.findings import add_accepted, read_accepted, sightings_of
-from quorate.races.finder.plans import KINDS, Ending, RerunFailed, SearchPlan, SearchResult, Target, run_plan
-from quorate.races.finder.report import sections
-from quorate.races.finder.watch import REQUESTS, SeenRequest, Watch
+from quorate.races.finder.findings import Finding, add_accepted, merged, read_accepted, sightings_of
+from quorate.races.finder.options import Options
+from quorate.races.finder.plans import Command, Ending, RerunFailed, SearchPlan, SearchResult, run_plan
+from quorate.races.finder.prediction import KINDS, RecordedTest, Target
+from quorate.races.finder.report import Report, Shown, counted
+from quorate.races.finder.report_files import write_html, write_junit
+from quorate.races.finder.survey import real_time_s
+
+_PROGRESS_S: Final = 10
+_NO_REQUESTS: Final = (
+    "no test has sent a writing request through RequestFactory, or through a test client of Django, REST framework, "
+    "WebTest, Flask, Starlette or httpx"
+)
 
 
-def start_finder(config: pytest.Config) -> None:
-    """Register the plugins. Under xdist the workers watch, and the controller searches."""
-    if not hasattr(config, "workerinput"):
-        config.pluginmanager.register(_Finder(config))
-    config.pluginmanager.register(Watch())
+class Session:
+    """One search of a suite.
 
+    Args:
+        options: those of the command line.
+        command: starts the second process.
+        replay: returns the lines that tell how to search a finding again.
 
-def batches_of(requests: Iterable[SeenRequest]) -> list[list[SeenRequest]]:
-    """Order requests so that a short budget covers many routes. Each batch needs a new database.
-
-    First comes one request of each route, then those that write other tables, then repetitions. Requests without a
-    visible write come last: they may still write through a function, a cache or a task.
-
-    Among these, the sets of writes take turns. Otherwise one write of a middleware would use up the budget.
+    Raises:
+        UsageError: the file of accepted findings cannot be read.
     """
-    shapes: Counter[object] = Counter()
-    routes: Counter[str] = Counter()
-    turns: Counter[object] = Counter()
-    ranks = {}
-    ordered = sorted(requests, key=lambda one: (-len(one.writes), msgspec.structs.astuple(one.position)))
-    for one in ordered:
-        shape = (one.name, frozenset(one.writes))
-        is_minor = shapes[shape] > 0 or not one.writes
-        rank = (is_minor, one.is_flushed, not one.writes, shapes[shape], routes[one.name])
-        peers = (rank, frozenset(one.writes))
-        ranks[one.position] = (*rank, turns[peers])
-        turns[peers] += 1
-        routes[one.name] += 1
-        shapes[shape] += 1
-    batches: list[list[SeenRequest]] = []
-    for one in sorted(ordered, key=lambda one: (ranks[one.position], len(one.writes))):
-        if not batches or (batches[-1][-1].is_flushed and not one.is_flushed):
-            batches.append([])
-        batches[-1].append(one)
-    return batches
 
-
-class _Finder:
-    def __init__(self, config: pytest.Config) -> None:
-        option = config.option
-        if not option.races_budget >= 0:
-            raise pytest.UsageError(f"--races-budget must be 0 or more seconds, got {option.races_budget}")
-        if option.races_switches < 1:
-            raise pytest.UsageError(f"--races-switches must be at least 1, got {option.races_switches}")
-        self._config = config
-        self._plan = SearchPlan([], option.races_switches, option.races_redis, option.races_budget)
-        self._path = config.rootpath / option.races_file
-        self._accepted = read_accepted(self._path)
-        self._requests: dict[str, list[SeenRequest]] = {}
-        self._failed_tests: set[str] = set()
+    def __init__(self, options: Options, command: Command, replay: Callable[[Shown, Options], list[str]]) -> None:
+        self._options = options
+        self._command = command
+        self._replay = replay
+        self._accepted = read_accepted(options.accepted_file)
+        self.tests: dict[str, RecordedTest] = {}
+        self.failed_tests: set[str] = set()
         self._results: list[SearchResult] = []
-        self._closing_lines: list[str] = []
-        # Why the search fails the session, or "".
-        self._failure = ""
 
-    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
-        if report.failed:
-            self._failed_tests.add(report.nodeid)
-        if found := getattr(report, REQUESTS, None):
-            self._requests[report.nodeid] = msgspec.convert(found, list[SeenRequest])
-
-    @pytest.hookimpl(trylast=True)
-    def pytest_sessionfinish(self, session: pytest.Session) -> None:
-        if session.exitstatus not in (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED) or session.shouldfail:
-            self._closing_lines.append("Nothing was searched, because the suite has not run to its end.")
-            return
-        if not self._requests:
-            self._closing_lines.append(
-                "Nothing was searched: no test has sent a writing request through the test client of Django, "
-                "REST framework, WebTest, Flask or Starlette."
-            )
-            return
+    def search(self, say: Callable[[str], object]) -> Report:
+        """Search, accept and write files as the options say. `say` gets the lines of progress."""
+        # Workers of xdist end in any order, and the choice of targets must not depend on it.
+        tests = [self.tests[name] for name in sorted(self.tests)]
+        add_limits(tests)
+        targets = [target for test in tests if test.test not in self.failed_tests for target in test.targets]
+        errors = []
+        rest = BEYOND_BUDGET
         try:
-            self._search()
+            self._run(tests, targets, say)
         except RerunFailed as failure:
-            self._closing_lines.append(str(failure))
-            self._end_the_rest(Ending.UNKNOWN, "the process of the search has ended early")
-            self._failure = "the search has ended early"
-            session.exitstatus = pytest.ExitCode.INTERNAL_ERROR
-        new = {one.entry for one in sightings_of(self._results)} - self._accepted
-        if new and self._config.option.races_accept:
-            add_accepted(self._path, new)
-            self._closing_lines.append(f"The new findings are now accepted in {self._path}.")
-        elif new:
-            self._closing_lines.append("FAILED: fix the new findings, or accept them with --races-accept.")
-            self._failure = self._failure or "there are new findings"
-            session.exitstatus = session.exitstatus or pytest.ExitCode.TESTS_FAILED
+            errors.append(str(failure))
+            rest = "the process of the search has ended early"
+        errors += [result.reason for result in self._results if result.ending is Ending.ERROR][:1]
+        coverage = {kind: coverage_of(kind, tests, self.failed_tests, self._results, rest) for kind in KINDS}
+        report = Report(self._options, self._replay, self._results, coverage, closing_lines=errors)
+        self._add_findings(report, targets)
+        if errors:
+            report.has_error = True
+            report.problem = "an error has ended a search"
+        elif not coverage["race"].request_count:
+            report.problem = f"nothing was searched: {_NO_REQUESTS}"
+        elif not coverage["race"].is_meaningful:
+            report.problem = "nothing was searched; see the reasons above"
+        self._conclude(report)
+        return report
 
-    def _search(self) -> None:
-        chosen = []
-        for test, requests in self._requests.items():
-            for one in requests:
-                if test in self._failed_tests:
-                    one.obstacle = "the test has failed"
-                if not one.obstacle and not one.outside_effect:
-                    chosen.append(one)
-        left_s = self._plan.budget_s
-        if terminal := self._config.pluginmanager.getplugin("terminalreporter"):
-            terminal.write(f"\nfind-races: searching for up to {left_s:g} s", flush=True)
+    def _run(self, tests: list[RecordedTest], targets: list[Target], say: Callable[[str], object]) -> None:
+        options = self._options
+        agenda = Agenda(tests, targets)
+        modules = list(dict.fromkeys(name for test in tests for name in test.modules))
+        test_ids = sorted({target.test for target in targets})
+        plan = SearchPlan(agenda, test_ids, modules, options.switch_count_max, options.redis)
         if orm := sys.modules.get("sqlalchemy.orm"):
             orm.close_all_sessions()
         close_idle_connections()
-        for batch in batches_of(chosen):
-            if left_s > 0:
-                targets = [Target(one.position, one.name) for one in batch]
-                run_plan(self._config, self._plan._replace(targets=targets, budget_s=left_s), self._results)
-                left_s -= self._results[-1].spent_s
-        self._end_the_rest(Ending.OUT_OF_TIME, "")
+        progress = _Progress(agenda, self._results, say)
+        left_s = options.budget_s
+        if targets and left_s > 0:
+            request_count = sum(len(test.requests) for test in tests)
+            say(f"find-races: searching {counted(request_count, 'writing request')} for up to {left_s:g} s")
+        while agenda.peek() and left_s > 0:
+            result_count = len(self._results)
+            run_plan(self._command, plan._replace(budget_s=left_s), progress.add)
+            if len(self._results) == result_count:
+                raise RerunFailed("the process of the search has ended without running a test")
+            left_s -= self._results[-1].spent_s
 
-    def _end_the_rest(self, ending: Ending, reason: str) -> None:
-        """Give each request a result of each kind, so that the totals leave none out."""
-        done = {(one.target.position, one.kind) for one in self._results}
-        for request in [one for requests in self._requests.values() for one in requests]:
-            target = Target(request.position, request.name)
-            for kind in KINDS:
-                if request.obstacle:
-                    self._results.append(SearchResult(target, kind, Ending.UNKNOWN, request.obstacle))
-                elif request.outside_effect:
-                    self._results.append(SearchResult(target, kind, Ending.OUTSIDE, request.outside_effect))
-                elif (request.position, kind) not in done:
-                    self._results.append(SearchResult(target, kind, ending, reason))
+    def _add_findings(self, report: Report, targets: list[Target]) -> None:
+        sightings = sightings_of(self._results, targets)
+        serious = [sighting for sighting in sightings if not sighting.failure.is_harmless]
+        for finding in merged(serious):
+            if new := [sighting for sighting in finding.sightings if not sighting.is_accepted(self._accepted)]:
+                report.new.append(_shown(Finding(new)))
+            else:
+                report.accepted.append(_shown(finding))
+        # A response that differs because rows are wrong is part of that finding.
+        causes = {sighting.failure.cause[:1] for sighting in serious}
+        harmless = [sighting for sighting in sightings if sighting.failure.is_harmless]
+        apart = [
+            sighting for sighting in harmless if not sighting.failure.cause or sighting.failure.cause[:1] not in causes
+        ]
+        report.harmless = [_shown(finding) for finding in merged(apart)]
 
-    def pytest_terminal_summary(self, terminalreporter: Any) -> None:
-        if self._results:
-            is_verbose = self._config.option.verbose > 0
-            for title, lines in sections(self._results, self._accepted, self._plan, is_verbose=is_verbose):
-                if lines:
-                    terminalreporter.section(title)
-                    terminalreporter.line("\n".join(lines))
-        else:
-            terminalreporter.section("find-races")
-        for line in self._closing_lines:
-            terminalreporter.line(line, bold=True)
-        if self._failure:
-            # Only the terminal gets this report, for its last line. To `--last-failed` it would be an unknown test.
-            report = pytest.TestReport("find-races", ("find-races", None, ""), {}, "failed", self._failure, "call")
-            terminalreporter.stats.setdefault("failed", []).append(report)
+    def _conclude(self, report: Report) -> None:
+        options = self._options
+        if report.new and options.accepts:
+            entries = {sighting.entry for shown in report.new for sighting in shown.finding.sightings}
+            add_accepted(options.accepted_file, entries)
+            report.closing_lines.append(f"The new findings are now accepted in {options.accepted_file}.")
+        elif report.new:
+            report.closing_lines.append("FAILED: fix the new findings, or accept them with --races-accept.")
+        if report.problem:
+            report.closing_lines.append(f"FAILED: {report.problem}.")
+        if options.html_file is not None:
+            write_html(report, options.html_file)
+        if options.junit_file is not None:
+            write_junit(report, options.junit_file)
+
+
+def _shown(finding: Finding) -> Shown:
+    sighting = finding.first_new(())
+    assert sighting is not None, "a finding has a sighting"
+    return Shown(finding, sighting)
+
+
+class _Progress:
+    """Collects the results, and prints a line for each find, and otherwise one every few seconds."""
+
+    def __init__(self, agenda: Agenda, results: list[SearchResult], say: Callable[[str], object]) -> None:
+        self._agenda = agenda
+        self._results = results
+        self._say = say
+        self._began_s = real_time_s()
+        self._said_s = self._began_s
+
+    def add(self, result: SearchResult) -> None:
+        agenda = self._agenda
+        self._results.append(result)
+        agenda.learn(result.number, has_verdict=result.ending.is_verdict)
+        now_s = real_time_s()
+        if now_s - self._said_s < _PROGRESS_S and result.ending is not Ending.FOUND:
+            return
+        self._said_s = now_s
+        percent = 100 * (agenda.candidate_count - agenda.open_count) // agenda.candidate_count
+        search = f"{result.target.kind} {result.target.title}: {result.ending.value}"
+        self._say(f"find-races: [{percent:3}%] {now_s - self._began_s:.0f} s, {search}")

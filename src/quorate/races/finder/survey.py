@@ -4,32 +4,45 @@ import dataclasses
 import functools
 import itertools
 import os
-from collections.abc import Sequence
+import re
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
-from quorate.kernel.errors import UsageError
 from quorate.races.card import Card
 from quorate.races.comparison import Mismatch
-from quorate.races.cures import crash_cure, find_race
+from quorate.races.cures import RacingPair, crash_cure, find_race, title_of
+from quorate.races.finder.prediction import SESSIONS
 from quorate.races.forks import NoVerdict
 from quorate.races.interleaving import Plan, Trace
+from quorate.races.orders import Order
+from quorate.races.outcomes import Outcome, Record, result_of, status_of
 from quorate.races.points import Point
+from quorate.races.refusals import CLIENT_ERROR_MIN, SERVER_ERROR, outline_of
 from quorate.races.requests import Request, _Proof, prove_requests
 from quorate.races.source import Scenario
+from quorate.races.wording import crash_sentences
 from quorate.sim import Unsimulated
 
-
-class OutsideEffect(UsageError):
-    """The request has tried to use the network, a file or a child process, and was stopped."""
+RESPONSE: Final = "response"
+_ERROR: Final = "error"
+_NOT_AUTHORIZED: Final = (401, 403)
+_SECRET: Final = re.compile(
+    r"token|code|otp|nonce|secret|coupon|voucher|invit|verif|confirm|activat|reset|recover|magic"
+)
+_REMOVAL: Final = re.compile(r"delete|remove|revoke|destroy|log.?out|sign.?out")
 
 
 class Failure(NamedTuple):
-    """A run with a wrong outcome."""
+    """A run with a wrong outcome, as far as one subject is concerned."""
 
     card: Card
     # The lines and tables of the statements that explain it; empty if they are not known.
     cause: tuple[str, ...]
+    # Whether it is shown only on request, and never fails a session.
+    is_harmless: bool = False
+    # Whether it is a serialization failure.
+    is_conflict: bool = False
 
 
 @dataclass
@@ -40,15 +53,19 @@ class SurveyCard(Card):
     failures: dict[str, Failure] = field(default_factory=dict)
     is_out_of_time: bool = False
     has_no_effect: bool = False
+    # What its first run had to import.
+    modules: Sequence[str] = ()
 
 
 class Extent(NamedTuple):
-    """When a search ends early."""
+    """How much of a search is needed."""
 
     # A `real_time_s`.
     deadline_s: float
     # Whether one failure is enough. A different response alone is not, because a later run may show wrong rows.
     needs_one_failure: bool
+    # Whether both requests are the same, so that it does not matter which one begins.
+    are_equal: bool
 
 
 def real_time_s() -> float:
@@ -56,26 +73,34 @@ def real_time_s() -> float:
     return os.times().elapsed
 
 
-def survey(name: str, requests: Sequence[Request], scenario: Scenario, extent: Extent) -> SurveyCard:
-    """Race or crash some requests. Raise OutsideEffect, NoVerdict or UsageError."""
-    card = prove_requests(name, requests, scenario, None, make_proof=functools.partial(_Survey, extent))
+def survey(members: Sequence[tuple[Request, str]], scenario: Scenario, extent: Extent) -> SurveyCard:
+    """Race or crash some requests, which have names. Raise NoVerdict or UsageError."""
+    names = [name for _, name in members]
+    title = f"{names[0]}, twice" if len(names) > len(set(names)) else " and ".join(names)
+    make_proof = functools.partial(_Survey, extent, names)
+    card = prove_requests(title, [request for request, _ in members], scenario, None, make_proof=make_proof)
     if not isinstance(card, SurveyCard):
         raise NoVerdict(card.obstacle)
     return card
 
 
 class _Survey(_Proof):
-    def __init__(self, extent: Extent, card: Card, *args: Any) -> None:
+    def __init__(self, extent: Extent, names: Sequence[str], card: Card, *args: Any) -> None:
         self._extent = extent
+        self._names = {title_of(str(number)): name for number, name in enumerate(names, 1)}
         self._whole = SurveyCard(card.target, card.kind, dict(card.tested))
         self._calm: Trace | None = None
         super().__init__(self._whole, *args)
+
+    def _warm_up(self) -> Sequence[str]:
+        self._whole.modules = super()._warm_up()
+        return self._whole.modules
 
     def _run(self, plan: Plan) -> Trace:
         if real_time_s() >= self._extent.deadline_s:
             self._whole.is_out_of_time = True
             raise NoVerdict("the budget has ended")
-        if self._extent.needs_one_failure and self._whole.failures.keys() - {"response"}:
+        if self._extent.needs_one_failure and self._whole.failures.keys() - {RESPONSE}:
             raise NoVerdict("the search has ended at its first failure")
         trace = super()._run(plan)
         if not self._has_effect and not trace.errors:
@@ -88,35 +113,78 @@ class _Survey(_Proof):
         try:
             return super()._perform(plan)
         except NoVerdict as obstacle:
-            if self._stage.points.has_outside_effect:
-                raise OutsideEffect(str(obstacle)) from None
             # The simulator itself refuses child processes and `open` for writing.
             refusal = getattr(obstacle.__context__, "__cause__", None)
             if isinstance(refusal, PermissionError):
-                raise OutsideEffect(f"the code writes to {refusal.filename}") from None
+                raise NoVerdict(f"the request writes to {refusal.filename}; mock that call") from None
             if isinstance(refusal, Unsimulated):
-                raise OutsideEffect(str(refusal)) from None
+                raise NoVerdict(str(refusal)) from None
             raise
+
+    def _is_mirrored(self, beginning: Order) -> bool:
+        return self._extent.are_equal and beginning[:1] == ("2",)
+
+    def _is_known(self, trace: Trace, differences: Mapping[str, str]) -> bool:
+        return {_subject(name, trace) for name in differences} <= {*self._whole.failures, *self._scenario.ignore}
 
     def _judge(self, trace: Trace, wrong: Mismatch | None, schedule: str) -> bool:
         # An `assert` of a view is an error like any other here, and not the invariant of a test.
         trace.violation = ""
-        known = {*self._whole.failures, *self._scenario.ignore}
-        new = {
-            name: text
-            for name, text in (wrong.differences if wrong else {}).items()
-            if _subject(name, trace) not in known
-        }
-        if wrong and new:
-            failure = self._failure(trace, wrong._replace(differences=new), schedule)
-            self._whole.failures.update({_subject(name, trace): failure for name in new})
+        if wrong is not None and wrong.differences:
+            self._add_failures(trace, wrong, schedule)
         return super()._judge(trace, Mismatch({}, trace.outcome), schedule)
+
+    def _add_failures(self, trace: Trace, wrong: Mismatch, schedule: str) -> None:
+        """Keep a run for each subject that has none yet, or only a harmless one."""
+        failures = self._whole.failures
+        subjects = {name: _subject(name, trace) for name in wrong.differences}
+        pair = find_race(trace, wrong.differences) if self._card.kind == "race" else None
+        are_rows_right = set(subjects.values()) - {SESSIONS} == {RESPONSE}
+        works_twice = are_rows_right and self._works_twice(trace, wrong.expected, pair)
+        harmless = {SESSIONS} if works_twice else {SESSIONS, RESPONSE}
+        new = {
+            subject
+            for subject in set(subjects.values()) - set(self._scenario.ignore)
+            if subject not in failures or (failures[subject].is_harmless and subject not in harmless)
+        }
+        if not new:
+            return
+        # The answers belong to the story of each failure.
+        told = {name: text for name, text in wrong.differences.items() if subjects[name] in (*new, RESPONSE)}
+        failure = self._failure(trace, wrong._replace(differences=told), schedule)
+        if works_twice:
+            failure.card._finding = failure.card._finding.replace("Race: ", "Race: a token or code works twice: ", 1)
+        failures.update({subject: failure._replace(is_harmless=subject in harmless) for subject in new})
+
+    def _works_twice(self, trace: Trace, expected: Outcome, pair: RacingPair | None) -> bool:
+        """Return whether both requests succeed with a secret that is meant for one.
+
+        The rows may then be right, just as after two deletes of one row that both succeed. Nothing but the kind of
+        the refusal and the names tells the two apart. They only decide whether a failure is shown by default.
+        """
+        found, serial = _results(trace.outcome), _results(expected)
+        if len(set(map(outline_of, found))) > 1 or len(set(map(outline_of, serial))) == 1:
+            return False
+        routes = " ".join(self._names.values()).lower()
+        if status_of(found[0]) >= CLIENT_ERROR_MIN or _REMOVAL.search(routes):
+            return False
+        names = [routes]
+        if pair is not None:
+            read = pair.first.point
+            names += read.subjects
+            names += [
+                column for filters in read.own_access.filters.values() for rows in filters for column in rows.values
+            ]
+        return bool(_SECRET.search(" ".join(names))) or any(status_of(result) in _NOT_AUTHORIZED for result in serial)
 
     def _failure(self, trace: Trace, wrong: Mismatch, schedule: str) -> Failure:
         """Make the card that a search would have if it ended at this run."""
         assert self._calm is not None, "a run has been made"
         whole = self._whole
-        card = dataclasses.replace(whole, tested=dict(whole.tested), refuted={}, faults=whole.faults.copy())
+        card = dataclasses.replace(
+            whole, tested=dict(whole.tested), refuted={}, faults=whole.faults.copy(), failures={}
+        )
+        card._names = self._names
         self._card = card
         super()._judge(trace, wrong, schedule)
         if card.kind == "race":
@@ -126,16 +194,22 @@ class _Survey(_Proof):
         else:
             victim = next(one.actor for one in trace.events if one.remark == "crash")
             events = [one for one in self._calm.events if not self._is_ignored_commit(one.point)]
+            card._finding = crash_sentences(trace, wrong)
             card._remarks.append(("cure", crash_cure(events, victim, has_retry=False)))
             # What would have followed differs between the routes that share a commit, such as that of a middleware.
             before = itertools.takewhile(lambda one: one.remark != "crash", trace.events)
             points = [one.point for one in before if one.point.committed and not self._is_ignored_commit(one.point)]
         self._card = whole
-        return Failure(card, tuple(dict.fromkeys(f"{one.line} {sorted(one.subjects)}" for one in points)))
+        cause = tuple(dict.fromkeys(f"{one.line} {sorted(one.subjects)}" for one in points))
+        return Failure(card, cause, is_conflict=bool(trace.conflicts))
 
     def _is_ignored_commit(self, point: Point) -> bool:
         tables = [one[1] for one in point.committed if isinstance(one, tuple)]
         return bool(tables) and all(map(self._comparison.is_ignored, tables))
+
+
+def _results(outcome: Outcome) -> list[Record]:
+    return list(filter(None, (result_of(outcome, request) for request in ("1", "2"))))
 
 
 def _subject(name: str, trace: Trace) -> str:
@@ -143,7 +217,7 @@ def _subject(name: str, trace: Trace) -> str:
     kind, _, actor = name.partition(" ")
     if kind != "result" or not actor:
         return name
-    fields = [one for record in trace.outcome if record.subject == name for one in record.fields]
-    if actor in trace.errors or (".status", "500") in fields:
-        return "error"
-    return "response"
+    result = result_of(trace.outcome, actor)
+    if actor in trace.errors or (result is not None and status_of(result) == SERVER_ERROR):
+        return _ERROR
+    return RESPONSE

@@ -30,6 +30,32 @@ def test_flask():
         assert client.post("/bank/1", json={"amount": 5}).json == {"balance": 5}
 
 
+def test_two_routes_and_a_template(tmp_path):
+    import flask
+    import jinja2
+
+    def close():
+        with engine.begin() as connection:
+            connection.execute(text("UPDATE account SET balance = -100 WHERE id = 1"))
+        return flask.render_template("closed")
+
+    def round_up():
+        with engine.begin() as connection:
+            balance = connection.scalar(text("SELECT balance FROM account WHERE id = 1"))
+            connection.execute(text(f"UPDATE account SET balance = {balance | 1} WHERE id = 1"))
+        return ""
+
+    app = flask.Flask(__name__)
+    app.jinja_options = {
+        "bytecode_cache": jinja2.FileSystemBytecodeCache(tmp_path),
+        "loader": jinja2.DictLoader({"closed": "closed"}),
+        "cache_size": 0,
+    }
+    app.post("/close")(close)
+    app.post("/round")(round_up)
+    assert [app.test_client().post(path).status_code for path in ("/close", "/round")] == [200, 200]
+
+
 def test_starlette():
     from fastapi import APIRouter, FastAPI
     from fastapi.testclient import TestClient

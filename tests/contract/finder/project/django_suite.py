@@ -67,11 +67,6 @@ def test_gap_failure(db, client):
     assert client.post("/locked", {"code": "welcome"}).status_code == 404
 
 
-class Gap(TestCase):
-    async def test_async(self):
-        assert (await self.async_client.post("/locked", {"code": "welcome"})).status_code == 200
-
-
 def test_exit_in_the_second_process(db, client):
     if "quorate.races.finder.rerun" in sys.modules:
         pytest.exit("no second time", 7)

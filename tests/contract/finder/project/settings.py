@@ -25,5 +25,7 @@ CHOICES = {
     "sqlite": {"ENGINE": "django.db.backends.sqlite3"},
 }
 DATABASES = {"default": CHOICES[ROWS.scheme]}
+if os.environ.get("VERSION") == "repeatable read":
+    DATABASES["default"] |= {"ATOMIC_REQUESTS": True, "OPTIONS": {**dict(parse_qsl(ROWS.query)), "isolation_level": 3}}
 if os.environ.get("VERSION") == "generous":
     MIDDLEWARE = ["shop.views.with_gift"]

@@ -12,3 +12,13 @@ class Order(models.Model):
 
 class Gift(models.Model):
     pass
+
+
+class Booking(models.Model):
+    note = models.TextField(default="")
+    state = models.TextField(default="open")
+    version = models.IntegerField(default=0)
+
+
+class Token(models.Model):
+    key = models.TextField()

@@ -9,6 +9,7 @@ from django.db import transaction
 from django.http import HttpResponse
 from django.urls import path
 from rest_framework.decorators import api_view
+from shop import bookings
 from shop.models import Coupon, Gift, Order
 
 VERSION = os.environ.get("VERSION")
@@ -70,4 +71,5 @@ urlpatterns = [
     path("api", api),
     path("export/<how>", export),
     path("count", lambda _: HttpResponse(Coupon.objects.count())),
+    *bookings.urlpatterns,
 ]

@@ -1,0 +1,86 @@
+"""The actions of a test are its requests, and the views and tasks that it calls. Each has a position in the test."""
+
+import contextlib
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
+from typing import Final, Literal, NamedTuple
+
+import msgspec
+
+Send = Callable[[], object]
+# Users have pasted tests that name a request by its number. So what those numbers do not count is a "call".
+Series = Literal["request", "call"]
+TASK: Final = "task"
+
+
+class Action(NamedTuple):
+    """What a test is about to do."""
+
+    # That of HTTP, or `TASK`.
+    method: str
+    # Its path until its route is known, or the name of its view or task.
+    path: str
+    # Returns a function that does it once, and shares no body, cookies or user with the test.
+    duplicate: Callable[[], Send]
+    series: Series = "request"
+
+
+class Position(msgspec.Struct, frozen=True):
+    """Finds an action again in another run of its test."""
+
+    # From 1. Each fixture counts by itself, because one with a wider scope runs only for some tests.
+    number: int
+    fixture: str = ""
+    series: Series = "request"
+
+
+class Listener:
+    """Numbers the actions of each test. What an action does within itself is part of it."""
+
+    def __init__(self) -> None:
+        self._fixtures = [""]
+        self._counts: Counter[tuple[str, Series]] = Counter()
+        self.is_in_action = False
+
+    def restart_numbers(self) -> None:
+        """Handle the end of a test."""
+        self._counts.clear()
+
+    @contextlib.contextmanager
+    def in_fixture(self, name: str) -> Iterator[None]:
+        """Count for a fixture, or with the empty name for the test itself."""
+        self._fixtures.append(name)
+        try:
+            yield
+        finally:
+            self._fixtures.pop()
+
+    @contextlib.contextmanager
+    def around(self, action: Action) -> Iterator[None]:
+        """Surround an action."""
+        if self.is_in_action:
+            self.on_inner(action)
+            yield
+            return
+        fixture = self._fixtures[-1]
+        self._counts[fixture, action.series] += 1
+        self.is_in_action = True
+        try:
+            with self.watch(Position(self._counts[fixture, action.series], fixture, action.series), action):
+                yield
+        finally:
+            self.is_in_action = False
+
+    def watch(self, position: Position, action: Action) -> AbstractContextManager[None]:
+        """Surround an action of the test itself."""
+        raise NotImplementedError
+
+    def on_inner(self, action: Action) -> None:
+        """Handle an action within another one, such as a task that a view enqueues."""
+
+    def on_route(self, pattern: str) -> None:
+        """Handle that the view of the present request is known."""
+
+    def on_no_view(self) -> None:
+        """Handle that the present call has returned no response, and so has only prepared its request."""

@@ -1,0 +1,85 @@
+"""Counts the requests whose candidates are all settled, and finds out why the others are not."""
+
+from collections import defaultdict
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from quorate.races.finder.plans import Ending, SearchResult
+from quorate.races.finder.prediction import Kind, RecordedTest, SeenRequest
+
+BEYOND_BUDGET: Final = "the budget has ended before their search; raise --races-budget"
+_OBSTACLE_OF_TASK: Final = "a task of their test uses the network or a child process; mock that call"
+
+
+@dataclass
+class Coverage:
+    """The writing requests of a suite, for one kind of search."""
+
+    request_count: int = 0
+    # Those without a candidate.
+    needless_count: int = 0
+    search_count: int = 0
+    # Why some requests are not covered → each of them, with its test.
+    gaps: defaultdict[str, list[str]] = field(default_factory=lambda: defaultdict(list))
+    # Whether the result says anything. Requests that were refused are always covered, so they alone do not count.
+    is_meaningful: bool = False
+
+    @property
+    def covered_count(self) -> int:
+        """The number of requests that were searched, are equal to one that was, or need no search."""
+        return self.request_count - sum(map(len, self.gaps.values()))
+
+
+def coverage_of(
+    kind: Kind, tests: Sequence[RecordedTest], failed_tests: Collection[str], results: Sequence[SearchResult], rest: str
+) -> Coverage:
+    """Count the requests of some tests. `rest` says why the search has ended before some targets."""
+    coverage = Coverage()
+    settled: set[str] = set()
+    reasons: dict[str, str] = {}
+    for result in results:
+        if result.target.kind == kind and result.ending.is_verdict:
+            settled |= result.target.candidates
+            coverage.search_count += 1
+        else:
+            reasons |= dict.fromkeys(result.target.candidates, _reason_of(result))
+    reasons = _obstacles(kind, tests, failed_tests) | reasons
+    covered: list[SeenRequest] = []
+    requests = [(test.test, request) for test in tests for request in test.requests]
+    for test_id, request in requests:
+        unsettled = sorted(request.candidates[kind] - settled)
+        # Without a candidate, an obstacle means that the recording is not complete, or is of another database.
+        if unsettled or (request.obstacle and not request.candidates[kind]):
+            reason = request.obstacle or next((reasons[name] for name in unsettled if name in reasons), rest)
+            coverage.gaps[reason].append(f"{request.name} in {test_id}")
+        else:
+            covered.append(request)
+    coverage.request_count = len(requests)
+    coverage.needless_count = sum(1 for request in covered if not request.candidates[kind])
+    has_writers = any(request.has_written for _, request in requests)
+    coverage.is_meaningful = any(request.has_written or not has_writers for request in covered)
+    return coverage
+
+
+def _obstacles(kind: Kind, tests: Sequence[RecordedTest], failed_tests: Collection[str]) -> dict[str, str]:
+    """Return the candidates that no target can settle, each with the reason."""
+    found: dict[str, str] = {}
+    reachable: set[str] = set()
+    for test in tests:
+        obstacle = next((request.obstacle for request in test.requests if request.obstacle), _OBSTACLE_OF_TASK)
+        if test.test in failed_tests:
+            obstacle = "their test has failed"
+        else:
+            reachable.update(*(target.candidates for target in test.targets))
+        for request in test.requests:
+            found |= dict.fromkeys(request.candidates[kind], obstacle)
+    return {candidate: obstacle for candidate, obstacle in found.items() if candidate not in reachable}
+
+
+def _reason_of(result: SearchResult) -> str:
+    if result.ending is Ending.OUT_OF_TIME:
+        return BEYOND_BUDGET
+    if result.ending is Ending.ERROR:
+        return f"an error of Quorate has ended their search: {result.reason.strip().splitlines()[-1]}"
+    return result.reason.replace("a stand-in in `outside`", "a mock").replace("pass redis=", "pass --races-redis=")

@@ -1,0 +1,291 @@
+"""Predicts from the recordings of one test where its actions can race, or be cut in two by a crash.
+
+A *candidate* is such a place: a read, a write of another action that can make it stale, and a write that follows it.
+It is known by the lines of those steps and by the locks around them, and not by a route or a row. So the many requests
+that run the same code have the same candidates. A *target* is one action, or two of the same test, whose search would
+settle some candidates. A request without candidates needs no search.
+
+Only actions of one test are paired, because only those share rows on which they could run.
+
+Source: Warszawski and Bailis, "ACIDRain: Concurrency-Related Attacks on Database-Backed Web Applications", 2017.
+"""
+
+import hashlib
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import pairwise
+from typing import Final, Literal, TypeAlias
+
+import msgspec
+
+from quorate.races.finder.actions import TASK, Position
+from quorate.races.finder.steps import ANY_TABLE, Rows, Step
+
+Kind: TypeAlias = Literal["race", "crash"]
+KINDS: Final[tuple[Kind, ...]] = ("race", "crash")
+
+CACHE: Final = "the cache"
+SESSIONS: Final = "django_session"
+# Most requests use these on the side. They are searched once for each line, and are no reason for a pair.
+_INCIDENTAL: Final = (CACHE, SESSIONS)
+_READING_METHODS: Final = ("GET", "HEAD", "OPTIONS")
+# An action is paired with this many earlier ones, so that a long test does not take quadratic time.
+_PARTNER_COUNT_MAX: Final = 8
+
+
+@dataclass
+class Recording:
+    """What one action has done."""
+
+    position: Position
+    method: str
+    route: str
+    steps: list[Step] = field(default_factory=list)
+    # Whether Django empties the database after its test, and so deletes the rows of the migrations.
+    is_flushed: bool = False
+    # Why it cannot be searched, or "".
+    obstacle: str = ""
+
+    @property
+    def name(self) -> str:
+        """Such as "POST /coupons/<int:pk>"."""
+        return f"{self.method} {self.route}"
+
+
+class Target(msgspec.Struct):
+    """An action to race against itself or against an earlier one, or to crash."""
+
+    kind: Kind
+    test: str
+    position: Position
+    name: str = ""
+    candidates: set[str] = set()
+    earlier: Position | None = None
+    earlier_name: str = ""
+    # The tables that get back the content which they had before the earlier action.
+    rewound: list[str] = []
+    is_flushed: bool = False
+    # The line and table of each write, in the spelling of `Failure.cause`.
+    writes: set[str] = set()
+    # For each query of a candidate: its `Step.numbers`.
+    numbers: dict[str, tuple[int, ...]] = {}
+
+    @property
+    def title(self) -> str:
+        """Its name, or both names in an order that does not depend on the test."""
+        return " + ".join(sorted({self.name, self.earlier_name} - {""}))
+
+
+class SeenRequest(msgspec.Struct):
+    """A request that writes, or whose method says that it may."""
+
+    name: str
+    candidates: dict[Kind, set[str]]
+    has_written: bool
+    obstacle: str
+    # If it has not written: the `Step.numbers` of its queries, one of which may be a limit that it has reached.
+    numbers: dict[str, tuple[int, ...]] = {}
+
+
+class RecordedTest(msgspec.Struct):
+    """All that the search needs of one test. xdist sends it to the controller."""
+
+    test: str
+    requests: list[SeenRequest] = []
+    targets: list[Target] = []
+    # Those that its actions were the first to import.
+    modules: list[str] = []
+
+
+def candidate_of(*parts: object) -> str:
+    """Return a short name that is equal for equal parts, also in another process."""
+    return hashlib.blake2b(repr(parts).encode(), digest_size=8).hexdigest()
+
+
+class _Analysis:
+    """The steps of a recording that another action can meet."""
+
+    def __init__(self, recording: Recording) -> None:
+        self.recording = recording
+        self.steps = recording.steps
+        self.writes = [(index, step, step.write) for index, step in enumerate(self.steps) if step.write]
+        self.tables = {rows.table for _, _, rows in self.writes} - {*_INCIDENTAL}
+        self.has_written = any(rows.table != CACHE for _, _, rows in self.writes)
+        self.may_write = self.has_written or recording.method not in _READING_METHODS
+        # Table and id of each row that it has inserted.
+        self.new_rows: set[tuple[str, str]] = set()
+        # No other request knows a new row yet, so a later read of it cannot be stale.
+        self.reads: list[tuple[int, Step, Rows]] = []
+        for index, step in enumerate(self.steps):
+            self.reads += [(index, step, rows) for rows in step.reads if not self.has_created(rows)]
+            if step.verb == "insert" and step.write:
+                ids = step.write.equal.get("id", [step.new_id])
+                self.new_rows.update((step.write.table, new_id) for new_id in ids)
+        self.candidates: dict[Kind, set[str]] = {kind: set() for kind in KINDS}
+
+    def has_created(self, rows: Rows) -> bool:
+        """Return whether some rows are chosen by the id of a new row. The column `order_id` refers to `shop_order`."""
+        for column, values in rows.equal.items():
+            owner = rows.table if column == "id" else column.removesuffix("_id")
+            if column == "id" or column.endswith("_id"):
+                known = {new_id for table, new_id in self.new_rows if table.endswith(owner.replace("_", ""))}
+                known |= {new_id for table, new_id in self.new_rows if table == owner}
+                if values <= known:
+                    return True
+        return False
+
+    def guards(self, read_index: int, write_index: int) -> tuple[object, ...]:
+        """Return what may protect a read up to a write. One view may lock before it calls code that others share."""
+        read = self.steps[read_index]
+        locks = {
+            step.name
+            for step in self.steps[:read_index]
+            if step.is_opaque
+            or step.verb == "cache.add"
+            or (step.verb != "select" and step.transaction == read.transaction)
+        }
+        return sorted(locks), read.transaction == self.steps[write_index].transaction
+
+    def rival_of(self, rows: Rows) -> Step | None:
+        """Return its first write that can change some rows."""
+        return next((step for _, step, written in self.writes if written.may_change(rows)), None)
+
+    def conflicts_with(self, other: "_Analysis") -> Iterator[tuple[int, Step]]:
+        """Yield the place of each of its steps that conflicts with one of another action, with that other step."""
+        for index, _, rows in self.reads:
+            if rows.table not in _INCIDENTAL and (rival := other.rival_of(rows)):
+                yield index, rival
+        for index, _, written in self.writes:
+            readers = (step for _, step, rows in other.reads if written.may_change(rows))
+            if written.table not in _INCIDENTAL and (reader := next(readers, None)):
+                yield index, reader
+
+
+def predict(test: str, recordings: Sequence[Recording]) -> RecordedTest:
+    """Return the requests of a test with their candidates, and its targets."""
+    recorded = RecordedTest(test)
+    analyses = [_Analysis(recording) for recording in recordings]
+    analyses = [analysis for analysis in analyses if analysis.may_write]
+    for index, analysis in enumerate(analyses):
+        if analysis.recording.method != TASK:
+            target = _add_target(recorded, "race", analysis, _own_candidates(analysis, analyses[index + 1 :]))
+            target.numbers = {step.name: step.numbers for _, step, rows in analysis.reads if analysis.rival_of(rows)}
+            _add_target(recorded, "crash", analysis, _crash_candidates(analysis))
+        for earlier in analyses[max(0, index - _PARTNER_COUNT_MAX) : index]:
+            _add_pairs(recorded, earlier, analysis)
+    for analysis in analyses:
+        recording = analysis.recording
+        if recording.method != TASK:
+            request = SeenRequest(recording.name, analysis.candidates, analysis.has_written, recording.obstacle)
+            if not analysis.tables:
+                request.numbers = {step.name: step.numbers for step in analysis.steps if step.numbers}
+            recorded.requests.append(request)
+    return recorded
+
+
+def _add_target(
+    recorded: RecordedTest, kind: Kind, analysis: _Analysis, candidates: set[str], earlier: _Analysis | None = None
+) -> Target:
+    """Give some actions candidates. The target is kept only if it could settle one that no earlier target can."""
+    recording = analysis.recording
+    target = Target(
+        kind, recorded.test, recording.position, recording.name, candidates, is_flushed=recording.is_flushed
+    )
+    members = [analysis]
+    if earlier is not None:
+        members.append(earlier)
+        target.earlier = earlier.recording.position
+        target.earlier_name = earlier.recording.name
+    for member in members:
+        member.candidates[kind] |= candidates
+        target.writes |= {f"{step.line} {[rows.table]}" for _, step, rows in member.writes}
+    is_repetition = earlier is not None and any(candidates == other.candidates for other in recorded.targets)
+    if candidates and not is_repetition and not any(member.recording.obstacle for member in members):
+        recorded.targets.append(target)
+    return target
+
+
+def _own_candidates(analysis: _Analysis, following: Sequence[_Analysis]) -> set[str]:
+    """Return the candidates of a request against itself, as after a double click."""
+    name = analysis.recording.name
+    if not analysis.steps:  # it may use a driver or a store that has no hook
+        return {candidate_of("unseen", name)}
+    found = {
+        candidate_of("opaque", step.name, analysis.guards(index, index))
+        for index, step in enumerate(analysis.steps)
+        if step.is_opaque
+    }
+    for index, read, rows in analysis.reads:
+        if rival := analysis.rival_of(rows):
+            found.add(candidate_of("stale", read.name, rival.name, analysis.guards(index, index)))
+            for later_index, later, written in analysis.writes:
+                if later_index > index and {rows.table, written.table}.isdisjoint(_INCIDENTAL):
+                    found.add(candidate_of(read.name, rival.name, later.name, analysis.guards(index, later_index)))
+    # Only the last request that a limit lets through can break that limit.
+    successor = next((other for other in following if other.recording.name == name), None)
+    if found and successor is not None and len(successor.writes) < len(analysis.writes):
+        found.add(candidate_of("last", name, [step.name for step in successor.steps[-1:]]))
+    return found
+
+
+def _crash_candidates(analysis: _Analysis) -> set[str]:
+    """A crash can cut a request only between two commits or calls. Return one candidate for each such gap."""
+    if not analysis.steps:
+        return {candidate_of("crash unseen", analysis.recording.name)}
+    firsts: dict[object, str] = {}
+    for step in analysis.steps:
+        if step.write.table not in _INCIDENTAL if step.write else step.is_opaque:
+            firsts.setdefault(step.transaction, step.name)
+    names = list(firsts.values())
+    found = {candidate_of("crash", *pair) for pair in pairwise(names)}
+    # A task, or a callback of `on_commit`, may have several commits of its own.
+    return found | {candidate_of("crash", step.name) for step in analysis.steps if step.is_opaque and not step.write}
+
+
+def _add_pairs(recorded: RecordedTest, earlier: _Analysis, later: _Analysis) -> None:
+    """Add the targets of two actions.
+
+    Both usually run on the rows that the earlier one has found, since its effect may hide the race. That is
+    impossible if the later one uses a row that the earlier one has created. But an insert can be repeated, and then
+    the later action has something to work on, as a checkout has with a second item. So both also run on its result.
+    """
+    if earlier.recording.method == later.recording.method == TASK:
+        return
+    candidates = {*_windows(earlier, later), *_windows(later, earlier), *_hidden_windows(earlier, later)}
+    if not candidates:
+        return
+    is_dependent = any(earlier.has_created(rows) for step in later.steps for rows in [*step.reads, step.write] if rows)
+    if not is_dependent:
+        _add_target(recorded, "race", later, candidates, earlier).rewound = sorted(earlier.tables - {ANY_TABLE})
+    inserts = [rows for _, step, rows in earlier.writes if step.verb == "insert"]
+    is_repeatable = any(rows.may_change(read) for rows in inserts for _, _, read in later.reads)
+    if is_dependent or (is_repeatable and later.tables and earlier.recording.name != later.recording.name):
+        _add_target(recorded, "race", later, {candidate_of("after", name) for name in candidates}, earlier)
+
+
+def _windows(interrupted: _Analysis, other: _Analysis) -> Iterator[str]:
+    """Yield a candidate for each write that follows a step on which the other action can have an effect."""
+    conflicts = sorted(interrupted.conflicts_with(other), key=lambda conflict: conflict[0])
+    if not conflicts or not other.tables:
+        return
+    first_index, rival = conflicts[0]
+    for index in {index for index, _ in conflicts if index > first_index and interrupted.steps[index].write}:
+        rival_index = next(place for place, step in enumerate(other.steps) if step is rival)
+        guards = (interrupted.guards(first_index, index), other.guards(rival_index, rival_index))
+        yield candidate_of("pair", interrupted.steps[index].name, rival.name, guards)
+
+
+def _hidden_windows(earlier: _Analysis, later: _Analysis) -> Iterator[str]:
+    """Yield the candidates with an action whose writes the recording lacks.
+
+    The later request may have been refused because of the earlier one, as a cancellation is after a payment. And a
+    task has not run at all if the suite has no worker.
+    """
+    for task, request in ((earlier, later), (later, earlier)):
+        if task.recording.method == TASK and not task.steps and request.tables:
+            yield candidate_of("task", task.recording.name, [step.name for _, step, _ in request.writes])
+    if not later.tables:
+        for _, read, rows in reversed(later.reads):
+            if rows.table not in _INCIDENTAL and (rival := earlier.rival_of(rows)):
+                yield candidate_of("refused", later.recording.name, read.name, rival.name)
+                return

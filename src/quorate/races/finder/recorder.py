@@ -1,0 +1,311 @@
+"""Notes what each action of a test reads and writes, while the suite runs as usual."""
+
+import contextlib
+import functools
+import sys
+from collections import Counter
+from collections.abc import Iterator
+from typing import Any, Final, NamedTuple
+
+from quorate.races.finder.actions import TASK, Action, Listener, Position
+from quorate.races.finder.clients import watch_clients, without_ids, wrap
+from quorate.races.finder.databases import why_not_copied, why_not_postgresql
+from quorate.races.finder.prediction import CACHE, RecordedTest, Recording, predict
+from quorate.races.finder.steps import ANY_TABLE, Rows, Shape, Step, comparable, shape_of
+from quorate.races.finder.tasks import watch_tasks
+from quorate.races.finder.views import DirectViews
+from quorate.races.native_clients import watch_native_clients
+from quorate.races.patching import when_imported
+from quorate.races.points import calling_line, has_django
+
+_EFFECT_EVENTS: Final = ("subprocess.Popen", "os.system", "http.client.send", "smtplib.send")
+_CACHE_READS: Final = ("get", "has", "has_key")
+_CACHE_WRITES: Final = ("set", "delete", "touch")
+_CACHE_UPDATES: Final = ("add", "incr", "inc", "dec")
+# The compiled functions of extensions compute values.
+_HIDDEN_CODE: Final = """
+SELECT 'trigger', relname::text FROM pg_class c WHERE relkind != 'v' AND c.oid >= 16384
+    AND (relhasrules OR EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND NOT tgisinternal))
+UNION SELECT 'view', relname::text FROM pg_class WHERE relkind = 'v' AND oid >= 16384
+UNION SELECT 'function', proname::text FROM pg_proc p JOIN pg_language l ON l.oid = prolang
+    WHERE p.oid >= 16384 AND provolatile != 'i' AND lanname NOT IN ('c', 'internal')"""
+
+
+class _HiddenCode(NamedTuple):
+    """The names behind which a database does more than a statement shows."""
+
+    triggered_tables: set[str]
+    views: set[str]
+    functions: set[str]
+
+    @classmethod
+    def of(cls, connection: Any) -> "_HiddenCode":
+        """Ask the driver's own connection, so that a test which counts queries does not notice."""
+        with connection.cursor() as cursor:
+            cursor.execute(_HIDDEN_CODE)
+            rows = [tuple(row.values()) if isinstance(row, dict) else row for row in cursor.fetchall()]
+        kinds = ("trigger", "view", "function")
+        return cls(*({name.lower() for own, name in rows if own == kind} for kind in kinds))
+
+    def add_to(self, step: Step, shape: Shape) -> None:
+        """Widen a step by what these names may do."""
+        if any(rows.table in self.views for rows in step.reads):
+            step.reads.append(Rows(ANY_TABLE))
+        if step.write and step.write.table in self.triggered_tables | self.views:
+            step.is_opaque = True
+        if not self.functions.isdisjoint(shape.calls):
+            step.is_opaque = True
+            step.reads.append(Rows(ANY_TABLE))
+            step.write = step.write or Rows(ANY_TABLE)
+
+
+class Recorder(Listener):
+    """See the module. Creating it installs the hooks."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._recordings: list[Recording] = []
+        self._current: Recording | None = None
+        self._has_outside_effect = False
+        self._imported: list[str] = []
+        self._is_in_step = False
+        # By the name of a database. Each is read at its first use after a change of a schema.
+        self._hidden_code: dict[object, _HiddenCode] = {}
+        # For each connection: how many transactions the actions have ended, and how many blocks of `atomic` are open.
+        self._ended_counts: Counter[object] = Counter()
+        self._depths: Counter[object] = Counter()
+        self._views = DirectViews(self)
+        watch_clients(self)
+        watch_tasks(self)
+        watch_native_clients(lambda package: self._on_outside_effect(f"uses the network through {package}"))
+        sys.addaudithook(self._on_audit)
+        installers = {
+            "httpx": self._watch_httpx,
+            "django.db.backends.utils": self._watch_django,
+            "django.db.transaction": self._watch_atomic,
+            "sqlalchemy": self._watch_sqlalchemy,
+            "django.core.cache.backends.locmem": lambda module: self._watch_cache(module.LocMemCache),
+            "cachelib": lambda module: self._watch_cache(module.SimpleCache),
+            "redis.client": self._watch_redis,
+            "valkey.client": self._watch_redis,
+            "quorate.api.blocking.bridge": lambda module: self._watch_calls(module.Loop, "run", "run_direct"),
+        }
+        for name, install in installers.items():
+            when_imported(name, install)
+
+    def end_test(self, test: str) -> RecordedTest:
+        """Return what a test and its fixtures have done, and begin again."""
+        self._views.end_test()
+        self.restart_numbers()
+        recorded = predict(test, self._recordings)
+        recorded.modules = self._imported
+        self._recordings = []
+        self._imported = []
+        self._has_outside_effect = False
+        return recorded
+
+    @contextlib.contextmanager
+    def watch(self, position: Position, action: Action) -> Iterator[None]:
+        """See `Listener`."""
+        recording = Recording(position, action.method, without_ids(action.path))
+        if self._has_outside_effect:
+            recording.obstacle = "an earlier request of the test uses the network or a child process; mock that call"
+        if has_django():
+            from quorate.django import internals
+
+            wrappers = sys.modules["django.db"].connections.all(initialized_only=True)
+            recording.is_flushed = not any(map(internals.is_in_test_case, wrappers))
+        self._recordings.append(recording)
+        self._current = recording
+        self._depths.clear()
+        module_count = len(sys.modules)
+        try:
+            yield
+        finally:
+            self._current = None
+            if len(sys.modules) > module_count:
+                self._imported += list(sys.modules)[module_count:]
+
+    def on_route(self, pattern: str) -> None:
+        """See `Listener`."""
+        if self._current is not None:
+            self._current.route = pattern
+
+    def on_no_view(self) -> None:
+        """See `Listener`."""
+        if self._current is not None:
+            self._recordings.pop()
+
+    def on_inner(self, action: Action) -> None:
+        """See `Listener`. In the search, a task runs beside its request, whatever the suite does with it."""
+        if action.method == TASK:
+            self._add(Step(calling_line(), f"enqueue {action.path}", is_opaque=True))
+
+    def _add(self, step: Step) -> None:
+        if self._current is not None:
+            # On an event loop, or in another thread, the code that has caused a statement is not on the stack.
+            step.line = step.line or self._current.name
+            self._current.steps.append(step)
+
+    # -- outside effects --------
+
+    def _on_outside_effect(self, what: str) -> None:
+        """Such a request is not even begun again, because the threads of its library may not survive a fork."""
+        if self._current is not None:
+            self._has_outside_effect = True
+            self._current.obstacle = f"the request {what}; mock that call"
+
+    def _on_audit(self, event: str, _args: object) -> None:
+        """A plain socket does not count, because it may lead to Quorate or Redis."""
+        if event in _EFFECT_EVENTS:
+            self._on_outside_effect("uses the network or a child process")
+
+    def _watch_httpx(self, httpx: Any) -> None:
+        def send(real: Any, *args: object, **options: object) -> Any:
+            self._has_outside_effect |= self._current is not None  # unless a mock answers, which the search tells
+            return real(*args, **options)
+
+        wrap(httpx.HTTPTransport, "handle_request", send)
+        wrap(httpx.AsyncHTTPTransport, "handle_async_request", send)
+
+    # -- statements --------
+
+    def _watch_django(self, module: Any) -> None:
+        def execute(real: Any, cursor: Any, sql: object, parameters: Any, *args: object, is_many: bool = False) -> Any:
+            with self._within_step():
+                result = real(cursor, sql, parameters, *args)
+            wrapper = cursor.db
+            if step := self._statement(cursor.cursor, wrapper.alias, sql, parameters, is_many=is_many):
+                self._set_obstacle("" if hasattr(wrapper, "_join") else why_not_postgresql(wrapper.vendor))
+                if self._depths[wrapper.alias]:
+                    step.transaction = (wrapper.alias, self._ended_counts[wrapper.alias])
+            return result
+
+        wrap(module.CursorWrapper, "_execute", execute)
+        wrap(module.CursorWrapper, "_executemany", functools.partial(execute, is_many=True))
+
+    def _watch_atomic(self, module: Any) -> None:
+        """A test case has a transaction of its own, so only the blocks that an action opens count."""
+
+        def enter(real: Any, block: Any) -> None:
+            with self._within_step():
+                real(block)
+            self._depths[block.using or "default"] += 1
+
+        def leave(real: Any, block: Any, *error: object) -> Any:
+            alias = block.using or "default"
+            self._depths[alias] -= 1
+            if self._depths[alias] == 0:
+                self._ended_counts[alias] += 1
+            with self._within_step():
+                return real(block, *error)
+
+        def on_commit(real: Any, *args: object, **options: object) -> None:
+            if self._current is not None:  # a test case never calls the function
+                self._add(Step(calling_line(), "on_commit", is_opaque=True))
+            real(*args, **options)
+
+        wrap(module.Atomic, "__enter__", enter)
+        wrap(module.Atomic, "__exit__", leave)
+        when_imported(
+            "django.db.backends.base.base", lambda base: wrap(base.BaseDatabaseWrapper, "on_commit", on_commit)
+        )
+
+    def _watch_sqlalchemy(self, sqlalchemy: Any) -> None:
+        def executed(connection: Any, cursor: Any, sql: str, parameters: Any, _context: object, is_many: bool) -> None:  # noqa: FBT001
+            url = connection.engine.url
+            if step := self._statement(cursor, url, sql, parameters, is_many=is_many):
+                self._set_obstacle(why_not_copied(connection.dialect, url.database))
+                if not getattr(connection.connection.dbapi_connection, "autocommit", False):
+                    step.transaction = (id(connection), self._ended_counts[url])
+
+        def end(connection: Any) -> None:
+            self._ended_counts[connection.engine.url] += 1
+
+        listen = functools.partial(sqlalchemy.event.listen, sqlalchemy.engine.Engine)
+        listen("after_cursor_execute", executed)
+        listen("commit", end)
+        listen("rollback", end)
+
+    def _set_obstacle(self, obstacle: str) -> None:
+        if self._current is not None and obstacle:
+            self._current.obstacle = obstacle
+
+    def _statement(self, cursor: Any, database: object, sql: object, parameters: Any, *, is_many: bool) -> Step | None:
+        """Add a statement that has succeeded to the present action, and return its step if it has one."""
+        text = sql if isinstance(sql, str) else str(sql)
+        if text.lstrip()[:6].lower().startswith(("create", "alter")):
+            self._hidden_code.clear()
+        if self._current is None:
+            return None
+        shape = shape_of(text, has_parameters=parameters is not None)
+        if shape.is_local:
+            return None
+        step = shape.step(calling_line(), None if is_many else parameters)
+        if _is_of_psycopg(cursor):
+            _look_at_result(step, cursor)
+            if database not in self._hidden_code:
+                self._hidden_code[database] = _HiddenCode.of(cursor.connection)
+            self._hidden_code[database].add_to(step, shape)
+        elif step.write:  # its table may have a trigger
+            step.is_opaque = True
+        self._add(step)
+        return step
+
+    # -- other shared state --------
+
+    @contextlib.contextmanager
+    def _within_step(self) -> Iterator[None]:
+        """Ignore the calls of a client that are part of a statement or of another call."""
+        was_in_step, self._is_in_step = self._is_in_step, True
+        try:
+            yield
+        finally:
+            self._is_in_step = was_in_step
+
+    def _watch_cache(self, kind: type) -> None:
+        def use(name: str, real: Any, cache: object, *args: object, **options: object) -> Any:
+            if self._current is not None:
+                key = comparable(args[0] if args else options.get("key"))
+                rows = Rows(CACHE, {"key": frozenset([key])} if key else {})
+                reads = [] if name in _CACHE_WRITES else [rows]
+                self._add(Step(calling_line(), f"cache.{name}", reads, None if name in _CACHE_READS else rows))
+            return real(cache, *args, **options)
+
+        for name in (*_CACHE_READS, *_CACHE_WRITES, *_CACHE_UPDATES):
+            if hasattr(kind, name):
+                wrap(kind, name, functools.partial(use, name))
+
+    def _watch_redis(self, module: Any) -> None:
+        self._watch_calls(getattr(module, "Valkey", None) or module.Redis, "execute_command")
+        self._watch_calls(module.Pipeline, "execute")
+
+    def _watch_calls(self, kind: type, *names: str) -> None:
+        def call(real: Any, *args: object, **options: object) -> Any:
+            if self._current is not None and not self._is_in_step:
+                self._add(Step(calling_line(), "call", is_opaque=True))
+            return real(*args, **options)
+
+        for name in names:
+            wrap(kind, name, call)
+
+
+def _is_of_psycopg(cursor: Any) -> bool:
+    """Return whether a cursor is a plain one of psycopg 2 or 3, which has its whole result."""
+    packages = {kind.__module__.partition(".")[0] for kind in type(cursor).__mro__}
+    return not packages.isdisjoint(("psycopg", "psycopg2")) and not getattr(cursor, "name", None)
+
+
+def _look_at_result(step: Step, cursor: Any) -> None:
+    """Read the first row, and leave it for the application."""
+    values = {}
+    if cursor.description and cursor.rowcount > 0:
+        row = cursor.fetchone()
+        cursor.scroll(0, mode="absolute")
+        if isinstance(row, tuple):
+            values = {column.name: value for column, value in zip(cursor.description, row, strict=True)}
+    if step.verb == "insert":
+        step.new_id = comparable(values.get("id"))
+    elif step.write is None:
+        integers = [value for name, value in values.items() if type(value) is int and not name.endswith("id")]
+        step.numbers = (cursor.rowcount, *integers)

@@ -1,0 +1,60 @@
+"""Writes the report of a search as a page, and as JUnit XML."""
+
+import re
+from html import escape
+from pathlib import Path
+from typing import Final
+from xml.etree import ElementTree as ET
+
+from quorate.races.card_page import render_page
+from quorate.races.finder.report import TITLES, Report, Shown
+
+_NOT_IN_XML: Final = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
+
+
+def write_html(report: Report, path: Path) -> None:
+    """Write the totals, and each new finding with its whole run."""
+    parts = ["<header><h1>Races and crashes</h1></header>", _panel([*report.totals(), *report.closing_lines])]
+    for shown in report.new:
+        parts += [shown.sighting.failure.card._html(), _panel(report.replay(shown, report.options))]
+    if gaps := report.gaps():
+        parts += ["<header><h1>Not covered</h1></header>", _panel(gaps)]
+    path.write_text(render_page("Races and crashes", parts), encoding="utf-8", errors="replace")
+
+
+def _panel(lines: list[str]) -> str:
+    text = escape("\n".join(lines))
+    return f'<section class="panel"><pre>{text}</pre></section>'
+
+
+def write_junit(report: Report, path: Path) -> None:
+    """Write one test for the search as a whole, a failed one for each new finding, and a skipped one for the others."""
+    suite = ET.Element("testsuite", name="find-races")
+    whole = ET.SubElement(suite, "testcase", classname="find-races", name="search")
+    summary = _printable([*report.totals(), *report.gaps(), *report.closing_lines])
+    if report.problem:
+        ET.SubElement(whole, "error" if report.has_error else "failure", message=report.problem).text = summary
+    else:
+        ET.SubElement(whole, "system-out").text = summary
+    for shown in report.new:
+        _add_finding(suite, report, shown, "skipped" if report.options.accepts else "failure")
+    for shown in report.accepted:
+        _add_finding(suite, report, shown, "skipped")
+    suite.set("tests", str(len(suite)))
+    for attribute, tag in (("failures", "failure"), ("errors", "error"), ("skipped", "skipped")):
+        suite.set(attribute, str(len(suite.findall(f"testcase/{tag}"))))
+    root = ET.Element("testsuites")
+    root.append(suite)
+    ET.ElementTree(root).write(path, encoding="utf-8", xml_declaration=True)
+
+
+def _add_finding(suite: ET.Element, report: Report, shown: Shown, tag: str) -> None:
+    sighting = shown.sighting
+    group = f"find-races.{TITLES[sighting.result.target.kind]}"
+    case = ET.SubElement(suite, "testcase", classname=group, name=_printable([sighting.entry]))
+    message = _printable([sighting.failure.card._finding])
+    ET.SubElement(case, tag, message=message).text = _printable(report.finding(shown))
+
+
+def _printable(lines: list[str]) -> str:
+    return _NOT_IN_XML.sub("\N{REPLACEMENT CHARACTER}", "\n".join(lines))

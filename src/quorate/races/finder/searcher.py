@@ -1,0 +1,162 @@
+"""The work of the second process. It runs a test up to a target, searches from there, and ends the test.
+
+Up to that action the test runs exactly as in the suite, also inside the transaction of a `TestCase`. So its fixtures
+call no `on_commit` function that the suite would not call. The action itself is only ever performed inside a search.
+"""
+
+import contextlib
+import importlib
+import os
+import traceback
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+from typing import Any, Final, NoReturn
+
+from quorate.kernel.errors import UsageError
+from quorate.races.finder.actions import Action, Listener, Position, Send
+from quorate.races.finder.clients import watch_clients
+from quorate.races.finder.databases import SeparateDatabases
+from quorate.races.finder.plans import Ending, SearchResult, read_plan, write_result
+from quorate.races.finder.prediction import SESSIONS, Target
+from quorate.races.finder.survey import Extent, SurveyCard, real_time_s, survey
+from quorate.races.finder.tasks import watch_tasks
+from quorate.races.finder.views import DirectViews
+from quorate.races.forks import NoVerdict
+from quorate.races.points import has_django
+from quorate.races.source import Scenario
+
+# These cannot commit with the rows of a view, so a crash can always lose them.
+_LOST_IN_CRASHES: Final = ("mail", "mock", "cache", SESSIONS)
+
+
+class Searcher(Listener):
+    """See the module. `skip` ends the present test. Creating it installs the hooks."""
+
+    def __init__(self, directory: Path, skip: Callable[[str], NoReturn]) -> None:
+        super().__init__()
+        self.plan = read_plan(directory)
+        self._directory = directory
+        self._skip = skip
+        self._parent = os.getppid()
+        self._databases = SeparateDatabases()
+        self._views = DirectViews(self)
+        # The present target with its number, until it has a result.
+        self._pending: tuple[int, Target] | None = None
+        # The earlier action of a pair, with its name, once the test has reached it.
+        self._earlier: tuple[Send, str] | None = None
+        # The budget begins with the first search, so creating the databases does not count.
+        self._began_s: float | None = None
+        watch_clients(self)
+        watch_tasks(self)
+
+    def run(self, run_test: Callable[[str], str]) -> None:
+        """Search the targets. `run_test` runs a test with all its fixtures, and returns why it has failed, or ""."""
+        has_flushed = False
+        while (pending := self.plan.agenda.peek()) and self._spent_s() < self.plan.budget_s:
+            target = pending[1]
+            if os.getppid() != self._parent or (has_flushed and not target.is_flushed):
+                return  # the suite was killed, or a new database is needed
+            has_flushed = target.is_flushed
+            self._pending = pending
+            self._earlier = None
+            self.restart_numbers()
+            failure = run_test(target.test)
+            self._views.end_test()
+            self._databases.put_back()
+            self._began_s = self._began_s or real_time_s()
+            self._end(Ending.UNKNOWN, f"run alone, the test does not reach the request{failure and ': '}{failure}")
+
+    def close(self) -> None:
+        """Remove the copies of databases."""
+        self._databases.close()
+
+    @contextlib.contextmanager
+    def watch(self, position: Position, action: Action) -> Iterator[None]:
+        """See `Listener`."""
+        if self._pending is not None:
+            target = self._pending[1]
+            with self._ending_on_errors():
+                if position == target.earlier:
+                    self._earlier = action.duplicate(), target.earlier_name or f"{action.method} {action.path}"
+                    self._databases.remember(target.rewound)
+                elif position == target.position:
+                    self._search(target, action)
+        if self._pending is None:  # also for later actions, because a test may catch the first exception
+            self._databases.put_back()
+            self._skip("the request has been searched")
+        yield
+
+    @contextlib.contextmanager
+    def _ending_on_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except (NoVerdict, UsageError) as obstacle:
+            self._end(Ending.UNKNOWN, str(obstacle))
+        except Exception:  # noqa: BLE001  (the test must not catch it)
+            self._end(Ending.ERROR, traceback.format_exc())
+
+    def _search(self, target: Target, action: Action) -> None:
+        if self._began_s is None:
+            self._load_modules()
+            self._began_s = real_time_s()
+        members = [(action.duplicate(), target.name or f"{action.method} {action.path}")]
+        if target.earlier is not None:
+            if self._earlier is None:
+                raise NoVerdict("run alone, the test does not make both requests in the same order")
+            members.insert(0, self._earlier)
+        elif target.kind == "race":
+            members.append((action.duplicate(), members[0][1]))
+        self._databases.commit_fixtures()
+        self._databases.rewind()
+        extent = Extent(self._began_s + self.plan.budget_s, self.plan.needs_one_failure, target.earlier is None)
+        card = survey(members, self._scenario(target), extent)
+        _import_all(card.modules)
+        if card.has_no_effect and target.writes:
+            self._end(Ending.UNKNOWN, f"run alone, {card.obstacle}")
+        else:
+            self._end(_ending_of(card), card.obstacle, card)
+
+    def _load_modules(self) -> None:
+        """Do once what the first run of each search would otherwise do."""
+        _import_all(self.plan.modules)
+        if has_django():
+            with contextlib.suppress(Exception):
+                _ = importlib.import_module("django.urls").get_resolver().reverse_dict
+
+    def _scenario(self, target: Target) -> Scenario:
+        plan = self.plan
+        shared: dict[str, Any] = {"kind": target.kind, "redis": plan.redis, "allow_database": self._databases.names}
+        if target.kind == "crash":
+            return Scenario(ignore=[*plan.ignore, *_LOST_IN_CRASHES], **shared)
+        return Scenario(
+            switches=plan.switch_count_max, ignore=plan.ignore, retry_conflicts=plan.retries_conflicts, **shared
+        )
+
+    def _spent_s(self) -> float:
+        return 0.0 if self._began_s is None else real_time_s() - self._began_s
+
+    def _end(self, ending: Ending, reason: str, card: SurveyCard | None = None) -> None:
+        """Give the present target its result, unless it has one."""
+        if self._pending is not None:
+            number, target = self._pending
+            self._pending = None
+            self.plan.agenda.learn(number, has_verdict=ending.is_verdict)
+            write_result(self._directory, SearchResult(number, target, ending, reason, card, self._spent_s()))
+
+
+def _import_all(modules: Iterable[str]) -> None:
+    for name in modules:
+        with contextlib.suppress(Exception):
+            importlib.import_module(name)
+
+
+def _ending_of(card: SurveyCard) -> Ending:
+    if any(not failure.is_harmless for failure in card.failures.values()):
+        return Ending.FOUND
+    if card.has_no_effect:
+        return Ending.NO_EFFECT
+    if card.is_out_of_time:
+        return Ending.OUT_OF_TIME
+    if card.obstacle:
+        return Ending.UNKNOWN
+    return Ending.HELD

@@ -1,0 +1,109 @@
+"""Plain test cases, so that `manage.py test` runs them too."""
+
+from django.db import connection
+from django.test import AsyncRequestFactory, RequestFactory, TestCase
+from rest_framework.test import APIRequestFactory, force_authenticate
+from shop import bookings, views
+from shop.models import Booking, Coupon, Gift, Token
+
+
+class Case(TestCase):
+    @classmethod
+    def setUpTestData(cls):
+        cls.pk = Booking.objects.create().pk
+
+    def post(self, *names):
+        return [self.client.post(f"/{name}/{self.pk}").status_code for name in names]
+
+
+class Pairs(Case):
+    def test_the_earlier_request_hides_the_race(self):
+        assert self.post("cancel", "edit") == [200, 200]
+
+
+class Refused(Case):
+    def test_the_later_request_is_refused(self):
+        assert self.post("pay", "close") == [200, 409]
+
+
+class Tasks(Case):
+    def test_the_test_starts_a_task(self):
+        assert self.post("edit") == [200]
+        bookings.expire.delay(self.pk)
+
+    def test_a_view_starts_a_task(self):
+        assert self.client.post("/book").status_code == 200
+
+
+class LimitInOneTest(Case):
+    def test_four_claims(self):
+        assert [self.client.post("/claim").status_code for _ in range(4)] == [200, 200, 200, 403]
+
+
+class LimitInFixtures(Case):
+    def claim(self, gift_count):
+        Gift.objects.bulk_create([Gift() for _ in range(gift_count)])
+        return self.client.post("/claim").status_code
+
+    def test_a_first(self):
+        assert self.claim(0) == 200
+
+    def test_b_last(self):
+        assert self.claim(2) == 200
+
+    def test_c_refused(self):
+        assert self.claim(3) == 403
+
+
+class Harmless(Case):
+    def test_version_check(self):
+        assert self.post("revise") == [200]
+
+    def test_count_in_the_response(self):
+        assert self.post("like") == [200]
+
+    def test_delete(self):
+        assert self.post("remove") == [204]
+
+
+class Secret(Case):
+    def test_token(self):
+        Token.objects.create(key="sesame")
+        assert self.client.post("/enter/sesame").status_code == 200
+
+
+class Repeated(Case):
+    def test_many_equal_requests(self):
+        for _ in range(30):
+            assert self.client.post(f"/edit/{Booking.objects.create().pk}").status_code == 200
+            assert self.client.post("/give").status_code == 200
+
+
+class Trigger(Case):
+    def test_a_trigger_counts(self):
+        connection.check_constraints()
+        with connection.cursor() as cursor:
+            cursor.execute("""CREATE OR REPLACE FUNCTION only_one() RETURNS trigger LANGUAGE plpgsql AS
+                'BEGIN IF EXISTS (SELECT FROM shop_gift) THEN RAISE ''taken''; END IF; RETURN NEW; END';
+                CREATE OR REPLACE TRIGGER only_one BEFORE INSERT ON shop_gift FOR EACH ROW EXECUTE FUNCTION only_one()""")
+        assert self.client.post("/give").status_code == 200
+
+
+class Factory(Case):
+    def test_function(self):
+        assert bookings.claim(RequestFactory().get("/")).status_code == 200
+        Gift.objects.create()
+        assert bookings.claim(AsyncRequestFactory().post("/")).status_code == 200
+        assert bookings.claim(RequestFactory().post("/")).status_code == 403
+
+    def test_rest_framework(self):
+        Coupon.objects.create(code="tea")
+        request = APIRequestFactory().post("/", {"code": "tea"}, format="json")
+        force_authenticate(request, Gift.objects.create())
+        assert views.api(request).status_code == 200
+
+
+class Asynchronous(Case):
+    async def test_client(self):
+        await Coupon.objects.acreate(code="tea")
+        assert (await self.async_client.post("/redeem/1", {"code": "tea"})).status_code == 200

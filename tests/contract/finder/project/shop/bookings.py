@@ -1,0 +1,93 @@
+"""Views whose races need two different requests, a limit or a task; and some that only look like races."""
+
+from celery import Celery
+from django.db import transaction
+from django.db.models import F
+from django.http import HttpResponse, JsonResponse
+from django.shortcuts import get_object_or_404
+from django.urls import path
+from shop.models import Booking, Gift, Token
+
+app = Celery(broker="memory://")
+app.conf.task_always_eager = True
+
+
+def edit(request, pk):
+    booking = Booking.objects.get(pk=pk)
+    booking.note = "window seat"
+    booking.save()
+    return HttpResponse()
+
+
+def cancel(request, pk):
+    Booking.objects.filter(pk=pk).update(state="cancelled")
+    return HttpResponse()
+
+
+def pay(request, pk):
+    if Booking.objects.get(pk=pk).state == "open":
+        Booking.objects.filter(pk=pk).update(state="paid")
+    return HttpResponse()
+
+
+def close(request, pk):
+    if Booking.objects.get(pk=pk).state == "paid":
+        return HttpResponse(status=409)
+    Booking.objects.filter(pk=pk).update(state="closed", note="not paid")
+    return HttpResponse()
+
+
+def claim(request):
+    if Gift.objects.count() >= 3:
+        return HttpResponse(status=403)
+    Gift.objects.create()
+    return HttpResponse()
+
+
+def revise(request, pk):
+    version = Booking.objects.get(pk=pk).version
+    is_saved = Booking.objects.filter(pk=pk, version=version).update(version=version + 1)
+    return HttpResponse(status=200 if is_saved else 409)
+
+
+def like(request, pk):
+    Booking.objects.filter(pk=pk).update(version=F("version") + 1)
+    return JsonResponse({"count": Booking.objects.get(pk=pk).version})
+
+
+def remove(request, pk):
+    get_object_or_404(Booking, pk=pk).delete()
+    return HttpResponse(status=204)
+
+
+def enter(request, key):
+    get_object_or_404(Token, key=key).delete()
+    return HttpResponse()
+
+
+def give(request):
+    Gift.objects.create()
+    return HttpResponse()
+
+
+@app.task
+def expire(pk):
+    Booking.objects.filter(pk=pk).update(state="expired")
+
+
+@app.task
+def confirm(pk):
+    Booking.objects.get(pk=pk)
+
+
+@transaction.atomic
+def book(request):
+    confirm.delay(Booking.objects.create().pk)
+    return HttpResponse()
+
+
+urlpatterns = [
+    *(path(f"{view.__name__}/<int:pk>", view) for view in (edit, cancel, pay, close, revise, like, remove)),
+    *(path(view.__name__, view) for view in (claim, give, book)),
+    path("enter/<key>", enter),
+]

@@ -1,0 +1,145 @@
+"""`--find-races` pairs requests, follows limits and tasks, and runs with each client, runner and database."""
+
+import re
+
+import pytest
+
+from tests.contract.finder.test_find_races import project  # noqa: F401
+from tests.contract.races.conftest import url  # noqa: F401
+from tests.searches import search
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+soak = pytest.mark.soak
+# ruff: noqa: F811
+
+PAIR = "race POST /cancel/<int:pk> + POST /edit/<int:pk> -> shop_booking"
+
+
+def entries(report):
+    return set(re.findall(r"^  (?:listed as| {9}) (race .* -> .*)", report, re.MULTILINE))
+
+
+FINDINGS = [
+    ("Pairs Secret", {PAIR, "race POST /enter/<key> -> response"}, "Race: a token or code works twice: both requests"),
+    ("Refused", {"race POST /close/<int:pk> + POST /pay/<int:pk> -> shop_booking"}, "2 of 2"),
+    (
+        "Tasks",
+        {"race POST /edit/<int:pk> + task shop.bookings.expire -> shop_booking", "race POST /book -> task"},
+        "fails with DoesNotExist.",
+    ),
+    ("LimitInOneTest", {"race POST /claim -> shop_gift"}, "request=3)"),
+    ("LimitInFixtures", {"race POST /claim -> shop_gift"}, "test_b_last"),
+    ("Trigger", {"race POST /give -> shop_gift"}, "does not see uncommitted rows"),
+    ("Factory", {"race POST shop.bookings.claim -> shop_gift", "race POST shop.views.api -> shop_order"}, "4 of 4"),
+    ("Asynchronous", {"race POST /redeem/<int:shop> -> shop_order"}, "1 of 1"),
+]
+
+
+@pytest.mark.parametrize("case", search(FINDINGS, quick_count=1), ids=lambda case: case[0])
+def test_each_kind_of_race_is_found(project, case):
+    tests, expected, words = case
+
+    report = project.find_in(tests, status=1)
+
+    assert entries(report) == expected, report
+    assert words in report, report
+    assert "not covered" not in report, report
+
+
+@soak
+@pytest.mark.parametrize("tests", ["Pairs", "Factory::test_rest_framework", "Tasks::test_the_test_starts_a_task"])
+def test_the_printed_test_of_a_pair_or_a_call_fails(project, tests):
+    project.paste_tests(project.find_in(tests, status=1))
+
+    assert "AssertionError: Race: " in project.django("printed.py", "-k", "test_race", status=1)
+
+
+@soak
+def test_cures_and_harmless_responses_do_not_fail(project):
+    report = project.find_in("Harmless", "-vv", status=0)
+
+    assert "races: 3 of 3 writing requests covered, 0 new findings" in report
+    assert entries(report) == {"race POST /like/<int:pk> -> response", "race POST /remove/<int:pk> -> response"}
+
+
+@soak
+def test_equal_requests_need_one_search(project):
+    report = project.find_in("Repeated", status=0, PYTHONPYCACHEPREFIX="bytecode", PYTHONDONTWRITEBYTECODE="")
+
+    assert "races: 60 of 60 writing requests covered, 0 new findings\n  30 by 1 search; 30 without need" in report
+
+
+@soak
+def test_a_serialization_failure_is_a_finding_and_its_printed_test_fails(project):
+    report = project.find("in_a_fixture", status=1, VERSION="repeatable read")
+    project.paste_tests(report)
+
+    assert "fails with a serialization failure, and nothing retries it" in report
+    assert "race POST /redeem/<int:shop> -> error" in entries(report)
+    assert "serialization failure" in project.django("printed.py", status=1, VERSION="repeatable read")
+
+
+@soak
+def test_a_finding_that_was_accepted_for_another_route_of_the_same_code_stays_accepted(project):
+    for route in ("/api", "/redeem/<int:shop>"):
+        lines = [f"{kind} POST {route} -> shop_order" for kind in ("race", "crash")]
+        text = "\n".join(["# Findings that pytest --find-races accepts, format 1", *lines])
+        (project.path / "accepted-races.txt").write_text(text)
+
+        assert project.find("test_more", status=0).count("; 1 accepted finding") == 2
+
+
+@soak
+def test_an_error_of_the_search_fails_the_session(project):
+    (project.path / "conftest.py").write_text("import quorate.races.requests\nquorate.races.requests.StandIns = None\n")
+
+    report = project.find_in("Repeated", status=3)
+
+    assert "races: 30 of 60 writing requests covered" in report
+    assert "30 requests not searched for races: an error of Quorate has ended their search: TypeError" in report
+
+
+def test_manage_py_searches_a_suite_for_sqlite_on_a_throwaway_server(project):
+    project.rows = "sqlite://"
+    command = "-m django test --settings=settings --testrunner quorate.races.runner.Runner booking_suite.Pairs"
+
+    report = project.python(*command.split(), "--find-races", "--races-postgresql", status=1)
+
+    assert entries(report) == {PAIR}, report
+    assert "races: 2 of 2 writing requests covered, 1 new finding" in report
+    assert "manage.py test booking_suite.Pairs.test_the_earlier_request_hides_the_race --testrunner" in report
+
+
+@soak
+def test_the_workers_of_xdist_share_the_throwaway_server(project):
+    project.rows = "sqlite://"
+
+    report = project.find_in("Pairs Secret", "--races-postgresql", "-p", "xdist.plugin", "-n2", status=1)
+
+    assert "races: 3 of 3 writing requests covered, 2 new findings" in report, report
+
+
+@soak
+@pytest.mark.parametrize("rows", [None, "sqlite://", "sqlite:///bank.db"])
+def test_sqlalchemy_pairs_requests_whose_templates_have_a_cache(project, rows):
+    project.rows = rows or project.rows
+    test = "alchemy_suite.py::test_two_routes_and_a_template"
+
+    report = project.run(test, "--find-races", "--races-postgresql", status=1, DRIVER="psycopg")
+
+    assert entries(report) == {"race POST /close + POST /round -> account"}, report
+    assert "races: 2 of 2 writing requests covered" in report
+
+
+@soak
+@pytest.mark.parametrize("driver", ["psycopg", "asyncpg", "aiosqlite"])
+def test_asynchronous_clients_and_engines_are_searched(project, driver):
+    args = []
+    if driver == "aiosqlite":
+        project.rows = "sqlite://"
+        args = ["--races-postgresql"]
+
+    report = project.run("async_suite.py", "--find-races", *args, status=1, DRIVER=driver)
+
+    assert entries(report) == {"race POST /bank/{number} -> account"}, report
+    assert re.search(r"read +async_suite.py:\d+ .*SELECT balance", report), report
