@@ -1,6 +1,9 @@
 """The cache backend. All keys of a cache have one prefix, whose hash tag keeps them in one Raft group."""
 
+import contextlib
+import functools
 import hashlib
+import logging
 import pickle
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
@@ -10,9 +13,16 @@ from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 from quorate.api import SyncDatabase, SyncTransaction
+from quorate.client import WrongSettings
+from quorate.django.cache_outages import OUTAGE_ERRORS, failing_fast
 from quorate.django.locations import Location, locate_service
 from quorate.kernel.errors import Refused
 
+log = logging.getLogger("quorate.cache")
+
+_OPTIONS: Final = ("MISS_WHEN_DOWN", "SKIP_SETS_WHEN_DOWN")
+# Django reads them for every backend. They have no effect here.
+_OPTIONS_OF_DJANGO: Final = ("MAX_ENTRIES", "CULL_FREQUENCY")
 _KEY_BYTES_MAX: Final = 480
 _LABEL_BYTES_MAX: Final = 64
 _BATCH_COUNT_MAX: Final = 256
@@ -66,12 +76,35 @@ def remove_caches(location: Location) -> None:
     _remove_prefix(location.client, _prefix_of_all(location))
 
 
+@functools.cache
+def _warn_of_option(name: str) -> None:
+    log.warning("QuorateCache ignores the option %r; its OPTIONS are %s", name, ", ".join(_OPTIONS))
+
+
+class _UnlessDown:
+    """Ends a block without an error if the cluster is down, and an option allows that."""
+
+    def __init__(self, *, is_tolerated: bool) -> None:
+        self._is_tolerated = is_tolerated
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _trace: object) -> bool:
+        return self._is_tolerated and isinstance(error, OUTAGE_ERRORS) and not isinstance(error, WrongSettings)
+
+
 class QuorateCache(BaseCache):
     """A linearizable cache. Values are pickled, except for integers, to which the cluster can add."""
 
     def __init__(self, location: str, params: dict[str, Any]) -> None:
         super().__init__(params)
         self._location = location
+        options = params.get("OPTIONS", {})
+        for name in sorted(options.keys() - {*_OPTIONS, *_OPTIONS_OF_DJANGO}):
+            _warn_of_option(name)
+        self._or_miss = _UnlessDown(is_tolerated=bool(options.get("MISS_WHEN_DOWN")))
+        self._or_skip = _UnlessDown(is_tolerated=bool(options.get("SKIP_SETS_WHEN_DOWN")))
 
     def _open(self) -> tuple[SyncDatabase, bytes]:
         """Return the client and the prefix. They are not kept, because the test runner changes the location."""
@@ -83,9 +116,12 @@ class QuorateCache(BaseCache):
         # The byte 0xff is not part of any text.
         return prefix + (name if len(prefix) + len(name) <= _KEY_BYTES_MAX else b"\xff" + _digest(name))
 
-    def _find(self, key: Any, version: int | None) -> tuple[SyncDatabase, bytes]:
+    @contextlib.contextmanager
+    def _requests(self) -> Iterator[tuple[SyncDatabase, bytes]]:
+        """Yield the client and the prefix for one call."""
         db, prefix = self._open()
-        return db, self._key(prefix, key, version)
+        with failing_fast(db, prefix):
+            yield db, prefix
 
     def _to_ms(self, timeout: Any) -> int | None:
         """Return None for no expiry, and 0 for an entry that has already expired."""
@@ -102,42 +138,60 @@ class QuorateCache(BaseCache):
 
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         """Return a value, or the default."""
-        db, name = self._find(key, version)
-        return default if (data := db.get(name)) is None else _decode(data)
+        data = None
+        with self._or_miss, self._requests() as (db, prefix):
+            data = db.get(self._key(prefix, key, version))
+        return default if data is None else _decode(data)
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
         """Return whether a key has a value."""
-        db, name = self._find(key, version)
-        return bool(_read(db, b"EXISTS", name))
+        with self._or_miss, self._requests() as (db, prefix):
+            return bool(_read(db, b"EXISTS", self._key(prefix, key, version)))
+        return False
+
+    def get_or_set(self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> Any:
+        """Return a value, after storing the default if there was none. A miss in an outage only returns the default."""
+        missing = object()
+        if (value := self.get(key, missing, version)) is not missing:
+            return value
+        value = default() if callable(default) else default
+        with self._or_miss:
+            self.add(key, value, timeout, version)
+        return self.get(key, value, version)  # another caller may have been first
 
     def set(self, key: Any, value: object, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         """Store a value."""
-        db, name = self._find(key, version)
-        db.execute(*self._set_command(name, value, timeout))
+        with self._or_skip, self._requests() as (db, prefix):
+            db.execute(*self._set_command(self._key(prefix, key, version), value, timeout))
 
     def add(self, key: Any, value: object, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Store a value unless the key has one, atomically. Return whether it had none."""
-        db, name = self._find(key, version)
-        if self._to_ms(timeout) == 0:
-            return not _read(db, b"EXISTS", name)
-        return db.execute(*self._set_command(name, value, timeout), b"NX") is not None
+        with self._requests() as (db, prefix):
+            name = self._key(prefix, key, version)
+            if self._to_ms(timeout) == 0:
+                return not _read(db, b"EXISTS", name)
+            return db.execute(*self._set_command(name, value, timeout), b"NX") is not None
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Replace the timeout of a key. Return whether it existed."""
-        db, name = self._find(key, version)
-        if (ms := self._to_ms(timeout)) is not None:
-            return bool(db.execute("PEXPIRE", name, ms))
-        return bool(_commit(db, [[b"EXISTS", name], [b"PERSIST", name]])[0])
+        with self._requests() as (db, prefix):
+            name = self._key(prefix, key, version)
+            if (ms := self._to_ms(timeout)) is not None:
+                return bool(db.execute("PEXPIRE", name, ms))
+            return bool(_commit(db, [[b"EXISTS", name], [b"PERSIST", name]])[0])
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         """Remove a key. Return whether it existed."""
-        db, name = self._find(key, version)
-        return db.delete(name)
+        with self._requests() as (db, prefix):
+            return db.delete(self._key(prefix, key, version))
 
     def incr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
         """Add to a value atomically, and return the sum. It keeps its timeout. Raise ValueError if it is absent."""
-        db, name = self._find(key, version)
+        with self._requests() as (db, prefix):
+            return self._add_to(db, self._key(prefix, key, version), key, delta)
 
+    @staticmethod
+    def _add_to(db: SyncDatabase, name: bytes, key: Any, delta: Any) -> Any:
         def add_here(tx: SyncTransaction) -> Any:
             if (data := tx.get(name)) is None:
                 raise ValueError(f"Key '{key}' not found")
@@ -156,44 +210,51 @@ class QuorateCache(BaseCache):
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         """Return the values of the keys that exist."""
-        db, prefix = self._open()
-        names = {key: self._key(prefix, key, version) for key in keys}
-        found = [data for batch in _batches(list(names.values())) for data in _read(db, b"MGET", *batch)]
-        return {key: _decode(data) for key, data in zip(names, found, strict=True) if data is not None}
+        found: dict[Any, bytes | None] = {}
+        with self._or_miss, self._requests() as (db, prefix):
+            names = {key: self._key(prefix, key, version) for key in keys}
+            values = [data for batch in _batches(list(names.values())) for data in _read(db, b"MGET", *batch)]
+            found = dict(zip(names, values, strict=True))
+        return {key: _decode(data) for key, data in found.items() if data is not None}
 
     def set_many(
         self, data: Mapping[Any, object], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[Any]:
-        """Store values. Return an empty list of failed keys, because a failure raises an error."""
-        db, prefix = self._open()
-        commands = [self._set_command(self._key(prefix, key, version), value, timeout) for key, value in data.items()]
-        batch: list[list[bytes]] = []
-        size_bytes = 0
-        for command in commands:
-            size_bytes += (command_bytes := sum(map(len, command)))
-            if batch and (len(batch) == _BATCH_COUNT_MAX or size_bytes > _BATCH_BYTES_MAX):
-                _commit(db, batch)
-                batch, size_bytes = [], command_bytes
-            batch.append(command)
-        if batch:
-            _commit(db, batch)
-        return []
+        """Store values. Return the keys that may have failed: none, or all if an outage is skipped."""
+        with self._or_skip, self._requests() as (db, prefix):
+            names = {self._key(prefix, key, version): value for key, value in data.items()}
+            _commit_in_batches(db, [self._set_command(name, value, timeout) for name, value in names.items()])
+            return []
+        return list(data)
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
         """Remove keys."""
-        db, prefix = self._open()
-        for batch in _batches([self._key(prefix, key, version) for key in keys]):
-            db.execute("DEL", *batch)
+        with self._requests() as (db, prefix):
+            for batch in _batches([self._key(prefix, key, version) for key in keys]):
+                db.execute("DEL", *batch)
 
     def clear(self) -> None:
         """Remove the entries with this LOCATION and KEY_PREFIX, of all versions."""
-        _remove_prefix(*self._open())
+        with self._requests() as (db, prefix):
+            _remove_prefix(db, prefix)
 
     # The base class builds these from `aget` and `aset`, which is neither atomic nor one request.
 
     async def aincr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
         """See `incr`."""
         return await sync_to_async(self.incr)(key, delta, version)
+
+    async def aget_or_set(
+        self, key: Any, default: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
+    ) -> Any:
+        """See `get_or_set`. As in Django, a function for the default is called on the loop."""
+        missing = object()
+        if (value := await self.aget(key, missing, version)) is not missing:
+            return value
+        value = default() if callable(default) else default
+        with self._or_miss:
+            await self.aadd(key, value, timeout, version)
+        return await self.aget(key, value, version)
 
     async def aget_many(self, keys: Iterable[Any], version: int | None = None) -> Any:
         """See `get_many`."""
@@ -208,6 +269,19 @@ class QuorateCache(BaseCache):
     async def adelete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
         """See `delete_many`."""
         await sync_to_async(self.delete_many)(keys, version)
+
+
+def _commit_in_batches(db: SyncDatabase, commands: list[list[bytes]]) -> None:
+    batch: list[list[bytes]] = []
+    size_bytes = 0
+    for command in commands:
+        size_bytes += (command_bytes := sum(map(len, command)))
+        if batch and (len(batch) == _BATCH_COUNT_MAX or size_bytes > _BATCH_BYTES_MAX):
+            _commit(db, batch)
+            batch, size_bytes = [], command_bytes
+        batch.append(command)
+    if batch:
+        _commit(db, batch)
 
 
 def _commit(db: SyncDatabase, commands: list[list[bytes]]) -> list[Any]:

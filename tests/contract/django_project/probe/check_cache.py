@@ -10,8 +10,8 @@ from probe.threads import in_threads
 
 
 def remaining_ms(key):
-    db, name = cache._find(key, None)
-    return db.execute("PTTL", name)
+    db, prefix = cache._open()
+    return db.execute("PTTL", cache._key(prefix, key, None))
 
 
 class Cache(TestCase):
@@ -67,7 +67,8 @@ class Cache(TestCase):
 
     def test_incr_does_not_revive_a_key_that_is_removed_after_its_read(self):
         cache.set("count", 5)
-        db, name = cache._find("count", None)
+        db, prefix = cache._open()
+        name = cache._key(prefix, "count", None)
 
         def get_and_remove(key):
             del db.get
