@@ -12,6 +12,9 @@ def tickets(
     adopt: Annotated[
         bool, typer.Option("--adopt", help="Bind the databases to this cluster. Their open tickets run.")
     ] = False,
+    run_refused: Annotated[
+        bool, typer.Option("--run-refused", help="Run the tickets that other deployments have written.")
+    ] = False,
 ) -> None:
     """Show the tickets in the PostgreSQL of an application. With Django, use `manage.py quorate_tickets`."""
     import importlib
@@ -30,4 +33,4 @@ def tickets(
     if not core.registry.sources:
         raise UsageError(f"{target!r} does not call use_tickets() when it is imported")
     for source in core.registry.sources:
-        core.summarize(source, echo, adopts=adopt)
+        core.summarize(source, echo, adopts=adopt, runs_refused=run_refused)

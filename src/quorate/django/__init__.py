@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, overload
 if TYPE_CHECKING:
     from quorate.api import SyncDatabase
 
-__all__ = ["client", "exactly_once"]
+__all__ = ["client", "exactly_once", "use_tickets"]
 
 _F = TypeVar("_F", bound=Callable[..., Any])
 
@@ -17,6 +17,17 @@ def client() -> "SyncDatabase":
     from quorate.django.locations import locate_project
 
     return locate_project().client
+
+
+def use_tickets(alias: str) -> None:
+    """Make tasks commit with a PostgreSQL that was added to `django.db.connections` after the start.
+
+    Call it in the site and in every worker, as soon as they add that database. It connects to nothing, and a second
+    call has no effect.
+    """
+    from quorate.django.tickets.source import declare_source
+
+    declare_source(alias)
 
 
 @overload

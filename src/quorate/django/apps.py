@@ -1,7 +1,7 @@
 """The entry in INSTALLED_APPS, for the commands and for tickets."""
 
 from django.apps import AppConfig
-from django.db.models.signals import post_migrate
+from django.core import checks
 
 
 class QuorateConfig(AppConfig):
@@ -13,8 +13,10 @@ class QuorateConfig(AppConfig):
     def ready(self) -> None:
         """Declare the databases that can have tickets."""
         from quorate.django.locations import project_url
+        from quorate.django.tickets.checks import check_grants, check_settings
         from quorate.django.tickets.source import declare_sources
 
         if project_url() is not None:
-            for source in declare_sources():
-                post_migrate.connect(source.forget_probes, sender=self)
+            declare_sources()
+            checks.register(check_settings)
+            checks.register(check_grants, checks.Tags.database)

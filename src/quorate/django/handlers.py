@@ -38,12 +38,15 @@ def watch_blocks(blocks: Iterable[transaction.Atomic]) -> None:
         internals.replace_context(block, functools.partial(_entered, block))
 
 
-def _source_of(wrapper: BaseDatabaseWrapper) -> tickets.TicketSource | None:
+def _source_of(wrapper: BaseDatabaseWrapper, *, is_required: bool) -> tickets.TicketSource | None:
     """Return the source of a connection to PostgreSQL on which the running handler can write its receipt."""
     source: Any = tickets.source_named(wrapper.alias)
-    if source is None or tickets.current_duty() is None or not source.is_enabled(wrapper):
+    duty = tickets.current_duty()
+    if source is None or duty is None or not source.is_postgresql:
         return None
-    return cast("tickets.TicketSource", source)
+    if duty.ticket_source is source or source.can_have_receipts(wrapper, duty, is_required=is_required):
+        return cast("tickets.TicketSource", source)
+    return None
 
 
 def joining(function: Callable[..., T], blocks: Mapping[transaction.Atomic, list[str]]) -> Callable[..., T]:
@@ -121,12 +124,15 @@ def _declared_block(function: object, block: transaction.Atomic) -> contextlib.A
     if handler is None and attempt is None:  # no worker runs it
         return block
     wrapper = transaction.get_connection(block.using)
-    source = _source_of(wrapper)
+    source = _source_of(wrapper, is_required=True)
     is_joined = isinstance(wrapper, JoiningWrapper) and wrapper._is_joined
     if source is None and not isinstance(wrapper, JoiningWrapper):
         reason = f'its ENGINE is {wrapper.settings_dict["ENGINE"]!r}, and not "quorate.django.postgresql"'
         if wrapper.vendor == "postgresql":
-            reason = 'it has no tickets; add "quorate.django" to INSTALLED_APPS, give TASKS a LOCATION, and run migrate'
+            reason = (
+                'it has no tickets; add "quorate.django" to INSTALLED_APPS, give TASKS a LOCATION, and run migrate; '
+                "`manage.py check` names other causes"
+            )
     elif not wrapper.settings_dict["AUTOCOMMIT"]:
         reason = "its setting AUTOCOMMIT is off"
     elif handler is None or attempt is None or handler.thread_id != threading.get_ident():
@@ -148,7 +154,8 @@ def _entered(block: transaction.Atomic) -> contextlib.AbstractContextManager[Non
     wrapper = transaction.get_connection(block.using)
     if not isinstance(wrapper, JoiningWrapper):
         is_own = handler is not None and handler.thread_id == threading.get_ident() and running_loop() is None
-        if is_own and above is not None and wrapper.settings_dict["AUTOCOMMIT"] and (source := _source_of(wrapper)):
+        may_join = is_own and wrapper.settings_dict["AUTOCOMMIT"]
+        if may_join and above is not None and (source := _source_of(wrapper, is_required=False)):
             return block_on_postgresql(source, block, above, is_required=False)
     elif above is not None and running_loop() is not None:  # from Python 3.15 on, the block is entered in the coroutine
         raise UsageError(_NOT_ASYNCHRONOUS)

@@ -98,15 +98,16 @@ def watch_transactions(
     *,
     around_commit: Callable[[Callable[[], None]], None],
     before_rollback: Callable[[], None],
-    before_rollback_to: Callable[[], None],
+    before_rollback_to: Callable[[str], None],
+    before_savepoint: Callable[[str], None] | None = None,
 ) -> None:
     """Wrap the methods of one connection of Django's own backend, which has no signals for these events."""
 
-    def preceded(name: str, first: Callable[[], None]) -> None:
+    def preceded(name: str, first: Callable[..., None]) -> None:
         method = _private(wrapper, name)
 
         def call(*args: object) -> Any:
-            first()
+            first(*args)
             return method(*args)
 
         setattr(wrapper, name, call)
@@ -116,6 +117,8 @@ def watch_transactions(
     preceded("_rollback", before_rollback)
     preceded("_close", before_rollback)
     preceded("_savepoint_rollback", before_rollback_to)
+    if before_savepoint is not None:
+        preceded("_savepoint", before_savepoint)
 
 
 def swap_commit_hooks(wrapper: BaseDatabaseWrapper, hooks: list[Any]) -> list[Any]:

@@ -20,4 +20,4 @@ if urls := getattr(settings, "ROOT_URLCONF", None):
         logging.getLogger("quorate.workers").exception("cannot import ROOT_URLCONF; tasks run without its modules")
 
 # `manage.py quorate_worker` passes its choice of backend and queues.
-app = create_app(*json.loads(os.environ.pop("QUORATE_DJANGO_WORKER", '["default"]')))
+app = create_app(*json.loads(os.environ.pop("QUORATE_DJANGO_WORKER", '["default"]')), waits=True)

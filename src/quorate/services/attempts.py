@@ -23,8 +23,9 @@ OVERSEER: Final = "overseer"
 class Overseer(Protocol):
     """Ends its process when an attempt hangs, or after some number of them."""
 
-    # How many more may begin.
-    left_count: int
+    @property
+    def left_count(self) -> int:
+        """How many more may begin."""
 
     def on_begin(self, attempt: "WorkAttempt") -> None:
         """Follow an attempt."""

@@ -21,6 +21,7 @@ from typing import Any, Final
 from quorate.client import Transaction
 from quorate.services import django_connections
 from quorate.services.attempts import WorkAttempt, latest
+from quorate.services.error_reports import ErrorScope
 from quorate.services.running import _threads, raise_instead_of_exit, run_function
 from quorate.services.stopping import Threads, worker_threads
 from quorate.shutdown import LastingPool
@@ -46,6 +47,7 @@ class ExecutorCalls(WorkAttempt):
         self, loop: asyncio.AbstractEventLoop | None = None, work: object = None, timeout_s: float | None = None
     ) -> None:
         super().__init__(loop or asyncio.get_running_loop(), work)
+        self.scope = ErrorScope()
         self._threads = threads = worker_threads.get()
         self.overseer = None if threads is None else threads.overseer
         # Each is done when its function has returned, or can no longer start.
@@ -60,6 +62,7 @@ class ExecutorCalls(WorkAttempt):
             vars(self.loop).update(run_in_executor=wrapper, set_default_executor=wrapper.set_default)
         self.is_open = True
         latest.set(self)
+        self.scope.enter()
         if self.overseer is not None:
             self.overseer.on_begin(self)
 
@@ -69,6 +72,7 @@ class ExecutorCalls(WorkAttempt):
             if self._ends and kind is not GeneratorExit:
                 await self._close(kind)
         finally:
+            self.scope.leave()
             self.work = self._own_pool = self.coroutine = None  # a job and its attempt would refer to each other
             if self._shared_thread is not None:
                 with contextlib.suppress(RuntimeError):  # the process ends
@@ -173,8 +177,10 @@ async def run_after_commit(tx: Transaction, timeout_s: float | None) -> None:
     """Call what has waited for the commit of a handler. The work is done, so an error is only logged."""
     functions, tx._after_commit = tx._after_commit, ()
     for function in functions:
+        calls = ExecutorCalls(timeout_s=timeout_s)
         try:
-            async with asyncio.timeout(timeout_s), ExecutorCalls(timeout_s=timeout_s):
+            async with asyncio.timeout(timeout_s), calls:
                 await run_function(function)
-        except Exception:
+        except Exception as error:
+            calls.scope.report(error, "on_commit")
             log.exception("%r has failed after the commit", function)

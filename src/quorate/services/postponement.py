@@ -12,9 +12,11 @@ from typing import Any, Final
 import msgspec
 
 from quorate.base.common import queue_messages as messages
+from quorate.client import Transaction
 from quorate.kernel.errors import QuorateError
 from quorate.services.queues.job import Job
 from quorate.services.queues.lookup import StoredQueue, _digest
+from quorate.services.values import PAYLOAD_BYTES_MAX
 
 _PAUSE_S: Final = 0.1
 
@@ -32,8 +34,14 @@ class Postponed(Exception):
             if not job._is_first or messages.from_reference(delivery.payload):
                 await asyncio.sleep(_PAUSE_S)
                 return
-            copy = msgspec.structs.replace(self._copy, payload=delivery.payload, traceparent=delivery.traceparent)
-            put = msgspec.msgpack.encode(messages.Put(messages.CAPACITY_MAX, [copy]))
             async with queue.db.transaction(while_held=job.held) as tx:
-                tx.execute("QUORATE.QPUTAGAIN", queue.key, put, b"")
-                tx.execute(*job._acknowledgement)
+                self.replace_in(tx, queue, job, delivery.payload)
+
+    def replace_in(self, tx: Transaction, queue: StoredQueue, job: Job[Any], payload: bytes) -> None:
+        """Add the acknowledgement of a job to a transaction, and the put of its copy with some payload."""
+        if len(payload) > PAYLOAD_BYTES_MAX:
+            payload = queue.payloads.store(tx, payload)
+        copy = msgspec.structs.replace(self._copy, payload=payload, traceparent=job._label)
+        put = msgspec.msgpack.encode(messages.Put(messages.CAPACITY_MAX, [copy]))
+        tx.execute("QUORATE.QPUTAGAIN", queue.key, put, b"")
+        tx.execute(*job._acknowledgement)

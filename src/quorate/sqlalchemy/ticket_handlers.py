@@ -9,6 +9,7 @@ from collections.abc import Callable
 from typing import Any
 
 from sqlalchemy import Connection, Engine, NullPool, event
+from sqlalchemy.exc import DBAPIError, OperationalError
 from sqlalchemy.orm import Session
 from sqlalchemy.util import greenlet_spawn
 
@@ -30,6 +31,7 @@ class EngineRows:
         # The functions of `on_commit`.
         self.hooks: list[Callable[[], object]] = []
         self._attempt = attempt
+        self._engine = engine
         self._connection = engine.connect()
         self._offers: list[Callable[[], None]] = []
         self._infos: list[dict[Any, Any]] = []
@@ -38,6 +40,19 @@ class EngineRows:
     def run(self, statement: str, *parameters: object) -> tickets.Rows:
         """Run a statement."""
         return run_on(self._connection, statement, *parameters)
+
+    def commit_alone(self, statement: str, *parameters: object) -> tickets.Rows:
+        """Run a statement in a transaction of its own."""
+        self._connection.rollback()
+        rows = self.run(statement, *parameters)
+        self._connection.commit()
+        return rows
+
+    def reconnect(self) -> None:
+        """Get another connection. The pool has dropped all that were as old as the lost one."""
+        self._connection.close()
+        self._connection = Connection(self._engine, type(self._engine.pool).connect(self._engine.pool))  # no share
+        self._shared = SharedTransaction(self._connection)
 
     def begin(self) -> None:
         """Check that the next statement opens a transaction."""
@@ -67,6 +82,16 @@ class EngineRows:
         if self._connection.invalidated:
             raise tickets.SourceError("the connection was lost")
         self._connection.rollback()
+
+    def interruption_elsewhere(self, error: BaseException) -> tickets.Interruption | None:
+        """Recognize the failure of another engine. An error of the driver without a statement comes from connecting."""
+        if not isinstance(error, DBAPIError) or tickets.is_own_timeout(error):
+            return None
+        if error.connection_invalidated:
+            return tickets.Interruption.DISCONNECTED
+        if isinstance(error, OperationalError) and error.statement is None and tickets.sqlstate_of(error) is None:
+            return tickets.Interruption.UNREACHABLE
+        return None
 
     def close(self) -> None:
         """Give the connection back to the pool."""
@@ -119,7 +144,7 @@ def join_engine(source: tickets.TicketSource, engine: Engine) -> None:
     try:
         rows = EngineRows(source, engine, attempt)
     except Exception:
-        duty.is_interrupted = True
+        duty.interrupt(tickets.Interruption.UNREACHABLE, source)
         raise
     if running_rows():
         rows.close()

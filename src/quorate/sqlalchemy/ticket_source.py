@@ -27,7 +27,7 @@ def ticket_tables(metadata: sa.MetaData) -> None:
     if "quorate_tickets" in metadata.tables:
         return
     column = functools.partial(sa.Column, nullable=False)
-    table = functools.partial(sa.Table, schema=sa.BLANK_SCHEMA)  # the statements find them by the search path
+    table = functools.partial(sa.Table, schema=sa.BLANK_SCHEMA)  # the search path of a new connection leads to them
     table(
         "quorate_tickets",
         metadata,
@@ -98,6 +98,7 @@ class EngineSource(tickets.TicketSource):
 
     relay_class = TicketRelay
     adopt_command = "quorate cluster tickets MODULE --adopt"
+    tables_remedy = "create those of `ticket_tables` in a schema on the search path of a new connection"
 
     def __init__(self, engine: Engine) -> None:
         super().__init__()
@@ -129,6 +130,11 @@ class EngineSource(tickets.TicketSource):
             return _GreenletLink(own)
         return tickets.ThreadLink(own.run, own.close)
 
+    def run_on_new_connection(self, statement: str) -> tickets.Rows:
+        """See `TicketSource`. With an asynchronous driver, the caller is in a greenlet."""
+        with contextlib.closing(_UnpooledConnection(self._engine)) as own:
+            return own.run(statement)
+
 
 def _run_in_psycopg(connection: Any, text: str, parameters: tuple[object, ...]) -> tickets.Rows:
     """Return the rows of the last statement of a text. Only client cursors allow several, and they prepare none."""
@@ -154,10 +160,12 @@ class _UnpooledConnection:
         self._engine = engine
         self._connection: Any = None
 
-    def run(self, statement: str, *parameters: object) -> tickets.Rows:
+    def run(self, statement: str, *parameters: object, schema: str = "") -> tickets.Rows:
         if self._connection is None:
             self._connect()
-        return self._run(statement, *parameters)
+        if self._engine.driver not in _DRIVERS:
+            return self._execute(statement, *parameters)
+        return self._run(statement, *parameters, schema=schema)
 
     def _connect(self) -> None:
         engine = self._engine
@@ -168,7 +176,6 @@ class _UnpooledConnection:
         # Behind PgBouncer, a prepared statement must not outlast its transaction. asyncpg prepares each one.
         if engine.driver == "asyncpg":
             internals.keep_no_statements(adapted)
-        self._run: tickets.RunStatement = self._execute
         if engine.driver in _DRIVERS:
             self._run = tickets.in_read_committed(self._execute, needs_transactions=engine.driver == "asyncpg")
 
@@ -196,10 +203,10 @@ class _GreenletLink:
         self._connection = connection
         self._turn = asyncio.Lock()
 
-    async def fetch(self, statement: str, *parameters: object) -> tickets.Rows:
+    async def fetch(self, statement: str, *parameters: object, schema: str = "") -> tickets.Rows:
         async with self._turn:
             try:
-                return await greenlet_spawn(self._connection.run, statement, *parameters)
+                return await greenlet_spawn(self._connection.run, statement, *parameters, schema=schema)
             except Exception as cause:
                 await greenlet_spawn(self._connection.close)
                 raise tickets.SourceError(f"{type(cause).__name__}: {cause}") from cause

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import logging
 import os
 import threading
 from collections.abc import Iterator, Mapping
@@ -11,14 +12,33 @@ from typing import Any, Final
 
 from quorate.api.asynchronous import connect, open_, parse_url
 from quorate.api.blocking.database import BorrowedDatabase, SyncDatabase
-from quorate.client import abandon
+from quorate.client import Database, WrongSettings, abandon
 from quorate.kernel.errors import UsageError
 from quorate.kernel.processes import per_process
-from quorate.services import Client, refuse_in_workflow
+from quorate.services import OUTAGES, RETRY_S, Client, refuse_in_workflow
 from quorate.workers.forwarding import ForwardingExecutor
+
+log = logging.getLogger("quorate.worker")
 
 _LOGIN: Final = ("user", "password", "certificate", "key", "authority")
 _OPEN_OPTIONS: Final = ("keyspaces", "allow_hidden_keys")
+
+
+async def wait_for_cluster(db: Database) -> None:
+    """Return when a node answers. A worker may start before its cluster, but waiting cannot correct its settings."""
+    has_warned = False
+    while True:
+        try:
+            await db.executor.admin([b"STATUS"])
+        except WrongSettings:
+            raise
+        except OUTAGES as error:
+            if not has_warned:
+                log.warning("waiting for the cluster: %s; start it with `quorate up`, or correct the URL", error)
+            has_warned = True
+            await asyncio.sleep(RETRY_S)
+        else:
+            return
 
 
 def _without(options: dict[str, Any], login: dict[str, str]) -> dict[str, Any]:

@@ -42,7 +42,8 @@ class Overseer:
     def __init__(
         self, options: WorkerOptions, board: BoardWriter, retire: Callable[[str], None], stop: Callable[[], None]
     ) -> None:
-        self.left_count = options.job_count_max or sys.maxsize
+        self._started_count = 0
+        self._is_retiring = False
         self.has_abandoned = False
         self._options, self._board, self._retire, self._stop = options, board, retire, stop
         # How long an attempt may continue after its cancellation, and after its time limit.
@@ -52,13 +53,24 @@ class Overseer:
         self._attempts: dict[attempts.WorkAttempt, None] = {}
         self._measured_at, self._guarded_at = -math.inf, math.inf
 
+    @property
+    def left_count(self) -> int:
+        """How many more jobs, steps and events may begin."""
+        if self._is_retiring:
+            return 0
+        if not self._options.job_count_max:
+            return sys.maxsize
+        return self._options.job_count_max - self._started_count
+
     def on_begin(self, attempt: attempts.WorkAttempt) -> None:
         """Follow an attempt."""
         self._attempts[attempt] = None
         if attempt.ends_at < self._guarded_at:
             self._guard(attempt.ends_at, attempt.loop.time())
-        self.left_count -= attempt.work is not None
-        if self.left_count == 0:
+        if attempt.work is None:  # a function after a commit belongs to work that was counted
+            return
+        self._started_count += 1
+        if self._started_count == self._options.job_count_max and not self._is_retiring:
             self._replace(f"it has started {self._options.job_count_max:,} jobs (--max-jobs)")
 
     def on_end(self, attempt: attempts.WorkAttempt) -> None:
@@ -72,7 +84,7 @@ class Overseer:
         self._board.show(attempt, self._overdue_s)
 
     def _replace(self, reason: str) -> None:
-        self.left_count = -1
+        self._is_retiring = True
         self._retire(reason)
 
     def _measure(self, now: float) -> None:

@@ -29,9 +29,10 @@ from quorate.base.runtime import (
     separate_children,
     unblock_output,
 )
-from quorate.kernel.errors import QuorateError, Unreachable, UsageError
+from quorate.kernel.errors import QuorateError, UsageError
 from quorate.services import Client, attempts, backlog, tickets
 from quorate.workers.app import App
+from quorate.workers.connection import wait_for_cluster
 from quorate.workers.default_log import log_by_default
 from quorate.workers.freezes import BoardReader, BoardWriter, store_hangs
 from quorate.workers.overseer import Overseer
@@ -132,10 +133,7 @@ async def _serve(
 ) -> None:
     stop = asyncio.Event()
     async with app.open() as db:
-        try:
-            await db.executor.admin([b"STATUS"])
-        except Unreachable as cause:
-            raise Unreachable(f"{cause}; start a cluster with `quorate up`, or correct the URL") from cause
+        await wait_for_cluster(db)
         # Until now a signal ends the process at once. From now on a second one changes nothing, because service
         # managers send it to the supervisor and to its processes.
         for number in (signal.SIGTERM, signal.SIGINT):

@@ -71,6 +71,16 @@ def test_the_checks_with_workers_pass_and_so_do_the_tests_of_a_project(site):
         )
 
 
+@pytest.mark.parametrize("cases", ["layout_cases", "option_cases"])
+def test_the_checks_of_layouts_and_of_options_pass(site, cases):
+    site.cluster.start()
+    with new_database() as other:
+        site.environment["ROWS"] += f" {other}"
+        site.shell(f"{MIGRATE}call_command('migrate', database='other')\nsql({NOTES!r}, using='other')")
+        site.environment["DJANGO_SETTINGS_MODULE"] = "layout_settings"
+        site.shell(f"import unittest\nunittest.main({cases!r}, argv=['', '-v'])")
+
+
 def test_tickets_respect_the_state_of_a_session(site):
     site.cluster.start()
     site.shell(f"{MIGRATE}import unittest\nunittest.main('session_cases', argv=['', '-v'])")

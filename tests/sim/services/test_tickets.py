@@ -205,7 +205,7 @@ BUGS = {
     "a job runs without its ticket": (jobs.JobTicket.check, "in (None, marks.RELEASED)", "!= 0", restore),
     "a cancelled job returns": (offers.Offer._fill_with_jobs, "if mark == marks.OFFERED", "if False", restore),
     "a key is kept": (offers.Offer._forget_jobs, "ticket.id not in later_jobs", "False", restore),
-    "no sweep": (relay.TicketRelay._sweep, "if self._is_bound:", "if False:", dead_producer),
+    "no sweep": (relay.TicketRelay._sweep, "await self._offer_due(binding)", "False", dead_producer),
 }
 
 

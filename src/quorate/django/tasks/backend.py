@@ -1,19 +1,23 @@
 """Enqueues tasks, and finds their results."""
 
 import functools
+import hashlib
 import time
-from collections.abc import Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
+from asgiref.sync import sync_to_async
+from django.apps import apps
+from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
-from django.db import DEFAULT_DB_ALIAS, connections
-from django.db.backends.base.base import BaseDatabaseWrapper
-from django.utils.crypto import get_random_string
+from django.db import DEFAULT_DB_ALIAS
 
 from quorate.client import Transaction
 from quorate.django.cluster_wrapper import ClusterWrapper
 from quorate.django.locations import Location, locate_service
+from quorate.django.tasks.context import capture_context
 from quorate.django.tasks.framework import (
     AnyResult,
     AnyTask,
@@ -23,8 +27,9 @@ from quorate.django.tasks.framework import (
     signals,
 )
 from quorate.django.tasks.history import EndState, list_ended, position_of
+from quorate.django.tasks.lookup import TaskState, find_states
+from quorate.django.tasks.options import database_of_call, key_for
 from quorate.django.tasks.records import (
-    START_STORED_AFTER_S,
     Call,
     Progress,
     find_task,
@@ -33,8 +38,12 @@ from quorate.django.tasks.records import (
     read_progress,
     to_result,
 )
+from quorate.django.tasks.transactions import TransactionChoice, choose_transaction, open_transactions, warn_of_several
 from quorate.django.tasks.values import to_plain
 from quorate.django.tickets import tasks as task_tickets
+from quorate.django.tickets.checks import check_settings
+from quorate.django.tickets.tasks import ID_LENGTH
+from quorate.django.tickets.withdrawals import on_rollback
 from quorate.kernel.errors import UsageError
 from quorate.services import Queue, tickets, to_seconds
 
@@ -49,35 +58,42 @@ _DEFAULTS: Final[dict[str, Any]] = {
     "LIMIT": None,
     "SCHEDULES": {},
     "WORKFLOWS": (),
+    "REQUIRE_TICKETS": False,
+    "CAPTURE_CONTEXT": None,
+    "RESTORE_CONTEXT": None,
 }
-# The id of a result is random characters, "-" and the name of the queue. Django promises fewer than 64 characters.
-_RANDOM_COUNT: Final = 22
+# The id of a result is that of a ticket, "-" and the name of the queue. Django promises fewer than 64 characters.
 _QUEUE_NAME_COUNT_MAX: Final = 40
+# Begins the id of a task with a key, and no other.
+_KEY_MARK: Final = "_"
 _PAGE_BYTES_MAX: Final = 8 << 20
-_START_POLL_COUNT: Final = 10
+_CANCELLED: Final = "the task was cancelled"
 
 
 def _is_queue_name(name: object) -> bool:
     return isinstance(name, str) and 0 < len(name) <= _QUEUE_NAME_COUNT_MAX and name.isprintable() and "}" not in name
 
 
-def _open_transactions() -> list[BaseDatabaseWrapper]:
-    """Return the connections of this thread that are in a transaction, the default one first."""
-    found = [
-        one
-        for one in connections.all(initialized_only=True)
-        if one.in_atomic_block
-        or (isinstance(one, ClusterWrapper) and one.connection and (one._is_joined or not one.autocommit))
-    ]
-    return sorted(found, key=lambda one: one.alias != DEFAULT_DB_ALIAS)
+def _queue_in(result_id: str) -> str | None:
+    """Return the name of the queue in the id of a result; None if it is not such an id."""
+    start, _, queue_name = result_id.partition("-")
+    return queue_name if len(start) == ID_LENGTH and start.isascii() and _is_queue_name(queue_name) else None
 
 
-def new_call(task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
-    """Return a task with its arguments and a new id. Raise if a worker could not receive them."""
+def new_call(task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any], alias: str = DEFAULT_DB_ALIAS) -> Call:
+    """Return a task with its arguments, for the transaction of a database. Raise if a worker could not receive them.
+
+    Its id is new, unless it has a key. All calls with that key get one id, which is also the key of their job. So the
+    queue drops the later ones, and each caller has the id of the task that runs without asking the cluster.
+    """
     find_task(task.module_path)
     exact: dict[str, str] = {}
+    start = task_tickets.new_ticket_id(alias)
+    if (key := key_for(task, args, kwargs)) is not None:
+        identity = f"{task.module_path} {key}".encode(errors="surrogatepass")
+        start = _KEY_MARK + hashlib.blake2b(identity).hexdigest()[: ID_LENGTH - len(_KEY_MARK)]
     return Call(
-        id=f"{get_random_string(_RANDOM_COUNT)}-{task.queue_name}",
+        id=f"{start}-{task.queue_name}",
         path=task.module_path,
         args=[to_plain(task, str(at), value, exact) for at, value in enumerate(args)],
         kwargs={word: to_plain(task, f"={word}", value, exact) for word, value in kwargs.items()},
@@ -104,6 +120,8 @@ class QuorateBackend(BaseTaskBackend):
                 f"the OPTIONS of TASKS[{alias!r}] are {', '.join(_DEFAULTS)}, got {unknown[0]!r}"
             )
         self.options: dict[str, Any] = _DEFAULTS | self.options
+        if self.options["CAPTURE_CONTEXT"] is not None and self.options["RESTORE_CONTEXT"] is None:
+            raise ImproperlyConfigured(f"the OPTIONS of TASKS[{alias!r}] have CAPTURE_CONTEXT without RESTORE_CONTEXT")
         try:
             self.keep_s = to_seconds(self.options["KEEP_RESULTS"], "KEEP_RESULTS", least=1)
             self.queue_options: dict[str, Any] = {
@@ -132,47 +150,86 @@ class QuorateBackend(BaseTaskBackend):
                 f"got {task.queue_name!r}"
             )
 
+    def check(self, **_options: Any) -> list[checks.CheckMessage]:
+        """Report the missing app. If it is installed, it has registered this check itself."""
+        return [] if apps.is_installed("quorate.django") else check_settings()
+
     def enqueue(self, task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any]) -> AnyResult:
         """Put a task. Inside a transaction, it is put if and when that commits."""
-        call = self._call_of(task, args, kwargs)
+        choice = choose_transaction(self.location, database_of_call(task))
+        call = self._call_of(task, args, kwargs, choice.wrapper.alias)
+        call.context = capture_context(self.options)
         progress = Progress.of(call)
         result = to_result(progress, "READY", self.alias)
-        self._put(call, progress)
+        self._put(call, progress, choice)
         signals.task_enqueued.send(type(self), task_result=result)
         return result
 
-    def _call_of(self, task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any]) -> Call:
+    def _call_of(
+        self, task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any], alias: str = DEFAULT_DB_ALIAS
+    ) -> Call:
         """Return the payload of a new job."""
         self.validate_task(task)
-        return new_call(task, args, kwargs)
+        return msgspec.structs.replace(new_call(task, args, kwargs, alias), backend=self.alias)
 
-    def _put(self, call: Call, progress: Progress) -> None:
+    def _queue(self, queue_name: str) -> Any:
+        """Return a queue. Its name needs the cluster, unlike a ticket."""
         location = self.location
+        return location.client.queue(location.queue_name(queue_name))
+
+    def _put(self, call: Call, progress: Progress, choice: TransactionChoice | None = None) -> None:
+        choice = choice or choose_transaction(self.location, None)
+        wrapper = choice.wrapper
         delay_s = max(0.0, (call.run_after or 0) - time.time())
         options: dict[str, Any] = {"key": call.id, "priority": call.priority, "delay": delay_s}
+        is_withdrawn = False
 
-        def queue() -> Any:  # its name needs the cluster, unlike a ticket
-            return location.client.queue(location.queue_name(call.queue_name))
+        def put() -> None:
+            if not is_withdrawn:
+                self._queue(call.queue_name).put(call, **options)
 
-        transactions = _open_transactions()
-        for connection in transactions:
-            if isinstance(connection, ClusterWrapper) and connection.location.can_commit_queues_of(location):
-                queue().put_in(connection, call, **options)
-                connection.uncommitted_tasks.append((call.id, progress))
-                return
-        blocks = [one for one in transactions if one.in_atomic_block]
-        if outbox := task_tickets.outbox_for(location, blocks):
-            put = self._unnamed_queue._call_of(delay_s, call.id, None, call.priority, None)
-            put.queue = call.queue_name
-            put.backend = self.alias
-            put.outcome_part = progress_part(call.id)
-            outbox.add(tickets.NewTicket(put, progress.call, id=call.id[:_RANDOM_COUNT]))
-            if task_tickets.never_commits(blocks):  # for `captureOnCommitCallbacks`
-                blocks[0].on_commit(lambda: queue().put(call, **options))
-        elif blocks:  # no commit can include both
-            blocks[0].on_commit(functools.partial(queue().put, call, **options))
+        def skip_put() -> None:
+            nonlocal is_withdrawn
+            is_withdrawn = True
+
+        withdraw: Callable[[], None] = skip_put
+        if choice.can_put:
+            assert isinstance(wrapper, ClusterWrapper), "its database is in the cluster"
+            self._queue(call.queue_name).put_in(wrapper, call, **options)
+            wrapper.uncommitted_tasks.append((call.id, progress))
+            withdraw = functools.partial(self._withdraw_from_cluster, wrapper, call.id)
+        elif outbox := task_tickets.outbox_for(self.location, wrapper, is_required=self.options["REQUIRE_TICKETS"]):
+            ticket = self._ticket_of(call, progress, delay_s, wrapper.alias)
+            outbox.add(ticket)
+            if outbox.has_added(ticket.id):  # otherwise it has committed
+                outbox.task_tickets.setdefault(call.id, []).append(ticket.id)
+            withdraw = functools.partial(outbox.withdraw, ticket.id)
+            if task_tickets.never_commits(wrapper):  # for `captureOnCommitCallbacks`
+                wrapper.on_commit(put)
+        elif wrapper.in_atomic_block:  # no commit can include both
+            wrapper.on_commit(put)
         else:
-            queue().put(call, **options)
+            put()
+        if choice.others:
+            warn_of_several(choice)
+        for other in choice.others:
+            on_rollback(other, withdraw)
+
+    def _ticket_of(self, call: Call, progress: Progress, delay_s: float, alias: str) -> tickets.NewTicket:
+        put = self._unnamed_queue._call_of(delay_s, call.id, None, call.priority, None)
+        put.queue = call.queue_name
+        put.backend = self.alias
+        put.outcome_part = progress_part(call.id)
+        if call.id.startswith(_KEY_MARK):
+            return tickets.NewTicket(put, progress.call, tickets.line_of(call.id), task_tickets.new_ticket_id(alias))
+        return tickets.NewTicket(put, progress.call, id=call.id[:ID_LENGTH])
+
+    def _withdraw_from_cluster(self, wrapper: ClusterWrapper, result_id: str) -> None:
+        """Cancel a task in the transaction that has put it. With a key, the job may be that of an earlier call."""
+        for index, (other_id, progress) in enumerate(wrapper.uncommitted_tasks):
+            if other_id == result_id and not (wrapper.needs_rollback or result_id.startswith(_KEY_MARK)):
+                self._queue(progress.decoded_call().queue_name).cancel_in(wrapper, result_id)
+                wrapper.uncommitted_tasks[index] = ("", progress)  # savepoints count the entries
 
     def get_result(self, result_id: str) -> AnyResult:
         """Return the state of a task. Raise TaskResultDoesNotExist if it was never committed, or is no longer kept."""
@@ -180,48 +237,89 @@ class QuorateBackend(BaseTaskBackend):
             raise TaskResultDoesNotExist(result_id)
         return to_result(*found, self.alias)
 
-    def _find_by_id(self, result_id: str) -> tuple[Progress, str] | None:
-        random, _, queue_name = str(result_id).partition("-")
-        is_valid = len(random) == _RANDOM_COUNT and random.isascii() and _is_queue_name(queue_name)
-        return self._find(result_id, queue_name) if is_valid else None
+    def get_results(self, result_ids: Iterable[str]) -> dict[str, AnyResult]:
+        """Return the states of many tasks by their ids, without those that do not exist."""
+        if isinstance(result_ids, str):
+            raise UsageError(f"get_results needs a list of ids, got {result_ids!r}")
+        wanted = list(dict.fromkeys(map(str, result_ids)))
+        found = self._find_all(wanted)
+        return {result_id: to_result(*found[result_id], self.alias) for result_id in wanted if result_id in found}
 
-    def _find(self, result_id: str, queue_name: str) -> tuple[Progress, str] | None:
-        """Return the progress and the status of a task."""
-        for connection in _open_transactions():
-            if own := dict(getattr(connection, "uncommitted_tasks", ())).get(result_id):
-                return own, "READY"
-        ticket_id = result_id[:_RANDOM_COUNT]
-        is_uncommitted = task_tickets.is_uncommitted(ticket_id)
-        if not is_uncommitted and (found := self._find_in_cluster(result_id, queue_name)):
-            return found
-        payload = task_tickets.read_open_ticket(ticket_id)
-        if payload is not None:
-            return Progress(call=payload), "READY"
-        if is_uncommitted or not task_tickets.sources():
-            return None
-        return self._find_in_cluster(result_id, queue_name)  # it may have arrived since the first look
+    async def aget_results(self, result_ids: Iterable[str]) -> dict[str, AnyResult]:
+        """See `get_results`."""
+        return await sync_to_async(self.get_results)(result_ids)
 
-    def _find_in_cluster(self, result_id: str, queue_name: str) -> tuple[Progress, str] | None:
-        location = self.location
-        queue = location.client.queue(location.queue_name(queue_name))
-        # In this order, because a worker stores the outcome before the job ends.
-        job = None if (job_id := queue.id_of(result_id)) is None else queue.job(job_id)
-        progress = queue._loop.run(read_progress(queue._inner, result_id))
-        for _ in range(_START_POLL_COUNT if job is not None and job.state == "running" else 0):
-            if progress is None:  # a result that is RUNNING should have its start
-                time.sleep(START_STORED_AFTER_S / 5)
-                progress = queue._loop.run(read_progress(queue._inner, result_id))
-        if progress is not None and progress.outcome and (job is None or progress.outcome == "SUCCESSFUL"):
-            return progress, progress.outcome
-        if job is None:
-            return None
-        progress = progress or Progress.of(msgspec.convert(job.payload, Call))
-        if job.state != "failed":
-            return progress, "RUNNING" if job.state == "running" else "READY"
-        if not progress.outcome:  # its workers have died
-            progress.errors.append(("quorate.services.JobFailed", job.error))
-            progress.outcome, progress.finished_at = "FAILED", progress.last_attempted_at
-        return progress, "FAILED"
+    def _find_by_id(self, result_id: str) -> TaskState | None:
+        return self._find_all([str(result_id)]).get(str(result_id))
+
+    def _find_all(self, result_ids: list[str]) -> dict[str, TaskState]:
+        """Look in this thread's transactions, in the cluster, at the tickets, and in the cluster again.
+
+        A ticket is removed only after the cluster has its task. So the second look finds one that has arrived there
+        since the first.
+        """
+        found: dict[str, TaskState] = {}
+        for wrapper in open_transactions():
+            uncommitted = dict(getattr(wrapper, "uncommitted_tasks", ()))
+            found |= {key: TaskState(uncommitted[key], "READY") for key in result_ids if key in uncommitted}
+        wanted = [result_id for result_id in result_ids if result_id not in found and _queue_in(result_id)]
+        committed = [result_id for result_id in wanted if not task_tickets.is_uncommitted(result_id)]
+        found |= self._find_in_cluster(committed)
+        open_tickets = task_tickets.find_open_tickets([result_id for result_id in wanted if result_id not in found])
+        for result_id, (_, _, payload) in open_tickets.items():
+            found[result_id] = TaskState(Progress(call=payload), "READY")
+        if task_tickets.sources():
+            found |= self._find_in_cluster([result_id for result_id in committed if result_id not in found])
+        return found
+
+    def _find_in_cluster(self, result_ids: list[str]) -> dict[str, TaskState]:
+        by_queue = defaultdict(list)
+        for result_id in result_ids:
+            by_queue[result_id.partition("-")[2]].append(result_id)
+        found: dict[str, TaskState] = {}
+        for queue_name, own_ids in by_queue.items():
+            queue = self._queue(queue_name)
+            found |= queue._loop.run(find_states(queue._inner, own_ids))
+        return found
+
+    def cancel(self, result_id: str, *, running: bool = False) -> bool:
+        """Keep a task from running, and make it FAILED. Return False if it has finished, runs, or does not exist.
+
+        This takes effect at once, and no rollback undoes it. A task that an open transaction of this thread has
+        enqueued is taken out of it, and then does not exist.
+
+        Args:
+            result_id: The id of its result.
+            running: Also cancel it if it runs. Its thread continues. `exactly_once` writes none of its rows, unless
+                their commit comes before the worker has the news.
+        """
+        if (queue_name := _queue_in(result_id := str(result_id))) is None:
+            return False
+        if self._withdraw_uncommitted(result_id) and not result_id.startswith(_KEY_MARK):
+            return True
+        state = self._find_by_id(result_id)
+        if state is None or state.status in ("SUCCESSFUL", "FAILED"):
+            return False
+        queue = self._queue(queue_name)
+        if queue.id_of(result_id) is None:  # only the cluster can keep other processes from offering its ticket
+            for source, ticket_id, _ in task_tickets.find_open_tickets([result_id]).values():
+                source.wake([ticket_id])
+            queue.id_of(result_id)  # which waits for that offer
+        if not queue.cancel(result_id, running=running):
+            return False
+        self._note_cancellation(state.progress.decoded_call())
+        return True
+
+    async def acancel(self, result_id: str, *, running: bool = False) -> bool:
+        """See `cancel`."""
+        return await sync_to_async(self.cancel)(result_id, running=running)
+
+    def _withdraw_uncommitted(self, result_id: str) -> bool:
+        for wrapper in open_transactions():
+            if isinstance(wrapper, ClusterWrapper) and result_id in dict(wrapper.uncommitted_tasks):
+                self._withdraw_from_cluster(wrapper, result_id)
+                return True
+        return task_tickets.withdraw_uncommitted(result_id)
 
     # For the admin.
 
@@ -235,7 +333,7 @@ class QuorateBackend(BaseTaskBackend):
 
     def _progress_of(self, call: Call) -> Progress:
         """Return the attempts of a task."""
-        found = self._find(call.id, call.queue_name)
+        found = self._find_by_id(call.id)
         return found[0] if found else Progress.of(call)
 
     @staticmethod
@@ -263,13 +361,13 @@ class QuorateBackend(BaseTaskBackend):
 
     def _note_cancellation(self, call: Call) -> None:
         """Make a task FAILED whose job was removed, unless it has finished."""
-        queue = self.location.client.queue(self.location.queue_name(call.queue_name))
+        queue = self._queue(call.queue_name)
 
         async def fail(tx: Transaction) -> None:
             await tx.get(progress_key(queue._inner, call.id))  # for a conflict with its worker
             progress = await read_progress(queue._inner, call.id) or Progress.of(call)
             if not progress.outcome:
-                progress.errors.append(("quorate.services.JobFailed", "the task was cancelled"))
+                progress.add_error("quorate.services.JobFailed", _CANCELLED, _CANCELLED)
                 progress.outcome, progress.finished_at = "FAILED", time.time()
                 progress.store_in(tx, queue._inner, call.id, self.keep_s)
             if progress.outcome == "FAILED":

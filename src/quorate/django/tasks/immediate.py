@@ -1,7 +1,6 @@
 """Runs tasks at once, for tests and development."""
 
 import time
-import traceback
 from collections.abc import Mapping, Sequence
 from typing import Any
 
@@ -36,8 +35,7 @@ class ImmediateBackend(BaseTaskBackend):
         except KeyboardInterrupt:
             raise
         except BaseException as error:  # noqa: BLE001  (receivers of the signal find it in `sys.exc_info`)
-            kind = type(error)
-            progress.errors.append((f"{kind.__module__}.{kind.__qualname__}", traceback.format_exc()))
+            progress.add_exception(error)
             return self._finish(progress, "FAILED")
         return self._finish(progress, "SUCCESSFUL")
 

@@ -4,7 +4,9 @@ The payload of the job is a `Call`, and its key is the id of the result. So `enq
 transaction, and the queue alone knows whether a task waits or runs. Workers add a `Progress`, which outlasts the job.
 """
 
+import dataclasses
 from datetime import UTC, datetime
+from traceback import format_exception
 from typing import Any, Final
 
 import msgspec
@@ -23,6 +25,10 @@ START_STORED_AFTER_S: Final = 0.1
 """A first attempt that ends sooner stores only its outcome."""
 # Release b6904740 has written no larger progress.
 _INLINE_BYTES_MAX: Final = 4 << 20
+_ERROR_COUNT_MAX: Final = 20
+_MESSAGE_COUNT_MAX: Final = 2_000
+_TRACEBACK_COUNT_MAX: Final = 50_000
+"""Characters of a traceback that are stored."""
 
 
 class Call(msgspec.Struct, kw_only=True, omit_defaults=True):
@@ -38,6 +44,15 @@ class Call(msgspec.Struct, kw_only=True, omit_defaults=True):
     enqueued_at: float
     # See `values.py`.
     exact: dict[str, str] = {}
+    # Release 0.4.0 neither writes nor reads the rest.
+    # The alias in TASKS whose options it has.
+    backend: str = ""
+    # See `context.py`.
+    context: dict[str, Any] = {}
+    is_scheduled: bool = False
+    # Of a job that has replaced an earlier one for a retry: the attempts of the earlier ones, and their receipt's key.
+    used_attempts: int = 0
+    receipt_key: str = ""
 
 
 class _Name(msgspec.Struct):
@@ -62,6 +77,26 @@ class Progress(msgspec.Struct, kw_only=True):
     started_at: float | None = None
     last_attempted_at: float | None = None
     finished_at: float | None = None
+    # Release 0.4.0 neither writes nor reads the rest. These are the messages of the last errors.
+    messages: list[str] = []
+    # The JSON of `report_progress`; empty if there was none.
+    report: bytes = b""
+
+    def add_error(self, class_path: str, traceback: str, message: str) -> None:
+        """Record the failure of an attempt, and forget the oldest ones."""
+        traceback = traceback[-_TRACEBACK_COUNT_MAX:].encode(errors="backslashreplace").decode()
+        message = message[:_MESSAGE_COUNT_MAX].encode(errors="backslashreplace").decode()
+        self.errors = [*self.errors, (class_path, traceback)][-_ERROR_COUNT_MAX:]
+        self.messages = [*self.messages, message][-_ERROR_COUNT_MAX:]
+
+    def add_exception(self, error: BaseException) -> None:
+        """Like `add_error`."""
+        kind = type(error)
+        try:
+            message = str(error)
+        except Exception:  # noqa: BLE001  (of the class's own `__str__`)
+            message = ""
+        self.add_error(f"{kind.__module__}.{kind.__qualname__}", "".join(format_exception(error)), message)
 
     @classmethod
     def of(cls, call: Call) -> "Progress":
@@ -91,6 +126,11 @@ class Progress(msgspec.Struct, kw_only=True):
 def progress_key(queue: Queue, result_id: str) -> bytes:
     """Return the key of a `Progress`. As a part of the queue, it shares its Raft group, permissions and deletion."""
     return queue_messages.parts_prefix(queue.key) + progress_part(result_id)
+
+
+def report_key(queue: Queue, result_id: str) -> bytes:
+    """Return the key with the latest report of a running task."""
+    return progress_key(queue, result_id) + b"}report"  # no name of a queue has this bracket
 
 
 def progress_part(result_id: str) -> bytes:
@@ -131,6 +171,42 @@ def _to_datetime(seconds: float | None) -> datetime | None:
     return None if seconds is None else datetime.fromtimestamp(seconds, UTC if settings.USE_TZ else None)
 
 
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class TaskError(base.TaskError):  # type: ignore[misc]  # Django's is frozen too, but not in the stubs
+    """Django's, with the text of the exception."""
+
+    message: str = ""
+
+
+@dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
+class TaskResult(base.TaskResult):  # type: ignore[misc, type-arg]  # and this one is generic only there
+    """Django's, with the last value of `report_progress`."""
+
+    progress: Any = None
+
+    def refresh(self) -> None:
+        """Read the state of the task again."""
+        self._copy(self.task.get_backend().get_result(self.id))
+
+    async def arefresh(self) -> None:
+        """See `refresh`."""
+        self._copy(await self.task.get_backend().aget_result(self.id))
+
+    def _copy(self, other: AnyResult) -> None:
+        for name in (*base.TASK_REFRESH_ATTRS, "progress"):
+            object.__setattr__(self, name, getattr(other, name, None))
+
+
+def _errors_of(progress: Progress) -> list[base.TaskError]:
+    """Return the errors. For those of release 0.4.0, the last line of the traceback has the message."""
+    older = progress.errors[: len(progress.errors) - len(progress.messages)]
+    messages = [text.rstrip().rpartition("\n")[2].partition(": ")[2] for _, text in older] + progress.messages
+    return [
+        TaskError(exception_class_path=path, traceback=text, message=message)
+        for (path, text), message in zip(progress.errors, messages, strict=True)
+    ]
+
+
 def to_result(progress: Progress, status: str, backend: str) -> AnyResult:
     """Return a `TaskResult`."""
     call = progress.decoded_call()
@@ -139,7 +215,7 @@ def to_result(progress: Progress, status: str, backend: str) -> AnyResult:
     wanted = (backend, call.priority, call.queue_name, run_after)
     if (task.backend, task.priority, task.queue_name, task.run_after) != wanted:
         task = task.using(priority=call.priority, queue_name=call.queue_name, run_after=run_after, backend=backend)
-    result = base.TaskResult(
+    result = TaskResult(
         task=task,
         id=call.id,
         status=base.TaskResultStatus(status),
@@ -150,8 +226,9 @@ def to_result(progress: Progress, status: str, backend: str) -> AnyResult:
         args=call.args,
         kwargs=call.kwargs,
         backend=backend,
-        errors=[base.TaskError(exception_class_path=path, traceback=text) for path, text in progress.errors],
+        errors=_errors_of(progress),
         worker_ids=list(progress.worker_ids),
+        progress=decode(progress.report, Any, "the progress of the task") if progress.report else None,
     )
     value = decode(progress.value, Any, "the result of the task")
     internals.set_return_value(result, from_plain(task, RESULT, value, progress.exact))

@@ -9,17 +9,21 @@ import os
 import socket
 import sqlite3
 import time
-import traceback
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, TypeVar
 
+import msgspec
 from asgiref.sync import iscoroutinefunction
-from django.db import IntegrityError
+from django.core.exceptions import ImproperlyConfigured
+from django.db import DEFAULT_DB_ALIAS, IntegrityError
 from django.utils.module_loading import import_string
 
 from quorate.api import BorrowedLoop
+from quorate.base.common import queue_messages
 from quorate.django.tasks.backend import QuorateBackend
-from quorate.django.tasks.framework import InvalidTask, base, signals, task_backends
+from quorate.django.tasks.context import call_in_context, find_hook
+from quorate.django.tasks.framework import AnyTask, InvalidTask, base, signals, task_backends
+from quorate.django.tasks.options import Retry, TaskPolicy, declared_by, policy_of
 from quorate.django.tasks.records import (
     START_STORED_AFTER_S,
     Call,
@@ -29,33 +33,38 @@ from quorate.django.tasks.records import (
     find_task,
     progress_key,
     read_progress,
+    report_key,
     to_result,
 )
+from quorate.django.tasks.reports import ProgressReporter, current_reporter
 from quorate.django.tasks.schedules import declare_schedules
 from quorate.django.tasks.shared_loop import on_shared_loop
 from quorate.django.tasks.values import RESULT, from_plain, to_plain
-from quorate.kernel.errors import Fenced, QuorateError, UsageError
+from quorate.django.tickets.outages import close_stale_connections, connection_failure
+from quorate.kernel.errors import Conflict, Fenced, QuorateError, UsageError
 from quorate.services import (
     OUTAGES,
     RETRY_S,
     Drop,
     Job,
+    Worker,
     attempts,
     handler_calls,
     is_final,
     objects,
     postponement,
     run_function,
+    to_seconds,
 )
 from quorate.services import workflows as _workflows
 from quorate.workers.app import App
+from quorate.workers.connection import wait_for_cluster
 from quorate.workers.declared import AppQueue
 
 T = TypeVar("T")
 
-_ERROR_COUNT_MAX: Final = 20
-_TRACEBACK_COUNT_MAX: Final = 50_000
-"""Characters of a traceback that are stored."""
+_FREE_LOSS_COUNT: Final = 2
+"""A queue repeats a job whose worker has died this often, whatever its attempts are."""
 _UNKNOWN_S_MAX: Final = 900
 """For this time after it is due, a task that cannot be imported is left to the workers of a newer deployment."""
 
@@ -63,19 +72,28 @@ log = logging.getLogger("quorate.workers")
 _known_paths: Final[set[str]] = set()
 
 
-def create_app(alias: str, queue_names: Sequence[str] = ()) -> App:
-    """Return an app that runs some queues of a backend in TASKS; by default all its QUEUES."""
+def create_app(alias: str, queue_names: Sequence[str] = (), *, waits: bool = False) -> App:
+    """Return an app that runs some queues of a backend in TASKS; by default all its QUEUES.
+
+    The names of the queues need the cluster. With `waits`, this waits for one that is down.
+    """
     if alias not in task_backends.settings or not isinstance(backend := task_backends[alias], QuorateBackend):
         raise UsageError(f'the BACKEND of TASKS[{alias!r}] must be "quorate.django.tasks.QuorateBackend"')
     if not (names := sorted(set(queue_names or backend.queues))):
         raise UsageError(f"TASKS[{alias!r}] allows any queue, so name those to run with --queue")
     if backend.queues and (unknown := sorted(set(names) - backend.queues)):
         raise UsageError(f"the QUEUES of TASKS[{alias!r}] are {', '.join(sorted(backend.queues))}, got {unknown[0]!r}")
+    try:
+        find_hook(backend.options, "RESTORE_CONTEXT")
+    except ImproperlyConfigured as cause:
+        raise UsageError(str(cause)) from cause
     location = backend.location
+    if waits:
+        location.client._loop.run(wait_for_cluster(location.client._inner))
     app = App(location.cluster, **location.options)
     app._connection.environment = {}  # the location has the whole login, as for the site
     for name in names:
-        _declare(app.queue(location.queue_name(name), **backend.queue_options), backend)
+        _declare(app, app.queue(location.queue_name(name), **backend.queue_options), backend)
     declare_schedules(app, backend, names)
     found, lease = list(map(_find_workflow, backend.options["WORKFLOWS"])), backend.options["LEASE"]
     app.steps(
@@ -95,12 +113,78 @@ def _find_workflow(path: str) -> Any:
         raise UsageError(f"WORKFLOWS must be a list of dotted paths, got {path!r}: {cause}") from None
 
 
-def _declare(queue: AppQueue, backend: QuorateBackend) -> None:
+def _declare(app: App, queue: AppQueue, backend: QuorateBackend) -> None:
     options = backend.options
+    queue.worker(concurrency=options["CONCURRENCY"], lease=options["LEASE"], timeout=options["TIMEOUT"])  # checks them
+    backends = {alias: other for alias in task_backends.settings if (other := _own_backend(alias)) is not None}
+    app._declare("queue", queue.name, lambda _db: _TaskWorker(queue, backend, backends | {backend.alias: backend}))
 
-    @queue.worker(concurrency=options["CONCURRENCY"], lease=options["LEASE"], timeout=options["TIMEOUT"])
-    async def run(job: Job[Call]) -> None:
-        await _Attempt(queue, backend, job).run()
+
+def _own_backend(alias: str) -> QuorateBackend | None:
+    with contextlib.suppress(ImproperlyConfigured):  # a worker need not have the packages of other backends
+        if isinstance(backend := task_backends[alias], QuorateBackend):
+            return backend
+    return None
+
+
+class _TaskWorker(Worker):
+    """Runs the tasks of one queue. Several backends may share it, and each task has the options of its own."""
+
+    def __init__(self, queue: AppQueue, backend: QuorateBackend, backends: dict[str, QuorateBackend]) -> None:
+        self._tasks_queue = queue
+        self._backend = backend
+        self._backends = backends
+        # What the queue itself does after a failure.
+        self._queue_policy = policy_of({}, backend.options)
+        options = backend.options
+        super().__init__(
+            queue,
+            self._run,
+            options["CONCURRENCY"],
+            to_seconds(options["LEASE"], "lease"),
+            self._queue_policy.timeout_s,
+        )
+
+    async def _run(self, job: Job[Call]) -> None:
+        await _Attempt(self._tasks_queue, job, *self._options_of(job.payload), self._queue_policy).run()
+
+    def _options_of(self, call: Call) -> tuple[QuorateBackend, TaskPolicy]:
+        task: AnyTask | None = None
+        if call.path in _known_paths:
+            with contextlib.suppress(InvalidTask):
+                task = find_task(call.path)
+        backend = self._backends.get(call.backend, self._backend)
+        if not call.backend and task is not None and (declared := self._backends.get(task.backend)) is not None:
+            # Release 0.4.0 has not stored the backend. The declared one is right if it leads to this queue.
+            is_same_place = declared.options["LOCATION"] == backend.options["LOCATION"]
+            if is_same_place and (not declared.queues or call.queue_name in declared.queues):
+                backend = declared
+        declared_options = {} if task is None else declared_by(task)
+        if backend is self._backend and not declared_options:
+            return backend, self._queue_policy
+        return backend, policy_of(declared_options, backend.options)
+
+    async def _prepare_attempt(self, job: Job[Call]) -> float | None:
+        call = job.payload
+        if call.path not in _known_paths:
+            await run_function(_postpone_if_unknown, call, job.taken_at)
+        _, policy = self._options_of(call)
+        databases = policy.databases
+        if databases is None:  # a ticket makes any other task wait for the database in which it was enqueued
+            databases = (DEFAULT_DB_ALIAS,) if call.is_scheduled else ()
+        if databases and job._ticket is not None and await job._ticket.waits_for(databases):
+            raise _postponed(job)
+        return policy.timeout_s
+
+    async def _set_aside(self, job: Job[Call], delivery: queue_messages.Delivery) -> None:
+        if job._ticket is not None and job._ticket.wait_s:
+            await _postponed(job).hand_on(self.queue, job, delivery)
+
+
+def _postponed(job: Job[Call]) -> postponement.Postponed:
+    """Return what puts a task that waits for PostgreSQL behind the other tasks of its queue."""
+    assert job._ticket is not None, "it has asked a database"
+    return postponement.Postponed(key=job.payload.id, priority=job.payload.priority, delay_s=job._ticket.wait_s)
 
 
 def _postpone_if_unknown(call: Call, now: float) -> None:
@@ -125,38 +209,60 @@ def _report_unknown(reason: str) -> None:
 
 
 class _Attempt:
-    """One delivery of a job. Its outcome is stored with its rows, or else before the job ends."""
+    """One delivery of a job. Its outcome is stored with its rows, or else before the job ends.
 
-    def __init__(self, queue: AppQueue, backend: QuorateBackend, job: Job[Call]) -> None:
+    A queue has one number of attempts and one backoff. A task with other ones is retried as a new, delayed job, which
+    replaces this one in one commit. It takes over the key and the label, so the result and the ticket still find it.
+    """
+
+    def __init__(
+        self, queue: AppQueue, job: Job[Call], backend: QuorateBackend, policy: TaskPolicy, queue_policy: TaskPolicy
+    ) -> None:
         self._queue, self._db = queue, queue.db
         self._loop = BorrowedLoop(asyncio.get_running_loop())
         self._backend = backend
+        self._policy = policy
+        self._queue_policy = queue_policy
         self._job = job
+        # Among all attempts of the task.
+        self._number = job.payload.used_attempts + job.attempt
         self._progress = Progress.of(job.payload)
+        self._reporter = ProgressReporter(self._store_report)
         self._is_saved = False
+        # Whether nothing has happened yet that must not happen twice.
+        self._is_repeatable = True
         self._value: object = None
         self._noting: asyncio.Task[None] | None = None
 
     async def run(self) -> None:
-        job = self._job
-        if job.payload.path not in _known_paths:
-            await run_function(_postpone_if_unknown, job.payload, job.taken_at)
-        stored = None if job._is_first else await self._patiently(lambda: read_progress(self._queue, job.payload.id))
+        job, call = self._job, self._job.payload
+        is_first = job._is_first and not call.used_attempts
+        if job._ticket is not None:
+            duty = job._ticket.duty
+            duty.is_first = is_first
+            duty.key = call.receipt_key or duty.key
+            if call.is_scheduled:
+                job._ticket.witness_title = f"the scheduled task {call.path} with the id {call.id}"
+        stored = None if is_first else await self._patiently(lambda: read_progress(self._queue, call.id))
         progress = self._progress = stored or self._progress
         if progress.outcome == "SUCCESSFUL":
             return
+        if progress.outcome == "FAILED":  # a person has retried it, with all its attempts
+            self._number = job.attempt
         if not (stored and job._is_repeated):
             progress.outcome, progress.last_attempted_at = "", time.time()
             progress.started_at = progress.started_at or progress.last_attempted_at
-            progress.worker_ids += ["unknown"] * (job.attempt - 1 - len(progress.worker_ids))  # they died at once
+            progress.worker_ids += ["unknown"] * (self._number - 1 - len(progress.worker_ids))  # they died at once
             progress.worker_ids.append(f"{socket.gethostname()[:50]}:{os.getpid()}")
-        if stored or job.attempt > 1:
+        if stored or self._number > 1:
             await self._save()
         job._on_failure = functools.partial(run_function, self._fail_after)
         timer = asyncio.get_running_loop().call_later(START_STORED_AFTER_S, self._note_start, copy.copy(progress))
+        current_reporter.set(self._reporter)
         try:
             await run_function(self._run_task)
         finally:
+            self._reporter.close()
             timer.cancel()
             if self._noting is not None:
                 self._noting.cancel()
@@ -171,6 +277,10 @@ class _Attempt:
         if not self._is_saved:
             self._noting = asyncio.create_task(store(), name="store the start of a task")
 
+    async def _store_report(self, data: bytes) -> None:
+        async with self._db.transaction(while_held=self._job.held) as tx:
+            tx.put(report_key(self._queue, self._job.payload.id), data, ttl=self._backend.keep_s)
+
     @property
     def _is_over(self) -> bool:
         """Whether the worker has given up this attempt, so that the outcome of its thread does not count."""
@@ -182,7 +292,7 @@ class _Attempt:
             self._call()
         except BaseException as error:
             is_conflict = job._tx is not None and job.tx._maybe_note_conflict(error)
-            if not (is_conflict or self._is_over or job._is_excused) and self._record_failure(error):
+            if not (is_conflict or self._is_over or self._maybe_excuse(error)) and self._record_failure(error):
                 raise Drop(f"{type(error).__name__}: {error}") from error
             if isinstance(error, Exception):
                 raise
@@ -190,6 +300,7 @@ class _Attempt:
         if self._is_over:
             raise TimeoutError("the task has returned after its timeout or cancellation")
         progress.outcome, progress.finished_at = "SUCCESSFUL", time.time()
+        progress.report = self._reporter.latest or progress.report
         if job._tx is None:
             self._loop.run(self._save_and_end())
             job._on_failure = None
@@ -198,7 +309,31 @@ class _Attempt:
             progress.store_in(job.tx, self._queue, job.payload.id, self._backend.keep_s)
             job.tx._after_commit += (self._announce,)
 
+    def _maybe_excuse(self, error: BaseException) -> bool:
+        """Return whether PostgreSQL has caused a failure. Such an attempt is not among those of the result either."""
+        if (ticket := self._job._ticket) is None:
+            return False
+        if self._is_repeatable and (failure := connection_failure(error)):
+            ticket.duty.interrupt(*failure)
+        if ticket.duty.interruption is None:
+            return False
+        self._loop.run(ticket.judge(error))
+        if ticket.is_excused:
+            self._progress.worker_ids = self._progress.worker_ids[:-1]
+            self._loop.run(self._save())
+        return ticket.is_excused
+
     def _call(self) -> None:
+        ticket = self._job._ticket
+        if ticket is not None and ticket.is_foreign:
+            raise Drop("the task was enqueued with another database than this worker has; compare their DATABASES")
+        is_done = ticket is not None and ticket.duty.is_done
+        if not (is_done or self._policy.has_attempt_after(self._number - _FREE_LOSS_COUNT - 1)):
+            raise Drop("the worker crashed or lost its lease")
+        close_stale_connections()
+        call_in_context(self._backend.options, self._job.payload.context, self._call_function)
+
+    def _call_function(self) -> None:
         progress, exact = self._progress, self._job.payload.exact
         task = (result := to_result(progress, "RUNNING", self._backend.alias)).task
         signals.task_started.send(type(self._backend), task_result=result)
@@ -207,10 +342,9 @@ class _Attempt:
         kwargs = {word: from_plain(task, f"={word}", value, exact) for word, value in result.kwargs.items()}
         loop = on_shared_loop() if iscoroutinefunction(task.func) else contextlib.nullcontext()
         if self._job._ticket is not None:
-            if self._job._ticket.is_foreign:
-                raise Drop("the task was enqueued with another database than this worker has; compare their DATABASES")
             self._job._ticket.duty.encode = functools.partial(encode_result, task)
             self._job._ticket.duty.decode = functools.partial(decode_result, task)
+        self._is_repeatable = handler_calls.has_django_block(task.func)
         with attempts.ForkBoundary(), loop:
             value = handler_calls.with_atomic_rows(task.func, task.call)(*context, *args, **kwargs)
         self._value = value
@@ -227,21 +361,54 @@ class _Attempt:
 
     def _record_failure(self, error: BaseException) -> bool:
         """Store an error. Return whether this was the last attempt."""
-        kind, text, progress = type(error), "".join(traceback.format_exception(error)), self._progress
-        text = text[-_TRACEBACK_COUNT_MAX:].encode(errors="backslashreplace").decode()
-        progress.errors = [*progress.errors, (f"{kind.__module__}.{kind.__qualname__}", text)][-_ERROR_COUNT_MAX:]
-        progress.outcome, progress.value, progress.exact, self._job._on_failure = "", b"null", {}, None
-        self._job.rollback()  # a receiver may need the rows that it has locked
-        attempt_count_max = self._backend.options["ATTEMPTS"]
-        is_last = attempt_count_max is not None and self._job.attempt >= attempt_count_max
+        job, progress = self._job, self._progress
+        progress.add_exception(error)
+        progress.report = self._reporter.latest or progress.report
+        progress.outcome, progress.value, progress.exact, job._on_failure = "", b"null", {}, None
+        job.rollback()  # a receiver may need the rows that it has locked
+        is_retried = isinstance(error, (Retry, self._policy.retry_on))
+        is_last = not is_retried or not self._policy.has_attempt_after(self._number)
         if is_last or isinstance(error, Drop) or is_final(error):
             progress.outcome, progress.finished_at = "FAILED", time.time()
+        self._report_error(error)
         self._loop.run(self._save())
         if progress.outcome:
-            assert self._job._shift is not None, "a worker runs it"
-            self._loop.run(self._job._shift.drop_now(self._job, error))  # until then `get_result` says RUNNING
+            assert job._shift is not None, "a worker runs it"
+            self._loop.run(job._shift.drop_now(job, error))  # until then `get_result` says RUNNING
             self._announce()
+        elif isinstance(error, Retry):
+            self._loop.run(self._replace_job(error.delay_s))
+        elif job.payload.used_attempts or not self._policy.retries_like(self._queue_policy):
+            self._loop.run(self._replace_job(self._policy.delay_after(self._number)))
         return bool(progress.outcome)
+
+    def _report_error(self, error: BaseException) -> None:
+        job = self._job
+        assert job._calls is not None, "the attempt has begun"
+        if isinstance(error, Retry) and not self._progress.outcome:
+            job._calls.scope.dismiss()
+            job._is_failure_logged = True
+        else:
+            job._calls.scope.report(error, f"task {job.payload.path}", id=job.payload.id, attempt=self._number)
+
+    async def _replace_job(self, delay_s: float) -> None:
+        """Put the job of the next attempt. The queue then ignores the failure that the worker reports for this one.
+
+        The acknowledgement succeeds only once. So if the commit is refused, an earlier request has replaced the job,
+        or it was cancelled, or another worker has it.
+        """
+        job = self._job
+        receipt_key = "" if job._ticket is None else job._ticket.duty.key
+        call = msgspec.structs.replace(job.payload, used_attempts=self._number, receipt_key=receipt_key)
+        replacement = postponement.Postponed(key=call.id, priority=call.priority, delay_s=delay_s)
+
+        async def write() -> None:
+            async with self._db.transaction(while_held=job.held) as tx:
+                self._progress.store_in(tx, self._queue, call.id, self._backend.keep_s + delay_s)
+                replacement.replace_in(tx, self._queue, job, objects.encode_large(call, "the arguments of the task"))
+
+        with contextlib.suppress(Conflict, Fenced):
+            await self._patiently(write)
 
     def _announce(self) -> None:
         with contextlib.suppress(InvalidTask):  # this version of the project does not have the task
@@ -269,7 +436,7 @@ class _Attempt:
         try:
             tx.execute(*job._acknowledgement)
             if job._ticket is not None and await job._ticket.close(self._value):
-                job._ticket.mark(tx)
+                await job._ticket.mark(tx)
             self._progress.store_in(tx, self._queue, job.payload.id, self._backend.keep_s)
             await job._shift.commit(job, tx)
         except (*OUTAGES, Fenced):

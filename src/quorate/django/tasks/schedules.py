@@ -8,7 +8,8 @@ from django.conf import settings
 from quorate.api import SyncJob
 from quorate.django.tasks.backend import QuorateBackend
 from quorate.django.tasks.framework import AnyTask, InvalidTask, signals
-from quorate.django.tasks.records import Progress, find_task, to_result
+from quorate.django.tasks.records import Call, Progress, find_task, to_result
+from quorate.django.tasks.values import plain_json
 from quorate.kernel.annotations import signature_of
 from quorate.kernel.errors import UsageError
 from quorate.workers.app import App
@@ -20,6 +21,7 @@ class _Entry(msgspec.Struct, forbid_unknown_fields=True):
     args: list[Any] = []
     kwargs: dict[str, Any] = {}
     timezone: str = ""
+    context: dict[str, Any] = {}
 
 
 def declare_schedules(app: App, backend: QuorateBackend, queue_names: list[str]) -> None:
@@ -34,11 +36,16 @@ def declare_schedules(app: App, backend: QuorateBackend, queue_names: list[str])
                 raise UsageError(f"its task belongs to TASKS[{task.backend!r}]")
             signature = signature_of(task.func, follow_wrapped=False)
             signature.bind(*[None] * task.takes_context, *entry.args, **entry.kwargs)
-            backend._call_of(task, entry.args, entry.kwargs)
+            _call_of(backend, task, entry)
             if task.queue_name in queue_names:
                 _declare(app, backend, name, entry, task)
         except (msgspec.ValidationError, InvalidTask, TypeError, UsageError) as cause:
             raise UsageError(f"the schedule {name!r} of TASKS[{backend.alias!r}] is invalid: {cause}") from None
+
+
+def _call_of(backend: QuorateBackend, task: AnyTask, entry: _Entry) -> Call:
+    call = backend._call_of(task, entry.args, entry.kwargs)
+    return msgspec.structs.replace(call, context=plain_json(entry.context), is_scheduled=True)
 
 
 def _declare(app: App, backend: QuorateBackend, name: str, entry: _Entry, task: AnyTask) -> None:
@@ -48,7 +55,7 @@ def _declare(app: App, backend: QuorateBackend, name: str, entry: _Entry, task: 
 
     @app.every(entry.every, name=name, timezone=entry.timezone or settings.TIME_ZONE, lease=backend.options["LEASE"])
     def enqueue(tick: SyncJob[Any]) -> None:
-        call, tx = backend._call_of(task, entry.args, entry.kwargs), tick._inner.tx
+        call, tx = _call_of(backend, task, entry), tick._inner.tx
         queue.put_in(tx, call, key=call.id, priority=call.priority)
         result = to_result(Progress.of(call), "READY", backend.alias)
         tx._after_commit += (lambda: signals.task_enqueued.send(type(backend), task_result=result),)

@@ -53,6 +53,11 @@ def _without_subclasses(value: Any) -> Any:
     return value
 
 
+def plain_json(value: object) -> Any:
+    """Return a value as Django stores it. Raise TypeError as Django does."""
+    return _without_subclasses(normalize_json(value))
+
+
 def to_plain(task: AnyTask, place: str, value: object, exact: dict[str, str]) -> Any:
     """Return a value as plain JSON, and add it to `exact` if that is needed. Raise TypeError as Django does."""
     data = None
@@ -61,7 +66,7 @@ def to_plain(task: AnyTask, place: str, value: object, exact: dict[str, str]) ->
             decode(encoded := objects.encode_large(value, "a value of the task", kind), kind, "a value of the task")
             data, exact[place] = encoded, encoded.decode()
     try:
-        return _without_subclasses(normalize_json(value))
+        return plain_json(value)
     except (TypeError, ValueError) as error:
         if data is not None:
             return decode_for_display(data, "a value of the task")

@@ -14,6 +14,7 @@ from django.db import InterfaceError, OperationalError, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from quorate.django import internals
+from quorate.django.tickets.outages import connection_failure
 from quorate.django.tickets.outbox import run_on
 from quorate.kernel.errors import UsageError
 from quorate.services import attempts, handler_calls, tickets
@@ -44,6 +45,19 @@ class DjangoRows:
     def run(self, statement: str, *parameters: object) -> tickets.Rows:
         """Run a statement."""
         return run_on(self._wrapper, statement, *parameters)
+
+    commit_alone = run
+
+    def reconnect(self) -> None:
+        """Open another connection."""
+        self._driver = None
+        self._wrapper.close()
+        self._wrapper.ensure_connection()
+
+    def interruption_elsewhere(self, error: BaseException) -> tickets.Interruption | None:
+        """Recognize the failure of another entry of DATABASES, such as a replica."""
+        failure = connection_failure(error)
+        return None if failure is None else failure.interruption
 
     def begin(self) -> None:
         """Open the transaction."""
@@ -86,7 +100,9 @@ class DjangoRows:
         """Undo the transaction. Django connects again without a word, so ask the former connection."""
         is_closed_by_handler = self._wrapper.closed_in_transaction
         self._leave(Exception)
-        if self._driver is not None and self._driver.closed and not is_closed_by_handler:
+        driver = self._driver or self._wrapper.connection
+        is_lost = self._wrapper.errors_occurred if driver is None else driver.closed
+        if is_lost and not is_closed_by_handler:
             raise InterfaceError("the connection was lost")
 
     def _leave(self, error: type[Exception] | None) -> None:

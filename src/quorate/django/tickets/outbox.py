@@ -32,8 +32,13 @@ class DjangoOutbox(tickets.Outbox):
     def __init__(self, source: tickets.TicketSource, wrapper: BaseDatabaseWrapper) -> None:
         super().__init__(source)
         self._wrapper = wrapper
+        # The tickets of the open transaction by the ids of their tasks. Several calls with one key share an id.
+        self.task_tickets: dict[str, list[str]] = {}
         internals.watch_transactions(
-            wrapper, around_commit=self._commit, before_rollback=self.forget, before_rollback_to=self.drop_waiting
+            wrapper,
+            around_commit=self._commit,
+            before_rollback=self.forget,
+            before_rollback_to=lambda _savepoint: self.drop_waiting(),
         )
         wrapper.execute_wrappers.insert(0, self._execute)  # a block of `execute_wrapper` removes the last one
 
@@ -49,7 +54,15 @@ class DjangoOutbox(tickets.Outbox):
 
     def flush(self) -> None:
         """Insert the tickets that wait."""
-        self.insert(lambda *args: run_on(self._wrapper, *args))
+        self.insert(self._run)
+
+    def forget(self) -> None:
+        """See `Outbox`."""
+        super().forget()
+        self.task_tickets = {}
+
+    def _run(self, statement: str, *parameters: object) -> tickets.Rows:
+        return run_on(self._wrapper, statement, *parameters)
 
     def _execute(self, execute: Callable[..., Any], *args: object) -> Any:
         self.flush()
@@ -57,5 +70,6 @@ class DjangoOutbox(tickets.Outbox):
 
     def _commit(self, commit: Callable[[], None]) -> None:
         self.flush()
+        self.delete_withdrawn(self._run)
         commit()
         self.on_commit()

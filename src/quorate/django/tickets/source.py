@@ -2,27 +2,44 @@
 
 import asyncio
 import contextlib
+import enum
 import functools
 import math
+import threading
 import time
 from collections.abc import Iterable, Sequence
 from typing import Any, Final
 
+from django.apps import apps
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections, router
+from django.db import Error, connections, router
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.base.creation import TEST_DATABASE_PREFIX
+from django.db.models.signals import post_migrate
 from django.utils.module_loading import import_string
 
 from quorate.client import Database
 from quorate.django.handlers import JoiningWrapper, watch_blocks
-from quorate.django.locations import Location, _is_testing, locate_project
+from quorate.django.locations import Location, _is_testing, locate_project, project_url
+from quorate.django.tickets.outages import connection_failure
 from quorate.django.tickets.outbox import DjangoOutbox, run_on
 from quorate.kernel.errors import UsageError
 from quorate.services import TicketRelay, running_loop, tickets
 
+_declaring: Final = threading.Lock()
 _PROBE_S: Final = 1.0
 _TEST_WAIT_S: Final = 10.0
+
+
+class TableState(enum.Enum):
+    """Whether a connection can write tickets."""
+
+    READY = enum.auto()
+    MISSING = enum.auto()
+    # No session of this process has had the grants so far.
+    DENIED = enum.auto()
+    # The server is a replica.
+    READ_ONLY = enum.auto()
 
 
 class DjangoSource(tickets.TicketSource):
@@ -36,8 +53,15 @@ class DjangoSource(tickets.TicketSource):
         self.is_postgresql = is_postgresql
         self.title = f"DATABASES[{alias!r}]"
         self.adopt_command = f"manage.py quorate_tickets --database {alias} --adopt"
-        # By NAME, which the test runner changes: whether it has tickets, and until when that is believed.
-        self._probes: dict[str, tuple[bool, float]] = {}
+        self.tables_remedy = (
+            f"run `manage.py migrate --database {alias}`; with django-tenants, list quorate.django in SHARED_APPS"
+        )
+        self.is_mirror = bool(connections.settings[alias]["TEST"].get("MIRROR"))
+        self.declared_name = connections.settings[alias]["NAME"]
+        # The NAME for which the rest holds. The test runner changes it.
+        self._probed_name = self.declared_name
+        self._is_ready = False
+        self._missing_until = -math.inf
 
     @property
     def name(self) -> str:
@@ -53,6 +77,11 @@ class DjangoSource(tickets.TicketSource):
         """See `TicketSource`."""
         own = _OwnConnection(self)
         return tickets.ThreadLink(own.run, own.close)
+
+    def run_on_new_connection(self, statement: str) -> tickets.Rows:
+        """See `TicketSource`."""
+        with contextlib.closing(_OwnConnection(self)) as own:
+            return own.run(statement)
 
     def wake(self, ticket_ids: Sequence[str], committed: Sequence[tickets.NewTicket] = ()) -> None:
         """See `TicketSource`. A test expects its jobs right after the commit, and may then empty the tables."""
@@ -83,37 +112,61 @@ class DjangoSource(tickets.TicketSource):
         await location.count_groups(self.cluster()[0])
         return location.queue_name(name)
 
-    def is_enabled(self, wrapper: BaseDatabaseWrapper) -> bool:
-        """Return whether a connection can write tickets. A process that was started before `migrate` notices it."""
-        if not self.is_postgresql:
-            return False
-        duty = tickets.current_duty()
-        if duty is not None and duty.ticket_source is self:
-            return True
-        name = wrapper.settings_dict["NAME"]
-        is_enabled, until = self._probes.get(name, (False, -math.inf))
-        if time.monotonic() >= until:
-            [[has_tables, is_writable]] = run_on(wrapper, tickets.statements.PROBE)
-            is_enabled = has_tables and is_writable
-            if is_enabled and not self.is_reached_by(wrapper):
-                return False
-            if is_enabled:
-                self._probes[name] = (True, math.inf)
-            elif is_writable:  # a replica is asked each time, because it may be promoted
-                self._probes[name] = (False, time.monotonic() + _PROBE_S)
-                tickets.warn_once(
-                    f"{self.title} has no tables for tickets, so a crash can lose a task, or write the rows of an "
-                    f"atomic one twice; run `manage.py migrate --database {self.alias}`"
-                )
-        return is_enabled
+    def state_of(self, wrapper: BaseDatabaseWrapper) -> TableState:
+        """Ask a connection to PostgreSQL, until it is ready. A process that was started before `migrate` notices it."""
+        if wrapper.settings_dict["NAME"] != self._probed_name:
+            self._probed_name = wrapper.settings_dict["NAME"]
+            self.forget_probes()
+        if self._is_ready and self.schema is not None:
+            return TableState.READY
+        if time.monotonic() < self._missing_until:
+            return TableState.MISSING
+        run = functools.partial(run_on, wrapper)
+        [[is_writable]] = run(tickets.statements.READ_WRITABLE)
+        if not is_writable:  # a replica is asked each time, because it may be promoted
+            return TableState.READ_ONLY
+        if self.find_schema(run) is None:
+            self._missing_until = time.monotonic() + _PROBE_S
+            return TableState.MISSING
+        access, _ = self.access_of(wrapper)
+        if access == tickets.Access.MISSING:
+            return TableState.MISSING
+        self._is_ready = access != tickets.Access.DENIED
+        return TableState.READY if self._is_ready else TableState.DENIED
 
-    def is_reached_by(self, wrapper: BaseDatabaseWrapper, *, for_writing: bool = False) -> bool:
-        """See `reaches_tables`."""
-        return tickets.reaches_tables(self, functools.partial(run_on, wrapper), for_writing=for_writing)
+    def can_have_receipts(self, wrapper: BaseDatabaseWrapper, duty: tickets.Duty, *, is_required: bool) -> bool:
+        """Return whether a handler's transaction can begin on a connection. An outage interrupts the attempt."""
+        try:
+            state = self.state_of(wrapper)
+        except Error as error:
+            if failure := connection_failure(error):
+                duty.interrupt(failure.interruption, self)
+            raise
+        if state == TableState.READ_ONLY and is_required:
+            duty.interrupt(tickets.Interruption.UNREACHABLE, self)
+            raise tickets.SourceError(f"exactly_once cannot commit, because {self.title} is read-only")
+        if state == TableState.MISSING and not is_required:
+            tickets.warn_once(
+                f"the rows of an atomic handler may be written twice, because {self.title} has no tables for tickets; "
+                f"{self.tables_remedy}"
+            )
+        return state in (TableState.READY, TableState.DENIED)
+
+    def access_of(self, wrapper: BaseDatabaseWrapper) -> tuple[tickets.Access, str]:
+        """Return what a session can do with the tickets now, and its role."""
+        run = functools.partial(run_on, wrapper)
+        if (schema := self.find_schema(run)) is None:
+            return tickets.Access.MISSING, ""
+        access, role = tickets.probe_session(run, schema, "quorate_tickets")
+        if access == tickets.Access.MISSING:
+            self.forget_probes()
+        return access, role
 
     def forget_probes(self, **_signal: object) -> None:
         """Look for the tables again, after `migrate` or `flush`."""
-        self._probes.clear()
+        self.schema = None
+        self._is_ready = False
+        self._missing_until = -math.inf
         if self._relay is not None:
             self._relay.forget_binding()
 
@@ -122,11 +175,22 @@ class DjangoSource(tickets.TicketSource):
         if getattr(connection, "alias", None) != self.alias:
             return None
         wrapper = connection.cursor.__self__  # type: ignore[attr-defined]
-        if not self.is_enabled(wrapper):
+        if not self.is_postgresql:
             return None
+        state = self.state_of(wrapper)
+        if state == TableState.DENIED:
+            _, role = self.access_of(wrapper)
+            grant = tickets.grant_for(role, self.schema or "")
+            raise UsageError(f"the role {role!r} cannot write tickets in {self.title}; run: {grant}")
+        if state == TableState.MISSING:
+            raise UsageError(f"{self.title} has no tables for tickets; {self.tables_remedy}")
+        return self.outbox_on(wrapper) if state == TableState.READY else None
+
+    def outbox_on(self, wrapper: BaseDatabaseWrapper) -> DjangoOutbox:
+        """Return the outbox of a connection that is ready."""
         outbox: DjangoOutbox | None = vars(wrapper).get("_ticket_outbox")
         if outbox is None:
-            outbox = wrapper._ticket_outbox = DjangoOutbox(self, wrapper)
+            outbox = wrapper._ticket_outbox = DjangoOutbox(self, wrapper)  # type: ignore[attr-defined]
         return outbox
 
 
@@ -141,23 +205,28 @@ class _OwnConnection:
         self._source = source
         self._wrapper: BaseDatabaseWrapper | None = None
 
-    def run(self, statement: str, *parameters: object) -> tickets.Rows:
-        if self._wrapper is None:
-            self._wrapper = connections[self._source.alias].copy()
-            self._wrapper.settings_dict["AUTOCOMMIT"] = True
-            self._wrapper.settings_dict["OPTIONS"].pop("pool", None)  # it would keep a place in the pool
-            for name in ("server_side_binding", "cursor_factory"):  # they may refuse several statements in one text
-                self._wrapper.settings_dict["OPTIONS"].pop(name, None)
-            self._wrapper.connect()
-            self._run: tickets.RunStatement = functools.partial(run_on, self._wrapper)
-            if self._source.is_postgresql:
-                self._run = tickets.in_read_committed(self._run)
-        if not _is_testing():
-            return self._run(statement, *parameters)
+    def run(self, statement: str, *parameters: object, schema: str = "") -> tickets.Rows:
+        wrapper = self._wrapper or self._connect()
         try:
-            return self._run(statement, *parameters)
+            if not self._source.is_postgresql:
+                return run_on(wrapper, statement, *parameters)
+            if statement == tickets.statements.LOCATE:
+                return _locate_as_the_engine_does(wrapper)
+            return self._run(statement, *parameters, schema=schema)
         finally:
-            self.close()  # PostgreSQL neither drops nor clones a database that has connections
+            if _is_testing():
+                self.close()  # PostgreSQL neither drops nor clones a database that has connections
+
+    def _connect(self) -> BaseDatabaseWrapper:
+        wrapper = self._wrapper = connections[self._source.alias].copy()
+        wrapper.settings_dict["AUTOCOMMIT"] = True
+        wrapper.settings_dict["OPTIONS"].pop("pool", None)  # it would keep a place in the pool
+        for name in ("server_side_binding", "cursor_factory"):  # they may refuse several statements in one text
+            wrapper.settings_dict["OPTIONS"].pop(name, None)
+        wrapper.connect()
+        if self._source.is_postgresql:
+            self._run = tickets.in_read_committed(functools.partial(run_on, wrapper))
+        return wrapper
 
     def close(self) -> None:
         wrapper = self._wrapper
@@ -166,15 +235,46 @@ class _OwnConnection:
             wrapper.close()
 
 
-def declare_sources() -> list[DjangoSource]:
+def _locate_as_the_engine_does(wrapper: BaseDatabaseWrapper) -> tickets.Rows:
+    """An engine for tenants sets its search path when it makes a cursor. A pooler keeps that only in a transaction."""
+    run_on(wrapper, "BEGIN")
+    wrapper.cursor().close()
+    rows = run_on(wrapper, tickets.statements.LOCATE)
+    run_on(wrapper, "ROLLBACK")
+    return rows
+
+
+def is_routed_away(alias: str) -> bool:
+    """Return whether a router keeps the tables of tickets out of a database."""
+    return not router.allow_migrate(alias, "quorate", model_name="ticket")
+
+
+def declare_sources() -> None:
     """Register the databases that can have tickets, unless they are registered. This connects to nothing."""
-    declared = []
     for alias in connections:
-        if tickets.source_named(alias) or not router.allow_migrate(alias, "quorate", model_name="ticket"):
+        if tickets.source_named(alias) or is_routed_away(alias):
             continue
         with contextlib.suppress(ImproperlyConfigured):  # the driver of an unused database may be missing
             is_moved = isinstance(connections[alias], JoiningWrapper)
             if is_moved or connections[alias].vendor == "postgresql":
-                declared.append(DjangoSource(alias, is_postgresql=not is_moved))
-    tickets.registry.sources += declared
-    return declared
+                _declare(alias, is_postgresql=not is_moved)
+
+
+def declare_source(alias: str) -> None:
+    """See `quorate.django.use_tickets`."""
+    if alias not in connections.settings or connections[alias].vendor != "postgresql":
+        raise UsageError(f"use_tickets needs the alias of a PostgreSQL in django.db.connections, got {alias!r}")
+    if not apps.is_installed("quorate.django") or project_url() is None:
+        raise UsageError('use_tickets needs "quorate.django" in INSTALLED_APPS, and a LOCATION in TASKS')
+    with _declaring:
+        source = tickets.source_named(alias)
+        if isinstance(source, DjangoSource) and source.declared_name != connections.settings[alias]["NAME"]:
+            raise UsageError(f"{source.title} has the tickets of {source.declared_name!r}; use another alias")
+        if source is None:
+            _declare(alias, is_postgresql=not isinstance(connections[alias], JoiningWrapper))
+
+
+def _declare(alias: str, *, is_postgresql: bool) -> None:
+    source = DjangoSource(alias, is_postgresql=is_postgresql)
+    post_migrate.connect(source.forget_probes, sender=apps.get_app_config("quorate"))
+    tickets.registry.sources = [*tickets.registry.sources, source]  # another thread may be iterating

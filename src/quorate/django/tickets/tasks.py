@@ -1,16 +1,31 @@
-"""The tickets of Django's tasks. The id of such a ticket is the random part of the id of the result."""
+"""The tickets of Django's tasks.
+
+The id of such a ticket is the first part of the id of the result. It begins with a tag for the alias of its database,
+so that `get_result` needs no other database. A task with a key has the same result for all its calls. Each of their
+tickets has a random id, and they are found by their line.
+"""
 
 import contextlib
+import functools
+import hashlib
+from collections.abc import Iterator, Sequence
+from typing import Final
 
-from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, Error, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
+from django.utils.crypto import get_random_string
 
 from quorate.django import internals
-from quorate.django.locations import Location, _is_testing, locate_project
+from quorate.django.locations import Location, _is_testing
+from quorate.django.tickets import obstacles
+from quorate.django.tickets.obstacles import Obstacle
 from quorate.django.tickets.outbox import DjangoOutbox, run_on
-from quorate.django.tickets.source import DjangoSource
+from quorate.django.tickets.source import DjangoSource, TableState
+from quorate.kernel.errors import UsageError
 from quorate.services import running_loop, tickets
+
+ID_LENGTH: Final = 22
+_TAG_LENGTH: Final = 4
 
 
 def sources() -> list[DjangoSource]:
@@ -18,64 +33,140 @@ def sources() -> list[DjangoSource]:
     return [one for one in tickets.registry.sources if isinstance(one, DjangoSource) and one.is_postgresql]
 
 
-def never_commits(blocks: list[BaseDatabaseWrapper]) -> bool:
-    """Return whether the first of some connections is in the transaction of a TestCase."""
-    return bool(blocks) and internals.is_in_test_case(blocks[0])
+@functools.lru_cache(1024)
+def _tag_of(alias: str) -> str:
+    return hashlib.blake2b(alias.encode()).hexdigest()[:_TAG_LENGTH]
 
 
-def outbox_for(location: Location, blocks: list[BaseDatabaseWrapper]) -> DjangoOutbox | None:
-    """Return where a task gets its ticket, given the connections that are in `atomic`; None if it gets none."""
-    wrapper = blocks[0] if blocks else connections[DEFAULT_DB_ALIAS]
-    if hasattr(wrapper, "_join"):  # its database is in a cluster
-        return None
+def new_ticket_id(alias: str) -> str:
+    """Return an id for a ticket in a database."""
+    return _tag_of(alias) + get_random_string(ID_LENGTH - _TAG_LENGTH)
+
+
+def never_commits(wrapper: BaseDatabaseWrapper) -> bool:
+    """Return whether a connection is in the transaction of a TestCase."""
+    return internals.is_in_test_case(wrapper)
+
+
+def outbox_for(location: Location, wrapper: BaseDatabaseWrapper, *, is_required: bool) -> DjangoOutbox | None:
+    """Return where a task gets its ticket; None if it gets none.
+
+    A transaction that could have written rows but cannot have the ticket gets a warning, or with `is_required` a
+    UsageError. Without a transaction nothing can be lost, because the caller puts the task at once.
+    """
+    found: DjangoOutbox | Obstacle | None = None
+    if wrapper.in_atomic_block:
+        if not wrapper.needs_rollback:
+            found = _find_outbox(location, wrapper)
+    elif wrapper.vendor == "postgresql" and not hasattr(wrapper, "_join") and not _may_be_forbidden():
+        with contextlib.suppress(Error):  # a task without a transaction does not need PostgreSQL
+            found = _find_outbox(location, wrapper)
+    if not isinstance(found, Obstacle):
+        return found
+    text = f"{found.describe(wrapper.alias)}; {found.remedy}"
+    if is_required and (wrapper.in_atomic_block or (wrapper.connection and not wrapper.autocommit)):
+        raise UsageError(f"REQUIRE_TICKETS is set, but {text}")
+    if not never_commits(wrapper):
+        tickets.warn_once(text)
+    return None
+
+
+def _may_be_forbidden() -> bool:
+    """Return whether Django may refuse a query here."""
+    return running_loop() is not None or _is_testing()
+
+
+def _find_outbox(location: Location, wrapper: BaseDatabaseWrapper) -> DjangoOutbox | Obstacle | None:
+    """Return None for a transaction that is read-only, and so has no rows with which a task could commit."""
+    if obstacle := obstacles.obstacle_in_settings(wrapper) or obstacles.obstacle_in_location(location):
+        return None if _is_read_only(wrapper) else obstacle
     source = tickets.source_named(wrapper.alias)
-    if source is None and wrapper.vendor == "postgresql" and not apps.is_installed("quorate.django"):
-        tickets.warn_once('a crash can lose a task; add "quorate.django" to INSTALLED_APPS, and run migrate')
-    if not isinstance(source, DjangoSource) or not source.is_postgresql:
+    assert isinstance(source, DjangoSource), "otherwise there is an obstacle"
+    state = source.state_of(wrapper)
+    if state == TableState.READ_ONLY:
         return None
-    if location.cluster != locate_project().cluster:
-        tickets.warn_once(f"a crash can lose the tasks for {location.name!r}: tickets go only to the first of TASKS")
-        return None
-    if blocks:
-        return None if wrapper.needs_rollback else _usable_outbox(source, wrapper)
-    if running_loop() is not None or _is_testing():  # there, the database may be forbidden
-        return None
-    with contextlib.suppress(Error):  # a task without a transaction does not need PostgreSQL
-        wrapper.ensure_connection()
-        return _usable_outbox(source, wrapper)
-    return None
-
-
-def _usable_outbox(source: DjangoSource, wrapper: BaseDatabaseWrapper) -> DjangoOutbox | None:
-    """Return None if the ticket would fail its transaction. With `exactly_once`, that failure is the right outcome."""
-    outbox = source.outbox_of(wrapper)
-    if outbox is None or outbox.waiting:  # the session has not changed since the last ticket
-        return outbox
+    if state == TableState.MISSING:
+        return obstacles.missing_tables(source)
+    outbox = source.outbox_on(wrapper)
     duty = tickets.current_duty()
-    if duty is not None and duty.rows is not None and duty.rows.is_required:
+    if outbox.waiting:  # the session has not changed since the last ticket
         return outbox
-    return outbox if source.is_reached_by(wrapper, for_writing=True) else None
+    if duty is not None and duty.rows is not None and duty.rows.is_required:  # a ticket that fails is right there
+        return outbox
+    access, role = source.access_of(wrapper)
+    if access == tickets.Access.MISSING:
+        return obstacles.missing_tables(source)
+    if access == tickets.Access.DENIED:
+        return None if _is_read_only(wrapper) else obstacles.missing_grant(role, source.schema or "")
+    return outbox if access == tickets.Access.WRITES else None
 
 
-def read_open_ticket(ticket_id: str) -> bytes | None:
-    """Return the payload of an open ticket, also of one in a transaction of this thread."""
+def _is_read_only(wrapper: BaseDatabaseWrapper) -> bool:
+    if wrapper.vendor != "postgresql" or hasattr(wrapper, "_join") or not wrapper.in_atomic_block:
+        return False
+    return bool(run_on(wrapper, "SHOW transaction_read_only")[0][0] == "on")
+
+
+def _open_outboxes() -> Iterator[DjangoOutbox]:
+    for wrapper in connections.all(initialized_only=True):
+        if (outbox := vars(wrapper).get("_ticket_outbox")) is not None and not never_commits(wrapper):
+            yield outbox
+
+
+def is_uncommitted(result_id: str) -> bool:
+    """Return whether an open transaction of this thread has added the only ticket that a task can have."""
+    return any(outbox.has_added(result_id[:ID_LENGTH]) for outbox in _open_outboxes())
+
+
+def withdraw_uncommitted(result_id: str) -> bool:
+    """Take a task out of the open transactions of this thread. Return whether one of them had it."""
+    has_found = False
+    for outbox in _open_outboxes():
+        for ticket_id in outbox.task_tickets.pop(result_id, ()):
+            outbox.withdraw(ticket_id)
+            has_found = True
+    return has_found
+
+
+def find_open_tickets(result_ids: Sequence[str]) -> dict[str, tuple[DjangoSource, str, bytes]]:
+    """Return the database, id and payload of the open tickets of some tasks, also in a transaction of this thread.
+
+    An id without a known tag may be in any database. For those, only `default` has to answer.
+    """
+    found: dict[str, tuple[DjangoSource, str, bytes]] = {}
+    tags = {_tag_of(source.alias) for source in sources()}
+    untagged = [result_id for result_id in result_ids if result_id[:_TAG_LENGTH] not in tags]
     for source in sources():
-        wrapper = connections[source.alias]
-        outbox = vars(wrapper).get("_ticket_outbox")
-        if running_loop() is not None or (_is_testing() and not wrapper.in_atomic_block) or wrapper.needs_rollback:
+        tagged = [result_id for result_id in result_ids if result_id.startswith(_tag_of(source.alias))]
+        wanted = [
+            result_id for result_id in (tagged if source.is_mirror else tagged + untagged) if result_id not in found
+        ]
+        try:
+            rows = _read_open_tickets(source, wanted) if wanted else {}
+        except Error:
+            if tagged or source.alias == DEFAULT_DB_ALIAS or connections[source.alias].in_atomic_block:
+                raise
             continue
-        if outbox is not None:
-            outbox.flush()
-        if source.is_enabled(wrapper) and source.is_reached_by(wrapper):
-            for payload, state in run_on(wrapper, tickets.statements.READ_PAYLOAD, ticket_id):
-                if state in ("new", "offered"):
-                    return bytes(payload)
-    return None
+        found |= {result_id: (source, *row) for result_id, row in rows.items()}
+    return found
 
 
-def is_uncommitted(ticket_id: str) -> bool:
-    """Return whether an open transaction of this thread has added a ticket."""
-    outboxes = (
-        vars(one).get("_ticket_outbox") for one in connections.all(initialized_only=True) if not never_commits([one])
-    )
-    return any(outbox is not None and outbox.has_added(ticket_id) for outbox in outboxes)
+def _read_open_tickets(source: DjangoSource, result_ids: list[str]) -> dict[str, tuple[str, bytes]]:
+    wrapper = connections[source.alias]
+    if running_loop() is not None or (_is_testing() and not wrapper.in_atomic_block) or wrapper.needs_rollback:
+        return {}
+    outbox: DjangoOutbox | None = vars(wrapper).get("_ticket_outbox")
+    if outbox is not None:
+        outbox.flush()
+    if source.state_of(wrapper) != TableState.READY:
+        return {}
+    if source.access_of(wrapper)[0] not in (tickets.Access.WRITES, tickets.Access.READS):
+        return {}
+    by_id = {result_id[:ID_LENGTH]: result_id for result_id in result_ids}
+    by_line = {tickets.line_of(result_id): result_id for result_id in result_ids}
+    statement = tickets.statements.qualify(tickets.statements.READ_OPEN, source.schema or "")
+    return {
+        by_id.get(ticket_id) or by_line[line]: (ticket_id, bytes(payload))
+        for ticket_id, line, payload in run_on(wrapper, statement, list(by_id), list(by_line))
+        if outbox is None or not outbox.is_withdrawn(ticket_id)
+    }

@@ -14,7 +14,7 @@ from django.utils.http import urlencode
 
 from quorate.django.work_admin.models import Job, Run
 from quorate.django.work_admin.searches import RetryPosition
-from quorate.django.work_admin.sources import JobSource, Listed, RunSource, list_schedules
+from quorate.django.work_admin.sources import JobSource, Listed, RunSource, list_schedules, list_tickets
 from quorate.kernel.errors import QuorateError
 
 # Well below the usual timeouts of web servers.
@@ -43,6 +43,8 @@ class WorkAdmin(admin.ModelAdmin):  # type: ignore[type-arg]  # it is generic on
             raise PermissionDenied
         context = {**self.admin_site.each_context(request), "opts": self.opts}
         context["title"] = request.GET.get("in") or str(self.opts.verbose_name_plural).capitalize()
+        if self.model is Job and not request.GET:  # before the rest, which fails while the cluster is down
+            context["tickets"] = list_tickets()
         try:
             source = JobSource() if self.model is Job else RunSource()
             if request.method != "POST":
@@ -151,8 +153,11 @@ class WorkAdmin(admin.ModelAdmin):  # type: ignore[type-arg]  # it is generic on
 
 
 def _overview(source: JobSource | RunSource) -> dict[str, Any]:
-    counts = [(name, [(one, own[one]) for one in source.states]) for name, own in source.counts().items()]
-    return {"counts": counts, "states": source.states}
+    counts = [
+        (name, [(state, own[state]) for state in source.states], own.get("workers"))
+        for name, own in source.counts().items()
+    ]
+    return {"counts": counts, "states": source.states, "has_workers": isinstance(source, JobSource)}
 
 
 def _list_url(request: HttpRequest) -> str:

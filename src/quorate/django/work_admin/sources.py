@@ -12,9 +12,10 @@ from django.utils.module_loading import import_string
 from quorate.api import SyncDatabase
 from quorate.base.common import queue_messages
 from quorate.django import client
+from quorate.django.tickets.tasks import sources
 from quorate.django.work_admin.searches import RetryPosition, find_jobs, retry_some
 from quorate.kernel.errors import Denied, Refused
-from quorate.services import Plan, Workflow, decode_for_display
+from quorate.services import Plan, Workflow, decode_for_display, tickets
 
 _QUEUED: Final = ("ready", "delayed", "blocked", "running", "failed")
 _ENDED: Final = ("successful", "cancelled")
@@ -108,6 +109,25 @@ def list_schedules() -> list[dict[str, object]]:
             if plan or task:
                 row = {"schedule": name.removeprefix("schedule."), "task": task, "workers": queue.counts().workers}
                 rows.append(row | _plan_fields(plan))
+    return rows
+
+
+def list_tickets() -> list[dict[str, object]]:
+    """Return the tickets that the cluster has not taken, for each primary. This needs no cluster."""
+    rows: list[dict[str, object]] = []
+    for source in sources():
+        if source.is_off_limits:
+            continue
+        row: dict[str, object] = {"database": source.alias, "waiting": None, "oldest": None, "refused": None}
+        try:
+            counts = tickets.count_tickets(source)
+        except tickets.SourceError as error:
+            rows.append(row | {"problem": str(error)})
+            continue
+        if counts is not None:
+            oldest = None if counts.oldest_age_s is None else timedelta(seconds=round(counts.oldest_age_s))
+            numbers = {"waiting": counts.waiting_count, "oldest": oldest, "refused": counts.refused_count}
+            rows.append(row | numbers | {"problem": counts.error})
     return rows
 
 

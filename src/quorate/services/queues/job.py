@@ -42,6 +42,8 @@ class Job(Generic[T]):
     _was_refused: bool = field(default=False, init=False, repr=False)
     # The command that `tx` begins with.
     _acknowledgement: tuple[bytes | int, ...] = field(default=(), init=False, repr=False)
+    # Its trace context, and the name of its ticket; see `tickets/marks.py`.
+    _label: bytes = field(default=b"", init=False, repr=False)
     # Whether a transaction with its acknowledgement was applied, so that the queue needs no outcome.
     _is_acknowledged: bool = field(default=False, init=False, repr=False)
     # Whether a commit of `tx` has had no answer.

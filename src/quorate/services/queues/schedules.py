@@ -260,6 +260,8 @@ class Schedule(Worker):
 
     async def _run_tick(self, job: Job[datetime]) -> None:
         if job.attempt <= self._attempt_count and not job._was_refused:
+            if job._ticket is not None:
+                job._ticket.witness_title = f"the tick of {job.payload} in {self.queue.name!r}"
             with contextlib.suppress(Drop):
                 await with_rows(self._on_tick(job) if self._takes_job else self._on_tick())
                 return

@@ -14,12 +14,12 @@ from quorate.base.common import queue_messages as messages
 from quorate.base.env import restarted
 from quorate.client import Contender, Held, RemoteExecutor, Transaction
 from quorate.client.transaction import current_work
-from quorate.kernel import SECOND
 from quorate.kernel.errors import (
     Conflict,
     Fenced,
     QuorateError,
 )
+from quorate.services.error_reports import ErrorScope
 from quorate.services.executor_calls import ExecutorCalls, run_after_commit
 from quorate.services.objects.payloads import encode_large
 from quorate.services.postponement import Postponed
@@ -27,11 +27,11 @@ from quorate.services.queues.acknowledgements import Acknowledgements
 from quorate.services.queues.handlers import check_handler, payload_type, result_type
 from quorate.services.queues.job import Job
 from quorate.services.queues.lookup import NOT_RETURNED, StoredQueue, stored_job
+from quorate.services.queues.time_limits import call_in_time
 from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT, LEAVE_S_MAX, Stoppable, worker_threads
 from quorate.services.telemetry import is_recorded, observe
-from quorate.services.tickets.duties import with_rows
-from quorate.services.tickets.gate import gates_of
+from quorate.services.tickets.gates import gates_of
 from quorate.services.tickets.jobs import ShiftTickets
 from quorate.services.tickets.marks import read_label
 from quorate.services.tickets.sources import registry
@@ -153,6 +153,13 @@ class Worker(Stoppable):
 
     async def _recover(self) -> None:
         """Prepare the next shift after an error, which may have been the loss of all data."""
+
+    async def _prepare_attempt(self, _job: Job[Any]) -> float | None:
+        """Do what precedes an attempt, and return its time limit."""
+        return self.timeout_s
+
+    async def _set_aside(self, _job: Job[Any], _delivery: messages.Delivery) -> None:
+        """Handle a job that may not begin, before it is given back."""
 
 
 def _error_text(error: BaseException) -> bytes:
@@ -435,8 +442,10 @@ class _Shift:
                     self._jobs[delivery.id, step], job._was_refused = job, was_refused
                     job._acknowledgement, job._is_repeated = acknowledgement, contender.has_waited
                     job._shift, job._is_first, is_first = self, is_first, False
+                    job._label = delivery.traceparent
                     if registry.sources and self._worker._is_overseen and not await self._tickets.admit(job, delivery):
                         outcome.verdict = "conflict"
+                        await self._worker._set_aside(job, delivery)
                         break
                     try:
                         is_ended = await self._maybe_end(job, outcome, contender)
@@ -464,8 +473,15 @@ class _Shift:
         if last and last._is_acknowledged and is_place_offered and self._worker.concurrency:
             return
         # Leaving returns jobs without the delay of a conflict. But the worker cannot leave while a thread runs.
-        if outcome.verdict != "conflict" or not self._is_interrupted or self._worker.threads:
+        if outcome.verdict == "conflict" and last and last._ticket and last._ticket.wait_s:
+            # The queue would offer it again at once, and before all later jobs. So it waits here, without a place.
+            self._loop.call_later(last._ticket.wait_s, self._report_late, outcome)
+        elif outcome.verdict != "conflict" or not self._is_interrupted or self._worker.threads:
             self._outcomes.append(outcome)
+        self._worker.wake.set()
+
+    def _report_late(self, outcome: messages.Outcome) -> None:
+        self._outcomes.append(outcome)
         self._worker.wake.set()
 
     async def _note_failure(self, delivery: messages.Delivery, outcome: messages.Outcome, error: BaseException) -> None:
@@ -487,6 +503,8 @@ class _Shift:
             job.rollback()
             with contextlib.suppress(Exception, asyncio.CancelledError):  # the queue must still get the outcome
                 await job._on_failure(error)
+        scope = job._calls.scope if job and job._calls else ErrorScope()
+        scope.report(error, f"queue {self._queue.name}", job=delivery.id, attempt=delivery.attempt)
         if not (job and job._is_failure_logged):
             log.warning(
                 "attempt %d of job %d in %r failed", delivery.attempt, delivery.id, self._queue.name, exc_info=error
@@ -507,6 +525,8 @@ class _Shift:
         try:
             result = await self._call_handler(job)
         except Exception as error:
+            if job._ticket:
+                await job._ticket.judge(error)
             if not (job._tx and job.tx._maybe_note_conflict(error) and contender.may_repeat(job.tx)):
                 raise
             if self._worker.concurrency and not (job.is_cancelled or self._is_interrupted or self._is_over):
@@ -517,44 +537,20 @@ class _Shift:
         if job.is_cancelled:  # the handler has caught the cancellation
             return True
         if job._ticket and not job._is_acknowledged and await job._ticket.close(result):
-            job._ticket.mark(job.tx)
+            await job._ticket.mark(job.tx)
         if self._queue.keep_results_ms and not job.tx.replies:
             self._keep_result(job.tx, job.id, self._encode_result(result))
         return job._tx is None or bool(job.tx.replies) or await self._maybe_commit(job, outcome, contender)
 
     async def _call_handler(self, job: Job[Any]) -> object:
         """Run the handler within its time limit. The end is delayed until its threads have ended."""
-        calls = job._calls = ExecutorCalls(self._loop, job, self._worker.timeout_s)
+        timeout_s = await self._worker._prepare_attempt(job)
+        calls = job._calls = ExecutorCalls(self._loop, job, timeout_s)
         if not self._worker._is_overseen:
             calls.overseer = None
         elif calls.overseer is not None:
             calls.hang_key, calls.held = messages.hang_key(self._key, b"%d" % job.id), self._held
-        if (timeout_s := self._worker.timeout_s) is None:
-            async with calls:
-                return await with_rows(self._worker.handler(job))
-        now = self._db.executor.env.clock.now
-        ends_at = now() / SECOND + timeout_s
-        job._remaining = lambda: max(0.0, ends_at - now() / SECOND)
-        notice = "job %d in %r has exceeded its timeout, but still runs; it is not repeated until it has ended"
-
-        def on_overdue() -> None:
-            log.warning(notice, job.id, self._queue.name)
-            job.tx.leave()  # it will not be applied, so SQL writers must not wait for it
-
-        warning = asyncio.get_running_loop().call_later(timeout_s + 1, on_overdue)
-        too_late = f"the job took longer than its timeout of {timeout_s:g} s"
-        try:
-            async with asyncio.timeout(timeout_s) as limit, calls:
-                result = await with_rows(calls.droppable(self._worker.handler(job)))
-        except TimeoutError as cause:
-            if limit.expired():
-                raise TimeoutError(too_late + calls.hang) from cause
-            raise
-        finally:
-            warning.cancel()
-        if limit.expired():  # the handler has caught the cancellation
-            raise TimeoutError(too_late + calls.hang)
-        return result
+        return await call_in_time(self._queue, self._worker.handler, job, calls, timeout_s)
 
     def _encode_result(self, result: object) -> bytes:
         """Raise Drop if a result cannot be stored: another attempt would only repeat the effects of the job."""

@@ -16,6 +16,7 @@ from quorate.base.env import restarted
 from quorate.client import Contender, Database, Held, Transaction
 from quorate.client.transaction import current_work
 from quorate.kernel.errors import Conflict, Fenced, IndefiniteError, QuorateError
+from quorate.services.error_reports import ErrorScope
 from quorate.services.executor_calls import ExecutorCalls, run_after_commit
 from quorate.services.queues.handlers import check_handler, payload_type
 from quorate.services.queues.worker import Drop
@@ -25,7 +26,7 @@ from quorate.services.streams.events import Event, GroupCounts, Record, read_pag
 from quorate.services.telemetry import observe
 from quorate.services.tickets import duties
 from quorate.services.tickets.calls import EventOwner
-from quorate.services.tickets.gate import gates_of
+from quorate.services.tickets.gates import gates_of
 
 log = logging.getLogger("quorate.streams")
 
@@ -68,7 +69,8 @@ class Consumer(Stoppable):
         self._readers: list[_Reader] = []
         self._task = stream.db.spawn(self._take_part(), f"take part in {title}")
         super().__init__(stream.db, title)
-        gates_of(stream.db)  # which begins to sweep
+        if gates := gates_of(stream.db):  # which begins to sweep
+            gates.audit(stream.prefix.encode())
 
     def _start_nothing_new(self) -> list[asyncio.Task[None]]:
         self._task.cancel()
@@ -128,6 +130,9 @@ class _Reader:
         self._is_busy = False
         # Ends the transactions of the current attempt.
         self._transactions = contextlib.ExitStack()
+        self._scope = ErrorScope()
+        # Of the last event since the saved position whose rows have committed in PostgreSQL.
+        self._unwitnessed: tuple[duties.Duty, int] | None = None
         self.task = self._db.spawn(self._run(), f"read partition {partition} for {consumer.title}")
 
     def retire(self) -> None:
@@ -197,8 +202,17 @@ class _Reader:
 
     async def _save(self, held: Held, counter: str = "handled") -> None:
         if self._saved != self._position:
-            await self._advance(held, self._position, counter).commit()
+            tx = self._advance(held, self._position, counter)
+            await self._witness(tx)
+            await tx.commit()
             self._saved = self._position
+
+    async def _witness(self, tx: Transaction) -> None:
+        if self._unwitnessed is not None and (gates := gates_of(self._db)):
+            duty, position = self._unwitnessed
+            self._unwitnessed = None
+            title = f"event {position} in partition {self.partition} for {self._consumer.title}"
+            await gates.witness(tx, self._consumer.stream.prefix.encode(), duty, title)
 
     async def _deliver(self, record: Record, held: Held) -> None:
         """Run the handler until it succeeds or drops the event, or the partition goes to another consumer."""
@@ -208,6 +222,7 @@ class _Reader:
             if error is not None:
                 where = (record.position, self.partition, self._consumer.title)
                 log.warning("attempt %d of event %d in partition %d failed in %s", attempt, *where, exc_info=error)
+                self._scope.report(error, self._consumer.title, partition=self.partition, position=record.position)
             if error is None or isinstance(error, Drop):
                 self._position = record.position
                 return
@@ -223,6 +238,7 @@ class _Reader:
 
     async def _handle(self, event: Event[Any]) -> None:
         current_work.set(f"stream {self._consumer.stream.name}")
+        duty = None
         if gates_of(self._db):
             owner = EventOwner(self._consumer.key, event.partition, event.position)
             # With the time, because a cluster that was restored gives the position to another event.
@@ -234,8 +250,12 @@ class _Reader:
                 has_used_tx=lambda: event._tx is not None,
             )
             duties.latest.set(duty)
-        async with ExecutorCalls(work=event):
+        calls = ExecutorCalls(work=event)
+        self._scope = calls.scope
+        async with calls:
             await duties.with_rows(self._consumer.handler(event))
+        if duty is not None and duty.is_done:
+            self._unwitnessed = (duty, event.position)
 
     async def _commit(self, tx: Transaction) -> None:
         """Send a transaction again while it certainly had no effect. The end of the lease cancels this."""
@@ -255,6 +275,7 @@ class _Reader:
         while True:
             failure: BaseException | None = None
             event: Event[Any] | None = None
+            self._scope = ErrorScope()
             try:
                 with observe("stream.process", consumer.stream.name, link=record.traceparent.decode()):
                     fields = vars(record.decode(consumer.payload_type))

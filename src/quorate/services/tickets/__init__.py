@@ -1,11 +1,14 @@
 """Jobs, runs and events that commit with the rows of a real PostgreSQL; see docs/decisions/0052-tickets.md.
 
 calls, marks, statements    what is stored in a ticket and in the cluster, and all SQL
-sources, binding            a database with tickets, as an adapter presents it, and the cluster that it belongs to
+sources, grants, schemas    a database with tickets, as an adapter presents it; its roles, and its schemas
+binding, destinations       the deployment to which a database belongs, and the one for which a ticket was written
 relay, visits, offers       from the table to the cluster
 links, pruning              our own connections; the removal of receipts and marks
-gate, jobs, evidence        what a worker checks before a job or a step
-duties                      the transaction of a handler
+gates, gate, search         how workers find a ticket or receipt
+jobs, evidence, witnesses   what a worker checks before a job or a step, and after a tick or an event
+duties, interruptions       the transaction of a handler, and whether its failure counts
+summary                     what people see
 """
 
 from typing import TYPE_CHECKING
@@ -15,9 +18,17 @@ from quorate.kernel import maybe_defer_imports
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.tickets import statements
     from quorate.services.tickets.binding import bind
-    from quorate.services.tickets.calls import NewTicket, PutCall
-    from quorate.services.tickets.duties import Duty, current_duty, reaches_tables, sqlstate_of, warn_once
-    from quorate.services.tickets.gate import needs_sweeps
+    from quorate.services.tickets.calls import NewTicket, PutCall, line_of
+    from quorate.services.tickets.duties import Duty, current_duty, warn_once
+    from quorate.services.tickets.gates import needs_sweeps
+    from quorate.services.tickets.grants import Access, grant_for, probe_session
+    from quorate.services.tickets.interruptions import (
+        READ_ONLY,
+        Interruption,
+        is_own_timeout,
+        is_server_gone,
+        sqlstate_of,
+    )
     from quorate.services.tickets.links import ThreadLink, in_read_committed
     from quorate.services.tickets.sources import (
         Outbox,
@@ -30,10 +41,13 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
         registry,
         source_named,
     )
-    from quorate.services.tickets.summary import summarize
+    from quorate.services.tickets.summary import count_tickets, summarize
 
 __all__ = [
+    "READ_ONLY",
+    "Access",
     "Duty",
+    "Interruption",
     "NewTicket",
     "Outbox",
     "PutCall",
@@ -44,11 +58,16 @@ __all__ = [
     "ThreadLink",
     "TicketSource",
     "bind",
+    "count_tickets",
     "current_duty",
+    "grant_for",
     "in_read_committed",
+    "is_own_timeout",
+    "is_server_gone",
+    "line_of",
     "needs_sweeps",
     "outbox_of",
-    "reaches_tables",
+    "probe_session",
     "registry",
     "source_named",
     "sqlstate_of",

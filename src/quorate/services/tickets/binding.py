@@ -1,12 +1,17 @@
 """Ties a database to one cluster and name. A copy of it must neither offer its tickets nor judge the real jobs."""
 
 import contextlib
+import hashlib
 from typing import NamedTuple
 
-from quorate.client import Database, RemoteExecutor
+from quorate.client import Database
 from quorate.kernel.errors import Denied
-from quorate.services.tickets import statements
-from quorate.services.tickets.sources import SourceError, SourceLink, TicketSource
+from quorate.services.tickets import destinations, statements
+from quorate.services.tickets.calls import Destination
+from quorate.services.tickets.links import LimitedLink
+from quorate.services.tickets.marks import SOURCE_ID_LENGTH
+from quorate.services.tickets.schemas import SchemaLink
+from quorate.services.tickets.sources import SourceError, SourceLink, TicketSource, known_cluster_id, registry
 
 
 class TicketHome(NamedTuple):
@@ -21,14 +26,15 @@ class TicketHome(NamedTuple):
 
 
 class SourceBinding(NamedTuple):
-    """The stored home of a database, and the one that this process gives it."""
+    """The stored home of the tables in one schema, and the one that this process gives them."""
 
-    # Random, and the same in all copies. The label of a job names it.
+    # The label of a job names it. It is usually unique, but a copy on another server has that of its original.
     source_id: str
     stored: TicketHome
     actual: TicketHome
     # False for a replica, which may lack the latest tickets.
     is_writable: bool
+    schema: str
 
     def refusal(self, source: TicketSource) -> str:
         """Return why the tickets must not be used; empty if they may."""
@@ -44,47 +50,127 @@ class SourceBinding(NamedTuple):
         )
 
 
+class _Tables(NamedTuple):
+    schema: str
+    is_writable: bool
+    # None for tables that have moved into Quorate.
+    database: str | None
+
+
 async def cluster_id_of(db: Database) -> str:
     """Return the id of a cluster. An embedded store has "0", as a cluster that was founded before format 4."""
-    if not isinstance(db.executor, RemoteExecutor):
-        return "0"
-    if not db.executor._identity._id:
+    if not known_cluster_id(db):
         with contextlib.suppress(Denied):  # the greeting has the id
             await db.executor.admin([b"STATUS"])
-    return db.executor._identity._id.decode()
+    return known_cluster_id(db)
 
 
-async def read_binding(source: TicketSource, link: SourceLink, db: Database) -> SourceBinding | None:
-    """Return the binding of a database; None if it has no tickets."""
-    if source.is_off_limits:
+async def find_tables(source: TicketSource, link: SourceLink, schema: str | None = None) -> _Tables | None:
+    """Return the tables in a schema, by default that of the source; None if it has none."""
+    if not source.is_postgresql:
+        [[has_tables, _]] = await link.fetch(statements.PROBE_MOVED)
+        return _Tables("", is_writable=True, database=None) if has_tables else None
+    if schema is None and source.schema is None:
+        [[located, _, _]] = await link.fetch(statements.LOCATE)
+        source.schema = source.schema or located  # another thread may have been first
+    chosen = schema or source.schema
+    if chosen is None:
         return None
-    [[has_tables, is_writable]] = await link.fetch(statements.PROBE if source.is_postgresql else statements.PROBE_MOVED)
-    if not has_tables:
+    [[has_tables, is_writable, database]] = await link.fetch(statements.PROBE, chosen)
+    if has_tables:
+        return _Tables(chosen, is_writable, database)
+    if chosen == source.schema:
+        source.schema = None
+    return None
+
+
+async def read_binding(
+    source: TicketSource, link: SourceLink, db: Database, schema: str | None = None
+) -> SourceBinding | None:
+    """Return the binding in a schema, by default that of the source; None if it has no tickets."""
+    if source.is_off_limits or (tables := await find_tables(source, link, schema)) is None:
         return None
-    rows = await link.fetch(statements.READ_BINDING)
-    if not rows and is_writable and source.is_postgresql:
-        await link.fetch(statements.CREATE_BINDING)
-        rows = await link.fetch(statements.READ_BINDING)
+    rows = await link.fetch(statements.READ_BINDING, schema=tables.schema)
+    if not rows and tables.is_writable and source.is_postgresql:
+        await link.fetch(statements.CREATE_BINDING, schema=tables.schema)
+        rows = await link.fetch(statements.READ_BINDING, schema=tables.schema)
     if not rows:
         return None
-    source_id, cluster, name, database = rows[0]
-    stored = TicketHome(cluster, name, database)
-    if source.is_postgresql:
-        [[database]] = await link.fetch(statements.READ_DATABASE)
-    return SourceBinding(source_id, stored, TicketHome(await cluster_id_of(db), source.name, database), is_writable)
+    source_id, *home = rows[0]
+    stored = TicketHome(*home)
+    actual = TicketHome(await cluster_id_of(db), source.name, tables.database or stored.database)
+    if not stored.cluster:  # its first use stores this id
+        source_id = _derived_id(source_id, actual.database, tables.schema)
+    return SourceBinding(source_id, stored, actual, tables.is_writable, tables.schema)
 
 
-async def bind(source: TicketSource, link: SourceLink, db: Database, *, adopts: bool = False) -> SourceBinding | None:
+async def bind(
+    source: TicketSource, link: SourceLink, db: Database, *, adopts: bool = False, schema: str | None = None
+) -> SourceBinding | None:
     """Like `read_binding`, but first store the home of a database that has none, or that is adopted."""
-    found = await read_binding(source, link, db)
+    found = await read_binding(source, link, db, schema)
     if found is None or not found.is_writable or found.stored == found.actual:
         return found
-    if found.stored.cluster:
-        if not (adopts or source.may_adopt(found.stored.name)):
-            return found
-        await link.fetch(statements.MAKE_DUE)
-    await link.fetch(statements.BIND, *found.actual, found.stored.cluster)
-    found = await read_binding(source, link, db)
+    tables = SchemaLink(link, found.schema)
+    if not found.stored.cluster:
+        await tables.fetch(statements.BIND, found.source_id, *found.actual, "")
+    elif adopts or source.may_adopt(found.stored.name):
+        await _adopt(source, tables, db, found)
+    else:
+        return found
+    found = await read_binding(source, link, db, schema)
     if found is not None and not found.stored.cluster:
         raise SourceError(f"{source.title} was emptied while it was being bound")
     return found
+
+
+def _derived_id(source_id: str, database: str, schema: str) -> str:
+    """Return an id that differs among the copies of one template, and is the same after a restore of one of them."""
+    return hashlib.blake2b(f"{source_id}\0{database}\0{schema}".encode()).hexdigest()[:SOURCE_ID_LENGTH]
+
+
+async def _adopt(source: TicketSource, tables: SchemaLink, db: Database, found: SourceBinding) -> None:
+    """Change the home. The binding changes last, so an adoption that is interrupted can be repeated.
+
+    A database that takes the place of another one keeps its id, because jobs name it. A shard that was copied from a
+    database which is still in use gets its own, and leaves the tickets that it has inherited to that original.
+    """
+    has_original = await _leave_tickets_to_original(source, tables, db, found)
+    former = Destination(found.stored.name, found.stored.cluster, "")
+    own = source.destination()
+    async for page in destinations.unoffered_pages(tables):
+        await destinations.readdress(tables, page, own, lambda recorded: destinations.is_for(recorded, former))
+    await tables.fetch(statements.REOPEN_REFUSED)
+    await tables.fetch(statements.MAKE_DUE)
+    source_id = found.source_id
+    if has_original:
+        source_id = _derived_id(source_id, found.actual.database, found.schema)
+    await tables.fetch(statements.BIND, source_id, *found.actual, found.stored.cluster)
+
+
+async def _leave_tickets_to_original(
+    source: TicketSource, tables: SchemaLink, db: Database, found: SourceBinding
+) -> bool:
+    """Remove the tickets that the original of a copy also has, or has finished. Return whether there is an original."""
+    for other in registry.sources:
+        if other is source or not other.is_postgresql:
+            continue
+        async with contextlib.AsyncExitStack() as stack:
+            link = LimitedLink(other)
+            stack.push_async_callback(link.close)
+            try:
+                original = await read_binding(other, link, db)
+            except SourceError:  # if that was the original, workers still find each ticket; see `search.py`
+                continue
+            if original is None or original.refusal(other):
+                continue
+            if (original.source_id, original.stored) != (found.source_id, found.stored):
+                continue
+            last_id = ""
+            while page := await tables.fetch(statements.READ_CALLS_AFTER, last_id):
+                ticket_ids = [row[0] for row in page]
+                last_id = ticket_ids[-1]
+                rows = await link.fetch(statements.LOOK_UP, ticket_ids, ticket_ids, schema=original.schema)
+                await tables.fetch(statements.WITHDRAW, [row[0] for row in rows])
+            return True
+    return False

@@ -14,6 +14,16 @@ FORMAT: Final = 1
 ID_LENGTH: Final = 22
 
 
+class Destination(msgspec.Struct, array_like=True, frozen=True):
+    """The deployment for which a ticket was written; see `destinations.py`."""
+
+    name: str
+    # The id of the cluster. Empty if the producer had not reached it yet.
+    cluster: str
+    # A digest of the addresses in the producer's settings. Empty if it has only a client.
+    addresses: str
+
+
 class PutCall(msgspec.Struct, tag="put", omit_defaults=True):
     """Put a job. The key and the turn are digests."""
 
@@ -30,22 +40,31 @@ class PutCall(msgspec.Struct, tag="put", omit_defaults=True):
     backend: str = ""
     # The part of the queue that says that the job has finished. It is removed if PostgreSQL loses that commit.
     outcome_part: bytes = b""
+    # None in the tickets of release 0.4.0, which also ignores it. They belong to the deployment of their database.
+    destination: Destination | None = None
 
 
-class CommandCall(msgspec.Struct, tag="command"):
+class CommandCall(msgspec.Struct, tag="command", omit_defaults=True):
     """Append an event or cancel a job. The payload is the last argument."""
 
     # Of the keys of the stream or the queue.
     prefix: bytes
     args: list[bytes]
+    destination: Destination | None = None
+
+    @property
+    def is_event(self) -> bool:
+        """Whether it appends to a stream."""
+        return self.prefix.startswith(b"quorate:stream:")
 
 
-class RunCall(msgspec.Struct, tag="run"):
+class RunCall(msgspec.Struct, tag="run", omit_defaults=True):
     """Start or signal a run. The payload is the JSON of its `Start`, or of the `Event`."""
 
     workflow: str
     run_id: str
     is_start: bool
+    destination: Destination | None = None
 
 
 StoredCall: TypeAlias = PutCall | CommandCall | RunCall

@@ -12,10 +12,10 @@ from typing import Final, TypeVar
 
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import QuorateError
-from quorate.services.running import OUTAGES, RETRY_S
-from quorate.services.tickets import statements
+from quorate.services.running import OUTAGES
 from quorate.services.tickets.duties import Duty
-from quorate.services.tickets.gate import TicketGates
+from quorate.services.tickets.gates import TicketGates
+from quorate.services.tickets.search import Presence
 from quorate.services.tickets.sources import SourceError, TicketSource
 
 T = TypeVar("T")
@@ -53,29 +53,29 @@ class RunEvidence:
             try:
                 return await request()
             except (SourceError, *OUTAGES) as error:
-                self.gates.note_problem(error)
-            await asyncio.sleep(RETRY_S)
+                await asyncio.sleep(self.gates.note_problem(error))
 
     async def check(self) -> dict[TicketSource, list[str]]:
         """Return the keys of the rows by their database. Raise LostCommit if one is missing."""
         return await self.patiently(self._check)
 
     async def _check(self) -> dict[TicketSource, list[str]]:
-        keys_by_id = defaultdict(list)
-        for field in await read_fields(self._db, self._progress):
-            source_id, _, key = field.removeprefix(_FIELD_PREFIX).decode().partition(" ")
-            keys_by_id[source_id].append(key)
-        checked = {}
-        for source_id, keys in keys_by_id.items():
-            gate = await self.gates.find(source_id)
-            if gate is None:
+        fields = await read_fields(self._db, self._progress)
+        rows = [field.removeprefix(_FIELD_PREFIX).decode().split(" ", 1) for field in fields]
+        findings = await asyncio.gather(*(self.gates.search.find(source_id, key) for source_id, key in rows))
+        checked = defaultdict(list)
+        lost = defaultdict(list)
+        for field, (_, key), finding in zip(fields, rows, findings, strict=True):
+            finding.require_certain()
+            if finding.gate is None:  # this worker does not have its database
                 continue
-            [[count]] = await gate.link.fetch(statements.COUNT_EVIDENCE, keys, keys)
-            if count < len(keys):
-                found = {row[0] for row in await gate.link.fetch(statements.LOOK_UP, keys, keys)}
-                await self._raise_loss(gate.source, [field_of(source_id, one) for one in keys if one not in found])
-            checked[gate.source] = keys
-        return checked
+            if finding.presence == Presence.LOST:
+                lost[finding.gate.source].append(field)
+            elif finding.gate.is_own_schema:
+                checked[finding.gate.source].append(key)
+        for source, lost_fields in lost.items():
+            await self._raise_loss(source, lost_fields)
+        return dict(checked)
 
     async def _raise_loss(self, source: TicketSource, fields: list[bytes]) -> None:
         titles = await self._db.executor.read([b"HMGET", self._progress, *fields[:10]], "linearizable")
@@ -88,7 +88,14 @@ class RunEvidence:
         """Return whether any database has a receipt."""
 
         async def look() -> bool:
-            return any([await gate.look_up(key) for gate in await self.gates.in_postgresql()])
+            for gate in self.gates.own_gates():
+                try:
+                    if await gate.binding() is not None and await gate.look_up(key):
+                        return True
+                except SourceError:
+                    if not gate.is_replica:
+                        raise
+            return False
 
         return await self.patiently(look)
 

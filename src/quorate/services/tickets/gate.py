@@ -1,22 +1,17 @@
-"""The connections with which the workers of one client look at tickets. Handlers that run together share statements."""
+"""How the workers of one client look at the tables of a database. Handlers that run together share statements."""
 
 import asyncio
 import math
-from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from quorate.client import Database, fork_count
+from quorate.client import Database
 from quorate.services.tickets import statements
 from quorate.services.tickets.binding import SourceBinding, read_binding
-from quorate.services.tickets.links import LimitedLink
-from quorate.services.tickets.sources import Rows, SourceError, TicketSource, log, registry
+from quorate.services.tickets.sources import Rows, SourceError, SourceLink, TicketSource
 
-_WAKE_S: Final = 2.0
-# How often a process repeats one piece of work without counting the attempt. The handler itself may be the cause.
-_EXCUSE_COUNT_MAX: Final = 25
-_EXCUSED_KEY_COUNT_MAX: Final = 10_000
-_ATOMIC_STEP_COUNT_MAX: Final = 16
+# For this time after a failure, callers get the same error. Otherwise each would wait in turn for a silent server.
+_FAILURE_KEEP_S: Final = 0.4
 
 
 class _SharedStatement:
@@ -50,126 +45,62 @@ class _SharedStatement:
 
 
 class SourceGate:
-    """One database."""
+    """The tables in one schema of a database; without a name, in the schema of the source itself."""
 
-    def __init__(self, db: Database, source: TicketSource) -> None:
+    def __init__(self, db: Database, source: TicketSource, link: SourceLink, schema: str | None) -> None:
         self.source = source
-        self.link = LimitedLink(source)
-        self.look_up = _SharedStatement(db, lambda keys: self.link.fetch(statements.LOOK_UP, keys, keys)).rows_of
-        self.close = _SharedStatement(db, lambda keys: self.link.fetch(statements.CLOSE_TICKETS, b"", keys)).rows_of
+        self.link = link
+        self.is_own_schema = schema is None
+        self.look_up = _SharedStatement(db, lambda keys: self.fetch(statements.LOOK_UP, keys, keys)).rows_of
+        self.close = _SharedStatement(db, lambda keys: self.fetch(statements.CLOSE_TICKETS, b"", keys)).rows_of
         self.known: SourceBinding | None = None
+        # Whether it has ever been writable. If not, it may be a replica that is never promoted.
+        self.was_primary = False
         self._db = db
+        self._schema = schema
         self._turn = asyncio.Lock()
         self._read_at = -math.inf
+        self._failure = ""
+        self._failed_at = -math.inf
+
+    @property
+    def schema(self) -> str:
+        """The schema in which the binding was last read. Raise SourceError if it had no tables."""
+        if self.known is None:
+            raise SourceError(f"{self.source.title} has lost its tables for tickets")
+        return self.known.schema
+
+    @property
+    def is_replica(self) -> bool:
+        """Whether the settings or all its answers so far say that it is not a primary."""
+        return self.source.is_mirror or (self.known is not None and not self.was_primary)
+
+    async def fetch(self, statement: str, *parameters: object) -> Rows:
+        """Run a statement on its tables."""
+        return await self.link.fetch(statement, *parameters, schema=self.schema)
 
     async def binding(self, age_s_max: float = statements.GRACE_S) -> SourceBinding | None:
         """Return the binding, as it was at most this long ago."""
         now = asyncio.get_running_loop().time
         oldest = now() - age_s_max
         async with self._turn:
+            if now() < self._failed_at + _FAILURE_KEEP_S:
+                raise SourceError(self._failure)
             if self._read_at <= oldest:
                 started_at = now()
-                self.known = await read_binding(self.source, self.link, self._db)
+                try:
+                    self.known = await read_binding(self.source, self.link, self._db, self._schema)
+                except SourceError as error:
+                    self._failure = f"{self.source.title}: {error}"
+                    self._failed_at = now()
+                    self._read_at = -math.inf
+                    raise SourceError(self._failure) from error
                 self._read_at = started_at
+                self.was_primary |= self.known is not None and self.known.is_writable
         return self.known
 
-
-class TicketGates:
-    """All databases. While the client has workers, it also keeps their sweeps running."""
-
-    def __init__(self, db: Database) -> None:
-        self._db = db
-        self._gates: dict[TicketSource, SourceGate] = {}
-        self._found: dict[str, SourceGate] = {}
-        self._excuse_counts: Counter[str] = Counter()
-        self.step_turns = asyncio.Semaphore(_ATOMIC_STEP_COUNT_MAX)
-        self._problem = ""
-        self._task: asyncio.Task[None] | None = None
-
-    @property
-    def has_postgresql(self) -> bool:
-        """Whether a handler can need a receipt."""
-        return any(source.is_postgresql for source in registry.sources)
-
-    def gate_of(self, source: TicketSource) -> SourceGate:
-        """Return the gate of a database."""
-        if source not in self._gates:
-            self._gates[source] = SourceGate(self._db, source)
-        return self._gates[source]
-
-    async def find(self, source_id: str) -> SourceGate | None:
-        """Return the gate of a database, or None if this process does not have it. Raise SourceError if in doubt."""
-        gate = self._found.get(source_id)
-        if gate is not None and (binding := await gate.binding()) and not binding.refusal(gate.source):
-            return gate
-        # A database that it has found before may be in the middle of a restore.
-        doubt = None if gate is None else SourceError(f"{gate.source.title} has lost its tables for tickets")
-        for gate in map(self.gate_of, registry.sources):
-            try:
-                binding = await gate.binding(0)
-            except SourceError as error:
-                doubt = error
-                continue
-            if binding is not None and binding.source_id == source_id:
-                if not (refusal := binding.refusal(gate.source)):
-                    self._found[source_id] = gate
-                    return gate
-                doubt = SourceError(refusal)
-        if doubt is not None:
-            raise doubt
-        return None
-
-    async def in_postgresql(self) -> list[SourceGate]:
-        """Return the gates of the databases in PostgreSQL that have tickets. Raise SourceError if one is down."""
-        gates = [self.gate_of(source) for source in registry.sources if source.is_postgresql]
-        return [gate for gate in gates if await gate.binding() is not None]
-
-    def note_problem(self, error: Exception) -> None:
-        """Log why work waits, unless that is the last reason."""
-        if str(error) != self._problem:
-            self._problem = str(error)
-            log.warning("work waits for its ticket or receipt: %s", error)
-
-    def maybe_excuse(self, key: str) -> bool:
-        """Return whether an attempt that PostgreSQL has interrupted is repeated without counting."""
-        if len(self._excuse_counts) >= _EXCUSED_KEY_COUNT_MAX:
-            self._excuse_counts.clear()
-        self._excuse_counts[key] += 1
-        return self._excuse_counts[key] <= _EXCUSE_COUNT_MAX
-
-    def keep_sweeping(self) -> None:
-        """Sweep until the client has no workers."""
-        if self._task is None:
-            self._task = self._db.spawn(self._sweep(), "keep the sweeps of tickets running")
-
-    async def _sweep(self) -> None:
-        try:
-            while self._db.workers:
-                for source in registry.sources:
-                    source.wake(())
-                await asyncio.sleep(_WAKE_S)
-        finally:
-            self._task = None
-            for gate in list(self._gates.values()):
-                await gate.link.close()
-
-
-def gates_of(db: Database) -> TicketGates | None:
-    """Return the gates for a worker; None if the process has no database with tickets."""
-    if not registry.sources:
-        return None
-    name = f"tickets {fork_count()}"
-    if name not in db.extensions:
-        db.extensions[name] = TicketGates(db)
-    gates: TicketGates = db.extensions[name]
-    gates.keep_sweeping()
-    return gates
-
-
-async def needs_sweeps(db: Database) -> bool:
-    """Return whether the process may have a database in which tickets appear."""
-    gates = gates_of(db)
-    try:
-        return gates is not None and bool(await gates.in_postgresql())
-    except SourceError:
-        return True
+    async def require_up(self) -> None:
+        """Raise SourceError if the server is down now, or has become read-only."""
+        binding = await self.binding(0)
+        if binding is not None and self.was_primary and not binding.is_writable:
+            raise SourceError(binding.refusal(self.source))

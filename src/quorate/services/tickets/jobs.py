@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import enum
 from collections.abc import Callable
 from typing import Any, Final
 
@@ -14,14 +15,29 @@ from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.tickets import duties, marks, statements
 from quorate.services.tickets.binding import cluster_id_of
 from quorate.services.tickets.calls import JobOwner
-from quorate.services.tickets.gate import SourceGate, TicketGates, gates_of
+from quorate.services.tickets.gate import SourceGate
+from quorate.services.tickets.gates import TicketGates, gates_of
+from quorate.services.tickets.search import Finding, Presence
 from quorate.services.tickets.sources import SourceError, log, registry
 from quorate.services.tickets.statements import TicketState
 from quorate.services.values import decode
 
 # A mark outlasts the key of its job by this time, because only an offer that finds the mark removes the key.
 _COMMITTED_KEEP_S: Final = 3_600
-_CLOSE_ATTEMPT_COUNT: Final = 3
+# The second attempt has a new connection.
+_CLOSE_ATTEMPT_COUNT: Final = 2
+
+
+class _Ending(enum.Enum):
+    """What the acknowledgement of a job has to record."""
+
+    NOTHING = enum.auto()
+    # Its ticket has a receipt.
+    RECEIPT = enum.auto()
+    # The handler has succeeded, but the receipt of its ticket could not be written.
+    OWED_RECEIPT = enum.auto()
+    # It has no ticket, but a receipt whose loss should be noticed.
+    WITNESS = enum.auto()
 
 
 class _JobRecord(msgspec.Struct, array_like=True):
@@ -46,9 +62,11 @@ class ShiftTickets:
         self._result_type = result_type
         self._encode_result = encode_result
         self._epoch = b""
+        if gates := gates_of(queue.db):
+            gates.audit(messages.parts_prefix(queue.key))
 
     async def admit(self, job: Any, delivery: messages.Delivery) -> bool:
-        """Return whether to run the handler. If not, the worker gives the job back."""
+        """Return whether to run the handler. If not, the worker gives the job back after the `wait_s` of its ticket."""
         gates = gates_of(self._queue.db)
         label = marks.read_label(delivery.traceparent)
         if gates is None or not (label.ticket_id or gates.has_postgresql):
@@ -60,22 +78,14 @@ class ShiftTickets:
             duty.encode = self._encode_result
             duty.decode = lambda data: decode(data, self._result_type, "the result", find_subclasses=True)
         try:
-            if label.ticket_id:
-                gate = await gates.find(label.source_id)
-                if gate is not None:
-                    return await ticket.check(gate)
-                ticket.is_foreign = any(one.known is not None for one in map(gates.gate_of, registry.sources))
-                duties.warn_once(
-                    f"jobs in {self._queue.name!r} have tickets in a database that this worker does not have"
-                )
-                return True
-            # With the payload, because `again=True` replaces that of a job that waits.
-            duty.key = duties.receipt_key(f"job {job.id}", await self._read_epoch() + delivery.payload)
+            if not label.ticket_id:
+                # With the payload, because `again=True` replaces that of a job that waits.
+                duty.key = duties.receipt_key(f"job {job.id}", await self._read_epoch() + delivery.payload)
+            await gates.require_recovered(ticket.name)
+            return not label.ticket_id or await ticket.check(label.source_id)
         except (SourceError, *OUTAGES) as error:
-            gates.note_problem(error)
-            await asyncio.sleep(RETRY_S)
+            ticket.wait_s = gates.note_problem(error)
             return False
-        return True
 
     async def _read_epoch(self) -> bytes:
         """Return a value that changes when ids are used again: after a deletion or a restore. Both end a tenure."""
@@ -94,12 +104,22 @@ class JobTicket:
         self._gates = gates
         self._queue = queue
         self._job_id = job.id
-        self._mark = marks.mark_key(messages.parts_prefix(queue.key), ticket_id)
+        self._prefix = messages.parts_prefix(queue.key)
+        self._mark = marks.mark_key(self._prefix, ticket_id)
         # Set while the job has an open ticket.
         self._gate: SourceGate | None = None
+        self._ending = _Ending.NOTHING
+        self._is_judged = False
+        # The same for all deliveries of the job.
+        self.name = f"job {job.id} in {queue.name!r}"
         # Whether the process has databases with tickets, but not that of this job.
         self.is_foreign = False
-        self._is_excused: bool | None = None
+        # Set by a service for work without a ticket: what a report of its lost commit calls it.
+        self.witness_title = ""
+        # Whether PostgreSQL has caused the failure of this attempt, so that the job returns without using one.
+        self.is_excused = False
+        # How long a job that is given back should wait.
+        self.wait_s = 0.0
         self.duty = duties.Duty(
             key=ticket_id,
             owner=JobOwner(queue.name, job.id),
@@ -108,74 +128,111 @@ class JobTicket:
             is_first=job._is_first,
         )
 
-    async def check(self, gate: SourceGate) -> bool:
+    async def check(self, source_id: str) -> bool:
         """Read the ticket and its receipt. Return False if the job has lost its cause, and is cancelled."""
+        finding = await self._gates.search.find(source_id, self.duty.key)
+        if finding.presence == Presence.FOUND:
+            await self._accept(finding)
+            return True
+        if finding.presence == Presence.FOREIGN:
+            self.is_foreign = any(self._gates.gate_of(source).known is not None for source in registry.sources)
+            duties.warn_once(f"jobs in {self._queue.name!r} have tickets in a database that this worker does not have")
+            return True
+        if finding.presence == Presence.UNUSABLE:
+            raise SourceError(finding.reason)
+        # The mark of a dead letter is released before its ticket is removed, and expires later.
+        if await self._queue.db.get(self._mark) in (None, marks.RELEASED):
+            return True
+        finding.require_certain()
+        await self._cancel()
+        return False
+
+    async def _accept(self, finding: Finding) -> None:
         duty = self.duty
-        db = self._queue.db
-        ticket_state = None
-        for _, state, result in await gate.look_up(duty.key):
+        gate = finding.gate
+        assert gate is not None, "it has the rows"
+        for _, state, _ in finding.rows:
             if state is None:
-                duty.receipt_source = gate.source
-                duty.result = bytes(result)
-            else:
-                ticket_state = state
-        if ticket_state is None and duty.receipt_source is None:
-            # The mark of a dead letter is released before its ticket is removed, and expires later.
-            if await db.get(self._mark) in (None, marks.RELEASED):
-                return True
-            log.warning(
-                "job %d in %r is cancelled: PostgreSQL no longer has its ticket", self._job_id, self._queue.name
-            )
-            async with db.transaction() as tx:
-                tx.execute("QUORATE.QABORT", self._queue.key, "ID", self._job_id)
-                tx.delete(self._mark)
-                orphan = marks.orphan_key(messages.parts_prefix(self._queue.key), self._job_id)
-                tx.put(orphan, b"1", ttl=marks.RELEASED_KEEP_S)
-            return False
-        if ticket_state in (TicketState.FAILED, TicketState.ENDED):  # a dead letter is retried
-            await db.put(self._mark, marks.OFFERED)
-            reopened = (TicketState.OFFERED.value, "", statements.GRACE_S)
-            await gate.link.fetch(statements.CHANGE, *reopened, ticket_state, [duty.key])
+                await self._confirm_receipt(gate)
+            elif state in (TicketState.FAILED, TicketState.ENDED):  # a dead letter is retried
+                await self._queue.db.put(self._mark, marks.OFFERED)
+                reopened = (TicketState.OFFERED.value, "", statements.GRACE_S)
+                await gate.fetch(statements.CHANGE, *reopened, state, [duty.key])
         self._gate = gate
         duty.ticket_source = gate.source
-        return True
+        duty.ticket_schema = gate.schema
+
+    async def _confirm_receipt(self, gate: SourceGate) -> None:
+        statement = statements.CONFIRM_RECEIPT if gate.source.is_postgresql else statements.READ_RECEIPT
+        rows = await gate.fetch(statement, self.duty.key)
+        if not rows:
+            raise SourceError(f"{gate.source.title} has just lost a receipt")
+        self.duty.receipt_source = gate.source
+        self.duty.result = bytes(rows[0][0])
+
+    async def _cancel(self) -> None:
+        """Remove the job and its mark. So if the ticket ever appears again, a sweep offers it again."""
+        log.warning("%s is cancelled: PostgreSQL no longer has its ticket", self.name)
+        async with self._queue.db.transaction() as tx:
+            tx.execute("QUORATE.QABORT", self._queue.key, "ID", self._job_id)
+            tx.delete(self._mark)
+            tx.put(marks.orphan_key(self._prefix, self._job_id), b"1", ttl=marks.RELEASED_KEEP_S)
+
+    async def waits_for(self, aliases: tuple[object, ...]) -> bool:
+        """Return whether one of some databases is down, and then set `wait_s`."""
+        try:
+            for source in registry.sources:
+                if source.is_postgresql and source.alias in aliases and source is not self.duty.ticket_source:
+                    await self._gates.gate_of(source).require_up()
+        except (SourceError, *OUTAGES) as error:
+            self.wait_s = self._gates.note_problem(error)
+            return True
+        return False
 
     async def close(self, result: object) -> bool:
-        """Give the ticket a receipt after its handler has returned. Return whether the job must `mark` it.
+        """Give the ticket a receipt after its handler has returned. Return whether the job must call `mark`."""
+        if self._ending == _Ending.NOTHING:
+            self._ending = await self._find_ending(result)
+        return self._ending != _Ending.NOTHING
 
-        Writes of `job.tx` must be neither skipped nor repeated. So such a job is left to the queue alone.
-        """
+    async def _find_ending(self, result: object) -> _Ending:
         gate = self._gate
+        duty = self.duty
         if gate is None:
-            return False
-        if self.duty.receipt_source is gate.source:
-            return True
-        if self.duty.has_used_tx():
-            return False
-        data = self.duty.encoded(result)
+            return _Ending.WITNESS if self.witness_title and duty.is_done else _Ending.NOTHING
+        if duty.receipt_source is gate.source:
+            return _Ending.RECEIPT
+        if duty.has_used_tx():  # these writes must be neither skipped nor repeated, so the queue alone decides
+            return _Ending.NOTHING
+        data = duty.encoded(result)
         for _ in range(_CLOSE_ATTEMPT_COUNT):
             with contextlib.suppress(SourceError):
-                if data:
-                    await gate.link.fetch(statements.CLOSE_TICKET, data, self.duty.key)
+                if data and gate.source.is_postgresql:
+                    await gate.fetch(statements.CLOSE_TICKET, data, duty.key)
                 else:
-                    await gate.close(self.duty.key)
-                break
-        # If that has failed, the job runs again, as it should if PostgreSQL has lost its rows too.
-        self.duty.receipt_source = gate.source
-        return True
+                    await gate.close(duty.key)
+                return _Ending.RECEIPT
+        duties.warn_once(f"a worker cannot write receipts in {gate.source.title}, and leaves them to the sweeps")
+        return _Ending.OWED_RECEIPT
 
-    def mark(self, tx: Transaction) -> None:
-        """Add the mark to the transaction with the acknowledgement."""
-        tx.put(self._mark, marks.COMMITTED, ttl=self._queue.policy.keep_keys_ms / 1000 + _COMMITTED_KEEP_S)
+    async def mark(self, tx: Transaction) -> None:
+        """Record the ending in the transaction with the acknowledgement."""
+        if self._ending == _Ending.RECEIPT:
+            tx.put(self._mark, marks.COMMITTED, ttl=self._queue.policy.keep_keys_ms / 1000 + _COMMITTED_KEEP_S)
+        elif self._ending == _Ending.OWED_RECEIPT:
+            tx.put(self._mark, marks.SUCCEEDED)
+        elif self._ending == _Ending.WITNESS:
+            await self._gates.witness(tx, self._prefix, self.duty, self.witness_title)
 
     def check_soon(self) -> None:
         """After a failure: record a dead letter on its ticket, which may not be due for a long time."""
         if self._gate is not None:
             asyncio.get_running_loop().call_later(RETRY_S, self._gate.source.wake, [self.duty.key])
 
-    @property
-    def is_excused(self) -> bool:
-        """After a failure: whether PostgreSQL was its cause, so that the job returns without using an attempt."""
-        if self._is_excused is None:
-            self._is_excused = self.duty.is_interrupted and self._gates.maybe_excuse(self.duty.key)
-        return self._is_excused
+    async def judge(self, error: BaseException) -> None:
+        """After a failure: set `is_excused` and `wait_s`."""
+        if not self._is_judged:
+            self._is_judged = True
+            wait_s = await self._gates.excuse(self.name, self.duty, error)
+            self.is_excused = wait_s is not None
+            self.wait_s = wait_s or self.wait_s

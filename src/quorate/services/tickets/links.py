@@ -5,16 +5,20 @@ import contextlib
 import functools
 import queue
 import threading
+import time
 import weakref
 from collections.abc import Callable, Coroutine
 from typing import Any, Final, TypeAlias
 
 from quorate.client import abandon, binding
 from quorate.services.tickets import statements
-from quorate.services.tickets.duties import sqlstate_of
-from quorate.services.tickets.sources import Rows, RunStatement, SourceError, TicketSource
+from quorate.services.tickets.interruptions import is_server_gone, sqlstate_of
+from quorate.services.tickets.sources import Rows, SourceError, TicketSource
 
 _Requests: TypeAlias = queue.SimpleQueue[tuple[Callable[[], object], asyncio.Future[Any]] | None]
+
+RunOwnStatement: TypeAlias = Callable[..., Rows]
+"""Like `SourceLink.fetch`, but it blocks, and raises the errors of the driver."""
 
 _LIMIT_S: Final = 5.0
 _LIMIT_S_MAX: Final = 80.0
@@ -22,32 +26,37 @@ _LOCK_NOT_AVAILABLE: Final = "55P03"
 _LOCK_ROUND_COUNT: Final = 3
 
 
-def in_read_committed(run: RunStatement, *, needs_transactions: bool = False) -> RunStatement:
+def in_read_committed(run: Callable[..., Rows], *, needs_transactions: bool = False) -> RunOwnStatement:
     """Return what runs statements on a new connection to PostgreSQL, whatever the defaults of its role are.
 
     At a higher level, sweeps would fail for each other, and make the transactions of the application fail.
+    Writes also get the server's own `synchronous_commit`.
 
     `run` must send a text with several statements as one message, and return the rows of the last. They are then one
     transaction that ends by itself. A process that is paused before a COMMIT would keep its tickets from the others.
     """
     is_plain = not needs_transactions and run("SHOW default_transaction_isolation")[0][0] == "read committed"
 
-    def run_after(locks: list[str], statement: str, *parameters: object) -> Rows:
+    def run_after(locks: list[str], statement: str, parameters: tuple[object, ...], schema: str) -> Rows:
+        first = [statements.qualify(lock, schema) for lock in locks]
+        if statements.is_write(statement):
+            first.append(statements.MAKE_DURABLE)
+        text = statements.qualify(statement, schema)
         if is_plain and statement not in statements.SLOW:
-            return run("; ".join([*locks, statement]), *parameters)
-        run("; ".join([statements.BEGIN, *locks]))
+            return run("; ".join([*first, text]), *parameters)
+        run("; ".join([statements.BEGIN, *first]))
         if statement in statements.SLOW:
             run("SET LOCAL statement_timeout = 0")
-        rows = run(statement, *parameters)
+        rows = run(text, *parameters)
         run("COMMIT")
         return rows
 
-    def run_alone(statement: str, *parameters: object) -> Rows:
+    def run_alone(statement: str, *parameters: object, schema: str = "") -> Rows:
         if statement not in statements.OF_BOTH_TABLES:
-            return run_after([], statement, *parameters)
+            return run_after([], statement, parameters, schema)
         for locks in statements.LOCKS_OF_BOTH * _LOCK_ROUND_COUNT:
             try:
-                return run_after([locks], statement, *parameters)
+                return run_after([locks], statement, parameters, schema)
             except Exception as error:
                 if sqlstate_of(error) != _LOCK_NOT_AVAILABLE:
                     raise
@@ -72,11 +81,19 @@ class LimitedLink:
         self._tasks: set[asyncio.Task[Any]] = set()
         _links.add(self)
 
-    async def fetch(self, statement: str, *parameters: object) -> Rows:
+    async def fetch(self, statement: str, *parameters: object, schema: str = "") -> Rows:
         """See `SourceLink`."""
+        try:
+            return await self._fetch_in_time(statement, parameters, schema)
+        except SourceError as error:
+            if is_server_gone(error.__cause__ or error):
+                self._source.failed_at = time.monotonic()
+            raise
+
+    async def _fetch_in_time(self, statement: str, parameters: tuple[object, ...], schema: str) -> Rows:
         inner = self._inner
         limit_s = self._limits_s.pop(statement, _LIMIT_S)
-        request = self._start(inner.fetch(statement, *parameters))
+        request = self._start(inner.fetch(statement, *parameters, schema=schema))
         await asyncio.wait([request], timeout=limit_s)
         if request.done():
             return list(request.result())
@@ -118,16 +135,16 @@ binding.at_fork.append(_leave_parent)
 class ThreadLink:
     """Uses a connection in a thread of its own. That is a daemon, so a silent server cannot keep the process alive."""
 
-    def __init__(self, run: RunStatement, disconnect: Callable[[], None]) -> None:
+    def __init__(self, run: RunOwnStatement, disconnect: Callable[[], None]) -> None:
         self._run = run
         self._disconnect = disconnect
         self._requests: _Requests = queue.SimpleQueue()
         threading.Thread(target=_serve, args=[self._requests, disconnect], name="quorate tickets", daemon=True).start()
         weakref.finalize(self, self._requests.put, None).atexit = False
 
-    async def fetch(self, statement: str, *parameters: object) -> Rows:
+    async def fetch(self, statement: str, *parameters: object, schema: str = "") -> Rows:
         """See `SourceLink`."""
-        rows = await self._call(functools.partial(self._run, statement, *parameters))
+        rows = await self._call(functools.partial(self._run, statement, *parameters, schema=schema))
         if isinstance(rows, Exception):
             raise SourceError(f"{type(rows).__name__}: {rows}") from rows
         return list(rows)

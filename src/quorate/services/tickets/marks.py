@@ -15,6 +15,8 @@ JOINED: Final = b"joined "
 """Like OFFERED, but the job whose id follows had its key. If that loses its ticket, this one is offered again."""
 COMMITTED: Final = b"committed"
 """The job was acknowledged after its receipt. If the ticket has none, PostgreSQL has lost it."""
+SUCCEEDED: Final = b"succeeded"
+"""The job was acknowledged, but its worker could not write the receipt. A sweep does that. It does not expire."""
 RELEASED: Final = b"released"
 """The cluster has done its part without a receipt. The ticket must not be offered again."""
 RELEASED_KEEP_S: Final = 7 * 86_400

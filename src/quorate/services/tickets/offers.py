@@ -6,10 +6,11 @@ anywhere. Marks last at least an hour, so an offer gives up if it has read its t
 
 import asyncio
 import contextlib
+import enum
 import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -19,9 +20,10 @@ from quorate.kernel.errors import Conflict, Refused
 from quorate.services.queues.lookup import stored_job
 from quorate.services.queues.puts import put_command
 from quorate.services.queues.queue import Queue
-from quorate.services.tickets import evidence, marks, statements
+from quorate.services.tickets import evidence, marks, statements, witnesses
 from quorate.services.tickets.calls import CommandCall, PutCall, RunCall, StoredCall
-from quorate.services.tickets.sources import SourceError, SourceLink
+from quorate.services.tickets.schemas import SchemaLink
+from quorate.services.tickets.sources import SourceError
 from quorate.services.tickets.statements import TicketState
 from quorate.services.values import PAYLOAD_BYTES_MAX
 from quorate.services.workflows.history import Event
@@ -50,17 +52,25 @@ class OpenTicket:
 
 
 class TicketFate(NamedTuple):
-    """The next state of a ticket; None if it is done, and can be removed."""
+    """The next state of a ticket."""
 
-    state: TicketState | None
+    state: TicketState
     error: str = ""
 
 
-DONE: Final = TicketFate(None)
+class NextStep(enum.Enum):
+    """What follows for a ticket that gets no new state."""
+
+    # It has a receipt, and its job has ended.
+    REMOVE = enum.auto()
+    # It needs an offer of its own. For example, only such an offer reads a large payload.
+    OFFER_ALONE = enum.auto()
+
+
+Verdict: TypeAlias = TicketFate | NextStep
+
 OFFERED: Final = TicketFate(TicketState.OFFERED)
 ENDED: Final = TicketFate(TicketState.ENDED)
-# It needs an offer of its own. For example, only such an offer reads a large payload.
-ALONE: Final = TicketFate(TicketState.NEW)
 
 
 def _release(tx: Transaction, key: bytes) -> None:
@@ -77,7 +87,7 @@ class Offer:
     """One transaction for some tickets of one queue or stream, or for one ticket of a run."""
 
     def __init__(
-        self, db: Database, link: SourceLink, source_id: str, tickets: Sequence[OpenTicket], read_at: float
+        self, db: Database, link: SchemaLink, source_id: str, tickets: Sequence[OpenTicket], read_at: float
     ) -> None:
         self._read_at = read_at
         self._db = db
@@ -86,8 +96,8 @@ class Offer:
         self._tickets = tickets
         self._expects_no_marks = all(one.is_own for one in tickets)
 
-    async def make(self) -> dict[str, TicketFate]:
-        """Return the fates of the tickets by their ids. Raise the error with which the cluster refuses any of them."""
+    async def make(self) -> dict[str, Verdict]:
+        """Return a verdict for each id. Raise the error with which the cluster refuses any of the tickets."""
         for _ in range(_ATTEMPT_COUNT_MAX):
             tx = self._db.transaction()
             with contextlib.suppress(Conflict):
@@ -96,16 +106,16 @@ class Offer:
                     await tx.commit()
                 return fates
         if len(self._tickets) > 1:  # their jobs keep finishing meanwhile
-            return {one.id: ALONE for one in self._tickets}
+            return {one.id: NextStep.OFFER_ALONE for one in self._tickets}
         return await self._db.run(self._fill)  # which takes turns with the other writers
 
-    async def _fill(self, tx: Transaction) -> dict[str, TicketFate]:
+    async def _fill(self, tx: Transaction) -> dict[str, Verdict]:
         fates = await self._fill_by_kind(tx)
         if asyncio.get_running_loop().time() - self._read_at > _AGE_S_MAX:
             raise SourceError("this process was paused during an offer, and reads the tickets again")
         return fates
 
-    async def _fill_by_kind(self, tx: Transaction) -> dict[str, TicketFate]:
+    async def _fill_by_kind(self, tx: Transaction) -> dict[str, Verdict]:
         first = self._tickets[0]
         if isinstance(first.call, PutCall):
             return await self._fill_with_jobs(tx, Queue(self._db, first.call.queue))
@@ -124,15 +134,25 @@ class Offer:
             raise SourceError(f"the ticket {ticket.id} was removed during its offer")
         return bytes(rows[0][0])
 
-    async def _fill_with_commands(self, tx: Transaction, prefix: bytes) -> dict[str, TicketFate]:
+    async def _fill_with_commands(self, tx: Transaction, prefix: bytes) -> dict[str, Verdict]:
         if not self._may_offer(self._tickets):
-            return {one.id: ALONE for one in self._tickets}
+            return {one.id: NextStep.OFFER_ALONE for one in self._tickets}
         keys = [marks.mark_key(prefix, one.id) for one in self._tickets]
         for ticket, key, mark in zip(self._tickets, keys, await tx.get_many(keys), strict=True):
             assert isinstance(ticket.call, CommandCall), "the tickets are of one kind"
             if mark is None:
                 tx.execute(*ticket.call.args, await self._payload_of(ticket))
                 _release(tx, key)
+        last = self._tickets[-1]
+        if tx._commands and isinstance(last.call, CommandCall) and last.call.is_event:
+            witnesses.add_witness(
+                self._db,
+                tx,
+                witnesses.witness_key(prefix),
+                witnesses.witness_field(self._source_id, last.id),
+                title=f"the transaction that appended an event with the ticket {last.id} to {prefix.decode()!r}",
+                keep_s=witnesses.TICKET_KEEP_S,
+            )
         return {one.id: ENDED for one in self._tickets}
 
     async def _fill_with_run(self, tx: Transaction, ticket: OpenTicket, call: RunCall) -> TicketFate:
@@ -158,7 +178,7 @@ class Offer:
         tx.execute("HSET", progress, field, "its start" if call.is_start else "a signal")
         return OFFERED
 
-    async def _fill_with_jobs(self, tx: Transaction, queue: Queue) -> dict[str, TicketFate]:
+    async def _fill_with_jobs(self, tx: Transaction, queue: Queue) -> dict[str, Verdict]:
         prefix = messages.parts_prefix(queue.key)
         keys = [marks.mark_key(prefix, one.id) for one in self._tickets]
         if self._expects_no_marks:
@@ -167,9 +187,10 @@ class Offer:
                 tx.expect(key, 0)
             return await self._put_jobs(tx, queue, list(self._tickets))
         found = await tx.get_many(keys)
-        fates: dict[str, TicketFate] = {}
+        fates: dict[str, Verdict] = {}
         offered: list[OpenTicket] = []
         committed: list[OpenTicket] = []
+        succeeded: list[OpenTicket] = []
         missing: list[OpenTicket] = []
         for ticket, mark in zip(self._tickets, found, strict=True):
             if mark == marks.OFFERED:
@@ -179,23 +200,45 @@ class Offer:
                 (missing if is_orphan else offered).append(ticket)
             elif mark == marks.RELEASED:
                 fates[ticket.id] = ENDED
+            elif mark == marks.SUCCEEDED:
+                succeeded.append(ticket)
             elif ticket.has_receipt:
-                fates[ticket.id] = DONE
+                fates[ticket.id] = NextStep.REMOVE
             elif mark == marks.COMMITTED:
                 committed.append(ticket)
             else:
                 missing.append(ticket)
         fates |= await self._check_jobs(tx, queue, offered)
-        fates |= {one.id: DONE for one in committed}
+        fates |= await self._write_owed_receipts(tx, prefix, succeeded)
+        fates |= {one.id: NextStep.REMOVE for one in committed}
         lost = await self._without_receipts(committed)
         needed = sorted(missing + lost, key=lambda one: one.number)
         if not self._may_offer(needed):
-            return fates | {one.id: ALONE for one in needed}
+            return fates | {one.id: NextStep.OFFER_ALONE for one in needed}
         await self._forget_jobs(tx, queue, lost)
         return fates | await self._put_jobs(tx, queue, needed)
 
+    async def _write_owed_receipts(
+        self, tx: Transaction, prefix: bytes, tickets: list[OpenTicket]
+    ) -> dict[str, Verdict]:
+        """Finish the bookkeeping of jobs that have succeeded. If that fails again, their marks stay as they are."""
+        if not tickets:
+            return {}
+        try:
+            await self._link.fetch(statements.CLOSE_TICKETS, b"", [ticket.id for ticket in tickets])
+        except SourceError as error:
+            waiting = TicketFate(TicketState.OFFERED, f"its job has succeeded, but its receipt is not written: {error}")
+            return {ticket.id: waiting for ticket in tickets}
+        for ticket in tickets:
+            tx.put(marks.mark_key(prefix, ticket.id), marks.COMMITTED, ttl=marks.RELEASED_KEEP_S)
+        return {ticket.id: NextStep.REMOVE for ticket in tickets}
+
     async def _without_receipts(self, tickets: list[OpenTicket]) -> list[OpenTicket]:
-        """Read tickets again, after their marks: usually their jobs have finished between the two reads."""
+        """Return those of some acknowledged tickets whose receipts PostgreSQL has lost.
+
+        The rows were read before the marks. Usually a job has finished between the two reads, and then its row looked
+        as if its receipt was missing. So only a read after that of the mark proves a loss.
+        """
         if not tickets:
             return []
         rows = await self._link.fetch(statements.READ, [one.id for one in tickets])
@@ -213,11 +256,11 @@ class Offer:
         versions = await self._db.executor.read([b"QUORATE.VERSIONS", *keys], "linearizable")
         return {one.id: job_id for one, job_id, version in zip(tickets, job_ids, versions, strict=True) if version > 0}
 
-    async def _check_jobs(self, tx: Transaction, queue: Queue, tickets: list[OpenTicket]) -> dict[str, TicketFate]:
+    async def _check_jobs(self, tx: Transaction, queue: Queue, tickets: list[OpenTicket]) -> dict[str, Verdict]:
         """Release the tickets whose jobs have failed or are gone."""
         job_ids = await self._jobs_of(tx, queue, tickets)
         has_dead_letters = bool(job_ids) and (await queue.counts()).failed > 0
-        fates = {}
+        fates: dict[str, Verdict] = {}
         for ticket in tickets:
             fate = OFFERED
             if ticket.id not in job_ids:
@@ -240,8 +283,8 @@ class Offer:
             if ticket.call.outcome_part:
                 tx.delete(prefix + ticket.call.outcome_part)
 
-    async def _put_jobs(self, tx: Transaction, queue: Queue, tickets: list[OpenTicket]) -> dict[str, TicketFate]:
-        fates = {}
+    async def _put_jobs(self, tx: Transaction, queue: Queue, tickets: list[OpenTicket]) -> dict[str, Verdict]:
+        fates: dict[str, Verdict] = {}
         jobs = []
         new_marks: list[bytes] = []
         earlier_jobs = await self._jobs_of(tx, queue, [one for one in tickets if one.line])

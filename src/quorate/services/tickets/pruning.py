@@ -15,16 +15,19 @@ from quorate.services.queues.queue import Queue
 from quorate.services.tickets import statements
 from quorate.services.tickets.calls import CommandCall, EventOwner, JobOwner, ReceiptOwner, RunCall, decode_call
 from quorate.services.tickets.marks import mark_key
-from quorate.services.tickets.sources import Rows, SourceLink
+from quorate.services.tickets.schemas import SchemaLink
+from quorate.services.tickets.sources import Rows
+from quorate.services.tickets.witnesses import witness_field, witness_key
 from quorate.services.workflows.records import Records, to_events
 
 _CHECK_AGAIN_S: Final = 86_400
 _DECODER: Final[msgspec.json.Decoder[ReceiptOwner]] = msgspec.json.Decoder(ReceiptOwner)
 
 
-async def remove_marks(db: Database, removed: Rows) -> None:
+async def remove_marks(db: Database, source_id: str, removed: Rows) -> None:
     """Remove the marks of events, starts and signals after their tickets. Those of jobs stay for a restore."""
     keys_by_prefix = defaultdict(list)
+    witnesses_by_key = defaultdict(list)
     for ticket_id, data in removed:
         try:
             call = decode_call(bytes(data))
@@ -32,15 +35,20 @@ async def remove_marks(db: Database, removed: Rows) -> None:
             continue
         if isinstance(call, CommandCall):
             keys_by_prefix[call.prefix].append(mark_key(call.prefix, ticket_id))
+            if call.is_event:  # no audit removes the witnesses of a stream without consumers
+                witnesses_by_key[witness_key(call.prefix)].append(witness_field(source_id, ticket_id))
         elif isinstance(call, RunCall):
             prefix = parts_prefix(Records(db, call.workflow).queue.key)
             keys_by_prefix[prefix].append(mark_key(prefix, ticket_id))
+    for key, fields in witnesses_by_key.items():
+        with contextlib.suppress(Denied):
+            await db.execute("HDEL", key, *fields)
     for keys in keys_by_prefix.values():
         with contextlib.suppress(Denied):
             await db.execute("DEL", *keys)
 
 
-async def prune_receipts(link: SourceLink, db: Database) -> int:
+async def prune_receipts(link: SchemaLink, db: Database) -> int:
     """Check a page of due receipts, and return their number."""
     rows = await link.fetch(statements.TAKE_RECEIPTS, _CHECK_AGAIN_S)
     owners = sorted({owner for _, owner, _ in rows if owner})

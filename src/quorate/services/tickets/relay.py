@@ -2,6 +2,7 @@
 
 import asyncio
 import atexit
+import collections
 import contextlib
 import math
 import threading
@@ -15,11 +16,12 @@ from quorate.base.common.ticket_reports import REPORT_PREFIX, TicketReport
 from quorate.client import Database, fork_count
 from quorate.kernel.errors import Denied
 from quorate.services.running import RETRY_S
-from quorate.services.tickets import statements
-from quorate.services.tickets.binding import SourceBinding, bind
+from quorate.services.tickets import destinations, statements
+from quorate.services.tickets.binding import SourceBinding, TicketHome, bind, read_binding
 from quorate.services.tickets.calls import NewTicket
 from quorate.services.tickets.links import LimitedLink
 from quorate.services.tickets.pruning import prune_receipts, remove_marks
+from quorate.services.tickets.schemas import SchemaLink, ask_schemas, other_schemas
 from quorate.services.tickets.sources import TicketSource, log
 from quorate.services.tickets.statements import GRACE_S, PAGE_COUNT, TicketState
 from quorate.services.tickets.visits import TicketVisit
@@ -36,6 +38,8 @@ _POLL_COUNT_MAX: Final = 2_000
 _REPORT_KEEP_S: Final = 86_400
 # More are left to the sweep.
 _WAITING_COUNT_MAX: Final = 20_000
+# A worker looks at the bindings of this many other schemas in a second, on average, and sweeps one of them.
+_SCHEMAS_PER_S: Final = 10
 
 
 class TicketRelay:
@@ -61,6 +65,10 @@ class TicketRelay:
         self._binding: SourceBinding | None = None
         self._bind_at = self._prune_at = self._idle_at = -math.inf
         self._problem = ""
+        # Processes with another search path in their settings write to other schemas. Workers sweep these in turn.
+        self.sweeps_other_schemas = False
+        self._other_schemas: collections.deque[str] = collections.deque()
+        self._list_schemas_at = -math.inf
         _relays.add(self)
 
     def wake(self, ticket_ids: Sequence[str], committed: Sequence[NewTicket]) -> None:
@@ -160,9 +168,8 @@ class TicketRelay:
     def _is_bound(self) -> bool:
         return self._binding is not None and self._binding.stored == self._binding.actual
 
-    def _visit(self) -> TicketVisit:
-        assert self._binding is not None, "it is bound"
-        return TicketVisit(self._source, self._link, self.db, self._binding.source_id)
+    def _visit(self, binding: SourceBinding) -> TicketVisit:
+        return TicketVisit(self._source, self._link, self.db, binding.source_id, binding.schema)
 
     async def _offer_waiting(self) -> None:
         with self._lock:
@@ -171,8 +178,12 @@ class TicketRelay:
             self._own = {}
         if not ticket_ids:
             return
-        if self._is_bound:
-            visit = self._visit()
+        binding = self._binding
+        if binding is not None and not self._is_bound and self._source.is_postgresql:
+            tables = SchemaLink(self._link, binding.schema)
+            await destinations.add_cluster_id(tables, ticket_ids, self._source.destination())
+        elif binding is not None and self._is_bound:
+            visit = self._visit(binding)
             recent = [ticket for ticket, at in own.values() if self._loop.time() - at < _SWEEP_S]
             if [ticket.id for ticket in recent] == ticket_ids:
                 await visit.offer_own(recent)
@@ -188,27 +199,66 @@ class TicketRelay:
 
     async def _sweep(self) -> bool:
         """Work on one page of each kind, so that new tickets never wait for old ones. Return whether more are due."""
-        counts = [0]
-        if self._is_bound:
-            counts.append(await self._visit().run(statements.TAKE_DUE, TicketState.NEW.value))
-            counts.append(await self._visit().run(statements.TAKE_DUE, TicketState.OFFERED.value))
-        if self._binding is not None and self._loop.time() >= self._prune_at:
-            await self._report(self._binding)
-            if self._is_bound and await self._prune():
+        binding = self._binding
+        has_more = False
+        if binding is not None and self._is_bound:
+            has_more = await self._offer_due(binding)
+        if binding is not None and self._loop.time() >= self._prune_at:
+            await self._report(binding)
+            if self._is_bound and await self._prune(binding):
                 return True
             self._prune_at = self._loop.time() + _PRUNE_S
-        return max(counts) == PAGE_COUNT
+        return await self._sweep_other_schema() or has_more
 
-    async def _prune(self) -> bool:
-        """Remove a page of each kind of old rows. Return whether more are due."""
-        failed = await self._link.fetch(statements.DELETE_DUE, TicketState.FAILED.value)
-        ended = await self._link.fetch(statements.DELETE_DUE, TicketState.ENDED.value)
-        await remove_marks(self.db, ended)
-        return PAGE_COUNT in (len(failed), len(ended), await prune_receipts(self._link, self.db))
+    async def _offer_due(self, binding: SourceBinding) -> bool:
+        """Visit a page of new tickets, and one of offered ones. Return whether more are due."""
+        new_count = await self._visit(binding).run(statements.TAKE_DUE, TicketState.NEW.value)
+        offered_count = await self._visit(binding).run(statements.TAKE_DUE, TicketState.OFFERED.value)
+        return PAGE_COUNT in (new_count, offered_count)
+
+    async def _prune(self, binding: SourceBinding) -> bool:
+        """Remove a page of each kind of old rows, and judge refused tickets again. Return whether more are due."""
+        tables = SchemaLink(self._link, binding.schema)
+        refused_count = await self._visit(binding).run(statements.TAKE_DUE, TicketState.REFUSED.value)
+        failed = await tables.fetch(statements.DELETE_DUE, TicketState.FAILED.value)
+        ended = await tables.fetch(statements.DELETE_DUE, TicketState.ENDED.value)
+        await remove_marks(self.db, binding.source_id, ended)
+        return PAGE_COUNT in (refused_count, len(failed), len(ended), await prune_receipts(tables, self.db))
+
+    async def _sweep_other_schema(self) -> bool:
+        """Sweep the next schema that is bound to this deployment. Return whether more are due there."""
+        source = self._source
+        if not (self.sweeps_other_schemas and source.is_postgresql) or source.is_off_limits:
+            return False
+        if self._loop.time() >= self._list_schemas_at:
+            await self._list_other_schemas()
+        if not self._other_schemas:
+            return False
+        schema = self._other_schemas[0]
+        self._other_schemas.rotate(-1)
+        binding = await read_binding(source, self._link, self.db, schema)
+        if binding is None or binding.refusal(source):
+            self._other_schemas.remove(schema)
+            return False
+        has_more = await self._offer_due(binding)
+        return await self._prune(binding) or has_more
+
+    async def _list_other_schemas(self) -> None:
+        schemas = await other_schemas(self._link, self._source.schema)
+        rows = await ask_schemas(self._link, schemas, statements.READ_BINDING)
+        own = self._source.destination()
+        known = set(self._other_schemas)
+        for schema, (_, *stored) in rows.items():
+            home = TicketHome(*stored)
+            if home.cluster and (home.cluster, home.name) == (own.cluster, own.name) and schema not in known:
+                self._other_schemas.append(schema)
+        self._list_schemas_at = self._loop.time() + max(_PRUNE_S, len(schemas) / _SCHEMAS_PER_S)
+        if self._binding is None and not self._other_schemas:
+            await self._link.close()
 
     async def _report(self, binding: SourceBinding) -> None:
         key = REPORT_PREFIX + f"{binding.actual.database}/{binding.source_id}".encode()
-        rows = await self._link.fetch(statements.READ_OLDEST)
+        rows = await self._link.fetch(statements.READ_OLDEST, schema=binding.schema)
         with contextlib.suppress(Denied):  # tickets need no permission beyond those for their queues
             if rows and (rows[0][1] > 2 * GRACE_S or not self._is_bound):
                 ticket_id, age_s = rows[0]

@@ -2,17 +2,21 @@
 
 import abc
 import asyncio
+import hashlib
 import logging
+import math
 import secrets
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, Protocol, TypeAlias
 
-from quorate.client import Database, Transaction, abandon, fork_count
+import msgspec
+
+from quorate.client import Database, RemoteExecutor, Transaction, abandon, fork_count
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.kernel.processes import per_process
 from quorate.services.tickets import statements
-from quorate.services.tickets.calls import NewTicket, encode_call
+from quorate.services.tickets.calls import Destination, NewTicket, encode_call
 
 log = logging.getLogger("quorate.tickets")
 
@@ -30,15 +34,27 @@ class SourceError(QuorateError):
 class SourceLink(Protocol):
     """A connection of our own, in autocommit. It connects at its first use, and after an error or `close`."""
 
-    async def fetch(self, statement: str, *parameters: object) -> Rows:
-        """Run a statement and return its rows. Raise SourceError for any error."""
+    async def fetch(self, statement: str, *parameters: object, schema: str = "") -> Rows:
+        """Run a statement on the tables in a schema, and return its rows. Raise SourceError for any error."""
 
     async def close(self) -> None:
         """Disconnect."""
 
 
+def known_cluster_id(db: Database) -> str:
+    """Return the id of a cluster; empty if the client has not reached it. An embedded store has "0"."""
+    if not isinstance(db.executor, RemoteExecutor):
+        return "0"
+    return db.executor._identity._id.decode()
+
+
 class TicketSource(abc.ABC):
-    """One database of the application."""
+    """One database of the application.
+
+    Several of its schemas may have the tables, such as those of tenants. A process uses one of them for all that it
+    writes: the one that a new connection finds. So neither the tenant of a request nor that of a worker's thread
+    decides where a ticket or receipt is, and a sweep need not visit every tenant.
+    """
 
     # What its adapter finds it by.
     alias: Any
@@ -47,13 +63,20 @@ class TicketSource(abc.ABC):
     # For messages.
     title: str
     adopt_command: str
+    tables_remedy: str
     # False for tables that have moved into Quorate, where only the remaining tickets are finished.
     is_postgresql = True
+    # Whether the settings say that another database has all its rows. Then nothing waits for it while it is down.
+    is_mirror = False
 
     def __init__(self) -> None:
         # By the number of forks: another thread may have held the lock of the parent.
         self._locks: dict[int, threading.Lock] = {}
         self._relay: Any = None
+        # The schema of its tables; None until they are found.
+        self.schema: str | None = None
+        # When a connection of our own has last found the server gone, by `time.monotonic`.
+        self.failed_at = -math.inf
 
     @abc.abstractmethod
     def cluster(self) -> tuple[Database, asyncio.AbstractEventLoop]:
@@ -62,6 +85,38 @@ class TicketSource(abc.ABC):
     @abc.abstractmethod
     def new_link(self) -> SourceLink:
         """Return another connection, for one event loop."""
+
+    @abc.abstractmethod
+    def run_on_new_connection(self, statement: str) -> Rows:
+        """Run a statement on a connection that the application has not changed. This blocks."""
+
+    def find_schema(self, run: RunStatement) -> str | None:
+        """Return the schema of the tables, given a connection of the application; None if there are no tables.
+
+        Another connection is opened only if that session leaves a doubt. Behind a pooler it could have to wait for
+        the transaction of the caller.
+        """
+        if self.schema is None:
+            [[schema, schema_count, is_unchanged]] = run(statements.LOCATE)
+            is_certain = schema_count == 0 or (schema is not None and (schema_count == 1 or is_unchanged))
+            if not is_certain:
+                [[schema, _, _]] = self.run_on_new_connection(statements.LOCATE)
+            self.schema = schema
+        return self.schema
+
+    def require_schema(self, run: RunStatement) -> str:
+        """Like `find_schema`, but raise UsageError if there are no tables."""
+        schema = self.find_schema(run)
+        if schema is None:
+            raise UsageError(f"{self.title} has no tables for tickets; {self.tables_remedy}")
+        return schema
+
+    def destination(self) -> Destination:
+        """Return what this process writes into its tickets. This does not wait for the cluster."""
+        db, _ = self.cluster()
+        addresses = db._project_cluster.removeprefix("quorate://").rpartition("@")[2]
+        digest = hashlib.blake2b(addresses.encode(), digest_size=6).hexdigest() if addresses else ""
+        return Destination(self.name, known_cluster_id(db), digest)
 
     @property
     def name(self) -> str:
@@ -97,17 +152,26 @@ class TicketSource(abc.ABC):
         `committed` are those among them that need not be read, because no savepoint can have undone them.
         """
         try:
-            db, loop = self.cluster()
-            with self._locks.setdefault(fork_count(), threading.Lock()):
-                relay = self._relay
-                if relay is not None and relay.fork_count != fork_count():
-                    abandon(relay)
-                    relay = None
-                if relay is None or relay.db is not db:
-                    relay = self._relay = self.relay_class(self, db, loop)
-            relay.wake(ticket_ids, committed)
+            self._current_relay().wake(ticket_ids, committed)
         except Exception as error:  # noqa: BLE001  (the caller has committed, and must not think otherwise)
             log.warning("the tickets of %s are left to the sweep of a worker: %s", self.title, error)
+
+    def sweep(self) -> None:
+        """Sweep for a while, also the other schemas that processes of this deployment use. Workers call this."""
+        self.wake(())
+        if self._relay is not None:
+            self._relay.sweeps_other_schemas = True
+
+    def _current_relay(self) -> Any:
+        db, loop = self.cluster()
+        with self._locks.setdefault(fork_count(), threading.Lock()):
+            relay = self._relay
+            if relay is not None and relay.fork_count != fork_count():
+                abandon(relay)
+                relay = None
+            if relay is None or relay.db is not db:
+                relay = self._relay = self.relay_class(self, db, loop)
+        return relay
 
 
 class Outbox:
@@ -123,6 +187,7 @@ class Outbox:
         # The tickets of the last statement. Another one could be a rollback to a savepoint.
         self._latest: list[NewTicket] = []
         self._ids: dict[str, None] = {}
+        self._withdrawn_ids: dict[str, None] = {}
 
     def add(self, ticket: NewTicket) -> None:
         """Add a ticket to the transaction."""
@@ -135,6 +200,27 @@ class Outbox:
         """Return whether the transaction has added a ticket. A savepoint may have undone that."""
         return ticket_id in self._ids
 
+    def withdraw(self, ticket_id: str) -> None:
+        """Keep a ticket from committing, if the open transaction has added it.
+
+        An inserted ticket is deleted only right before the commit, because a rollback to a savepoint would undo an
+        earlier deletion.
+        """
+        if any(ticket.id == ticket_id for ticket in self.waiting):
+            self.waiting = [ticket for ticket in self.waiting if ticket.id != ticket_id]
+            del self._ids[ticket_id]
+        elif ticket_id in self._ids:
+            self._withdrawn_ids[ticket_id] = None
+
+    def is_withdrawn(self, ticket_id: str) -> bool:
+        """Return whether a ticket is in the table, but will not commit."""
+        return ticket_id in self._withdrawn_ids
+
+    def delete_withdrawn(self, run: RunStatement) -> None:
+        """Remove the withdrawn tickets. An adapter that calls `withdraw` calls this last before the commit."""
+        if self._withdrawn_ids:
+            run(statements.qualify(statements.WITHDRAW, self.source.require_schema(run)), list(self._withdrawn_ids))
+
     def drop_waiting(self) -> None:
         """Handle a rollback to a savepoint. All tickets before that savepoint have been inserted."""
         self.waiting = []
@@ -143,6 +229,11 @@ class Outbox:
         """Write the tickets that wait."""
         tickets = self.waiting
         self.waiting = []
+        self._latest = []
+        if not tickets:
+            return
+        schema = self.source.require_schema(run)
+        destination = self.source.destination()
         statement = statements.INSERT
         row_text = statements.INSERTED_ROW
         if any(ticket.line for ticket in tickets):
@@ -151,19 +242,21 @@ class Outbox:
         rows: list[tuple[object, ...]] = []
         size_bytes = 0
         for count, ticket in enumerate(tickets, 1):
-            rows.append((len(rows) + 1, ticket.id, ticket.line, encode_call(ticket.call), ticket.payload))
+            call = encode_call(msgspec.structs.replace(ticket.call, destination=destination))
+            rows.append((len(rows) + 1, ticket.id, ticket.line, call, ticket.payload))
             size_bytes += len(ticket.payload)
             if count == len(tickets) or len(rows) == statements.PAGE_COUNT or size_bytes >= _INSERT_BYTES_MAX:
                 values = ", ".join([row_text] * len(rows))
-                run(statement + values, *(value for row in rows for value in row))
+                text = statements.qualify(statement, schema) + values + statements.INSERT_END
+                run(text, *(value for row in rows for value in row))
                 rows = []
                 size_bytes = 0
         self._latest = tickets
 
     def on_commit(self) -> None:
         """Offer the tickets in the background."""
-        if self._ids:
-            self.source.wake(list(self._ids), self._latest)
+        if ticket_ids := [ticket_id for ticket_id in self._ids if ticket_id not in self._withdrawn_ids]:
+            self.source.wake(ticket_ids, [ticket for ticket in self._latest if ticket.id not in self._withdrawn_ids])
         self.forget()
 
     def forget(self) -> None:
@@ -171,6 +264,7 @@ class Outbox:
         self.waiting = []
         self._latest = []
         self._ids = {}
+        self._withdrawn_ids = {}
 
 
 class _Registry:
@@ -207,6 +301,6 @@ def outbox_of(tx: object) -> Outbox | None:
     if hasattr(tx, "settings_dict"):
         raise UsageError(
             'this database of Django cannot commit with the cluster; use PostgreSQL, add "quorate.django" to '
-            "INSTALLED_APPS, give TASKS a LOCATION, and run migrate"
+            "INSTALLED_APPS, give TASKS a LOCATION, and run migrate; `manage.py check` names other causes"
         )
     return None

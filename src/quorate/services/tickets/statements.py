@@ -1,9 +1,14 @@
 """All SQL of tickets. No statement keeps state in its session, and each `%s` is a parameter.
 
+The statements name the tables without a schema, and `qualify` adds it before they run. So the search path of a session
+never decides which table is meant.
+
 Those of the relay and the gate also run on Quorate's own tables, after a project has moved there.
 """
 
 import enum
+import functools
+import re
 from typing import Final
 
 
@@ -14,6 +19,8 @@ class TicketState(enum.StrEnum):
     NEW = "new"
     # Open: its job is unfinished, or its run still depends on it.
     OFFERED = "offered"
+    # Open: its destination is another deployment, so it is not offered here.
+    REFUSED = "refused"
     # Closed: it is a dead letter, or was refused forever.
     FAILED = "failed"
     # Closed: it was delivered or cancelled, or its job has ended without a receipt.
@@ -34,14 +41,48 @@ _COLUMNS: Final = f"""number, id, state, line, call, {_AGE},
     CASE WHEN state = 'new' AND length(payload) <= {INLINE_BYTES_MAX} THEN payload END,
     (SELECT true FROM quorate_receipts WHERE key = quorate_tickets.id)"""
 
+# A role, a database or the options of a connection may lower `synchronous_commit`. A failover could then lose a ticket
+# whose job has run. These expressions raise it for the current transaction, unless the server itself has chosen the
+# low value. They read `pg_settings`, which is slow, only if the value is low.
+_SERVER_SOURCES: Final = "'default', 'configuration file', 'command line'"
+_RAISE_UNLESS: Final = """CASE WHEN current_setting('synchronous_commit') NOT IN ('on', 'remote_apply') THEN (
+    SELECT set_config('synchronous_commit', 'on', true) FROM pg_settings
+    WHERE name = 'synchronous_commit' AND source NOT IN ({})) END"""
+# In a transaction of the application, `SET` is the caller's choice.
+_KEEP_DURABLE: Final = _RAISE_UNLESS.format(f"{_SERVER_SOURCES}, 'session'")
+# On a connection of our own, it is what a pooler has left of another client.
+MAKE_DURABLE: Final = f"SELECT {_RAISE_UNLESS.format(_SERVER_SOURCES)}"
+
+# For all connections. They run without `qualify`.
+
+_IS_WRITABLE: Final = "NOT pg_is_in_recovery() AND current_setting('default_transaction_read_only') = 'off'"
+READ_WRITABLE: Final = f"SELECT {_IS_WRITABLE}"
+# The schema to which the search path leads, the number of schemas with the tables, and whether the session still has
+# the search path and the role with which it began.
+LOCATE: Final = """SELECT (SELECT CAST(nspname AS text) FROM pg_namespace
+        WHERE oid = (SELECT relnamespace FROM pg_class WHERE oid = to_regclass('quorate_tickets'))),
+    (SELECT count(*) FROM pg_class WHERE relname = 'quorate_tickets'),
+    (SELECT setting = reset_val AND current_user = session_user FROM pg_settings WHERE name = 'search_path')"""
+PROBE: Final = f"""SELECT EXISTS (SELECT FROM pg_tables WHERE schemaname = %s AND tablename = 'quorate_tickets'),
+    {_IS_WRITABLE}, CAST(current_database() AS text)"""
+# These depend on the role and the transaction, which an application may change at any time. The parameters are the
+# quoted schema, and twice the quoted name of a table. The first value is NULL if the table does not exist.
+PROBE_SESSION: Final = """SELECT CASE has_schema_privilege(to_regnamespace(%s), 'USAGE') WHEN false THEN false
+    WHEN true THEN has_table_privilege(to_regclass(%s), 'INSERT') AND has_table_privilege(to_regclass(%s), 'SELECT')
+    END, current_setting('transaction_read_only') = 'on', CAST(current_user AS text)"""
+READ_MISSING_GRANTS: Final = """SELECT CAST(current_user AS text), CAST(relname AS text)
+    FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
+    WHERE nspname = %s AND relname IN ('quorate_tickets', 'quorate_receipts', 'quorate_binding') AND NOT (
+        SELECT bool_and(has_table_privilege(pg_class.oid, privilege))
+        FROM unnest(ARRAY['SELECT', 'INSERT', 'UPDATE', 'DELETE']) AS privilege
+        WHERE relname <> 'quorate_binding' OR privilege <> 'DELETE') ORDER BY relname"""
+LIST_SCHEMAS: Final = """SELECT CAST(nspname AS text) FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
+    WHERE relname IN ('quorate_tickets', 'quorate_receipts', 'quorate_binding')
+    AND has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(pg_class.oid, 'SELECT')
+    GROUP BY nspname HAVING count(*) = 3 ORDER BY nspname"""
+
 # For producers.
 
-PROBE: Final = """SELECT to_regclass('quorate_tickets') IS NOT NULL,
-    NOT pg_is_in_recovery() AND current_setting('default_transaction_read_only') = 'off'"""
-# These depend on the role, the search path and the transaction, which an application may change at any time.
-PROBE_SESSION: Final = """SELECT has_table_privilege(to_regclass('quorate_tickets'), 'INSERT')
-    AND has_table_privilege(to_regclass('quorate_tickets'), 'SELECT'),
-    current_setting('transaction_read_only') = 'on'"""
 INSERT: Final = "INSERT INTO quorate_tickets (number, id, line, call, payload, state, error, made_at, due_at) VALUES "
 _VALUES: Final = f"%s, %s, %s, %s, 'new', '', {_NOW}, {_SOON}"
 # Numbers only order tickets, and those of concurrent transactions may be equal. They do not come from a sequence,
@@ -54,18 +95,30 @@ INSERT_IN_LINE: Final = f"""WITH latest AS (SELECT coalesce(max(number), {_NOW_N
     WHERE state = 'new' AND number > {_NOW_NS} AND current_setting('transaction_isolation') <> 'serializable')
     {INSERT}"""
 ROW_IN_LINE: Final = f"((SELECT number FROM latest) + %s, {_VALUES})"
+INSERT_END: Final = f" RETURNING {_KEEP_DURABLE}"
+WITHDRAW: Final = f"DELETE FROM quorate_tickets WHERE id = {_ANY}"
 READ_PAYLOAD: Final = "SELECT payload, state FROM quorate_tickets WHERE id = %s"
+# The parameters are some ids and some lines.
+READ_OPEN: Final = f"""SELECT id, line, payload FROM quorate_tickets
+    WHERE id = {_ANY} AND state IN ('new', 'offered', 'refused')
+    UNION ALL SELECT id, line, payload FROM quorate_tickets WHERE state = 'new' AND line > '' AND line = {_ANY}"""
 
 # For the binding.
 
 PROBE_MOVED: Final = "SELECT count(*) > 0, true FROM sqlite_master WHERE name = 'quorate_binding'"
 READ_BINDING: Final = "SELECT source, cluster, name, database FROM quorate_binding"
-READ_DATABASE: Final = "SELECT CAST(current_database() AS text)"
 # It fails while pg_restore has not added the primary key, and so does not collide with the restored row.
 CREATE_BINDING: Final = """INSERT INTO quorate_binding (id, source, cluster, name, database)
     VALUES (1, substr(md5(CAST(random() AS text)), 1, 6), '', '', '') ON CONFLICT (id) DO NOTHING"""
-BIND: Final = "UPDATE quorate_binding SET cluster = %s, name = %s, database = %s WHERE cluster = %s"
+BIND: Final = "UPDATE quorate_binding SET source = %s, cluster = %s, name = %s, database = %s WHERE cluster = %s"
 MAKE_DUE: Final = f"UPDATE quorate_tickets SET due_at = {_NOW} WHERE state IN ('new', 'offered')"
+REOPEN_REFUSED: Final = f"UPDATE quorate_tickets SET state = 'new', due_at = {_NOW} WHERE state = 'refused'"
+READ_CALLS: Final = f"SELECT id, call FROM quorate_tickets WHERE id = {_ANY}"
+READ_CALLS_AFTER: Final = f"""SELECT id, call, state FROM quorate_tickets WHERE id > %s
+    ORDER BY id LIMIT {PAGE_COUNT}"""
+REPLACE_CALLS: Final = f"""UPDATE quorate_tickets SET call = (CAST(%s AS bytea[]))[array_position(CAST(%s AS text[]),
+    CAST(id AS text))] WHERE id = {_ANY}"""
+COUNT_OPEN: Final = "SELECT count(*) FROM quorate_tickets WHERE state IN ('new', 'offered')"
 
 # For the relay.
 
@@ -96,12 +149,18 @@ LOOK_UP: Final = f"""SELECT id, state, CAST(NULL AS bytea) FROM quorate_tickets 
     UNION ALL SELECT key, NULL, result FROM quorate_receipts WHERE key = {_ANY}"""
 COUNT_EVIDENCE: Final = f"""SELECT (SELECT count(*) FROM quorate_tickets WHERE id = {_ANY})
     + (SELECT count(*) FROM quorate_receipts WHERE key = {_ANY})"""
+# Whether a schema has a binding with an id, or a ticket or receipt with a key.
+FIND_TRACES: Final = """SELECT true FROM quorate_binding WHERE source = %s
+    UNION SELECT true FROM quorate_tickets WHERE id = %s UNION SELECT true FROM quorate_receipts WHERE key = %s"""
 READ_RECEIPT: Final = "SELECT result FROM quorate_receipts WHERE key = %s"
+# A backend that is ended while its commit waits for a standby leaves a receipt that is visible, but not replicated.
+# This changes nothing, but its own commit comes later in the log, and so returns only when the standby has both.
+CONFIRM_RECEIPT: Final = f"UPDATE quorate_receipts SET owner = owner WHERE key = %s RETURNING result, {_KEEP_DURABLE}"
 _RECEIPT: Final = "INSERT INTO quorate_receipts (key, owner, result, due_at)"
 INSERT_RECEIPT: Final = f"""{_RECEIPT} VALUES (%s, %s, %s, {_NOW} + interval '1 day')
-    ON CONFLICT DO NOTHING RETURNING key"""
+    ON CONFLICT DO NOTHING RETURNING key, {_KEEP_DURABLE}"""
 _CLOSE: Final = f"{_RECEIPT} SELECT id, '', CAST(%s AS bytea), {_NOW} + interval '1 hour' FROM quorate_tickets"
-CLOSE_TICKET: Final = f"{_CLOSE} WHERE id = %s ON CONFLICT DO NOTHING RETURNING key"
+CLOSE_TICKET: Final = f"{_CLOSE} WHERE id = %s ON CONFLICT DO NOTHING RETURNING key, {_KEEP_DURABLE}"
 CLOSE_TICKETS: Final = f"{_CLOSE} WHERE id = {_ANY} ON CONFLICT DO NOTHING"
 # Unlike a query, this leaves the handler free to choose an isolation level.
 NAME_TRANSACTION: Final = "SET LOCAL application_name = '{}'"
@@ -112,9 +171,11 @@ END_TRANSACTION: Final = """SELECT pg_terminate_backend(pid) FROM pg_stat_get_ac
 # For people.
 
 COUNT_STATES: Final = f"SELECT state, count(*), max({_AGE}) FROM quorate_tickets GROUP BY state ORDER BY state"
+COUNT_WAITING: Final = f"""SELECT count(*), max({_AGE}), (SELECT count(*) FROM quorate_tickets WHERE state = 'refused'),
+    coalesce(max(error), '') FROM quorate_tickets WHERE state = 'new'"""
 READ_ERRORS: Final = "SELECT id, state, error FROM quorate_tickets WHERE error > '' ORDER BY number DESC LIMIT 20"
 
-SLOW: Final = frozenset([MAKE_DUE, COUNT_STATES, READ_ERRORS, READ_PAYLOAD])
+SLOW: Final = frozenset([MAKE_DUE, REOPEN_REFUSED, COUNT_STATES, READ_ERRORS, READ_PAYLOAD])
 """Their time grows with the table or with a payload."""
 
 OF_BOTH_TABLES: Final = frozenset(
@@ -126,3 +187,27 @@ LOCKS_OF_BOTH: Final = (
     "LOCK quorate_receipts IN ACCESS SHARE MODE; LOCK quorate_tickets IN ACCESS SHARE MODE NOWAIT",
 )
 """Neither holds a table while it waits. Each waits for the table at which the other one fails."""
+
+_TABLE: Final = re.compile(r"\bquorate_(?:tickets|receipts|binding)\b")
+_PLAIN_CHARACTER: Final = re.compile(r"[\w-]")
+
+
+def is_write(statement: str) -> bool:
+    """Return whether a statement of this file changes rows."""
+    return statement.startswith(("INSERT", "UPDATE", "DELETE"))
+
+
+def quote(name: str) -> str:
+    """Return a name as an identifier, for a person or a parameter."""
+    return '"' + name.replace('"', '""') + '"'
+
+
+@functools.lru_cache(1024)
+def qualify(statement: str, schema: str) -> str:
+    """Return a statement for the tables in a schema; for an empty name, the statement itself."""
+    if not schema:
+        return statement
+    # Drivers differ in how they want a `%` in a statement, and none of them has to see it as an escape of Unicode.
+    escaped = "".join(char if _PLAIN_CHARACTER.match(char) else f"\\+{ord(char):06X}" for char in schema)
+    prefix = f'"{schema}".' if escaped == schema else f'U&"{escaped}".'
+    return _TABLE.sub(lambda table: prefix + table[0], statement)

@@ -10,9 +10,11 @@ from quorate.base.common import queue_messages as messages
 from quorate.client import Database
 from quorate.kernel.errors import BadPayload, DefiniteError, QueueFull, UsageError
 from quorate.services.running import OUTAGES
-from quorate.services.tickets import statements
-from quorate.services.tickets.calls import CommandCall, NewTicket, PutCall, decode_call, encode_call
-from quorate.services.tickets.offers import ALONE, DONE, OFFERED, Offer, OpenTicket, TicketFate
+from quorate.services.tickets import destinations, statements
+from quorate.services.tickets.calls import CommandCall, Destination, NewTicket, PutCall, decode_call, encode_call
+from quorate.services.tickets.duties import warn_once
+from quorate.services.tickets.offers import OFFERED, NextStep, Offer, OpenTicket, TicketFate, Verdict
+from quorate.services.tickets.schemas import SchemaLink
 from quorate.services.tickets.sources import Rows, SourceLink, TicketSource, log
 from quorate.services.tickets.statements import GRACE_S, TicketState
 
@@ -57,11 +59,14 @@ def _wait_s(ticket: OpenTicket, state: TicketState) -> int:
 
 
 class TicketVisit:
-    """The work on one page of tickets."""
+    """The work on one page of tickets, by default in the schema of the source. The caller has checked the binding."""
 
-    def __init__(self, source: TicketSource, link: SourceLink, db: Database, source_id: str) -> None:
+    def __init__(
+        self, source: TicketSource, link: SourceLink, db: Database, source_id: str, schema: str | None = None
+    ) -> None:
         self._source = source
-        self._link = link
+        self._link = SchemaLink(link, schema or source.schema or "")
+        self._destination = source.destination()
         self._db = db
         self._source_id = source_id
         self._begun_at = asyncio.get_running_loop().time()
@@ -115,6 +120,12 @@ class TicketVisit:
                 continue
             try:
                 call = decode_call(bytes(data))
+                if state != TicketState.OFFERED and not destinations.is_for(call.destination, self._destination):
+                    self._refuse(ticket_id, state, age_s, call.destination)
+                    continue
+                if state == TicketState.REFUSED:  # a process with other settings has refused it
+                    self._changes[TicketState.NEW.value, "", 0, state].append(ticket_id)
+                    continue
                 if isinstance(call, PutCall) and call.backend:
                     short_name = (call.backend, call.queue)
                     if short_name not in full_names:
@@ -127,6 +138,15 @@ class TicketVisit:
             known = None if payload is None else bytes(payload)
             tickets.append(OpenTicket(number, ticket_id, state, line, call, max(0, age_s), known, bool(has_receipt)))
         return tickets
+
+    def _refuse(self, ticket_id: str, state: str, age_s: float, destination: Destination | None) -> None:
+        """Set a ticket of another deployment aside. It holds no line, and is looked at ever more rarely."""
+        assert destination is not None, "a ticket without one is accepted"
+        cluster = f" in cluster {destination.cluster}" if destination.cluster else ""
+        error = f"it was written for another deployment: the name {destination.name!r}{cluster}"
+        warn_once(f"a ticket in {self._source.title} is not offered, because {error}")
+        wait_s = min(1 << int(max(age_s, GRACE_S)).bit_length(), _CHECK_WAIT_S_MAX)
+        self._changes[TicketState.REFUSED.value, error, wait_s, state].append(ticket_id)
 
     async def _offer_all(self, tickets: list[OpenTicket]) -> None:
         for batch in _batches_of(tickets):
@@ -151,10 +171,10 @@ class TicketVisit:
                 log.warning("the ticket %s of %s waits: %s", tickets[0].id, self._source.title, refusal)
                 self._hold(tickets[0], refusal)
                 return refusal
-            fates = {one.id: ALONE for one in tickets}
+            fates = {ticket.id: NextStep.OFFER_ALONE for ticket in tickets}
         last_refusal = None
         for ticket in tickets:
-            if fates[ticket.id] != ALONE:
+            if fates[ticket.id] != NextStep.OFFER_ALONE:
                 self._note(ticket, fates[ticket.id])
             elif isinstance(last_refusal, QueueFull):
                 self._hold(ticket, last_refusal)
@@ -167,13 +187,13 @@ class TicketVisit:
         self._held_lines[ticket.line] = error
         self._note(ticket, TicketFate(TicketState(ticket.state), error))
 
-    def _note(self, ticket: OpenTicket, fate: TicketFate) -> None:
-        if fate == DONE:
+    def _note(self, ticket: OpenTicket, fate: Verdict) -> None:
+        if fate == NextStep.REMOVE:
             self._done_ids.append(ticket.id)
             return
         if fate == OFFERED and not ticket.line and ticket.age_s < GRACE_S:
             return  # most jobs are done at their first sweep, which saves this write
-        assert fate.state is not None, "it is not done"
+        assert isinstance(fate, TicketFate), "its offer has been made"
         if fate.state == TicketState.FAILED and not isinstance(ticket.call, PutCall):
             log.warning("the ticket %s of %s has failed: %s", ticket.id, self._source.title, fate.error)
         error = fate.error.replace("\0", "")

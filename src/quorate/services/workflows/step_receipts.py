@@ -1,5 +1,6 @@
 """Steps whose rows are in PostgreSQL; see `tickets/evidence.py`."""
 
+import asyncio
 from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any
@@ -9,7 +10,7 @@ from quorate.services.handler_calls import has_django_block
 from quorate.services.tickets import duties
 from quorate.services.tickets.calls import RunOwner
 from quorate.services.tickets.evidence import LostCommit, RunEvidence, read_fields
-from quorate.services.tickets.gate import gates_of, needs_sweeps
+from quorate.services.tickets.gates import gates_of, needs_sweeps
 from quorate.services.values import decode
 from quorate.services.workflows.history import STOPPED, Address, Event, RunInfo, to_data
 from quorate.services.workflows.interpreter import Interpreter
@@ -35,6 +36,16 @@ async def forget_rows(db: Database, info: RunInfo) -> None:
     for key in keys:
         if fields := await read_fields(db, key):
             await db.execute("HDEL", key, *fields)
+
+
+async def _is_excused(evidence: RunEvidence, duty: duties.Duty, failure: Event) -> bool:
+    """Return whether PostgreSQL has caused a failure. If so, wait until the step may begin again."""
+    wait_s = await evidence.gates.excuse(duty.key, duty, failure.error)
+    if wait_s is None:
+        return False
+    await asyncio.sleep(wait_s)
+    await evidence.patiently(lambda: evidence.gates.require_recovered(duty.key))
+    return True
 
 
 class StepReceipts:
@@ -99,7 +110,7 @@ class StepReceipts:
         duties.latest.set(duty)
         event = await run_attempt(run, path, call, tx, pulse, self._db)
         if event.type != "succeeded":
-            return not_counted if duty.is_interrupted and evidence.gates.maybe_excuse(duty.key) else event
+            return not_counted if await _is_excused(evidence, duty, event) else event
         if duty.receipt_source is None:
             return event
         title = f"the step {call.name!r} ({path})"

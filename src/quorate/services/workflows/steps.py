@@ -13,6 +13,7 @@ from quorate.services.executor_calls import ExecutorCalls
 from quorate.services.handler_calls import with_atomic_rows
 from quorate.services.running import is_final, run_function
 from quorate.services.telemetry import observe
+from quorate.services.tickets import duties
 from quorate.services.tickets.duties import with_rows
 from quorate.services.values import decode
 from quorate.services.workflows.arguments import copied
@@ -143,6 +144,8 @@ async def run_attempt(run: Address, path: str, call: Call[Any], tx: Transaction,
             return cancellation(call, pulse.stop_reason) if call.is_done else failure(call, error)
         if tx._maybe_note_conflict(error):  # the activation repeats it
             return failure(call, error)
+        if (duty := duties.latest.get()) is None or duty.interruption is None:  # otherwise the attempt may not count
+            calls.scope.report(error, f"step {step.name}", run=run.id, attempt=call._attempt)
         log.warning("attempt %d of %s in run %r failed", call._attempt, step.name, run.id, exc_info=True)
         may_retry = isinstance(error, step.retry_on) and not isinstance(error, Undo) and not is_final(error)
         return failure(call, error, may_retry=may_retry)

@@ -39,8 +39,12 @@ class Sessions(unittest.TestCase):
             assert finished(plain.get_result(result_id)).status == "SUCCESSFUL"
 
     def test_exactly_once_does_not_do_without_its_receipt(self):
-        for setting in SETTINGS[1:]:
-            assert finished(strict.enqueue(setting)).status == "FAILED"
+        assert finished(strict.enqueue(SETTINGS[2])).status == "FAILED"
+
+    def test_the_search_path_does_not_decide_where_a_ticket_or_receipt_is(self):
+        result = finished(strict.enqueue(SETTINGS[1]))
+        assert finished(plain.get_result(result.return_value)).status == "SUCCESSFUL"
+        assert sql("SELECT count(*) FROM quorate_receipts WHERE key = %s", result.id[:22]) == [1]
 
     def test_lastval_is_never_the_number_of_a_ticket(self):
         sql("SELECT setval('notes_id_seq', 1000000)")

@@ -18,13 +18,17 @@ class Command(BaseCommand):
         """Declare the options."""
         parser.add_argument("--database", default="default", help="The alias in DATABASES.")
         parser.add_argument("--adopt", action="store_true", help="Bind it to this cluster and name. Open tickets run.")
+        parser.add_argument("--run-refused", action="store_true", help="Run the tickets of other deployments here.")
 
-    def handle(self, *, database: str, adopt: bool, **_options: Any) -> None:
+    def handle(self, *, database: str, adopt: bool, run_refused: bool, **_options: Any) -> None:
         """Print the summary."""
         source = tickets.source_named(database)
         if source is None:
-            raise CommandError(f"DATABASES[{database!r}] has no tickets; they need PostgreSQL, and Quorate in TASKS")
+            raise CommandError(
+                f"DATABASES[{database!r}] has no tickets; they need PostgreSQL, Quorate in TASKS, and routers that "
+                "allow the app 'quorate'"
+            )
         try:
-            tickets.summarize(source, self.stdout.write, adopts=adopt)
+            tickets.summarize(source, self.stdout.write, adopts=adopt, runs_refused=run_refused)
         except QuorateError as cause:
             raise CommandError(str(cause)) from cause

@@ -48,7 +48,7 @@ class Command(BaseCommand):
         os.environ["QUORATE_DJANGO_WORKER"] = json.dumps([backend, queue])
         os.environ["PYTHONPATH"] = os.pathsep.join(sys.path)  # manage.py may be in another directory, or extend it
         try:
-            create_app(backend, queue)  # reports wrong settings without a traceback
+            create_app(backend, queue, waits=True)  # reports wrong settings without a traceback
             target, count_min = "quorate.django.worker:app", options.get("min_processes")
             status = run_workers(
                 WorkerOptions(
@@ -62,6 +62,8 @@ class Command(BaseCommand):
                     steps=tuple(options.get("steps", ())),
                 )
             )
+        except KeyboardInterrupt:  # while it waited for the cluster
+            return
         except QuorateError as cause:
             raise CommandError(str(cause)) from cause
         if status:

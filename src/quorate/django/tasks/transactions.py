@@ -1,0 +1,76 @@
+"""Chooses the transaction that a task follows, among those that the calling thread has open."""
+
+from typing import NamedTuple
+
+from django.db import DEFAULT_DB_ALIAS, connections
+from django.db.backends.base.base import BaseDatabaseWrapper
+
+from quorate.django.cluster_wrapper import ClusterWrapper
+from quorate.django.locations import Location
+from quorate.django.tickets.tasks import never_commits
+from quorate.kernel.errors import UsageError
+from quorate.services import tickets
+
+_IDLE = 0  # a transaction status of libpq
+
+
+class TransactionChoice(NamedTuple):
+    """Where a task commits."""
+
+    # It need not be in a transaction.
+    wrapper: BaseDatabaseWrapper
+    # Whether its database is in the cluster, and its open transaction can put the job itself.
+    can_put: bool
+    # The other open transactions. The task is withdrawn if one of them rolls back first.
+    others: list[BaseDatabaseWrapper]
+
+
+def open_transactions() -> list[BaseDatabaseWrapper]:
+    """Return the connections of this thread that are in a transaction, the default one first."""
+    found = [
+        one
+        for one in connections.all(initialized_only=True)
+        if one.in_atomic_block
+        or (isinstance(one, ClusterWrapper) and one.connection and (one._is_joined or not one.autocommit))
+    ]
+    return sorted(found, key=lambda one: one.alias != DEFAULT_DB_ALIAS)
+
+
+def choose_transaction(location: Location, alias: str | None) -> TransactionChoice:
+    """Return the connection that the caller has named, or else the first one that is in a transaction."""
+    if alias is not None and alias not in connections.settings:
+        raise UsageError(f"database must be one of {', '.join(connections.settings)}, got {alias!r}")
+    transactions = [wrapper for wrapper in open_transactions() if alias in (None, wrapper.alias)]
+    in_cluster = [
+        wrapper
+        for wrapper in transactions
+        if isinstance(wrapper, ClusterWrapper) and wrapper.location.can_commit_queues_of(location)
+    ]
+    blocks = [wrapper for wrapper in transactions if wrapper.in_atomic_block]
+    chosen = next(iter(in_cluster + blocks), None) or connections[alias or DEFAULT_DB_ALIAS]
+    others = []
+    if alias is None:
+        candidates = transactions + _manual_transactions()
+        others = [wrapper for wrapper in candidates if wrapper is not chosen and not never_commits(wrapper)]
+    return TransactionChoice(chosen, bool(in_cluster), others)
+
+
+def _manual_transactions() -> list[BaseDatabaseWrapper]:
+    """Return the connections to PostgreSQL that have begun a transaction without `atomic`."""
+    return [
+        wrapper
+        for wrapper in connections.all(initialized_only=True)
+        if wrapper.connection is not None
+        and not (wrapper.in_atomic_block or wrapper.autocommit or isinstance(wrapper, ClusterWrapper))
+        and wrapper.vendor == "postgresql"
+        and wrapper.connection.info.transaction_status != _IDLE
+    ]
+
+
+def warn_of_several(choice: TransactionChoice) -> None:
+    """Say once which transaction the tasks follow, and how to choose."""
+    others = " and ".join(repr(wrapper.alias) for wrapper in choice.others)
+    tickets.warn_once(
+        f"a task commits with the database {choice.wrapper.alias!r}, but a transaction is also open on {others}; it "
+        "runs even if that one rolls back later. To choose, call with_options(task, database=ALIAS).enqueue(…)"
+    )

@@ -1,0 +1,91 @@
+"""The system checks of tickets. As in Django's own, only `check --database` and `migrate` connect."""
+
+import contextlib
+import functools
+from collections.abc import Iterator, Sequence
+from typing import Any
+
+from django.conf import settings
+from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
+from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.migrations.recorder import MigrationRecorder
+
+from quorate.django.locations import is_url, locate_service
+from quorate.django.tickets import obstacles
+from quorate.django.tickets.obstacles import Obstacle
+from quorate.django.tickets.outbox import run_on
+from quorate.django.tickets.source import DjangoSource
+from quorate.services import tickets
+
+
+def _backend_options() -> list[dict[str, Any]]:
+    """Return the OPTIONS of our backends. The project may lack the package that would load them."""
+    entries = getattr(settings, "TASKS", {}).values()
+    options = [(entry.get("BACKEND", ""), entry.get("OPTIONS", {})) for entry in entries]
+    return [given for path, given in options if path.endswith(".QuorateBackend") or is_url(given.get("LOCATION"))]
+
+
+def _are_required() -> bool:
+    return any(options.get("REQUIRE_TICKETS") for options in _backend_options())
+
+
+def _message(alias: str, obstacle: Obstacle, number: int, *, is_error: bool) -> checks.CheckMessage:
+    if is_error:
+        return checks.Error(obstacle.describe(alias), hint=obstacle.remedy, id=f"quorate.E{number}")
+    return checks.Warning(obstacle.describe(alias), hint=obstacle.remedy, id=f"quorate.W{number}")
+
+
+def _primaries() -> Iterator[BaseDatabaseWrapper]:
+    """Yield the databases in PostgreSQL that the settings do not declare as replicas."""
+    for alias in connections:
+        with contextlib.suppress(ImproperlyConfigured):  # the driver of an unused database may be missing
+            wrapper = connections[alias]
+            is_replica = wrapper.settings_dict["TEST"].get("MIRROR")
+            if wrapper.vendor == "postgresql" and not hasattr(wrapper, "_join") and not is_replica:
+                yield wrapper
+
+
+def check_settings(**_options: object) -> list[checks.CheckMessage]:
+    """Report the databases and the backends whose tasks get no tickets."""
+    if not _backend_options():
+        return []
+    found = []
+    for wrapper in _primaries():
+        if obstacle := obstacles.obstacle_in_settings(wrapper):
+            remedy = f'{obstacle.remedy}. If it is a replica, name its primary in its setting TEST["MIRROR"]'
+            found.append(_message(wrapper.alias, obstacle._replace(remedy=remedy), 101, is_error=_are_required()))
+            continue
+        for options in _backend_options():
+            url = options.get("LOCATION", "")
+            if is_url(url) and (obstacle := obstacles.obstacle_in_location(locate_service(url))):
+                found.append(_message(wrapper.alias, obstacle, 102, is_error=bool(options.get("REQUIRE_TICKETS"))))
+    return found
+
+
+def check_grants(databases: Sequence[str] | None = None, **_options: object) -> list[checks.CheckMessage]:
+    """Report missing tables and grants."""
+    found = []
+    for alias in databases or ():
+        source = tickets.source_named(alias)
+        if not isinstance(source, DjangoSource) or not source.is_postgresql or not _backend_options():
+            continue
+        run = functools.partial(run_on, connections[alias])
+        if not run(tickets.statements.READ_WRITABLE)[0][0]:
+            continue
+        schema = source.find_schema(run)
+        if schema is None:
+            if _has_migrated(connections[alias]):  # never an error, which would stop the `migrate` that corrects it
+                remedy = f"run `manage.py migrate quorate zero --fake --database {alias}`, and {source.tables_remedy}"
+                obstacle = obstacles.missing_tables(source)._replace(remedy=remedy)
+                found.append(_message(alias, obstacle, 103, is_error=False))
+        elif missing := run(tickets.statements.READ_MISSING_GRANTS, schema):
+            obstacle = obstacles.missing_grant(missing[0][0], schema)
+            cause = f"{obstacle.cause} on {', '.join(table for _, table in missing)}"
+            found.append(_message(alias, obstacle._replace(cause=cause), 104, is_error=_are_required()))
+    return found
+
+
+def _has_migrated(wrapper: BaseDatabaseWrapper) -> bool:
+    return any(app == "quorate" for app, _ in MigrationRecorder(wrapper).applied_migrations())

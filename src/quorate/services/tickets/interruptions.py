@@ -1,0 +1,106 @@
+"""Decides whether a failed attempt counts, or whether PostgreSQL was its cause.
+
+A lost connection alone proves no outage: the handler may have idled in its transaction for too long, and would do so in
+each attempt. So the connections of our own are the witnesses. If the server has dropped them too, it was an outage.
+"""
+
+import enum
+import math
+from dataclasses import dataclass, field
+from typing import Final
+
+from quorate.services.tickets.sources import TicketSource
+
+READ_ONLY: Final = "25006"
+# A serialization failure, and a deadlock.
+_CONFLICTS: Final = ("40001", "40P01")
+# idle_in_transaction_session_timeout, and transaction_timeout.
+_OWN_TIMEOUTS: Final = ("25P03", "25P04")
+# A broken connection, a shutdown, a crash, a start, a database that takes no connections, and too many of them.
+_SERVER_GONE: Final = ("08", "57P01", "57P02", "57P03", "55000", "53300", READ_ONLY)
+_KEY_COUNT_MAX: Final = 10_000
+
+
+class Interruption(enum.Enum):
+    """What PostgreSQL has done to an attempt."""
+
+    # No connection to a primary could be opened.
+    UNREACHABLE = enum.auto()
+    # The connection was lost or read-only, and so was one of our own.
+    OUTAGE = enum.auto()
+    # Only the handler's connection was lost: an administrator or the handler itself has ended it.
+    DISCONNECTED = enum.auto()
+    # A write was refused as read-only, which the handler may have chosen.
+    READ_ONLY = enum.auto()
+    # Another transaction has won.
+    CONFLICT = enum.auto()
+
+
+# How often a process repeats one piece of work without counting the attempt. Work waits for the end of an outage
+# before it begins again, so only work that crashes the server reaches the limit for outages.
+_FREE_COUNTS: Final = {
+    Interruption.UNREACHABLE: math.inf,
+    Interruption.OUTAGE: 25,
+    Interruption.DISCONNECTED: 2,
+    Interruption.READ_ONLY: 0,
+    Interruption.CONFLICT: 25,
+}
+
+
+def sqlstate_of(error: BaseException) -> str | None:
+    """Return the code of a driver's error, which Django or SQLAlchemy may have wrapped."""
+    cause = error.__cause__ or error
+    return getattr(cause, "sqlstate", None) or getattr(cause, "pgcode", None)
+
+
+def is_server_gone(error: BaseException) -> bool:
+    """Return whether the error of a statement of ours shows an outage. Errors of the network have no code."""
+    state = sqlstate_of(error)
+    return state is None or state.startswith(_SERVER_GONE)
+
+
+def is_own_timeout(error: BaseException | None) -> bool:
+    """Return whether the server has ended a session for the handler's slowness, now or in an error before this one."""
+    while error is not None:
+        if sqlstate_of(error) in _OWN_TIMEOUTS:
+            return True
+        error = error.__context__
+    return False
+
+
+def interruption_in(error: BaseException) -> Interruption | None:
+    """Return what the code of a handler's error shows."""
+    state = sqlstate_of(error)
+    if state in _CONFLICTS:
+        return Interruption.CONFLICT
+    if state == READ_ONLY:
+        return Interruption.READ_ONLY
+    return None
+
+
+@dataclass(slots=True)
+class _History:
+    counts: dict[Interruption, int] = field(default_factory=dict)
+    awaited: TicketSource | None = None
+
+
+class Excuses:
+    """What a process remembers of the interrupted attempts of each piece of work. It forgets the oldest work first."""
+
+    def __init__(self) -> None:
+        self._histories: dict[str, _History] = {}
+
+    def grant(self, key: str, interruption: Interruption, source: TicketSource | None) -> bool:
+        """Record an interruption, and return whether the attempt is free."""
+        history = self._histories.pop(key, None) or _History()
+        self._histories[key] = history
+        if len(self._histories) > _KEY_COUNT_MAX:
+            del self._histories[next(iter(self._histories))]
+        history.counts[interruption] = history.counts.get(interruption, 0) + 1
+        history.awaited = source if interruption in (Interruption.UNREACHABLE, Interruption.OUTAGE) else None
+        return history.counts[interruption] <= _FREE_COUNTS[interruption]
+
+    def awaited_by(self, key: str) -> TicketSource | None:
+        """Return the database that must be up before some work begins again."""
+        history = self._histories.get(key)
+        return None if history is None else history.awaited
