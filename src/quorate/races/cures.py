@@ -201,10 +201,14 @@ def _pairs(events: Sequence[Event], subjects: Collection[str]) -> Iterator[tuple
             is_wrong = any(name.lower() in write.point.subjects for name in subjects) or any(
                 one.error for one in changed
             )
-            is_stale = write.point.kind != "statement" or may_change_result(write.point.text, first.point.text)
+            is_stale = _can_make_stale(write.point, first.point)
             signs = (is_read or is_check, is_stale, is_mutual or is_check, kind == "cache", first.point.verb != "lock")
             is_overtaken = any(seen_at < end for end, _ in own)
             yield (*signs, is_wrong, bool(changed), is_overtaken, index), RacingPair(kind, first, write)
+
+
+def _can_make_stale(write: Point, read: Point) -> bool:
+    return write.kind != "statement" or (not write.is_void and may_change_result(write.text, read.text))
 
 
 def _kind_of(write: Point, others: Sequence[Point]) -> str:

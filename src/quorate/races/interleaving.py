@@ -99,6 +99,7 @@ class Trace:
     simulated_s: float = 0.0
     spans: Spans = ()
     modules: list[str] = field(default_factory=list)
+    templates: list[tuple[int, str]] = field(default_factory=list)
 
     @property
     def order(self) -> Order:

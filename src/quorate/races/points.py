@@ -74,6 +74,8 @@ class Point:
     is_serializable: bool = False
     # For a write: whether it first reads rows that it does not lock, in a subquery, a function or a trigger.
     has_check: bool = False
+    # For a write: whether it has found no row to change.
+    is_void: bool = False
     # For an end: whether the request or task has raised, and the status of its response.
     has_raised: bool = False
     status: int = 0

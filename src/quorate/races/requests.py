@@ -20,6 +20,7 @@ from quorate.races.card import ONCE, ONCE_OR_NEVER, SERIAL, Card, Refutation
 from quorate.races.comparison import Comparison, Mismatch, Observation, Reference
 from quorate.races.cures import crash_cure, explain, find_race, marks_of, shown, title_of
 from quorate.races.details import Details, varying_names
+from quorate.races.django_templates import compiled_templates
 from quorate.races.fixtures import Fixtures
 from quorate.races.forks import Missing, NoVerdict, in_child, in_grandchild
 from quorate.races.id_flow import IdFlow
@@ -238,7 +239,7 @@ class _Proof:
     def _warm_up(self) -> Sequence[str]:
         """Import what the first serial order imports, and return that. If it is nothing, this run is like any other."""
         trace = self._timed(_FIRST_SERIAL)
-        self._stage.warm_up(trace.modules)
+        self._stage.warm_up(trace.modules, trace.templates)
         if not trace.modules:
             self._spare_run = trace
         return trace.modules
@@ -447,6 +448,7 @@ class _Proof:
         began_s = time.time()
         trace = in_grandchild(functools.partial(self._perform, plan), timeout_s=REAL_S_MAX)
         trace.spans += ((began_s, time.time()),)
+        self._stage.servers.links.read_ahead(trace.points)
         return trace
 
     def _perform(self, plan: Plan) -> Trace:
@@ -479,6 +481,8 @@ class _Proof:
         run.trace.simulated_s = (stage.world.now - began) / SECOND
         run.trace.spans = ((stage.shift_ns / SECOND, stage.shift_ns / SECOND + run.trace.simulated_s),)
         run.trace.modules = [name for name in sys.modules if name not in modules]
+        if plan == _FIRST_SERIAL:
+            run.trace.templates = compiled_templates()
         return run.trace
 
 

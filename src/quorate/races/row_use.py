@@ -8,7 +8,6 @@ from typing import Any, TypeAlias
 from quorate.races.row_sets import KnownRows, Possible, RowFilter, RowImage, both, either, merged
 from quorate.races.shapes import KINDS, comparable
 from quorate.sql.typed import nodes
-from quorate.sql.typed.tree_search import walk
 
 _Assigned: TypeAlias = dict[str, frozenset[object] | None]
 """Column → its new value, or None if that is not known."""
@@ -54,9 +53,8 @@ class RowUse:
         self.freed: set[str] = set()
         self._inserted: list[RowImage] = []
 
-    def add(self, tree: nodes.Query | nodes.Change, *, is_locking: bool) -> None:
-        """Add the rows of the statement. Call it again after a wait, in which further rows may have appeared."""
-        parts = list(walk(tree))
+    def add(self, tree: nodes.Query | nodes.Change, parts: Sequence[Any], *, is_locking: bool) -> None:
+        """Add the rows of a statement with its `parts`. Call it again after a wait, in which rows may have appeared."""
         narrowed: dict[int, Possible] = {}
         if not any(isinstance(one, nodes.CommonTable) and one.name.lower() in self._known for one in parts):
             for part in parts:

@@ -31,6 +31,7 @@ from quorate.node.server import Storage
 from quorate.races.celery_tasks import CeleryTasks
 from quorate.races.deliveries import Delivery
 from quorate.races.django_tasks import DjangoTasks
+from quorate.races.django_templates import compile_templates
 from quorate.races.escapes import (
     keep_caches_in_memory,
     refuse_escapes,
@@ -211,11 +212,12 @@ class Stage:
             return self.stored.records(shared_client(URL))
         return self._first_records
 
-    def warm_up(self, modules: Iterable[str]) -> None:
-        """Import what a run has imported, so that the others need not."""
+    def warm_up(self, modules: Iterable[str], templates: Iterable[tuple[int, str]] = ()) -> None:
+        """Import and compile what a run has, so that the others need not."""
         for name in modules:
             with contextlib.suppress(Exception):
                 importlib.import_module(name)
+        compile_templates(templates)
         self._apps |= {app._connection: app for app in instances(App)}
         gc.freeze()
         gc.enable()

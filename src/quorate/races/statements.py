@@ -65,11 +65,12 @@ def first_change(tokens: Tokens) -> tuple[str, str]:
 
 
 @functools.lru_cache(1024)
-def _parsed(sql: str, rules: LexicalRules) -> tuple[nodes.Query | nodes.Change | None, dict[int | str, int]]:
+def _parsed(sql: str, rules: LexicalRules) -> tuple[nodes.Query | nodes.Change | None, list[Any], dict[int | str, int]]:
     with contextlib.suppress(sqlite3.Error, RecursionError):
         parser = Parser(sql if rules is SQLITE else plain_statements(sql)[0].text)
-        return parser.statement(), parser.parameters
-    return None, {}
+        tree = parser.statement()
+        return tree, list(walk(tree)), parser.parameters
+    return None, [], {}
 
 
 @dataclass
@@ -83,6 +84,8 @@ class Reading:
     target: str = ""
     is_locking: bool = False
     tree: nodes.Query | nodes.Change | None = None
+    # All nodes of the tree.
+    parts: Sequence[Any] = ()
     # By the numbers that they have in the tree.
     parameters: dict[int, object] = field(default_factory=dict)
     # Its rows, once `Tables` has looked for them.
@@ -106,7 +109,7 @@ class Reading:
             target = ""
         reading = cls("commit" if verb == "end" else verb, _words_of(tokens), target, is_locking)
         if verb in ("select", "lock", *_ROW_VERBS):
-            reading.tree, numbers = _parsed(sql, rules)
+            reading.tree, reading.parts, numbers = _parsed(sql, rules)
             # For SQLite `$2` is a name, and a name also takes a position.
             has_names = rules is SQLITE and any(word[0] in "$:@" for word in tokens.words)
             if isinstance(values, list | tuple) and not has_names:
@@ -230,7 +233,7 @@ class Tables:
         if not is_query:
             (now.reads if has_level and reading.verb != "begin" else now.writes).add(_DATABASE_LOCK)
         self._add_rows(self._use_of(reading, tables), now, later)
-        if reading.tree is not None and not self._has_only_tables(reading.tree):
+        if reading.tree is not None and not self._has_only_tables(reading.parts):
             now.writes.add(ALL_TABLES)
         if reading.target:
             self._add_draws(reading, tables, now)
@@ -238,9 +241,8 @@ class Tables:
             later.add(Access(now.reads - now.draws, now.writes, filters=now.filters, images=now.images))
         return now, later
 
-    def _has_only_tables(self, tree: nodes.Query | nodes.Change) -> bool:
+    def _has_only_tables(self, parts: Sequence[Any]) -> bool:
         """Return False if it reads something else, such as a sequence, which changes without a commit."""
-        parts = list(walk(tree))
         named = {one.origin.lower() for one in parts if isinstance(one, nodes.FromItem) and isinstance(one.origin, str)}
         named -= {one.name.lower() for one in parts if isinstance(one, nodes.CommonTable)}
         return named <= self._names and "sqlite_sequence" not in named
@@ -248,7 +250,7 @@ class Tables:
     def _use_of(self, reading: Reading, tables: set[str]) -> RowUse:
         use = reading.use = reading.use or RowUse(self._known, reading.parameters)
         if reading.tree is not None and self._shows_its_rows(reading):
-            use.add(reading.tree, is_locking=reading.is_locking)
+            use.add(reading.tree, reading.parts, is_locking=reading.is_locking)
             return use
         for table in tables:
             use.reads[table].append(RowFilter())

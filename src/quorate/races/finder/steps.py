@@ -13,7 +13,6 @@ from typing import Any, Final, NamedTuple
 from quorate.base.sqlcore import POSTGRESQL, Tokens
 from quorate.races.statements import Reading, first_change
 from quorate.sql.typed import nodes
-from quorate.sql.typed.tree_search import walk
 
 ANY_TABLE: Final = "*"
 _PLACEHOLDER: Final = re.compile(r"%(?:\((\w+)\))?[sbt]|%%")
@@ -97,7 +96,7 @@ class Shape:
         self._is_opaque = False
         self._has_generated_ids = False
         if reading.tree is not None:
-            self._read_tree(reading.tree)
+            self._read_tree(reading.tree, reading.parts)
         elif self.verb in _LOCAL_VERBS:
             self.verb = "lock"
         else:
@@ -118,8 +117,7 @@ class Shape:
             self._write = _Pattern(table, {}, None)
             self._reads = [_Pattern(word, {}, None) for word in (table, *_tables_in(tokens))]
 
-    def _read_tree(self, tree: nodes.Query | nodes.Change) -> None:
-        parts = list(walk(tree))
+    def _read_tree(self, tree: nodes.Query | nodes.Change, parts: Sequence[Any]) -> None:
         selects = [part for part in parts if isinstance(part, nodes.Select)]
         has_star = any(isinstance(term, nodes.Star) for select in selects for term, _ in select.items)
         columns = None if has_star else frozenset(part.column for part in parts if isinstance(part, nodes.Reference))

@@ -1,12 +1,13 @@
 """Makes points of the statements that go to a real PostgreSQL, and follows their waits for locks."""
 
 import contextlib
+import functools
 import graphlib
 import inspect
 import select
 import time
-from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeVar
 
 from quorate.base.common.sql_errors import CommitUnknown
@@ -159,6 +160,12 @@ class Links:
 
     # -- statements --------
 
+    def read_ahead(self, points: Iterable[Point]) -> None:
+        """Parse the statements of a run in the stage. Later runs repeat most of them, and inherit the trees."""
+        for point in points if self.schemas else ():
+            if point.kind == "statement":
+                _read(point.text)
+
     def statement(
         self, connection: Any, text: str, call: Callable[[], T], returned: Callable[[T], list[Any]] = lambda _: []
     ) -> T:
@@ -169,8 +176,8 @@ class Links:
         link = self.of(connection)
         if link.is_in_statement:
             return call()
-        read = Reading.of(text, (), POSTGRESQL)
-        direct = Footprint.of(text)
+        read, direct = _read(text)
+        read = replace(read)  # each execution finds its own rows
         whole = link.schema.consequences.closure(direct)
         self._check_reversible(link, read, direct, whole)
         has_check = _has_check(link, text, direct, whole)
@@ -269,7 +276,8 @@ class Links:
             is_lost = True
             raise
         else:
-            if getattr(result, "rowcount", 1):
+            point.is_void = getattr(result, "rowcount", 1) == 0
+            if not point.is_void:
                 link.changed.update(("", name) for name in whole.targets & link.schema.names)
             return result
         finally:
@@ -359,15 +367,20 @@ class Links:
         self._settle()
 
 
+@functools.lru_cache(1024)
+def _read(text: str) -> tuple[Reading, Footprint]:
+    return Reading.of(text, (), POSTGRESQL), Footprint.of(text)
+
+
 def _has_check(link: Link, text: str, direct: Footprint, whole: Footprint) -> bool:
     """Return whether a single statement writes, and also reads rows that it does not lock."""
     if not (whole.is_opaque or whole.targets & link.schema.names) or whole.names & _TICKET_TABLES:
         return False
-    tokens = Tokens(text, POSTGRESQL)
-    if tokens[0] not in ("insert", "update", "delete", "merge", "select", "with") or ";" in tokens.words:
+    has_join = "using" in direct.names or {"update", "from"} <= direct.names
+    if not (has_join or whole.is_opaque or whole.names & {"select", "perform"}):
         return False
-    has_join = "using" in direct.names or (tokens[0] == "update" and "from" in direct.names)
-    return has_join or whole.is_opaque or not whole.names.isdisjoint(("select", "perform"))
+    tokens = Tokens(text, POSTGRESQL)
+    return tokens[0] in ("insert", "update", "delete", "merge", "select", "with") and ";" not in tokens.words
 
 
 def _with_separate_commit(link: Link, run: Callable[[], T]) -> T:
