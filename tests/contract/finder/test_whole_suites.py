@@ -1,6 +1,7 @@
 """`--find-races` pairs requests, follows limits and tasks, and runs with each client, runner and database."""
 
 import re
+from pathlib import Path
 
 import pytest
 
@@ -143,3 +144,14 @@ def test_asynchronous_clients_and_engines_are_searched(project, driver):
 
     assert entries(report) == {"race POST /bank/{number} -> account"}, report
     assert re.search(r"read +async_suite.py:\d+ .*SELECT balance", report), report
+
+
+@soak
+def test_the_first_commands_of_the_tutorial_reach_a_finding(project):
+    root = Path(__file__).parents[3]
+    [command] = re.findall(r"^pytest (CHECKOUT.*)", (root / "docs/start/find-races.md").read_text(), re.MULTILINE)
+    args = command.replace("CHECKOUT", str(root)).split()
+
+    report = project.run("-p", "pytest_django.plugin", "-p", "no:cacheprovider", *args, status=1)
+
+    assert "Race: both requests get 200, and shop_order has 1 row too many." in report
