@@ -18,7 +18,7 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import IO, Final, NamedTuple
@@ -374,6 +374,7 @@ LOSES_SOCKETS_IN_TRANSIT: Final = IS_MACOS
 # Source: sock_diag(7), netlink(7).
 _SOCK_DIAG = 4  # the netlink family
 _BY_FAMILY = 20  # SOCK_DIAG_BY_FAMILY, the type of request and answer
+_REQUEST = 0x001  # NLM_F_REQUEST
 _REQUEST_DUMP = 0x301  # NLM_F_REQUEST, NLM_F_DUMP
 _ERROR, _DONE = 2, 3  # types of replies
 _ESTABLISHED = 1 << 1
@@ -445,6 +446,35 @@ def has_connection(process_ids: list[int], local_port: int) -> bool:
         inodes = list(_read_table(local_port))
     wanted = {f"socket:[{inode}]" for inode in inodes}
     return any(wanted & _links(Path(f"/proc/{one}/fd")) for one in process_ids)
+
+
+def connected_process(process_ids: Iterable[int], local: tuple[str, int], remote: tuple[str, int]) -> int | None:
+    """Return the first of some processes that has the TCP connection between two IPv4 addresses.
+
+    With both ends, Linux finds the socket without a walk through its whole table, which takes milliseconds.
+    """
+    if not _has_proc():
+        return next((process_id for process_id in process_ids if has_connection([process_id], local[1])), None)
+    try:
+        inodes = [_inode_of_connection(local, remote)]
+    except (OSError, AttributeError):
+        inodes = list(_read_table(local[1]))
+    if not (wanted := {f"socket:[{inode}]" for inode in inodes if inode}):  # it has been closed
+        return None
+    return next((process_id for process_id in process_ids if wanted & _links(Path(f"/proc/{process_id}/fd"))), None)
+
+
+def _inode_of_connection(local: tuple[str, int], remote: tuple[str, int]) -> int:
+    hosts = socket.inet_aton(local[0]), socket.inet_aton(remote[0])
+    wanted = struct.pack(">HH16s16sI", local[1], remote[1], *hosts, 0) + b"\xff" * 8
+    body = struct.pack("=BBBBI", socket.AF_INET, socket.IPPROTO_TCP, 0, 0, _ESTABLISHED) + wanted
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _SOCK_DIAG) as kernel:
+        kernel.settimeout(1.0)
+        kernel.send(_HEADER.pack(_HEADER.size + len(body), _BY_FAMILY, _REQUEST, 1, 0) + body)
+        data = kernel.recv(_ANSWER_BYTES_MAX)
+    if _HEADER.unpack_from(data)[1] != _BY_FAMILY:
+        raise OSError("netlink request for a socket failed")
+    return int(_ANSWER.unpack_from(data, _HEADER.size)[-1])
 
 
 def _ask_kernel(local_port: int) -> Iterator[int]:

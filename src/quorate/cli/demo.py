@@ -19,27 +19,39 @@ def demo(
     postgresql: Annotated[
         bool, typer.Option("--postgresql", help="Keep the rows in a private PostgreSQL, and kill that too.")
     ] = False,
+    run_postgresql: Annotated[
+        bool,
+        typer.Option("--run-postgresql", help="Keep the rows in a PostgreSQL that the nodes run, and fail it over."),
+    ] = False,
 ) -> None:
-    """Run a Django shop through five faults, and check its books.
+    """Run a Django shop through faults, and check its books.
 
     Exit status 0: valid; 1: invalid; 2: unknown.
     """
-    from quorate.kernel.errors import Unreachable
+    from quorate.kernel.errors import Unreachable, UsageError
+    from quorate.lab.demo.rows import Rows
     from quorate.lab.demo.run import run_demo, serve_demo
 
+    if postgresql and run_postgresql:
+        raise UsageError("--postgresql and --run-postgresql name different places for the rows; give one of them")
+    rows = Rows.EMBEDDED
+    if postgresql:
+        rows = Rows.PRIVATE_POSTGRESQL
+    elif run_postgresql:
+        rows = Rows.CLUSTER_POSTGRESQL
     if serve:
-        serve_demo(output, Console(), has_bug=bug, on_postgresql=postgresql)
+        serve_demo(output, Console(), has_bug=bug, rows=rows)
         return
     try:
-        status = run_demo(output, Console(), has_bug=bug, on_postgresql=postgresql)
+        status = run_demo(output, Console(), has_bug=bug, rows=rows)
     except Unreachable as cause:
         echo(f"unknown: {cause}", err=True)
         raise typer.Exit(2) from cause
     program = [sys.executable, "-m", "quorate"] if sys.argv[0].endswith(".py") else sys.argv[:1]
     program = ["quorate"] if program == [shutil.which("quorate")] else program
     again = shlex.join([*program, "demo", *(() if output == Path("demo") else ("--output", str(output)))])
-    if postgresql:
-        again += " --postgresql"
+    if rows is not Rows.EMBEDDED:
+        again += f" {rows.value}"
     echo(f"\nTo keep this shop running, and open it and the console:\n  {again} --serve")
     if bug:
         echo("The planted bug is a missing select_for_update() in quorate/lab/demo/shop/views.py.")

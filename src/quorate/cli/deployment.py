@@ -12,6 +12,7 @@ from typing import Annotated, Literal
 import typer
 
 from quorate.cli.output import echo
+from quorate.kernel.errors import UsageError
 
 
 def init(
@@ -39,26 +40,20 @@ def init(
     ] = 5432,
 ) -> None:
     """Write configurations, certificates and passwords for a secure cluster."""
-    from quorate.kernel.errors import UsageError
     from quorate.node.backups import open_objects
     from quorate.node.process.provisioning import add_postgresql, rewrite_for_restore, write_cluster, write_next_node
 
+    is_new = not (add or for_restore)
     if sum(map(bool, (hosts, nodes, add, for_restore))) > 1:
         raise UsageError("give only one of --hosts, --nodes, --add and --for-restore")
     if replace is not None and not add:
         raise UsageError("--replace needs --add with the host of the new node")
-    if (backups or keep) and (add or for_restore):
-        raise UsageError("--backups and --keep are for a new cluster; edit [backups] in the files of this one")
-    if mount and (add or for_restore):
-        raise UsageError("--mount is for a new cluster; set `mount` under [storage] in the files of this one")
-    if run_postgresql and (add or for_restore):
-        raise UsageError("--run-postgresql is for all nodes; run it alone, and --add copies its settings")
+    if not is_new:
+        _refuse_options_of_new_cluster(has_backups=bool(backups or keep), mount=mount, run_postgresql=run_postgresql)
     shown = shlex.quote(str(directory))
     if run_postgresql and any(directory.glob("node-*.toml")) and not (hosts or nodes or backups or keep or mount):
         add_postgresql(directory, postgresql_port)
-        echo(
-            f"Install PostgreSQL on each host, and copy {shown}/postgresql.* and its node-ID.toml there. Then run here:"
-        )
+        echo(f"Install PostgreSQL on each host, and copy {shown}/postgresql.* and its node-ID.toml there. Then run:")
         echo(f"  . {shown}/env\n  quorate rollout\n  quorate postgresql status")
         return
     if for_restore:
@@ -73,12 +68,7 @@ def init(
     else:
         names = [host.strip() for host in hosts.split(",")] if hosts else ["127.0.0.1"] * (nodes or 3)
         if not backups and sys.stdin and sys.stdin.isatty() and sys.stdout.isatty():
-            question = "Where should the backups go (a directory that all nodes share, s3://bucket/prefix, or none)?"
-            backups = typer.prompt(question, None if hosts else str(directory / "backups")).strip()
-            keep = keep or (typer.prompt("How long should they be kept?", "7d") if backups != "none" else "")
-            if hosts and not mount:
-                question = "Where is the data volume mounted (leave empty for the root disk)?"
-                mount = typer.prompt(question, "", show_default=False).strip()
+            backups, keep, mount = _ask_for_storage(directory, keep, mount, is_local=not hosts)
         if backups and "://" not in backups:  # once it is a full path, a misspelled one is no longer refused
             open_objects(str(Path(backups).expanduser()))
         write_cluster(
@@ -92,7 +82,27 @@ def init(
             echo("This cluster takes no backups until you set `repository` under [backups] in its files.")
         echo(f"Keep a copy of {shown}/backup-key elsewhere: backups cannot be restored without it.")
         placed, commands = dict(enumerate(names, 1)), ["quorate status"]
-    _print_next_steps(directory, placed, commands, is_new=not add)
+    _print_next_steps(directory, placed, commands, is_new=is_new)
+
+
+def _refuse_options_of_new_cluster(*, has_backups: bool, mount: str, run_postgresql: bool) -> None:
+    if has_backups:
+        raise UsageError("--backups and --keep are for a new cluster; edit [backups] in the files of this one")
+    if mount:
+        raise UsageError("--mount is for a new cluster; set `mount` under [storage] in the files of this one")
+    if run_postgresql:
+        raise UsageError("--run-postgresql is for all nodes; run it alone, and --add copies its settings")
+
+
+def _ask_for_storage(directory: Path, keep: str, mount: str, *, is_local: bool) -> tuple[str, str, str]:
+    """Return the place of the backups, how long they are kept, and the mount point."""
+    question = "Where should the backups go (a directory that all nodes share, s3://bucket/prefix, or none)?"
+    backups = typer.prompt(question, str(directory / "backups") if is_local else None).strip()
+    keep = keep or (typer.prompt("How long should they be kept?", "7d") if backups != "none" else "")
+    if not is_local and not mount:
+        question = "Where is the data volume mounted (leave empty for the root disk)?"
+        mount = typer.prompt(question, "", show_default=False).strip()
+    return backups, keep, mount
 
 
 def _print_next_steps(directory: Path, placed: dict[int, str], commands: list[str], *, is_new: bool) -> None:

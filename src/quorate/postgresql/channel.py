@@ -20,7 +20,7 @@ class _Message(msgspec.Struct, frozen=True, tag=True):
 # -- from the node to the supervisor --------
 
 
-class Setup(_Message, kw_only=True):
+class Setup(_Message, frozen=True, kw_only=True):
     """The first message: the node's configuration."""
 
     node: int
@@ -43,7 +43,7 @@ class Setup(_Message, kw_only=True):
     settings: dict[str, str]
 
 
-class View(_Message):
+class View(_Message, frozen=True):
     """The record, and the nodes of the cluster. The first view is current, and later ones never go back."""
 
     # Empty if there is no record.
@@ -53,28 +53,28 @@ class View(_Message):
     removed: tuple[int, ...]
 
 
-class WalBytes(_Message):
+class WalBytes(_Message, frozen=True):
     """The answer to `ReadWal`; empty at the end of the file, and None after a failure."""
 
     token: int
     data: bytes | None
 
 
-class Stop(_Message):
+class Stop(_Message, frozen=True):
     """Stop in order. If the socket is closed instead, the server is stopped at once."""
 
 
 # -- from the supervisor to the node --------
 
 
-class Put(_Message):
+class Put(_Message, frozen=True):
     """Replace the record if it still has a version. Only the next view tells whether that has happened."""
 
     record: bytes
     version: int
 
 
-class ReadWal(_Message):
+class ReadWal(_Message, frozen=True):
     """Read a part of a file in `pg_wal` of another node."""
 
     token: int
@@ -83,14 +83,14 @@ class ReadWal(_Message):
     offset: int
 
 
-class LogLine(_Message):
+class LogLine(_Message, frozen=True):
     """A line for the node's log."""
 
     level: int
     text: str
 
 
-class Report(_Message, kw_only=True):
+class Report(_Message, frozen=True, kw_only=True):
     """The state of the supervisor, twice a second."""
 
     # Such as "primary", "standby" or "cloning".
@@ -107,7 +107,7 @@ class Report(_Message, kw_only=True):
 # -- between the supervisor and the port --------
 
 
-class PortSetup(_Message, kw_only=True):
+class PortSetup(_Message, frozen=True, kw_only=True):
     """The first message. It comes again when the certificate has been renewed."""
 
     listen: str
@@ -120,7 +120,7 @@ class PortSetup(_Message, kw_only=True):
     session_count_max: int
 
 
-class Route(_Message):
+class Route(_Message, frozen=True):
     """Where connections go. A new route ends all sessions, so the outcome of their open statements is unknown."""
 
     # 0: there is no primary now.
@@ -129,7 +129,7 @@ class Route(_Message):
     address: str = ""
 
 
-class PortReport(_Message):
+class PortReport(_Message, frozen=True):
     """The state of the port, twice a second. The first one says that it listens."""
 
     # The last route, whose predecessors have no session left.

@@ -41,6 +41,11 @@ class SqlFailed(IndefiniteError):
         # The SQLSTATE; empty if the server has not answered.
         self.state = state
 
+    @property
+    def is_passing(self) -> bool:
+        """Whether the server was silent, starting, stopping or crowded, or has ended a session for its replay."""
+        return self.state in ("", "57P01", "57P02", "57P03", "53300", "40001")
+
 
 def password_of(role: str, secret: str) -> str:
     """Return the password of one of the cluster's own roles, given the secret of its record."""

@@ -90,7 +90,8 @@ def server_settings(setup: Setup, *, version: int, disk_bytes: int) -> dict[str,
     own = {
         "listen_addresses": address.host,
         "port": str(address.port),
-        "max_connections": str(setup.session_count_max + reserved_count),
+        # Applications are refused while fewer than the reserve are free, whoever has the others.
+        "max_connections": str(setup.session_count_max + 2 * reserved_count),
         "superuser_reserved_connections": str(reserved_count),
     }
     if version >= 17:

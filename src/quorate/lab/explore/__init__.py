@@ -15,6 +15,7 @@ from quorate.lab.explore import (
     leaderless,
     members,
     paxos,
+    postgresql,
     published,
     raft,
     ranges,
@@ -30,6 +31,7 @@ from quorate.lab.explore.transcripts import draw_commands, replay_transcript
 SYSTEMS = (
     raft,
     paxos,
+    postgresql,
     scp,
     views,
     byzantine,

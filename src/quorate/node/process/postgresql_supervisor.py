@@ -16,7 +16,7 @@ from typing import Final
 from quorate.base.env import parse_address
 from quorate.kernel.errors import ConfigError, QuorateError, UsageError
 from quorate.node.process.postgresql_wal import WalRelay
-from quorate.node.server import Config, Node, removed_nodes
+from quorate.node.server import Config, Node
 from quorate.operating_system import is_port_taken
 from quorate.postgresql import channel
 from quorate.postgresql.versions import require_runnable
@@ -150,7 +150,7 @@ class SupervisorProcess:
         while True:
             # The applied state goes back while a node that has lost its data rejoins.
             data, version = max((data, version), self._stored.applied(), key=lambda pair: pair[1])
-            view = channel.View(data, version, members.first.configuration.voters, tuple(removed_nodes(members)))
+            view = channel.View(data, version, members.first.configuration.voters, self._stored.removed())
             if view != last:
                 self._send(last := view)
             await asyncio.sleep(_POLL_S)

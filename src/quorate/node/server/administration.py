@@ -11,6 +11,7 @@ from quorate.node.server.healing import Replacements
 from quorate.node.server.long_control import LongControl
 from quorate.node.server.members import Members
 from quorate.node.server.part import KeyspacePart, Part
+from quorate.node.server.postgresql import PostgresqlCommands
 from quorate.node.server.raft_part import Replica
 from quorate.node.server.status import describe_members
 from quorate.node.store import OK, Caller, Reply, ReplyError
@@ -27,7 +28,6 @@ class Administration:
     back_up: Callable[[list[bytes]], Awaitable[Reply]]
     replacements: Replacements
     move: Callable[[list[bytes]], Awaitable[Reply]]
-    postgresql: Callable[[list[bytes]], Awaitable[Reply]]
 
     def __init__(
         self,
@@ -38,6 +38,7 @@ class Administration:
         replicas: Mapping[GroupId, Replica],
     ) -> None:
         self.long_control = LongControl(replicas)
+        self.postgresql = PostgresqlCommands(members)
         # Commands without arguments that need no leader, by name.
         self.actions: dict[bytes, Callable[[], Awaitable[Reply]]] = {}
         self._config = config
@@ -101,7 +102,7 @@ class Administration:
             case b"BACKUP":
                 return await self.back_up(args)
             case b"POSTGRESQL":
-                return await self.postgresql(args)
+                return await self.postgresql.run(args)
             case b"SNAPSHOT":
                 for part in self._parts.values():
                     await part.checkpoint()

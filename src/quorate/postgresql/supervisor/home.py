@@ -26,8 +26,9 @@ from quorate.postgresql.record import Copy
 from quorate.postgresql.supervisor.wal_files import end_of_wal, history_name, read_history
 
 _FORMAT: Final = 1
-# The beginning of pg_control: the system identifier, two versions, the state, a time, and the last checkpoint.
-_CONTROL: Final = struct.Struct("=QIIi4xqQ")
+# The beginning of pg_control: the system identifier, two versions, the state, a time, and the last checkpoint with
+# the beginning of its replay and its timeline.
+_CONTROL: Final = struct.Struct("=Q24xQ8xI")
 _CONTROL_BYTES_MAX: Final = 512
 SLOT_PREFIX: Final = "quorate_node_"
 
@@ -50,6 +51,7 @@ class Note(msgspec.Struct, frozen=True, kw_only=True):
 class _Control(NamedTuple):
     system_id: int
     checkpoint_lsn: int
+    checkpoint_timeline: int
 
 
 class Home:
@@ -150,6 +152,11 @@ class Home:
         except (OSError, ValueError):
             return 0
 
+    def checkpoint_timeline(self) -> int:
+        """Return the timeline of the last checkpoint; 0 if it is not known."""
+        control = self._control()
+        return 0 if control is None else control.checkpoint_timeline
+
     def _control(self) -> _Control | None:
         for _ in range(3):  # a running server may be writing it
             try:
@@ -159,8 +166,7 @@ class Home:
             # The checksum follows the fields, whose length depends on the version.
             for end in range(_CONTROL.size, len(content) - 3, 4):
                 if struct.pack("=I", google_crc32c.value(content[:end])) == content[end : end + 4]:
-                    fields = _CONTROL.unpack_from(content)
-                    return _Control(fields[0], fields[-1])
+                    return _Control(*_CONTROL.unpack_from(content))
         return None
 
     def identity(self) -> tuple[int, ...]:

@@ -15,7 +15,7 @@ from typing import Final
 
 from quorate.base.env import Address, parse_address
 from quorate.kernel.errors import TimedOut, UsageError
-from quorate.operating_system import command_lines, is_port_taken
+from quorate.operating_system import command_lines, is_port_taken, processor_s
 from quorate.postgresql.channel import Setup
 from quorate.postgresql.positions import parse_lsn
 from quorate.postgresql.programs import Programs
@@ -80,7 +80,11 @@ class Instance:
         """Return whether its copy was deleted or replaced. It would go on acknowledging WAL into deleted files."""
         return self.home.identity() != self._identity
 
-    def processes(self, kind: str = "") -> list[int]:
+    def recovery_work_s(self) -> float:
+        """Return the processor time of the recovery; 0 while that waits for a missing file."""
+        return sum(map(processor_s, set(self._processes("startup")) - set(self._processes("startup waiting for"))))
+
+    def _processes(self, kind: str) -> list[int]:
         """Return the children of any postmaster of this copy whose titles begin with a word, such as "startup"."""
         return [pid for pid, line in command_lines().items() if line.startswith(f"postgres: {self._name}: {kind}")]
 
@@ -274,7 +278,7 @@ class Instance:
             return True
 
         def has_none() -> bool:
-            _send(receivers := self.processes("walreceiver"), signal.SIGTERM)
+            _send(receivers := self._processes("walreceiver"), signal.SIGTERM)
             return not receivers
 
         self.configure(primary_conninfo="", primary_slot_name="")

@@ -24,8 +24,6 @@ _RETRY_S: Final = 0.2
 _REST_FACTOR: Final = 20
 _TIMEOUT_S: Final = 10.0
 _NAME_COUNT_MAX: Final = 5
-# It is stopping, starting, or has no free connection.
-_OF_THE_SERVER: Final = ("57P01", "57P02", "57P03", "53300")
 
 _DATABASES: Final = "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1"
 _MACHINE: Final = """SELECT pg_is_in_recovery(), (SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'),
@@ -131,7 +129,7 @@ class Inventory:
             with Session(replace(self._login, database=database), _TIMEOUT_S) as session:
                 yield from session.rows(_USES)
         except SqlFailed as error:
-            if not error.state or error.state in _OF_THE_SERVER:
+            if error.is_passing:
                 raise
             if re.search("locale|collat", str(error)):
                 yield ["locale", str(error)]

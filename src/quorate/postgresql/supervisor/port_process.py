@@ -62,7 +62,7 @@ class PortProcess:
     def _start(self) -> tuple[subprocess.Popen[bytes], socket.socket]:
         own, other = socket.socketpair()
         with other:
-            process = subprocess.Popen([sys.executable, "-P", "-m", "quorate.postgresql.port"], stdin=other)
+            process = subprocess.Popen([sys.executable, "-P", "-m", "quorate.postgresql.port"], stdin=other.fileno())
         own.sendall(framed(self._setup) + framed(self._route))
         return process, own
 

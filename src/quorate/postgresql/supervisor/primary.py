@@ -2,6 +2,7 @@
 
 import contextlib
 import signal
+import threading
 import time
 from collections.abc import Callable, Collection
 from typing import Final
@@ -9,7 +10,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.kernel.errors import Corrupt, Stopped, TimedOut
-from quorate.operating_system import processor_s
 from quorate.postgresql.positions import Position
 from quorate.postgresql.record import Record, is_majority
 from quorate.postgresql.session import Session, SqlFailed, quoted_text
@@ -22,6 +22,8 @@ _BEAT_S: Final = 1.0
 _CONFIRM_S: Final = 0.25
 _RELOAD_S: Final = 5.0
 _CHECKPOINT_S: Final = 600.0
+# The first checkpoint must not delay the first commits.
+_CHECKPOINT_DELAY_S: Final = 2.0
 # A standby still counts as streaming while it connects again.
 _ABSENCE_S_MAX: Final = 2.0
 # A commit is flushed only if it has a transaction id and has written WAL. This one needs no table and no lock.
@@ -44,6 +46,8 @@ class Primary:
         # The end of the commit that `confirm` waits for.
         self._marker = ""
         self._may_skip_standbys = False
+        # Version 15 can rewind this copy only after a checkpoint, and the one of a promotion takes minutes.
+        self._needs_checkpoint = record.version < 16
 
     @property
     def streaming(self) -> tuple[int, ...]:
@@ -96,20 +100,26 @@ class Primary:
                 raise Stopped("the promotion was not completed")
             if instance.clock.since(looked_s) > _BEAT_S:
                 looked_s = instance.clock.now_s
-                if used_s != (used_s := sum(map(processor_s, instance.processes("startup")))):
+                earlier_s, used_s = used_s, instance.recovery_work_s()
+                if used_s > earlier_s:
                     beat()
             time.sleep(_POLL_S if instance.clock.since(self.claimed_s) < _BEAT_S else 10 * _POLL_S)
 
     def _has_begun_recovery(self) -> bool:
         try:
             return bool(self._instance.sql.value("SELECT 1"))
-        except SqlFailed as error:  # before that, the message is "is starting up"
-            return "not yet accepting connections" in str(error)
+        except SqlFailed as error:
+            if not error.is_passing:
+                raise
+            return "not yet accepting connections" in str(error)  # before, the message is "is starting up"
 
     def _is_promoted(self) -> bool:
-        with contextlib.suppress(SqlFailed):
+        try:
             return self._instance.sql.value("SELECT pg_is_in_recovery()") == "f"
-        return False
+        except SqlFailed as error:
+            if not error.is_passing:
+                raise
+            return False
 
     # -- the members --------
 
@@ -165,6 +175,9 @@ class Primary:
 
     def look(self, standbys: Collection[int], *, is_space_tight: bool) -> None:
         """Look at the standbys, keep a slot for each, and write a commit, by which they see that this server works."""
+        if self._needs_checkpoint and self._instance.clock.since(self.claimed_s) > _CHECKPOINT_DELAY_S:
+            self._needs_checkpoint = False
+            threading.Thread(target=self.checkpoint, args=[_CHECKPOINT_S], daemon=True).start()
         self._keep_slots(standbys, is_space_tight=is_space_tight)
         self._look_at_standbys()
         self._instance.sql.rows(_LOCAL_COMMIT)
@@ -193,6 +206,6 @@ class Primary:
             raise TimedOut("a session of PostgreSQL does not end")
 
     def checkpoint(self, timeout_s: float) -> None:
-        """Write the changed pages while the server still serves, so that its shutdown is short."""
+        """Write the changed pages now, which also shortens a shutdown. Another thread may call this."""
         with contextlib.suppress(SqlFailed), Session(self._instance.login, timeout_s) as patient:
             patient.rows("CHECKPOINT")

@@ -8,9 +8,8 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from quorate.kernel.errors import QuorateError, Stopped, TimedOut
-from quorate.operating_system import processor_s
-from quorate.postgresql.positions import History, parse_lsn
+from quorate.kernel.errors import QuorateError, Refused, Stopped, TimedOut
+from quorate.postgresql.positions import History, Position, parse_lsn
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import Record
 from quorate.postgresql.scram import stored_password
@@ -69,15 +68,17 @@ class Repairer:
         self._instance, self._programs, self._record, self._is_wanted = instance, programs, record, is_wanted
         self._name = f"repair_{instance.setup.node}"
 
-    def maybe_rewind(self, history: History, end_lsn: int) -> bool:
-        """Undo the WAL after the fork, which ends at `end_lsn`. Return False if only a clone can repair the copy."""
+    def maybe_rewind(self, history: History, end: Position) -> bool:
+        """Undo the WAL between the fork and its end. Return False if only a clone can repair the copy."""
         instance, home = self._instance, self._instance.home
         try:
             # `pg_rewind` undoes only what the control file knows to be replayed.
-            self._wait_for_replay(end_lsn)
+            self._wait_for_replay(end.lsn)
             instance.stop(_CHECKPOINT_S)
             with Session(instance.login_at(self._record), _CHECKPOINT_S) as primary:
-                if self._record.version < 16:  # it takes the primary's timeline from the last checkpoint
+                if self._record.version < 16:  # it takes both timelines from the last checkpoints
+                    if home.checkpoint_timeline() != end.timeline:
+                        raise Refused(f"it has no checkpoint on timeline {end.timeline}")
                     primary.rows("CHECKPOINT")
                 home.mark_defect("a rewind was not completed")
                 source = instance.source(self._record, self._name)
@@ -127,7 +128,7 @@ class Repairer:
                 if (found := parse_lsn(instance.sql.value("SELECT pg_last_wal_replay_lsn()"))) > replayed_lsn:
                     replayed_lsn, moved_s = found, clock.now_s
             if clock.since(moved_s) > _STALL_S:
-                earlier_s, used_s = used_s, sum(map(processor_s, instance.processes("startup")))
+                earlier_s, used_s = used_s, instance.recovery_work_s()
                 if used_s - earlier_s < _WORKING_SHARE * _STALL_S:
                     raise TimedOut("its recovery makes no progress")
                 moved_s = clock.now_s

@@ -27,6 +27,8 @@ class Condition(Enum):
     NEEDS_RESTART = auto()
     # The primary has removed the WAL that it needs next.
     NEEDS_CLONE = auto()
+    # It runs, but refuses every login or statement. `error` says why.
+    BROKEN = auto()
 
 
 def stream_from(instance: Instance, record: Record, name: str) -> None:
@@ -42,6 +44,7 @@ class Standby:
         self._instance, self._record = instance, record
         self._answered_s = self._moved_s = self._asked_s = instance.clock.now_s
         self._replayed = ""
+        self.error = ""
         instance.home.write_histories(history)
         stream_from(instance, record, record.standby_name(instance.setup.node))
 
@@ -53,6 +56,9 @@ class Standby:
         except SqlFailed as error:
             if not error.state:
                 return Condition.NEEDS_RESTART if clock.since(self._answered_s) > _STUCK_S else Condition.WAITING
+            if not error.is_passing:
+                self.error = str(error)
+                return Condition.BROKEN if is_primary_up else Condition.WAITING
             replayed, receiver, pause = "", "", ""  # it accepts no connection yet
         self._answered_s = clock.now_s
         if pause == "paused":

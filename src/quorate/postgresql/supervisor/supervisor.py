@@ -326,7 +326,7 @@ class Supervisor:
         repairer = Repairer(self._instance, self._inventory.versions[record.version], record, is_wanted)
         if step.may_rewind and copy is not None and copy.position is not None:
             with self._long_step("rewinding the copy, whose last WAL the primary lacks"):
-                if repairer.maybe_rewind(step.history, copy.position.lsn):
+                if repairer.maybe_rewind(step.history, copy.position):
                     return
         with self._long_step(f"cloning from node {record.primary}"):
             repairer.clone(reserve_bytes=self._space.reserve_bytes())
@@ -387,6 +387,9 @@ class Supervisor:
         condition = standby.look(is_primary_up=signs.history is not None)
         if condition is Condition.STREAMING:
             self._failures.note_success()
+        elif condition is Condition.BROKEN:
+            self._failures.note_end_of_server(standby.error, may_be_in_copy=True)
+            self._stop_in_order()
         elif condition is not Condition.WAITING:
             self._failures.lacks_wal = condition is Condition.NEEDS_CLONE
             log.warning("the standby is stuck, and is %s", "cloned" if self._failures.lacks_wal else "restarted")

@@ -46,7 +46,7 @@ class Watch:
             threading.Thread(target=work, name="watch", daemon=True).start()
 
     def close(self) -> None:
-        """Let the threads end."""
+        """End the threads, without waiting for them."""
         self._is_closed.set()
 
     def note_beat(self, beat: int) -> None:

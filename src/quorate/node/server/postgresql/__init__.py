@@ -5,4 +5,3 @@ Every node has this part, also one that runs no server. `node/process/postgresql
 
 from quorate.node.server.postgresql.commands import PostgresqlCommands
 from quorate.node.server.postgresql.description import describe_postgresql
-from quorate.node.server.postgresql.stored_record import PostgresqlRecord

@@ -26,8 +26,8 @@ _UNKNOWN_NODE: Final = -1
 class PostgresqlCommands:
     """They only change the record. The supervisors do the work."""
 
-    def __init__(self, stored: PostgresqlRecord, members: Members) -> None:
-        self._stored, self._members = stored, members
+    def __init__(self, members: Members) -> None:
+        self.stored, self._members = PostgresqlRecord(members), members
         members.releasing = self._releasing
 
     async def run(self, args: list[bytes]) -> Reply:
@@ -38,12 +38,12 @@ class PostgresqlCommands:
             case [b"SWITCHOVER", node] if node.isdigit():
                 return await self._switch_over(int(node))
             case [b"ADOPT"]:
-                await self._stored.update(partial(_adopted, voters=self._members.first.configuration.voters))
+                await self.stored.update(partial(_adopted, voters=self._members.first.configuration.voters))
                 return OK
         raise Refused("QUORATE.POSTGRESQL takes LOGIN, SWITCHOVER id and ADOPT")
 
     async def _current(self) -> Record:
-        return await self._stored.update(lambda record: record)
+        return await self.stored.update(lambda record: record)
 
     async def _switch_over(self, wanted: int) -> int:
         """Return the new primary. With 0, any member that keeps up may become it."""
@@ -56,11 +56,9 @@ class PostgresqlCommands:
             raise Refused(f"node {wanted} has no copy that counts; the members are {list(before.members)}")
         others = [node for node in before.members if node != before.primary and wanted in (0, node)]
         for node in (node for node in others if all(before.nodes[node].fitness)):
-            await self._stored.update(partial(_preferring, node=node, epoch=before.epoch))
-            await self._stored.read()  # so that this node has applied that change
-            after = await self._stored.wait_for(
-                lambda record: record.is_serving and not record.preferred, _SWITCHOVER_S
-            )
+            await self.stored.update(partial(_preferring, node=node, epoch=before.epoch))
+            await self.stored.read()  # so that this node has applied that change
+            after = await self.stored.wait_for(lambda record: record.is_serving and not record.preferred, _SWITCHOVER_S)
             if after is None:
                 raise TimedOut("the switchover has not completed yet; see `quorate postgresql status`")
             if after.epoch != before.epoch:
@@ -71,15 +69,15 @@ class PostgresqlCommands:
     @asynccontextmanager
     async def _releasing(self, node: NodeId, is_forced: bool) -> AsyncIterator[None]:  # noqa: FBT001  (a callback)
         """A removed node can no longer vote, so the others must first have all commits without it."""
-        record = self._stored.last_known()
+        record = self.stored.last_known()
         if record is None or node not in record.all_members:
             yield
             return
         if record.members == (node,) and not is_forced:
             raise Refused(f"node {node} has the only copy of PostgreSQL; run it on another node first, or use --force")
         try:
-            await self._stored.update(lambda record: replace(record, leaving=tuple(sorted({*record.leaving, node}))))
-            is_out = await self._stored.wait_for(lambda record: node not in record.all_members, _RELEASE_S)
+            await self.stored.update(lambda record: replace(record, leaving=tuple(sorted({*record.leaving, node}))))
+            is_out = await self.stored.wait_for(lambda record: node not in record.all_members, _RELEASE_S)
             if not is_out and not is_forced:
                 raise Refused(
                     f"node {node} stays a member, because PostgreSQL cannot do without it yet; "
@@ -88,7 +86,7 @@ class PostgresqlCommands:
             yield
         finally:
             with suppress(QuorateError):  # repeating the removal clears it too
-                await self._stored.update(partial(_without_leaving, node=node))
+                await self.stored.update(partial(_without_leaving, node=node))
 
 
 def _preferring(record: Record, *, node: int, epoch: int) -> Record:

@@ -5,7 +5,6 @@ from collections.abc import Iterator
 from quorate.base.common.backend import PostgresqlInfo, Problem
 from quorate.kernel.errors import Corrupt
 from quorate.node.server.config import Config
-from quorate.node.server.members import removed_nodes
 from quorate.node.server.postgresql.stored_record import PostgresqlRecord
 from quorate.postgresql.channel import Report
 from quorate.postgresql.election import common_versions
@@ -21,7 +20,7 @@ def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlI
     if record is None and not config.postgresql.listen:
         return None
     record, report = record or Record(secret=""), stored.report or Report(activity="")
-    removed = removed_nodes(stored.members)
+    removed = stored.removed()
     entries = {node: entry for node, entry in sorted(record.nodes.items()) if node not in removed}
     shared = [*_of_election(record), *(text for node, entry in entries.items() for text in _of_entry(node, entry))]
     if report.activity == "primary":

@@ -7,7 +7,7 @@ from typing import Final, cast
 
 from quorate.base.common.caller import reply_to
 from quorate.kernel.errors import Conflict, Refused
-from quorate.node.server.members import Members
+from quorate.node.server.members import Members, removed_nodes
 from quorate.node.server.raft_recovery import SYSTEM_DB
 from quorate.node.store import Command
 from quorate.postgresql.channel import Report
@@ -35,6 +35,10 @@ class PostgresqlRecord:
         """Return the record of `applied`."""
         data, _version = self.applied()
         return decode_record(data) if data else None
+
+    def removed(self) -> tuple[int, ...]:
+        """Return the nodes that have been removed from the cluster."""
+        return tuple(removed_nodes(self.members))
 
     async def read(self) -> tuple[bytes, int]:
         """Return the same with all acknowledged changes."""

@@ -1,0 +1,140 @@
+"""The election of the primary of a real PostgreSQL, in small scopes; also with planted bugs."""
+
+from typing import Final
+
+from quorate.check import explore as x
+from quorate.kernel.errors import UsageError
+from quorate.lab.explore.catalogue import explorable
+from quorate.lab.explore.options import Explorable, ExploreOptions
+from quorate.lab.explore.wal_model import Budget, PostgresqlCluster, State, begins_with, is_answering
+from quorate.postgresql.election import Election
+from quorate.postgresql.positions import History, Position
+from quorate.postgresql.record import Record
+from quorate.postgresql.steps import Fenced, Leading, Role, Signs
+
+
+class _NoFence(PostgresqlCluster):
+    """A standby goes on acknowledging after its vote."""
+
+    ENDS_RECEIVER = False
+
+
+class _RankByLength(Election):
+    """Votes are compared by their LSN alone."""
+
+    def _has_all_commits(self, node: int, record: Record) -> bool:
+        own = record.votes[node].position
+        return record.is_quorum([voter for voter, vote in record.votes.items() if vote.position.lsn <= own.lsn])
+
+
+class _NoMarker(Election):
+    """A primary serves, or changes the members, before a majority has its last record."""
+
+    def _is_confirmed(self, role: Leading) -> bool:
+        return True
+
+
+class _NoLease(Election):
+    """A new primary does not wait for the lease of the old one."""
+
+    def _is_lease_over(self, record: Record, signs: Signs) -> bool:
+        return True
+
+
+class _NoAncestry(Election):
+    """A diverged standby takes the name that counts."""
+
+    def _is_prefix(self, position: Position, history: History) -> bool:
+        return True
+
+
+class _SecondPromotion(Election):
+    """A primary that has restarted is promoted again in its epoch."""
+
+    def _holds_claim(self, role: Role, record: Record) -> bool:
+        return not isinstance(role, Fenced) or role.copy is not None
+
+
+_BUGS: Final[dict[str, tuple[type[PostgresqlCluster], type[Election]]]] = {
+    "": (PostgresqlCluster, Election),
+    "no-fence": (_NoFence, Election),
+    "rank-by-length": (PostgresqlCluster, _RankByLength),
+    "no-marker": (PostgresqlCluster, _NoMarker),
+    "no-lease": (PostgresqlCluster, _NoLease),
+    "no-ancestry": (PostgresqlCluster, _NoAncestry),
+    "second-promotion": (PostgresqlCluster, _SecondPromotion),
+}
+
+
+def _keeps_what_was_seen(state: State) -> bool:
+    primary = state.machines.get(state.record.primary)
+    is_promoted = primary is not None and isinstance(primary.role, Leading) and primary.role.epoch == state.record.epoch
+    return primary is None or not is_promoted or begins_with(primary.wal, state.seen)
+
+
+def _reads_are_current(state: State) -> bool:
+    answering = [machine for node, machine in state.machines.items() if is_answering(state, node)]
+    return all(begins_with(machine.wal, state.seen) for machine in answering)
+
+
+_SAFETY: Final = (
+    x.always("the primary has all that clients have seen", _keeps_what_was_seen),
+    x.always("no node answers with less than clients have seen", _reads_are_current),
+    x.always("an epoch has one promotion", lambda state: len({*state.promotions}) == len(state.promotions)),
+)
+
+
+def _cluster(options: ExploreOptions, *, member_count: int, leaving: tuple[int, ...] = ()) -> PostgresqlCluster:
+    """--campaigns are suspicions, --proposals writes, --losses lost copies, and --duplications delayed changes."""
+    if options.bug not in _BUGS:
+        raise UsageError(f"--bug must be one of {', '.join(filter(None, _BUGS))}, got {options.bug!r}")
+    system, election = _BUGS[options.bug]
+    budget = Budget(
+        suspicions=options.campaign_count or 0,
+        writes=options.proposal_count or 0,
+        crashes=options.crash_count or 0,
+        wipes=options.lose_count or 0,
+        delayed_changes=options.repeat_count or 0,
+    )
+    node_count = options.node_count or 0
+    return system(node_count=node_count, member_count=member_count, budget=budget, leaving=leaving, election=election)
+
+
+@explorable("postgresql", "a failover of a real PostgreSQL, with a model of its WAL", states=19_937, proposal_count=1)
+def failover(options: ExploreOptions) -> Explorable:
+    """Return a serving cluster."""
+    goal = x.sometimes(
+        "another node serves", lambda state: any(is_answering(state, node) for node in [*state.machines][1:])
+    )
+    return Explorable(_cluster(options, member_count=options.node_count or 0), (*_SAFETY, goal))
+
+
+@explorable(
+    "postgresql-growing", "the same while it grows from one member", states=3_287, node_count=2, proposal_count=1
+)
+def growing(options: ExploreOptions) -> Explorable:
+    """Return a cluster in which only node 1 has a copy."""
+    goal = x.sometimes("all nodes are members", lambda state: len(state.record.members) == len(state.machines))
+    return Explorable(_cluster(options, member_count=1), (*_SAFETY, goal))
+
+
+@explorable(
+    "postgresql-replacing",
+    "the same while its last node replaces node 1",
+    states=10_430,
+    node_count=2,
+    proposal_count=1,
+)
+def replacing(options: ExploreOptions) -> Explorable:
+    """Return a cluster whose primary is being removed, and whose last node is new."""
+    goal = x.sometimes("it is replaced", lambda state: state.record.members == tuple(state.machines)[1:])
+    return Explorable(_cluster(options, member_count=(options.node_count or 0) - 1, leaving=(1,)), (*_SAFETY, goal))
+
+
+@explorable(
+    "postgresql-founding", "the same from its first start", states=1_351, node_count=2, campaign_count=0, crash_count=1
+)
+def founding(options: ExploreOptions) -> Explorable:
+    """Return a cluster without any copy."""
+    goal = x.sometimes("it serves", lambda state: bool(state.seen))
+    return Explorable(_cluster(options, member_count=0), (*_SAFETY, goal))

@@ -1,0 +1,345 @@
+"""Nodes that run the election of a real PostgreSQL, with a model of their servers.
+
+A WAL is a tuple of records, and a record is the number of the timeline on which it was written. So its LSN is its
+length. The model has the traps of stock PostgreSQL: a standby reports the length of its own WAL also if that has
+diverged, and a promoted server shows all the WAL that it has. A node may act on an outdated record for any time.
+"""
+
+from collections.abc import Callable, Hashable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+import msgspec
+from msgspec.structs import replace
+
+from quorate.check import explore as x
+from quorate.postgresql import steps
+from quorate.postgresql.election import Election
+from quorate.postgresql.positions import History, Position
+from quorate.postgresql.record import Copy, Entry, Readiness, Record, Vote, is_majority
+from quorate.postgresql.steps import Fenced, Following, Leading, Role, Signs, Unfenced
+
+_SECRET: Final = "secret"
+_ENTRY: Final = Entry(port="", server="", versions=(18,))
+_LONG_S: Final = 1_000.0
+_SYSTEM_ID: Final = 1
+
+
+class Machine(msgspec.Struct, frozen=True):
+    """A node with its supervisor and its server."""
+
+    # None without a copy.
+    wal: tuple[int, ...] | None
+    role: Role
+    # The record that it has last seen; None if that is the current one.
+    view: Record | None = None
+    system_id: int = _SYSTEM_ID
+    # A change that it has sent, and that may still take effect.
+    pending: Record | None = None
+    # The epoch whose WAL its receiver acknowledges; 0 if it has none.
+    receives: int = 0
+    # On a primary: what each standby has reported, and the length of the WAL at the promotion or the last `Require`.
+    flushed: dict[int, int] = {}
+    inherited_count: int = 0
+    marker_count: int = 0
+    has_lease: bool = False
+    has_lease_ended: bool = False
+
+
+class Budget(msgspec.Struct, frozen=True):
+    """How often each event may still happen."""
+
+    suspicions: int = 0
+    writes: int = 0
+    crashes: int = 0
+    wipes: int = 0
+    delayed_changes: int = 0
+    # A primary that has handed over may win again, without end.
+    handovers: int = 1
+
+
+class State(msgspec.Struct, frozen=True):
+    """The record, the machines by their ids, and what clients have seen."""
+
+    record: Record
+    machines: dict[int, Machine]
+    budget: Budget
+    # The longest WAL of which a client has seen the last record, as an acknowledged commit or in a read.
+    seen: tuple[int, ...] = ()
+    # The epochs in which a server was promoted.
+    promotions: tuple[int, ...] = ()
+
+
+class Choice(NamedTuple):
+    """An event at a node."""
+
+    kind: str
+    node: int
+
+    def __str__(self) -> str:
+        return f"node {self.node}: {self.kind}"
+
+
+def begins_with(wal: tuple[int, ...] | None, prefix: tuple[int, ...]) -> bool:
+    """Return whether a WAL has all the records of another."""
+    return wal is not None and wal[: len(prefix)] == prefix
+
+
+def _history_of(wal: tuple[int, ...]) -> History:
+    forks = (Position(wal[place - 1], place) for place in range(1, len(wal)) if wal[place] != wal[place - 1])
+    return History(wal[-1], tuple(forks))
+
+
+def is_answering(state: State, node: int) -> bool:
+    """Return whether the port of a node lets replies of its own server pass."""
+    machine = state.machines[node]
+    view, role = machine.view or state.record, machine.role
+    is_routed = isinstance(role, Leading) and (view.epoch, view.primary, view.is_serving) == (role.epoch, node, True)
+    return is_routed and machine.has_lease
+
+
+class PostgresqlCluster(x.System[State, Choice]):
+    """All orders of the steps of the nodes, of replication, and of faults.
+
+    Args:
+        node_count: the nodes of the cluster.
+        member_count: how many of them have copies and serve at first. With 0, the cluster is not founded yet.
+        budget: the faults and the writes.
+        leaving: the nodes that an administrator is removing.
+        election: makes the rules of a node.
+    """
+
+    # A planted bug turns this off.
+    ENDS_RECEIVER = True
+
+    def __init__(
+        self,
+        *,
+        node_count: int,
+        member_count: int,
+        budget: Budget,
+        leaving: tuple[int, ...] = (),
+        election: Callable[[int], Election] = Election,
+    ) -> None:
+        self._nodes, self._members = tuple(range(1, node_count + 1)), tuple(range(1, member_count + 1))
+        self._budget, self._leaving = budget, leaving
+        self._elections = {node: election(node) for node in self._nodes}
+
+    def initial(self) -> Sequence[State]:
+        """Return a cluster whose node 1 serves, or an empty one."""
+        record = Record(secret=_SECRET, nodes=dict.fromkeys(self._nodes, _ENTRY), leaving=self._leaving)
+        machines = dict.fromkeys(self._nodes, Machine(None, Fenced(None, "")))
+        if not self._members:
+            return [State(record, machines, self._budget)]
+        wal = (1, record.epoch)
+        machines |= dict.fromkeys(self._members, Machine(wal, Following(record.epoch), receives=record.epoch))
+        role = Leading(record.epoch, self._members, is_confirmed=True)
+        machines[1] = Machine(wal, role, inherited_count=len(wal))
+        votes = {1: Vote(Position(1, 1), Readiness.READY)}
+        record = replace(record, system_id=_SYSTEM_ID, has_served=True, members=self._members, votes=votes)
+        record = replace(record, primary=1, claim="first", is_serving=True, lease_holder=1)
+        return [self._with_acknowledgements(State(record, machines, self._budget, promotions=(record.epoch,)))]
+
+    def key(self, state: State) -> Hashable:
+        """Return the encoded state."""
+        return msgspec.msgpack.encode(msgspec.to_builtins(state, str_keys=True), order="deterministic")
+
+    def shape(self, state: State) -> Hashable:
+        """Return the logs and the primary, which guide a search towards diverged copies."""
+        logs = tuple(machine.wal for machine in state.machines.values())
+        return logs, state.seen, state.record.epoch, state.record.primary, state.record.members
+
+    def lane(self, choice: Choice) -> str:
+        """Return the node."""
+        return f"node {choice.node}"
+
+    def choices(self, state: State) -> Sequence[Choice]:
+        """Return what may happen next."""
+        return [Choice(kind, node) for node in self._nodes for kind in self._kinds(state, node)]
+
+    def _kinds(self, state: State, node: int) -> Iterator[str]:
+        machine, budget = state.machines[node], state.budget
+        is_leading = isinstance(machine.role, Leading)
+        step = self._next_step(state, node)
+        if self._can_take(state, node, step):
+            yield "step"
+            if isinstance(step, steps.Change) and budget.delayed_changes and machine.pending is None:
+                yield "send a change that is delayed"
+        if machine.pending is not None:
+            yield "the delayed change arrives"
+        if machine.view is not None:
+            yield "read the record"
+        source = self._source_of(state, node)
+        if source is not None and machine.wal != source.wal and begins_with(source.wal, machine.wal or ()):
+            yield "receive a record"
+        if is_leading and not machine.has_lease_ended and not machine.view and not state.record.is_serving:
+            yield "older leases end"
+        if is_leading and budget.writes:
+            yield "write"
+        if node == state.record.primary and budget.suspicions:
+            yield "be suspected"
+        if budget.crashes:
+            yield "crash"
+        if budget.wipes and machine.wal is not None:
+            yield "lose the copy"
+
+    def take(self, state: State, choice: Choice) -> State:
+        """Return the state after an event."""
+        node, machine, budget = choice.node, state.machines[choice.node], state.budget
+        match choice.kind:
+            case "step":
+                state = self._take_step(state, node, self._next_step(state, node))
+            case "send a change that is delayed":
+                step = self._next_step(state, node)
+                assert isinstance(step, steps.Change), "it was possible"
+                state = _spent(_changed(state, node, pending=step.record), delayed_changes=budget.delayed_changes - 1)
+            case "the delayed change arrives":
+                assert machine.pending is not None, "it was possible"
+                state = _stored(state, machine.pending)
+            case "read the record":
+                state = _changed(state, node, view=None)
+            case "receive a record":
+                source = self._source_of(state, node)
+                assert source is not None and source.wal is not None and machine.wal is not None, "it was possible"
+                state = _changed(state, node, wal=source.wal[: len(machine.wal) + 1])
+            case "older leases end":
+                for other in self._nodes:
+                    state = _changed(state, other, has_lease=False)
+                state = _changed(state, node, has_lease_ended=True)
+            case "write":
+                assert machine.wal is not None, "it leads"
+                state = _spent(_changed(state, node, wal=(*machine.wal, machine.wal[-1])), writes=budget.writes - 1)
+            case "be suspected":
+                state = _spent(_stored(state, state.record.next_epoch()), suspicions=budget.suspicions - 1)
+            case "crash":
+                state = _spent(_restarted(state, node, machine.wal), crashes=budget.crashes - 1)
+            case "lose the copy":
+                state = _spent(_restarted(state, node, None), wipes=budget.wipes - 1)
+        return self._with_acknowledgements(state)
+
+    # -- servers --------
+
+    def _primary_of(self, state: State, epoch: int) -> int:
+        leading = (
+            node
+            for node, machine in state.machines.items()
+            if isinstance(role := machine.role, Leading) and role.epoch == epoch
+        )
+        return next(leading, 0)
+
+    def _source_of(self, state: State, node: int) -> Machine | None:
+        return state.machines.get(self._primary_of(state, state.machines[node].receives))
+
+    def _streaming(self, state: State, epoch: int) -> tuple[int, ...]:
+        return tuple(node for node, machine in state.machines.items() if machine.receives == epoch)
+
+    def _with_acknowledgements(self, state: State) -> State:
+        """Return the state after each primary has heard its standbys, renewed its lease, and answered its clients."""
+        for node, machine in state.machines.items():
+            if not isinstance(role := machine.role, Leading) or machine.wal is None:
+                continue
+            standbys = self._streaming(state, role.epoch)
+            flushed = machine.flushed | {standby: len(state.machines[standby].wal or ()) for standby in standbys}
+            has_lease = machine.has_lease or is_majority((node, *standbys), role.members)
+            state = _changed(state, node, flushed=flushed, has_lease=has_lease)
+            if is_answering(state, node):
+                count = max(machine.inherited_count, _safe_count(node, state.machines[node], role.members))
+                state = replace(state, seen=max(state.seen, machine.wal[:count], key=len))
+        return state
+
+    # -- supervisors --------
+
+    def _next_step(self, state: State, node: int) -> steps.Step:
+        machine = state.machines[node]
+        view = machine.view or state.record
+        primary = state.machines.get(self._primary_of(state, view.epoch))
+        signs = Signs(
+            entry=_ENTRY,
+            voters=self._nodes,
+            readiness=Readiness.DOWN if machine.wal is None or self._has_left(node, view) else Readiness.READY,
+            waited_s=_LONG_S,
+            history=_history_of(primary.wal) if primary is not None and primary.wal is not None else None,
+            streaming=self._streaming(state, view.epoch),
+            has_lease_ended=machine.has_lease_ended,
+            is_examined=True,
+        )
+        return self._elections[node].next_step(machine.role, view, signs)
+
+    def _has_left(self, node: int, record: Record) -> bool:
+        return node in record.leaving and node not in record.all_members
+
+    def _can_take(self, state: State, node: int, step: steps.Step) -> bool:
+        machine = state.machines[node]
+        match step:
+            case steps.Change():
+                return machine.view is None  # otherwise the comparison fails
+            case steps.Confirm():
+                assert isinstance(machine.role, Leading), "only a primary confirms"
+                return _safe_count(node, machine, machine.role.members) >= machine.marker_count
+            case steps.HandOver():
+                return state.budget.handovers > 0
+        return not isinstance(step, steps.Wait)
+
+    def _take_step(self, state: State, node: int, step: steps.Step) -> State:
+        machine = state.machines[node]
+        view = machine.view or state.record
+        stopped = Machine(machine.wal, Unfenced(), machine.view, machine.system_id, machine.pending)
+        match step:
+            case steps.Change(record):
+                return _changed(_stored(state, record), node, view=None)
+            case steps.Fence():
+                position = machine.wal and Position(machine.wal[-1], len(machine.wal))
+                copy = Copy(_SECRET, machine.system_id, position) if position else None
+                role = Fenced(copy, claim=f"{node}.{view.epoch}.{state.budget.crashes}.{state.budget.wipes}")
+                machine = replace(stopped, role=role, receives=0 if self.ENDS_RECEIVER else machine.receives)
+            case steps.Create():
+                machine = replace(stopped, wal=(1,), system_id=node)
+            case steps.Promote(_position, members):
+                wal = (*(machine.wal or ()), view.epoch)
+                role_now = Leading(view.epoch, members)
+                machine = replace(stopped, wal=wal, role=role_now, inherited_count=len(wal) - 1, marker_count=len(wal))
+                state = replace(state, promotions=(*state.promotions, view.epoch))
+            case steps.Require(members):
+                machine = replace(machine, role=Leading(view.epoch, members), marker_count=len(machine.wal or ()))
+            case steps.Confirm():
+                assert isinstance(machine.role, Leading), "only a primary confirms"
+                machine = replace(machine, role=replace(machine.role, is_confirmed=True))
+            case steps.HandOver():
+                machine, state = stopped, _spent(state, handovers=state.budget.handovers - 1)
+            case steps.Follow():
+                machine = replace(machine, role=Following(view.epoch), receives=view.epoch)
+            case steps.Repair():
+                primary = state.machines[self._primary_of(state, view.epoch)]
+                machine = replace(stopped, wal=primary.wal, system_id=primary.system_id)
+        return replace(state, machines=state.machines | {node: machine})
+
+
+def _safe_count(node: int, primary: Machine, members: tuple[int, ...]) -> int:
+    """Return how many records a majority of the members has, as far as a primary knows."""
+    own_count = len(primary.wal or ())
+    counts = sorted(own_count if member == node else primary.flushed.get(member, 0) for member in members)
+    return min(own_count, counts[(len(members) - 1) // 2])
+
+
+def _changed(state: State, node: int, **fields: object) -> State:
+    return replace(state, machines=state.machines | {node: replace(state.machines[node], **fields)})
+
+
+def _spent(state: State, **counts: int) -> State:
+    return replace(state, budget=replace(state.budget, **counts))
+
+
+def _stored(state: State, record: Record) -> State:
+    """Replace the record. No node has seen the new one, and all delayed changes now fail their comparison."""
+    machines = {
+        node: replace(machine, view=machine.view or state.record, pending=None)
+        for node, machine in state.machines.items()
+    }
+    return replace(state, record=record, machines=machines)
+
+
+def _restarted(state: State, node: int, wal: tuple[int, ...] | None) -> State:
+    """A new supervisor begins with the current record."""
+    former = state.machines[node]
+    return replace(
+        state, machines=state.machines | {node: Machine(wal, Unfenced(), None, former.system_id, former.pending)}
+    )

@@ -1,0 +1,257 @@
+"""No fault loses an acknowledged commit, shows a row that vanishes, or gives a stale read. All under heavy writing."""
+
+import contextlib
+import shutil
+import signal
+import threading
+import time
+
+import psycopg
+import pytest
+
+from tests.contract.supervisor.load import checked_load
+from tests.contract.supervisor.rig import kill, send, wait_until
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+# Longer than the silence after which the members suspect the primary.
+SUSPICION_S = 3.5
+
+
+def fail_over(rig, load, action, among=None):
+    """Do something, wait for commits in a later epoch, and return the new primary."""
+    _primary, before = rig.serving()
+    action()
+    primary, _info = rig.serving(after=before.epoch, among=among)
+    load.more()
+    return primary
+
+
+@contextlib.contextmanager
+def no_failover(rig):
+    _primary, before = rig.serving()
+    yield
+    assert rig.serving()[1].epoch == before.epoch
+
+
+def test_the_machine_of_the_primary_dies(rig, primary):
+    with checked_load(rig) as load:
+        assert fail_over(rig, load, primary.kill) is not primary
+
+
+def test_the_postmaster_is_killed(rig, primary):
+    with checked_load(rig) as load:
+        assert fail_over(rig, load, lambda: kill(primary.server()[:1]))
+
+
+def test_a_backend_is_killed_as_without_memory(rig, primary):
+    """The server must not restart by itself as the primary, which would show commits that no standby has."""
+    with checked_load(rig) as load:
+        assert fail_over(rig, load, lambda: kill(primary.processes(": app app ")[:1]))
+
+
+@pytest.mark.parametrize("title", ["quorate serve", "postgresql.supervisor"])
+def test_no_server_outlives_its_node_or_its_supervisor(rig, primary, title):
+    server = primary.server()
+    with checked_load(rig) as load:
+        fail_over(rig, load, lambda: kill(primary.processes(title)))
+        assert wait_until(lambda: not any(process.is_running() and process.status() != "zombie" for process in server))
+
+
+def test_the_machine_of_the_primary_freezes(rig, primary):
+    with checked_load(rig) as load:
+        assert fail_over(rig, load, lambda: send(primary.processes(), signal.SIGSTOP), rig.others(primary))
+
+
+@pytest.mark.parametrize("count", [None, 1], ids=["all", "postmaster"])
+def test_the_server_freezes_while_its_supervisor_lives(rig, primary, count):
+    with checked_load(rig) as load:
+        assert fail_over(rig, load, lambda: send(primary.server()[:count], signal.SIGSTOP))
+
+
+def test_the_disk_of_the_primary_hangs(rig, primary):
+    with checked_load(rig) as load:
+        assert fail_over(rig, load, primary.hanging.touch, rig.others(primary))
+
+
+def test_the_primary_is_cut_off_and_is_rewound_afterwards(rig, primary):
+    counts = [primary.count_in_log(word) for word in ("rewinding", "cloning")]
+    with checked_load(rig) as load, primary.superuser() as sql:
+        sql.execute("CHECKPOINT")
+        fail_over(rig, load, lambda: primary.cut(*rig.others(primary)), rig.others(primary))
+
+    assert [primary.count_in_log(word) for word in ("rewinding", "cloning")] == [counts[0] + 1, counts[1]]
+
+
+def test_one_broken_link_causes_no_failover(rig, primary):
+    with no_failover(rig), checked_load(rig):
+        primary.cut(rig.others(primary)[0])
+        time.sleep(SUSPICION_S)
+
+
+def test_a_lost_standby_causes_no_failover(rig, primary):
+    with no_failover(rig), checked_load(rig):
+        rig.others(primary)[0].kill()
+        time.sleep(SUSPICION_S)
+
+
+def test_commits_go_on_while_all_nodes_are_busy(rig):
+    with no_failover(rig), checked_load(rig) as load:
+        send([process for machine in rig.running() for process in machine.processes("quorate serve")], signal.SIGSTOP)
+        time.sleep(SUSPICION_S)
+        load.more()
+
+
+def test_a_frozen_port_is_replaced_without_a_failover(rig, primary):
+    with no_failover(rig), checked_load(rig):
+        send(port := primary.processes("postgresql.port"), signal.SIGSTOP)
+        assert wait_until(lambda: not port[0].is_running())
+
+
+def test_a_primary_that_is_deposed_unawares_acknowledges_nothing(rig, primary):
+    """Its server and its port work, and its clients reach it."""
+
+    def hide():
+        send(primary.processes("postgresql.supervisor"), signal.SIGSTOP)
+        primary.cut(*rig.others(primary))
+
+    with checked_load(rig) as load:
+        assert fail_over(rig, load, hide, rig.others(primary))
+        for machine in rig.running():
+            machine.host.mend()
+        time.sleep(1)
+
+
+def test_the_second_primary_dies_while_the_first_starts(rig, primary):
+    with checked_load(rig) as load:
+        second = fail_over(rig, load, primary.kill)
+        assert fail_over(rig, load, lambda: (primary.start(), second.kill()))
+
+
+def test_a_former_primary_with_the_longest_wal_does_not_win(rig, primary):
+    with checked_load(rig) as load, primary.superuser() as sql:
+
+        def write_alone():
+            primary.cut(*rig.others(primary))
+            sql.execute("SET synchronous_commit = local")
+            sql.execute("INSERT INTO ballast SELECT n, repeat('x', 1000) FROM generate_series(1, 40000) AS n")
+            primary.kill()
+            for machine in rig.machines.values():
+                machine.host.mend()
+
+        second = fail_over(rig, load, write_alone, rig.others(primary))
+        assert fail_over(rig, load, lambda: (second.kill(), primary.start())) is not primary
+
+
+def test_the_winner_dies_between_its_promotion_and_its_first_commit(rig, primary):
+    with checked_load(rig):
+        epoch = primary.info().epoch + 1
+        primary.kill()
+        deadline = time.monotonic() + 60
+        while not (
+            promoted := [machine for machine in rig.running() if machine.count_in_log(f"epoch {epoch}: claimed")]
+        ):
+            assert time.monotonic() < deadline
+            time.sleep(0.005)
+        [winner], [third] = promoted, rig.others(primary, *promoted)
+        send(supervisor := third.processes("postgresql.supervisor"), signal.SIGSTOP)  # so that it does not follow
+        wait_until((winner.home / f"data/pg_wal/{epoch:08X}.history").exists)
+        winner.kill()
+        send(supervisor, signal.SIGCONT)
+        primary.start()
+        assert rig.serving(after=epoch)[0] is not winner
+
+
+def kill_all(rig):
+    send([process for machine in rig.running() for process in machine.processes()], signal.SIGSTOP)
+    for machine in rig.running():
+        machine.kill()
+    rig.start()
+
+
+def test_all_machines_die(rig):
+    with checked_load(rig) as load:
+        assert fail_over(rig, load, lambda: kill_all(rig))
+
+
+def test_all_machines_die_during_a_transaction_with_many_savepoints(rig, primary):
+    """Afterwards no server accepts a connection as a standby."""
+    with checked_load(rig) as load, contextlib.closing(primary.superuser()) as sql:
+        sql.execute("BEGIN;" + "SAVEPOINT s; INSERT INTO ballast VALUES (1); RELEASE s;" * 100)
+        for machine in (primary, *rig.others(primary)):
+            with machine.superuser() as other:
+                other.execute("CHECKPOINT")
+            load.more()
+        assert fail_over(rig, load, lambda: kill_all(rig))
+
+
+@pytest.mark.parametrize("folder", ["data", "data/postgresql/data"])
+def test_the_primary_returns_at_once_without_its_data(rig, primary, folder):
+    with checked_load(rig) as load:
+        wipe = lambda: (primary.kill(), shutil.rmtree(primary.disk / folder), primary.start())  # noqa: E731
+        assert fail_over(rig, load, wipe) is not primary
+
+
+@pytest.mark.parametrize("is_primary", [True, False], ids=["primary", "standby"])
+def test_the_files_are_deleted_under_a_running_server(rig, primary, is_primary):
+    machine = primary if is_primary else rig.others(primary)[0]
+    clone_count = machine.count_in_log("cloning")
+    with checked_load(rig):
+        shutil.rmtree(machine.home.rename(machine.home.with_name("deleted")), ignore_errors=True)
+        assert wait_until(lambda: machine.count_in_log("cloning") > clone_count)
+
+
+def test_no_node_serves_while_the_last_commits_may_be_only_on_a_dead_one(rig, primary):
+    behind, wiped = rig.others(primary)
+    with checked_load(rig) as load:
+        behind.cut(primary, wiped)
+        load.more(50)
+        primary.kill()
+        wiped.kill()
+        shutil.rmtree(wiped.home / "data")
+        wiped.start()
+        for machine in rig.machines.values():
+            machine.host.mend()
+        wait_until(lambda: f"the members {sorted([primary.node, wiped.node])} have not voted" in behind.problems())
+        time.sleep(SUSPICION_S)
+        assert behind.info().primary == 0
+        primary.start()
+
+
+def test_a_switchover_needs_no_repair(rig, primary):
+    wanted, counts = rig.others(primary)[-1], [primary.count_in_log(word) for word in ("rewinding", "cloning")]
+    with checked_load(rig):
+        assert rig.cli(f"quorate postgresql switchover {wanted.node}") == f"node {wanted.node} is now the primary\n"
+
+    assert [primary.count_in_log(word) for word in ("rewinding", "cloning")] == counts
+
+
+def test_a_node_that_stops_hands_over_first(rig, primary):
+    with checked_load(rig) as load:
+        assert fail_over(rig, load, primary.stop) is not primary
+
+    assert primary.count_in_log("Traceback") == 0
+
+
+def test_a_cancelled_commit_on_a_primary_that_is_cut_off_is_no_success(rig, primary):
+    with checked_load(rig) as load, contextlib.closing(psycopg.connect(primary.url(), autocommit=True)) as sql:
+        writer = load.new_writer()
+
+        def insert():
+            with contextlib.suppress(psycopg.Error):
+                sql.execute("INSERT INTO numbers VALUES (%s, 1)", [writer])
+                load.acknowledged[writer].append((time.monotonic(), 1))
+
+        def cancel_in_partition():
+            primary.cut(*rig.others(primary))
+            thread.start()
+            time.sleep(0.2)
+            with contextlib.suppress(psycopg.Error):
+                sql.cancel_safe(timeout=1)
+
+        thread = threading.Thread(target=insert)
+        fail_over(rig, load, cancel_in_partition, rig.others(primary))
+        rig.heal()
+        thread.join()
+
+        assert load.acknowledged[writer] == []

@@ -1,0 +1,227 @@
+"""Copies heal alone, and the troubles of a machine or of its settings cost no commit."""
+
+import contextlib
+import os
+import shutil
+import subprocess
+import time
+
+import psycopg
+import pytest
+
+from tests.contract.supervisor.load import checked_load
+from tests.contract.supervisor.rig import wait_until
+from tests.contract.supervisor.test_faults import fail_over, no_failover
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+BULK = "INSERT INTO ballast SELECT n, repeat('x', 1000) FROM generate_series(1, {}) AS n"
+
+
+def overwrite(path, offset, count=64):
+    with path.open("r+b") as file:
+        file.seek(offset)
+        file.write(b"\xa5" * count)
+
+
+def switch_to(rig, machine):
+    rig.cli(f"quorate postgresql switchover {machine.node}")
+
+
+@pytest.mark.parametrize("file", ["global/pg_control", "pg_wal", "PG_VERSION", "global/pg_filenode.map", "pg_xact"])
+def test_a_damaged_standby_is_cloned(rig, primary, file):
+    standby = rig.others(primary)[0]
+    clone_count = standby.count_in_log("cloning")
+    with no_failover(rig), checked_load(rig):
+        standby.kill()
+        path = standby.home / "data" / file
+        shutil.rmtree(path) if path.is_dir() else overwrite(path, 0)
+        standby.start()
+        assert wait_until(lambda: standby.count_in_log("cloning") > clone_count)
+
+
+def test_a_primary_with_a_damaged_page_hands_over_and_is_cloned(rig, primary):
+    with rig.connect() as sql:
+        sql.execute("CREATE TABLE precious AS SELECT generate_series(1, 1000) AS n")
+        sql.execute("VACUUM FREEZE precious")
+        [path] = sql.execute("SELECT pg_relation_filepath('precious')").fetchone()
+    with primary.superuser() as sql:
+        sql.execute("CHECKPOINT")
+    primary.stop()  # so that the page leaves its cache
+    overwrite(primary.home / "data" / path, 4096)
+    rig.heal()
+    switch_to(rig, primary)
+    clone_count = primary.count_in_log("cloning")
+
+    with rig.connect() as sql, pytest.raises(psycopg.errors.DataCorrupted):
+        sql.execute("SELECT sum(n) FROM precious")
+
+    wait_until(lambda: primary.count_in_log("cloning") > clone_count)
+    rig.heal()
+    switch_to(rig, primary)
+    with rig.connect() as sql:
+        assert sql.execute("SELECT sum(n) FROM precious").fetchone() == (500_500,)
+
+
+def test_a_standby_whose_wal_was_removed_is_cloned_and_the_wal_stays_bounded(rig, primary):
+    standby = rig.others(primary)[0]
+    clone_count = standby.count_in_log("cloning")
+    primary.configure({"max_slot_wal_keep_size": "64MB", "max_wal_size": "32MB", "min_wal_size": "32MB"})
+    primary.stop()
+    rig.heal()
+    switch_to(rig, primary)
+    standby.kill()
+    with primary.superuser() as sql:
+        for _ in range(12):
+            sql.execute("SELECT pg_logical_emit_message(true, 'test', ''), pg_switch_wal()")
+            sql.execute("CHECKPOINT")
+        assert sql.execute("SELECT sum(size) FROM pg_ls_waldir()").fetchone()[0] <= 128 << 20
+    primary.configure()
+
+    rig.heal()
+
+    assert standby.count_in_log("cloning") == clone_count + 1
+
+
+def test_a_bulk_load_and_exhausted_connections_cause_no_failover_and_leave_room_for_the_operator(rig):
+    with no_failover(rig), checked_load(rig) as load, contextlib.ExitStack() as sessions:
+        with rig.connect() as sql:
+            sql.execute(BULK.format(150_000))
+        with pytest.raises(psycopg.OperationalError, match="too many"):
+            for _ in range(250):
+                sessions.enter_context(psycopg.connect(rig.url()))
+        time.sleep(3)
+        load.more()
+        assert rig.cli("quorate postgresql shell -At -c 'SELECT current_user'") == "postgres\n"
+
+
+def test_a_primary_with_larger_limits_stops_no_standby(rig, primary):
+    larger = rig.others(primary)[0]
+    with checked_load(rig):
+        larger.configure({"max_prepared_transactions": 7})
+        larger.stop()
+        rig.heal()
+        switch_to(rig, larger)
+
+        def limit_of(machine):
+            with contextlib.suppress(psycopg.OperationalError), machine.superuser() as sql:
+                return sql.execute("SHOW max_prepared_transactions").fetchone()[0]
+
+        assert wait_until(lambda: [limit_of(machine) for machine in rig.running()] == ["7"] * 3)
+
+
+def test_alter_system_cannot_empty_the_list_of_standbys_for_long(rig, primary):
+    with primary.superuser() as sql:
+        with contextlib.suppress(psycopg.errors.FeatureNotSupported):  # from version 17 on
+            sql.execute("ALTER SYSTEM SET synchronous_standby_names = ''")
+        sql.execute("SELECT pg_reload_conf()")
+        wait_until(lambda: not (primary.home / "data/postgresql.auto.conf").read_text())
+
+        assert wait_until(lambda: sql.execute("SHOW synchronous_standby_names").fetchone()[0].startswith("ANY 1"))
+
+
+def test_a_wrong_setting_is_reported_and_costs_no_copy(rig, primary):
+    standby = rig.others(primary)[0]
+    clone_count = standby.count_in_log("cloning")
+    standby.configure({"shared_preload_libraries": "no_such_library"})
+    standby.stop()
+    standby.start()
+    wait_until(lambda: "no_such_library" in standby.problems())
+    time.sleep(4)
+    standby.configure()
+    standby.stop()
+
+    rig.heal()
+
+    assert standby.count_in_log("cloning") == clone_count
+
+
+def test_status_names_the_ways_around_the_guarantees(rig, primary):
+    with rig.connect() as sql:
+        sql.execute("CREATE UNLOGGED TABLE sessions (id int); ALTER ROLE app SET synchronous_commit = off")
+    rig.cli("quorate postgresql switchover")
+    status = wait_until(lambda: "unlogged" in (text := rig.cli("quorate status")) and text)
+    with rig.connect() as sql:
+        sql.execute("DROP TABLE sessions; ALTER ROLE app RESET synchronous_commit")
+
+    assert "empties the unlogged tables app.public.sessions" in status
+    assert "the role app has synchronous_commit=off" in status
+
+
+@contextlib.contextmanager
+def hidden(machine, *paths):
+    """Hide files from one machine."""
+    for path in paths:
+        machine.host.run("mount", "--bind", "/dev/null", path)
+    try:
+        yield
+    finally:
+        for path in paths:
+            machine.host.run("umount", "--lazy", path)
+
+
+def make_only_copy(rig, load, primary):
+    """Leave the last commits on one standby. Return that standby and the other."""
+    newest, behind = rig.others(primary)
+    behind.cut(primary)
+    load.more(50)
+    return newest, behind
+
+
+def test_a_node_without_an_extension_is_reported_and_passes_its_commits_on(rig, primary):
+    folder = subprocess.check_output([rig.programs.path("pg_config"), "--pkglibdir"], text=True).strip()
+    with checked_load(rig) as load:
+        with primary.superuser() as sql:
+            sql.execute("CREATE EXTENSION hstore")
+        newest, behind = make_only_copy(rig, load, primary)
+        with hidden(newest, f"{folder}/hstore.so"):
+            wait_until(lambda: f"node {newest.node} does not serve, because it lacks the library" in newest.problems())
+            assert fail_over(rig, load, primary.kill) is behind
+        wait_until(lambda: "lacks" not in newest.problems())
+    with rig.serving()[0].superuser() as sql:
+        sql.execute("DROP EXTENSION hstore")
+
+
+def test_a_node_without_the_major_version_is_reported_and_passes_its_commits_on(rig, primary):
+    with checked_load(rig) as load:
+        newest, behind = make_only_copy(rig, load, primary)
+        epoch = primary.info().epoch
+        primary.kill()
+        newest.kill()
+        with hidden(newest, rig.programs.path("postgres")):
+            newest.start()
+            wait_until(lambda: "lacks the programs of PostgreSQL" in newest.problems())
+            # It cannot be a standby either, so no commit is acknowledged until it is repaired.
+            assert wait_until(lambda: (info := behind.info()).epoch > epoch and info.primary) == behind.node
+        rig.serving(after=epoch)
+
+
+def test_no_node_serves_a_collation_of_another_version_until_the_operator_has_rebuilt_its_indexes(rig, primary):
+    with primary.superuser() as sql:
+        sql.execute("CREATE COLLATION older (provider = icu, locale = 'de', version = '1.0')")
+        sql.execute("CREATE TABLE names (name text COLLATE older)")
+    wait_until(lambda: not primary.info().is_serving and primary.problems().count("the collation older") == 3)
+    node = primary.info().primary
+
+    rig.cli(f"quorate postgresql shell --node {node} app -c 'ALTER COLLATION older REFRESH VERSION'")
+
+    assert wait_until(lambda: primary.info().is_serving and "older" not in primary.problems())
+
+
+def test_no_command_of_a_client_reaches_the_record(rig):
+    with no_failover(rig), checked_load(rig):
+        with rig.access().connect_sync() as db:
+            db.execute("FLUSHALL")
+            db.put("postgresql:record", "{}")
+        time.sleep(1)
+
+
+def test_the_server_is_not_run_by_root_and_trusts_no_login(rig, primary):
+    assert os.geteuid() == 0
+    assert {process.uids().effective for process in primary.server()} == {rig.programs.account.user_id}
+    for user in ("postgres", "quorate", "app"):
+        for port in (5432, 7280):
+            with pytest.raises(psycopg.OperationalError, match=r"password authentication failed|no pg_hba\.conf entry"):
+                psycopg.connect(f"postgresql://{user}:wrong@{primary.host.address}:{port}/postgres")
+    with pytest.raises(psycopg.OperationalError, match=r"no pg_hba\.conf entry"):
+        psycopg.connect(primary.url().replace(":5432", ":7280"))

@@ -1,0 +1,99 @@
+"""The founding, changes of members, and a record that is lost."""
+
+import shutil
+import time
+
+import pytest
+
+from tests.contract.supervisor.load import checked_load
+from tests.contract.supervisor.rig import new_rig, wait_until
+from tests.contract.supervisor.test_faults import fail_over, no_failover
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+
+def add_node(rig, replaced=None):
+    machine, commands = rig.new_machine(replaced)
+    wait_until(lambda: machine.log.exists() and machine.count_in_log("is up"))
+    for command in commands:
+        rig.cli(command)
+    return machine
+
+
+def test_a_cluster_grows_from_one_to_five_and_then_survives_two_losses(programs):
+    with new_rig(1, programs) as rig:
+        rig.heal()
+        assert "there is no standby, and so no failover" in rig.cli("quorate postgresql status")
+        with checked_load(rig) as load:
+            fail_over(rig, load, lambda: (rig.machines[1].kill(), rig.start()))
+            with no_failover(rig):
+                for count in (3, 5):
+                    add_node(rig), add_node(rig)
+                    assert len(rig.heal()[1].members) == count
+                    load.more()
+        with checked_load(rig) as load:
+            first, second = rig.machines[1], rig.machines[2]
+            assert fail_over(rig, load, lambda: (first.kill(), second.kill())).node > 2
+
+
+def test_a_lost_machine_is_replaced_and_a_cluster_shrinks_to_a_standby(programs):
+    with new_rig(3, programs) as rig:
+        primary, _info = rig.heal()
+        with checked_load(rig) as load:
+            lost, kept = rig.others(primary)
+            with no_failover(rig):
+                rig.forget(lost)
+                new = add_node(rig, replaced=lost.node)
+                assert rig.heal()[1].members == tuple(sorted([primary.node, kept.node, new.node]))
+            for machine in (primary, kept):
+                rig.cli(f"quorate cluster members remove {machine.node}")
+                rig.forget(machine)
+                load.more()
+
+            assert rig.serving()[1].members == (new.node,)
+
+
+def test_a_running_cluster_adds_it_and_survives_crashes_of_the_founder(programs):
+    with new_rig(3, programs, runs_postgresql=False) as rig:
+        rig.start()
+        wait_until(lambda: all(machine.count_in_log("is up") for machine in rig.running()))
+        assert "runs no PostgreSQL" in rig.cli("quorate postgresql status", status=1)
+        rig.cli(f"quorate init {rig.directory} --run-postgresql")
+        for machine in rig.running():
+            machine.configure()
+        rig.cli("quorate rollout")
+        founder = rig.machines[1]
+        for words in ("creating the first copy", "founded the cluster"):
+            while not founder.count_in_log(words):
+                time.sleep(0.01)
+            founder.kill()
+            founder.start()
+
+        rig.heal()
+
+        assert rig.cli('psql "$QUORATE_POSTGRESQL_URL" -At -c "SELECT current_user"') == "app\n"
+
+
+def test_a_lost_record_founds_nothing_over_the_data_which_an_operator_can_adopt(programs):
+    with new_rig(3, programs) as rig:
+        rig.heal()
+        with rig.connect() as sql:
+            sql.execute("CREATE TABLE orders AS SELECT 7 AS id")
+        wait_until(
+            lambda: all('"served_system_id":0' not in (one.home / "copy.json").read_text() for one in rig.running())
+        )
+        for machine in rig.running():
+            machine.kill()
+        for machine in rig.machines.values():
+            for path in set(machine.data.iterdir()) - {machine.home}:
+                shutil.rmtree(path) if path.is_dir() else path.unlink()
+        shutil.rmtree(rig.machines[1].home)
+        rig.start()
+        wait_until(lambda: rig.machines[1].problems().count("quorate postgresql adopt") == 2)
+        assert not rig.machines[1].info().primary
+
+        rig.cli("quorate postgresql adopt")
+
+        rig.heal()
+        with rig.connect() as sql:
+            assert sql.execute("SELECT id FROM orders").fetchall() == [(7,)]

@@ -1,0 +1,103 @@
+"""The election of PostgreSQL's primary holds in scopes beyond the documented ones, and each planted bug is found."""
+
+import random
+
+import pytest
+
+from quorate.check.explore import explore, walk, walk_by_priority
+from quorate.lab.explore import ExploreOptions, filled, make_explorable
+from tests.searches import sized
+
+pytestmark = pytest.mark.slow
+
+LOST = "the primary has all that clients have seen"
+STALE = "no node answers with less than clients have seen"
+ALL_FAULTS = {"campaign_count": 3, "proposal_count": 4, "crash_count": 2, "lose_count": 1, "repeat_count": 2}
+
+
+def made(name, **options):
+    return make_explorable(filled(ExploreOptions(name=name, **options)))
+
+
+def restricted(explorable, is_allowed):
+    """Leave only some choices, so that a deep scenario has few states."""
+    choices = explorable.system.choices
+    explorable.system.choices = lambda state: [choice for choice in choices(state) if is_allowed(state, choice)]
+    return explorable
+
+
+@pytest.mark.parametrize(
+    ("name", "node_count"),
+    [
+        ("postgresql", 3),
+        ("postgresql", 5),
+        ("postgresql-growing", 3),
+        ("postgresql-replacing", 4),
+        ("postgresql-founding", 3),
+    ],
+)
+def test_random_runs_with_all_faults_lose_nothing(name, node_count):
+    explorable, count = made(name, node_count=node_count, **ALL_FAULTS), sized(quick=60, soak=20_000)
+
+    result = walk_by_priority(
+        explorable.system, explorable.properties, random.Random(1), walk_count=count, step_count_max=150
+    )
+
+    assert not result.counterexamples
+    assert min(result.seen.values()) > count / 3
+
+
+@pytest.mark.parametrize(
+    ("bug", "options", "broken"),
+    [
+        ("no-fence", {}, LOST),
+        ("no-lease", {}, STALE),
+        ("second-promotion", {"crash_count": 1}, "an epoch has one promotion"),
+    ],
+)
+def test_the_documented_scope_finds_a_bug(bug, options, broken):
+    explorable = made("postgresql", bug=bug, **options)
+
+    assert broken in explore(explorable.system, explorable.properties).counterexamples
+
+
+@pytest.mark.parametrize("bug", ["no-marker", "no-ancestry"])
+def test_random_runs_find_a_bug(bug):
+    explorable = made("postgresql", bug=bug, campaign_count=3, proposal_count=4)
+    options = {"walk_count": 300, "step_count_max": 150, "stop_at_first": True}
+
+    assert LOST in walk(explorable.system, explorable.properties, random.Random(1), **options).counterexamples
+
+
+def is_part_of_a_stale_return(state, choice):
+    """Node 1 writes alone, and is away during the next epoch. Its successor is away during the one after that."""
+    if state.budget.writes:
+        return choice.kind == "write"
+    if choice.kind == "be suspected":
+        return state.record.is_serving
+    return choice.node in {2: (), 3: (2, 3), 4: (1, 3)}.get(state.record.epoch, ())
+
+
+def is_without_replication(state, choice):
+    """The new nodes have only their clones, and the primary fails when it has added them."""
+    if any(machine.view for machine in state.machines.values()):
+        return choice.kind == "read the record"
+    is_early_failure = choice.kind == "be suspected" and len(state.record.members) < 3
+    return choice.kind != "receive a record" and not is_early_failure
+
+
+@pytest.mark.parametrize(
+    ("bug", "name", "options", "is_allowed"),
+    [
+        ("rank-by-length", "postgresql", {"campaign_count": 2, "proposal_count": 2}, is_part_of_a_stale_return),
+        ("no-marker", "postgresql-growing", {"node_count": 3}, is_without_replication),
+    ],
+)
+def test_all_orders_of_a_scenario_hold_without_a_bug_and_not_with_it(bug, name, options, is_allowed):
+    results = []
+    for planted in ("", bug):
+        explorable = restricted(made(name, bug=planted, **options), is_allowed)
+        results.append(explore(explorable.system, [claim for claim in explorable.properties if claim.kind == "always"]))
+
+    assert results[0].holds
+    assert LOST in results[1].counterexamples

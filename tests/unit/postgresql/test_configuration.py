@@ -1,0 +1,63 @@
+"""What [postgresql] refuses, and the message for a machine without PostgreSQL."""
+
+import pytest
+
+from quorate.kernel.errors import ConfigError, UsageError
+from quorate.node.server import load
+from quorate.postgresql import versions
+from quorate.postgresql.settings import settings_text
+
+NODE = """node = 1
+data = "data"
+{top}
+[peers]
+1 = "a:7100"
+2 = "b:7100"
+3 = "c:7100"
+[postgresql]
+listen = "a:5432"
+server = "a:7280"
+"""
+
+
+@pytest.mark.parametrize(
+    ("top", "rest", "message"),
+    [
+        ('replication = { by = "primary-backup", mode = "async", witnesses = 0 }', "", "can lose"),
+        ('replication = { by = "primary-backup", witnesses = 1 }', "", "can lose or withhold"),
+        ('[listen]\npostgresql = "a:5432"', "", "got that of listen.postgresql"),
+        ("", 'certificate = "a.pem"', "certificate and key"),
+        ("", "suspect_after_ms = 1", "must be from 500"),
+        ("", 'settings = { synchronous_standby_names = "" }', "guarantees depend on it"),
+        ("", "settings = { fsync = false }", "guarantees depend on it"),
+        ("", 'settings = { include = "other.conf" }', "guarantees depend on it"),
+        ("", 'settings = { FSYNC = "off" }', "lower case"),
+        ("", "settings = { max_connections = 500 }", "session_count_max"),
+        ("", "settings = { max_slot_wal_keep_size = -1 }", "would fill the disk"),
+        ("", 'settings = { work_mem = "1MB\\nfsync = off" }', "one line"),
+    ],
+)
+def test_a_configuration_that_would_break_a_guarantee_is_refused(top, rest, message):
+    with pytest.raises(ConfigError, match=message):
+        load(NODE.format(top=top) + rest)
+
+
+def test_other_settings_reach_the_server_unchanged():
+    table = """settings = { jit = false, "pg_stat_statements.max" = 100, log_line_prefix = "it's \\\\" }"""
+
+    text = settings_text(load(NODE.format(top="") + table).postgresql.setting_texts)
+
+    assert text.splitlines()[1:] == [
+        "jit = 'False'",
+        "pg_stat_statements.max = '100'",
+        "log_line_prefix = 'it''s \\\\'",
+    ]
+
+
+def test_the_error_for_a_missing_server_has_the_command_that_installs_it(monkeypatch, tmp_path):
+    monkeypatch.setattr(versions, "installed_directories", list)
+
+    with pytest.raises(
+        UsageError, match=r"15 to 18 is not installed; run .*`micromamba install -c conda-forge postgresql=18`"
+    ):
+        versions.require_runnable("", tmp_path)

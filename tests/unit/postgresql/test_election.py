@@ -1,0 +1,150 @@
+"""The choices of the election that safety does not decide. tests/exhaustive checks the others."""
+
+import pytest
+from msgspec.structs import replace
+
+from quorate.kernel.errors import Corrupt
+from quorate.postgresql import steps
+from quorate.postgresql.election import Election
+from quorate.postgresql.positions import History, Position
+from quorate.postgresql.record import Copy, Entry, Readiness, Record, Vote, decode_record, encode_record
+from quorate.postgresql.steps import Fenced, Following, Leading, Signs
+
+END = Position(4, 900)
+ENTRY = Entry(port="db:5432", server="db:7280", versions=(15, 18))
+SERVING = Record(
+    secret="s",
+    nodes=dict.fromkeys((1, 2, 3), ENTRY),
+    system_id=77,
+    version=18,
+    has_served=True,
+    members=(1, 2, 3),
+    epoch=4,
+    votes={1: Vote(Position(3, 500), Readiness.READY)},
+    primary=1,
+    claim="c",
+    is_serving=True,
+    lease_holder=1,
+)
+UNFOUNDED = Record(secret="s", nodes=SERVING.nodes)
+FENCED = Fenced(Copy("s", 77, END, has_served=True, version=18), "mine")
+LEADING = Leading(4, (1, 2, 3), is_confirmed=True)
+# The stored form of format 1.
+STORED = (
+    b'{"format":1,"secret":"s","nodes":{"1":{"port":"db:5432","server":"db:7280","has_tls":false,"versions":[15,18],'
+    b'"lacks":"","is_short_of_space":false,"has_damaged_pages":false,"foreign_copy":null}},"system_id":77,"version":18,'
+    b'"has_served":true,"members":[1,2,3],"next_members":[],"leaving":[],"epoch":4,"votes":{"1":{"position":'
+    b'{"timeline":3,"lsn":500},"readiness":2}},"primary":1,"claim":"c","beat":0,"is_serving":true,"suspects":[],'
+    b'"lease_holder":1,"preferred":0}'
+)
+
+
+def step_of(node, role, record, **signs):
+    defaults = {"entry": record.nodes.get(node, ENTRY), "voters": (1, 2, 3), "readiness": Readiness.READY}
+    return Election(node).next_step(role, record, Signs(**defaults | signs))
+
+
+def electing(**votes):
+    return replace(SERVING.next_epoch(), votes={int(name[-1]): vote for name, vote in votes.items()})
+
+
+def test_a_stored_record_is_read_and_one_of_a_later_format_is_refused():
+    assert decode_record(STORED) == replace(SERVING, nodes={1: ENTRY})
+    assert encode_record(decode_record(STORED)) == STORED
+    with pytest.raises(Corrupt, match="format 2"):
+        decode_record(STORED.replace(b'"format":1', b'"format":2'))
+
+
+def test_an_election_begins_only_when_a_majority_suspects_the_primary():
+    first = step_of(2, Following(4), SERVING, suspects_primary=True).record
+    assert (first.epoch, first.suspects) == (4, (2,))
+    assert step_of(2, Following(4), first).record == SERVING
+    assert step_of(3, Following(4), first, suspects_primary=True).record.epoch == 5
+
+
+def test_a_single_node_never_suspects_itself():
+    record = replace(SERVING, members=(1,))
+
+    assert step_of(1, Leading(4, (1,), is_confirmed=True), record, suspects_primary=True, voters=(1,)) == steps.Wait()
+
+
+def test_a_running_standby_goes_before_a_primary_in_crash_recovery():
+    crashed, running = Vote(Position(4, 950), Readiness.RECOVERING), Vote(END, Readiness.READY)
+    role = Fenced(replace(FENCED.copy, position=crashed.position), "old")
+
+    assert step_of(1, role, electing(n1=crashed, n2=running), readiness=Readiness.RECOVERING) == steps.Wait()
+    assert step_of(2, FENCED, electing(n1=crashed, n2=running, n3=running)).record.primary == 2
+    assert (
+        step_of(1, role, electing(n1=crashed, n2=running), readiness=Readiness.RECOVERING, waited_s=0.6).record.primary
+        == 1
+    )
+
+
+def test_the_wal_of_a_member_that_cannot_run_is_fetched():
+    newest = Vote(Position(4, 950), Readiness.DOWN)
+    record = electing(n2=newest, n3=Vote(END, Readiness.READY))
+
+    assert step_of(3, FENCED, record) == steps.Wait()
+    assert step_of(3, FENCED, record, waited_s=5) == steps.FetchWal(2, newest.position)
+
+
+def test_no_standby_gives_up_wal_for_a_primary_whose_recovery_has_ended_early():
+    role = Fenced(replace(FENCED.copy, position=Position(3, 500)), "mine")
+
+    assert step_of(2, role, SERVING, history=History(4, (Position(3, 400),))) == steps.Wait()
+    assert isinstance(step_of(2, role, SERVING, history=History(4, (Position(3, 500),))), steps.Follow)
+
+
+@pytest.mark.parametrize(
+    ("copy", "record"),
+    [
+        (FENCED.copy, UNFOUNDED),
+        (replace(FENCED.copy, secret=""), replace(UNFOUNDED, secret="new")),
+        (replace(FENCED.copy, system_id=78), SERVING),
+        (replace(FENCED.copy, system_id=78, position=None, has_served=False, secret="other"), SERVING),
+        (replace(FENCED.copy, position=Position(9, 1)), SERVING),
+    ],
+    ids=["record from before the founding", "record lost", "other cluster", "other and damaged", "record rolled back"],
+)
+def test_data_that_the_record_does_not_know_is_kept_and_stops_a_founding(copy, record):
+    role, history = Fenced(copy, "mine"), History(4, (Position(3, 500),))
+    record = step_of(2, role, record).record
+    assert record.nodes[2].foreign_copy == copy
+
+    assert step_of(2, role, record, entry=ENTRY, readiness=Readiness.DOWN, history=history) == steps.Wait()
+    assert step_of(3, Fenced(None, "empty"), record, waited_s=1_000, readiness=Readiness.DOWN) == steps.Wait()
+
+
+def test_the_founder_takes_the_newest_version_that_all_have_and_never_founds_alone():
+    empty, signs = Fenced(None, "empty"), {"readiness": Readiness.DOWN}
+    mixed = replace(UNFOUNDED, nodes=UNFOUNDED.nodes | {3: replace(ENTRY, versions=(15, 16))})
+
+    assert step_of(1, empty, mixed, **signs) == steps.Create(15)
+    assert step_of(2, empty, mixed, **signs) == steps.Wait()
+    assert step_of(1, empty, replace(UNFOUNDED, nodes={1: ENTRY}), waited_s=1_000, **signs) == steps.Wait()
+
+
+def test_a_copy_of_the_directories_does_not_follow_the_original():
+    assert step_of(2, FENCED, SERVING, entry=replace(ENTRY, server="db:9999")).record.primary == 0
+
+
+def test_the_last_other_copy_is_given_up_only_in_a_cluster_of_one():
+    record, role = replace(SERVING, members=(1, 2)), Leading(4, (1, 2), is_confirmed=True)
+
+    assert step_of(1, role, record, removed=(2,), voters=(1, 3)) == steps.Wait()
+    assert step_of(1, role, record, removed=(2,), voters=(1,)).record.next_members == (1,)
+
+
+def test_no_change_begins_that_would_stop_the_commits():
+    record = replace(SERVING, leaving=(2,))
+
+    assert step_of(1, LEADING, record, streaming=(2,)) == steps.Wait()
+    assert step_of(1, LEADING, record, streaming=(2, 3)).record.next_members == (1, 3)
+
+
+def test_a_sixth_node_has_only_a_port():
+    record = replace(SERVING, members=(1, 2, 3, 4, 5), nodes=dict.fromkeys(range(1, 7), ENTRY))
+    signs = {"voters": tuple(range(1, 7)), "readiness": Readiness.DOWN, "history": History(4, (Position(3, 500),))}
+
+    assert step_of(6, Fenced(None, "empty"), record, **signs) == steps.Wait()
+    assert isinstance(step_of(6, Fenced(None, "empty"), record, removed=(5,), **signs), steps.Repair)
