@@ -1,5 +1,10 @@
-"""A real PostgreSQL. This file imports nothing, because the simulator uses two of the modules without a cluster.
+"""A real PostgreSQL that a cluster runs. This file imports nothing: the simulator uses two of the modules alone.
 
-programs   finds an installation, and runs its programs as a user that it accepts
-server     starts and stops one server
+programs     finds an installation, and runs its programs as a user that it accepts; versions chooses among several
+server       starts and stops one server
+election     decides each step of a node, without I/O; from record, steps and positions
+supervisor   the child of a node that takes those steps, with settings for the server
+port         the child of the supervisor that leads clients to the primary
+channel      the messages between these processes
+session      our own client, with scram for its login
 """

@@ -255,3 +255,29 @@ def test_a_cancelled_commit_on_a_primary_that_is_cut_off_is_no_success(rig, prim
         thread.join()
 
         assert load.acknowledged[writer] == []
+
+
+def test_a_long_recovery_of_the_winner_is_not_interrupted(rig, primary):
+    """Its recovery gets so little of a processor that it takes longer than any timeout."""
+    winner, behind = rig.others(primary)
+    with checked_load(rig) as load:
+        behind.cut(primary)
+        [recovery] = winner.processes(": startup")
+        send([recovery], signal.SIGSTOP)
+        with primary.superuser() as sql:
+            sql.execute("INSERT INTO ballast SELECT n FROM generate_series(1, 2000000) AS n")
+        load.more()
+        epoch = primary.info().epoch + 1
+        primary.kill()
+        wait_until(lambda: winner.info().primary == winner.node)
+        for _ in range(8):
+            used_s = sum(recovery.cpu_times()[:2])
+            send([recovery], signal.SIGCONT)
+            while sum(recovery.cpu_times()[:2]) == used_s:
+                time.sleep(0.002)
+            send([recovery], signal.SIGSTOP)
+            time.sleep(2)
+        assert not winner.info().is_serving
+        send([recovery], signal.SIGCONT)
+
+        assert rig.serving()[1].epoch == epoch

@@ -56,6 +56,7 @@ These are written in any format, because earlier releases ignore them:
 - The records of SQL commits end with their users. Entries and states of ranges end with the last admission.
 - Backups have `unarchived/` (version 1), and the system keys `backup:archived` and `backup:side-problems`.
 - `logins.json` (version 1) records whether a node needed a password, and which users of its file are revoked.
+- A real PostgreSQL has the system key `postgresql:record` (version 1), and its nodes the frames that pass on its WAL.
 - Spares have the system keys `members:spares` and `members:replaced`.
 - Histories of workflows have digests of their code and arguments, of version 1 (`services/workflows/code_digests.py`).
 - Django's tasks have the field `exact`, and the JSON export of an etcd key has `expires_ms`.
