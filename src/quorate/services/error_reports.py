@@ -12,6 +12,16 @@ from typing import Any
 log = logging.getLogger("quorate.workers")
 
 
+def program_scope() -> Any:
+    """Return a copy of the caller's scope, such as the tags that a program sets at its start; None without Sentry."""
+    if (sentry := _sentry()) is None:
+        return None
+    scope = sentry.Scope.get_isolation_scope().fork()
+    scope.clear_breadcrumbs()
+    scope.set_user(None)
+    return scope
+
+
 class ErrorScope:
     """The scope of one attempt. It keeps what the attempt has set, for a failure that is known only after its end."""
 
@@ -20,14 +30,20 @@ class ErrorScope:
         self._scopes: tuple[Any, Any] | None = None
         self._has_reported = False
 
-    def enter(self) -> None:
-        """Begin the scope in the calling context. It inherits the tags that the program has set at its start."""
+    def enter(self, inherited: Any) -> None:
+        """Begin the scope in the calling context, as a copy of a `program_scope`."""
         if (sentry := _sentry()) is not None:
-            self._stack = contextlib.ExitStack()
-            isolation = self._stack.enter_context(sentry.isolation_scope())
-            isolation.clear_breadcrumbs()
+            isolation = (inherited or program_scope()).fork()
             isolation.set_new_propagation_context()
-            self._scopes = (isolation, sentry.Scope.get_current_scope())
+            self._scopes = (isolation, sentry.Scope.get_current_scope().fork())
+            self._stack = self._used(sentry)
+
+    def _used(self, sentry: Any) -> contextlib.ExitStack:
+        stack = contextlib.ExitStack()
+        if self._scopes is not None:
+            stack.enter_context(sentry.scope.use_isolation_scope(self._scopes[0]))
+            stack.enter_context(sentry.scope.use_scope(self._scopes[1]))
+        return stack
 
     def leave(self) -> None:
         """End the scope in the context in which it began."""
@@ -44,10 +60,7 @@ class ErrorScope:
             return
         self._has_reported = True
         try:
-            with contextlib.ExitStack() as stack:
-                if self._scopes is not None:
-                    stack.enter_context(sentry.scope.use_isolation_scope(self._scopes[0]))
-                    stack.enter_context(sentry.scope.use_scope(self._scopes[1]))
+            with self._used(sentry):
                 sentry.capture_exception(error, tags={"quorate.work": work}, contexts={"quorate": details})
         except Exception:
             log.exception("a failure could not be reported to Sentry")

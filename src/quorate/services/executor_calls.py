@@ -62,7 +62,7 @@ class ExecutorCalls(WorkAttempt):
             vars(self.loop).update(run_in_executor=wrapper, set_default_executor=wrapper.set_default)
         self.is_open = True
         latest.set(self)
-        self.scope.enter()
+        self.scope.enter(None if self._threads is None else self._threads.error_scope)
         if self.overseer is not None:
             self.overseer.on_begin(self)
 

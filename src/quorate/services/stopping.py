@@ -18,6 +18,7 @@ from typing import Any, Final, TypeVar
 
 from quorate.client import CLOSE_GRACE_S, Database
 from quorate.services.attempts import OVERSEER, Overseer
+from quorate.services.error_reports import program_scope
 from quorate.services.sigterm import DelayedSigterm, repeat_sigterm
 from quorate.services.values import Span, to_seconds
 
@@ -36,6 +37,8 @@ class Threads:
 
     def __init__(self, overseer: Overseer | None = None) -> None:
         self.overseer = overseer
+        # That of the code which has started the worker. The worker's tasks begin with an empty context.
+        self.error_scope: Any = None
         self._running: dict[asyncio.Future[Any], None] = {}
 
     def __len__(self) -> int:
@@ -79,6 +82,7 @@ class Stoppable(ABC):
     def __init__(self, db: Database, title: str) -> None:
         self.title = title
         self.threads = Threads(db.extensions.get(OVERSEER))
+        self.threads.error_scope = program_scope()
         self.db = db
         self._ending: asyncio.Task[None] | None = None
         self._has_progressed = False

@@ -54,6 +54,7 @@ from quorate.services import (
     objects,
     postponement,
     run_function,
+    tickets,
     to_seconds,
 )
 from quorate.services import workflows as _workflows
@@ -168,7 +169,13 @@ class _TaskWorker(Worker):
         call = job.payload
         if call.path not in _known_paths:
             await run_function(_postpone_if_unknown, call, job.taken_at)
-        _, policy = self._options_of(call)
+        backend, policy = self._options_of(call)
+        if job._ticket is not None and job._ticket.is_foreign and call.context:
+            # The hook may add the database of its tenant to this process. Any error of it shows in the attempt.
+            with contextlib.suppress(Exception):
+                await run_function(call_in_context, backend.options, call.context, lambda: None)
+            if len(tickets.registry.sources) > job._ticket.source_count:
+                raise _postponed(job)
         databases = policy.databases
         if databases is None:  # a ticket makes any other task wait for the database in which it was enqueued
             databases = (DEFAULT_DB_ALIAS,) if call.is_scheduled else ()

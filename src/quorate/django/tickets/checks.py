@@ -12,7 +12,7 @@ from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.migrations.recorder import MigrationRecorder
 
-from quorate.django.locations import is_url, locate_service
+from quorate.django.locations import is_url, locate_service, project_url
 from quorate.django.tickets import obstacles
 from quorate.django.tickets.obstacles import Obstacle
 from quorate.django.tickets.outbox import run_on
@@ -59,7 +59,8 @@ def check_settings(**_options: object) -> list[checks.CheckMessage]:
             continue
         for options in _backend_options():
             url = options.get("LOCATION", "")
-            if is_url(url) and (obstacle := obstacles.obstacle_in_location(locate_service(url))):
+            is_further = is_url(url) and url != project_url()
+            if is_further and (obstacle := obstacles.obstacle_in_location(locate_service(url))):
                 found.append(_message(wrapper.alias, obstacle, 102, is_error=bool(options.get("REQUIRE_TICKETS"))))
     return found
 

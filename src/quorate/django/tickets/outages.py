@@ -2,9 +2,10 @@
 
 import math
 import time
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from django.db import DEFAULT_DB_ALIAS, InterfaceError, InternalError, OperationalError, connections
+from django.db.backends.base.base import BaseDatabaseWrapper
 
 from quorate.services import tickets
 
@@ -24,7 +25,7 @@ def connection_failure(error: BaseException) -> ConnectionFailure | None:
     if tickets.sqlstate_of(cause) == tickets.READ_ONLY:
         return ConnectionFailure(tickets.Interruption.READ_ONLY, tickets.source_named(DEFAULT_DB_ALIAS))
     for wrapper in connections.all(initialized_only=True):
-        if wrapper.vendor != "postgresql" or hasattr(wrapper, "_join") or not wrapper.errors_occurred:
+        if not (_is_postgresql(wrapper) and wrapper.errors_occurred):
             continue
         if wrapper.connection is None:
             return ConnectionFailure(tickets.Interruption.UNREACHABLE, tickets.source_named(wrapper.alias))
@@ -36,9 +37,26 @@ def connection_failure(error: BaseException) -> ConnectionFailure | None:
 def close_stale_connections() -> None:
     """Close the connections that this thread has kept through an outage. Their next statement would fail."""
     for wrapper in connections.all(initialized_only=True):
-        source = tickets.source_named(wrapper.alias)
-        if source is None or not source.is_postgresql or wrapper.in_atomic_block:
+        if not _is_postgresql(wrapper) or wrapper.in_atomic_block:
             continue
-        if vars(wrapper).get("_outage_checked_at", -math.inf) < source.failed_at:
+        # A server that has vanished closes nothing. Only the connections of our own have noticed that.
+        source = tickets.source_named(wrapper.alias)
+        has_failed = source is not None and vars(wrapper).get("_outage_checked_at", -math.inf) < source.failed_at
+        if wrapper.connection is not None and (has_failed or _has_server_closed(wrapper.connection)):
             wrapper.close()
         wrapper._outage_checked_at = time.monotonic()  # type: ignore[attr-defined]
+
+
+def _is_postgresql(wrapper: BaseDatabaseWrapper) -> bool:
+    return wrapper.vendor == "postgresql" and not hasattr(wrapper, "_join")
+
+
+def _has_server_closed(connection: Any) -> bool:
+    """Read what has arrived, without a round trip. The server's last error may precede the end of the stream."""
+    read = connection.pgconn.consume_input if hasattr(connection, "pgconn") else connection.poll
+    try:
+        read()
+        read()
+    except connection.Error:
+        return True
+    return False

@@ -116,7 +116,7 @@ def list_tickets() -> list[dict[str, object]]:
     """Return the tickets that the cluster has not taken, for each primary. This needs no cluster."""
     rows: list[dict[str, object]] = []
     for source in sources():
-        if source.is_off_limits:
+        if source.is_off_limits or source.is_mirror:
             continue
         row: dict[str, object] = {"database": source.alias, "waiting": None, "oldest": None, "refused": None}
         try:

@@ -4,6 +4,7 @@ import contextlib
 import hashlib
 from typing import NamedTuple
 
+from quorate.base.common.ticket_reports import REPORT_PREFIX
 from quorate.client import Database
 from quorate.kernel.errors import Denied
 from quorate.services.tickets import destinations, statements
@@ -35,6 +36,11 @@ class SourceBinding(NamedTuple):
     # False for a replica, which may lack the latest tickets.
     is_writable: bool
     schema: str
+
+    @property
+    def report_key(self) -> bytes:
+        """The key in the cluster that names its oldest waiting ticket."""
+        return REPORT_PREFIX + f"{self.actual.database}/{self.source_id}".encode()
 
     def refusal(self, source: TicketSource) -> str:
         """Return why the tickets must not be used; empty if they may."""
@@ -137,7 +143,7 @@ async def _adopt(source: TicketSource, tables: SchemaLink, db: Database, found: 
     """
     has_original = await _leave_tickets_to_original(source, tables, db, found)
     former = Destination(found.stored.name, found.stored.cluster, "")
-    own = source.destination()
+    own = source.destination(db)
     async for page in destinations.unoffered_pages(tables):
         await destinations.readdress(tables, page, own, lambda recorded: destinations.is_for(recorded, former))
     await tables.fetch(statements.REOPEN_REFUSED)
@@ -146,6 +152,8 @@ async def _adopt(source: TicketSource, tables: SchemaLink, db: Database, found: 
     if has_original:
         source_id = _derived_id(source_id, found.actual.database, found.schema)
     await tables.fetch(statements.BIND, source_id, *found.actual, found.stored.cluster)
+    with contextlib.suppress(Denied):
+        await db.delete(found.report_key)
 
 
 async def _leave_tickets_to_original(

@@ -114,6 +114,8 @@ class JobTicket:
         self.name = f"job {job.id} in {queue.name!r}"
         # Whether the process has databases with tickets, but not that of this job.
         self.is_foreign = False
+        # How many databases the process had declared when it looked for the ticket.
+        self.source_count = len(registry.sources)
         # Set by a service for work without a ticket: what a report of its lost commit calls it.
         self.witness_title = ""
         # Whether PostgreSQL has caused the failure of this attempt, so that the job returns without using one.

@@ -12,7 +12,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.base.common.ticket_reports import REPORT_PREFIX, TicketReport
+from quorate.base.common.ticket_reports import TicketReport
 from quorate.client import Database, fork_count
 from quorate.kernel.errors import Denied
 from quorate.services.running import RETRY_S
@@ -161,6 +161,9 @@ class TicketRelay:
                 wait_s = math.inf
         elif binding != self._binding and (refusal := binding.refusal(self._source)):
             log.error("%s", refusal)
+        if binding is not None and self._binding is not None and binding.report_key != self._binding.report_key:
+            with contextlib.suppress(Denied):  # this relay may have written it again during an adoption
+                await self.db.delete(self._binding.report_key)
         self._binding = binding
         self._bind_at = self._loop.time() + wait_s
 
@@ -181,7 +184,7 @@ class TicketRelay:
         binding = self._binding
         if binding is not None and not self._is_bound and self._source.is_postgresql:
             tables = SchemaLink(self._link, binding.schema)
-            await destinations.add_cluster_id(tables, ticket_ids, self._source.destination())
+            await destinations.add_cluster_id(tables, ticket_ids, self._source.destination(self.db))
         elif binding is not None and self._is_bound:
             visit = self._visit(binding)
             recent = [ticket for ticket, at in own.values() if self._loop.time() - at < _SWEEP_S]
@@ -246,7 +249,7 @@ class TicketRelay:
     async def _list_other_schemas(self) -> None:
         schemas = await other_schemas(self._link, self._source.schema)
         rows = await ask_schemas(self._link, schemas, statements.READ_BINDING)
-        own = self._source.destination()
+        own = self._source.destination(self.db)
         known = set(self._other_schemas)
         for schema, (_, *stored) in rows.items():
             home = TicketHome(*stored)
@@ -257,7 +260,7 @@ class TicketRelay:
             await self._link.close()
 
     async def _report(self, binding: SourceBinding) -> None:
-        key = REPORT_PREFIX + f"{binding.actual.database}/{binding.source_id}".encode()
+        key = binding.report_key
         rows = await self._link.fetch(statements.READ_OLDEST, schema=binding.schema)
         with contextlib.suppress(Denied):  # tickets need no permission beyond those for their queues
             if rows and (rows[0][1] > 2 * GRACE_S or not self._is_bound):

@@ -111,9 +111,8 @@ class TicketSource(abc.ABC):
             raise UsageError(f"{self.title} has no tables for tickets; {self.tables_remedy}")
         return schema
 
-    def destination(self) -> Destination:
-        """Return what this process writes into its tickets. This does not wait for the cluster."""
-        db, _ = self.cluster()
+    def destination(self, db: Database) -> Destination:
+        """Return what this process writes into its tickets, given its client. This does not wait for the cluster."""
         addresses = db._project_cluster.removeprefix("quorate://").rpartition("@")[2]
         digest = hashlib.blake2b(addresses.encode(), digest_size=6).hexdigest() if addresses else ""
         return Destination(self.name, known_cluster_id(db), digest)
@@ -233,7 +232,7 @@ class Outbox:
         if not tickets:
             return
         schema = self.source.require_schema(run)
-        destination = self.source.destination()
+        destination = self.source.destination(self.source.cluster()[0])
         statement = statements.INSERT
         row_text = statements.INSERTED_ROW
         if any(ticket.line for ticket in tickets):

@@ -7,6 +7,7 @@ from typing import NamedTuple, TypeVar
 from quorate.client import Database
 from quorate.services.tickets import destinations, statements
 from quorate.services.tickets.binding import SourceBinding, TicketHome, bind, find_tables, read_binding
+from quorate.services.tickets.calls import Destination
 from quorate.services.tickets.links import LimitedLink
 from quorate.services.tickets.schemas import SchemaLink, ask_schemas, other_schemas
 from quorate.services.tickets.sources import SourceError, SourceLink, TicketSource
@@ -61,7 +62,7 @@ def summarize(
         if binding.stored.cluster and (refusal := binding.refusal(source)):
             raise SourceError(refusal)
         if runs_refused:
-            await _take_refused(source, SchemaLink(link, binding.schema))
+            await _take_refused(SchemaLink(link, binding.schema), source.destination(db))
 
     _run(source, lambda _: source.new_link(), work)
 
@@ -120,8 +121,7 @@ async def _visit_other_schemas(
             write(f"{count:,} open in the schema {schema!r}: {note}")
 
 
-async def _take_refused(source: TicketSource, tables: SchemaLink) -> None:
-    own = source.destination()
+async def _take_refused(tables: SchemaLink, own: Destination) -> None:
     async for page in destinations.unoffered_pages(tables):
         await destinations.readdress(tables, page, own, own.__ne__)
     await tables.fetch(statements.REOPEN_REFUSED)

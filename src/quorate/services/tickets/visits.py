@@ -66,7 +66,7 @@ class TicketVisit:
     ) -> None:
         self._source = source
         self._link = SchemaLink(link, schema or source.schema or "")
-        self._destination = source.destination()
+        self._destination = source.destination(db)
         self._db = db
         self._source_id = source_id
         self._begun_at = asyncio.get_running_loop().time()

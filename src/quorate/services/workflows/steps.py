@@ -144,7 +144,8 @@ async def run_attempt(run: Address, path: str, call: Call[Any], tx: Transaction,
             return cancellation(call, pulse.stop_reason) if call.is_done else failure(call, error)
         if tx._maybe_note_conflict(error):  # the activation repeats it
             return failure(call, error)
-        if (duty := duties.latest.get()) is None or duty.interruption is None:  # otherwise the attempt may not count
+        is_interrupted = (duty := duties.latest.get()) is not None and duty.interruption is not None
+        if not (is_interrupted or isinstance(error, Undo)):
             calls.scope.report(error, f"step {step.name}", run=run.id, attempt=call._attempt)
         log.warning("attempt %d of %s in run %r failed", call._attempt, step.name, run.id, exc_info=True)
         may_retry = isinstance(error, step.retry_on) and not isinstance(error, Undo) and not is_final(error)
