@@ -29,6 +29,7 @@ import pytest
 CAMPAIGNS = {
     "campaign": ("quorate", "sim", "--level=all", "--turns"),
     "campaign-scenarios": ("tests.sim.scenarios",),
+    "campaign-tickets": ("tests.contract.tickets.generator",),
 }
 # The campaign's time is recorded this often, so a kill loses no more.
 SLICE_S = 600

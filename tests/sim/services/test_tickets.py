@@ -245,6 +245,72 @@ def test_old_rows_go_only_when_their_work_cannot_be_repeated():
     run(story)
 
 
+def test_the_lost_commits_of_an_event_its_cause_and_a_tick_are_reported_once(caplog):
+    def reports():
+        return [text.partition(" has lost the commit of ")[2] for text in caplog.messages if "is not repeated" in text]
+
+    async def story(shop, db):
+        engine, note, deliver = shop.connect(db)
+        shop.fleet.start(shop.work)
+
+        @db.every("20s", name="books")
+        async def close_books():
+            await note("tick", 0)
+
+        await shop.order(db, engine, deliver)
+        await asyncio.sleep(8)
+        await shop.ask(BACK_UP, "execute")
+        for _ in range(2):
+            await shop.order(db, engine, deliver)
+            await asyncio.sleep(13)
+        assert (await shop.notes("tick"), await shop.notes("event"), reports()) == ([0], [1, 2, 3], [])
+        assert await db.execute("HLEN", "quorate:stream:{s}:witnesses") == 2  # the latest ticket and receipt
+        await shop.ask(RESTORE, "execute")
+        await asyncio.sleep(22)
+
+    run(story)
+
+    assert sorted(" ".join(text.split()[:3]) for text in reports()) == [
+        "event 3 in",
+        "the tick of",
+        "the transaction that",
+    ]
+
+
+@pytest.mark.soak
+def test_a_job_and_a_step_wait_through_a_long_outage_without_using_an_attempt():
+    async def story(shop, db):
+        engine, note, _ = shop.connect(db)
+        queue = db.queue("once", attempts=1)
+
+        @step(attempts=1)
+        async def pay() -> None:
+            await note("step", 1)
+
+        @workflow(name="settle")
+        async def settle() -> None:
+            await pay()
+
+        @queue.worker()
+        async def handle(job):
+            shop.calls.append(job.attempt)
+            await note("job", 1)
+
+        db.workflow_worker(settle)
+        await shop.order(db, engine)
+        await asyncio.sleep(1)
+        shop.postgres.host.crash()
+        await queue.put(None)
+        started = await db.start(settle)
+        await asyncio.sleep(200)
+        shop.postgres.host.restart()
+        await started
+        await asyncio.sleep(10)
+        assert (await shop.notes("job"), await shop.notes("step"), shop.calls) == ([1], [1], [1, 1])
+
+    run(story)
+
+
 def test_the_status_shows_the_oldest_ticket_of_a_copy_until_it_is_adopted():
     async def story(shop, db):
         await shop.ask("UPDATE quorate_binding SET cluster = 'another'")

@@ -44,6 +44,7 @@ class Pages(TransactionTestCase):
         assert self.client.get(JOBS).status_code == 403
         self.allow("view_job")
         self.assertContains(self.client.get(JOBS), 'state=ready">61<')
+        self.assertContains(self.client.get(JOBS), '<td class="workers">0<')
         self.assertContains(page := self.client.get(url), "probe.tasks.divide(&#x27;&lt;b&gt;&#x27;)")
         self.assertNotContains(page, "Retry")
         self.assertContains(self.client.get(f"{url}&id=1"), "return 1 / by")

@@ -59,6 +59,11 @@ def read_other():
 
 
 @task
+def read_routed():
+    return sql("SELECT pg_sleep(0.05)", using="routed")
+
+
+@task
 @exactly_once(using="other")
 def write_other():
     note("written", "other")
@@ -289,11 +294,19 @@ class Layouts(unittest.TestCase):
         assert {(finished(result).status, result.attempts) for result in waiting} == {("SUCCESSFUL", 1)}
         assert (len(notes()), notes("other")) == (41, ["written"])
 
+    def test_a_task_gets_no_connection_that_the_server_has_closed(self):
+        name = connections["routed"].settings_dict["NAME"]
+        for _ in range(2):
+            assert {finished(result).status for result in [read_routed.enqueue() for _ in range(8)]} == {"SUCCESSFUL"}
+            connections["other"].close()
+            connections["routed"].close()
+            sql(END_SESSIONS, name)
+
     # Other deployments.
 
     def enqueue_for(self, text, **destination):
-        foreign = msgspec.structs.replace(SOURCE.destination(), **destination)
-        with unoffered(), transaction.atomic(), mock.patch.object(SOURCE, "destination", lambda: foreign):
+        foreign = msgspec.structs.replace(SOURCE.destination(SOURCE.cluster()[0]), **destination)
+        with unoffered(), transaction.atomic(), mock.patch.object(SOURCE, "destination", lambda _db: foreign):
             write.enqueue(text)
             sql("SELECT 1")
 

@@ -1,0 +1,60 @@
+"""Imports the libraries once. For each line of its input it forks a process of the project, and prints its id."""
+
+import asyncio
+import gc
+import importlib
+import json
+import logging
+import os
+import signal
+import sys
+import time
+
+from quorate.lab.processes.children import die_with_parent
+
+IS_DJANGO = sys.argv[1] == "django"
+OF_DJANGO = ("django.db.backends.postgresql.base", "django.core.management", "quorate.django.handlers")
+OF_ALCHEMY = ("quorate.sql.alchemy.ticket_source", "sqlalchemy.dialects.postgresql", sys.argv[1])
+
+
+def place_all(program, orders):
+    for order in orders:
+        program.place(order)
+        time.sleep(0.1)
+
+
+def work(program, worker):
+    async def run():
+        async with block:
+            await asyncio.Event().wait()
+
+    block = program.work_of(worker)
+    asyncio.run(run())
+
+
+def run(action, arguments, environment):
+    die_with_parent()
+    os.dup2(2, 1)
+    os.environ.update(environment)
+    program = importlib.import_module("django_program" if IS_DJANGO else "alchemy_program")
+    if action in ("place_all", "work"):
+        globals()[action](program, *arguments)
+    else:
+        getattr(program, action)(*arguments)
+
+
+def main():
+    logging.basicConfig(format="%(asctime)s %(process)d %(name)s: %(message)s")
+    for name in ("quorate.workers.app", "quorate.services.tickets.relay", *(OF_DJANGO if IS_DJANGO else OF_ALCHEMY)):
+        importlib.import_module(name)
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)
+    gc.freeze()
+    for line in sys.stdin:
+        if pid := os.fork():
+            print(pid, flush=True)
+        else:
+            run(*json.loads(line))
+            return
+
+
+main()

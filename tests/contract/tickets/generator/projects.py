@@ -1,0 +1,127 @@
+"""Makes a project from a seed: its layout, and a script of orders and faults."""
+
+import random
+from dataclasses import dataclass, field
+
+FRAMEWORKS = ("django", "psycopg", "psycopg2", "asyncpg")
+# How a further database has come to be. The last three get no tickets, which needs a warning.
+ORIGINS = ("migrated", "template", "adopted template")
+DJANGO_ORIGINS = ("declared at run time", "routed", "added at run time", "without a grant")
+WITHOUT_TICKETS = DJANGO_ORIGINS[1:]
+FAULTS = (
+    "kill a worker",
+    "restart PostgreSQL",
+    "restart PostgreSQL during a task",
+    "stop PostgreSQL for long",
+    "stop the cluster",
+    "fail over",
+    "fail over and lose commits",
+)
+_KILL_COUNT_MAX = 2  # a job that loses a third worker fails, whatever its cause
+
+
+@dataclass
+class Order:
+    """One transaction of the site. It inserts the order, and enqueues its tasks."""
+
+    id: str
+    database: str
+    # Empty for the public schema.
+    tenant: str = ""
+    # "commit", "roll back", "die" right after the commit, or "roll back inside" a transaction on `default`.
+    ending: str = "commit"
+    # `invoice` is exactly-once. `mail` is not, `report` has a worker that may only read, and `charge` always fails.
+    tasks: list[str] = field(default_factory=list)
+
+
+@dataclass
+class Step:
+    """Orders begin in a process of their own. The fault comes after the delay, while they and their tasks run."""
+
+    orders: list[Order]
+    delay_s: float
+    # Empty for none.
+    fault: str
+    # Whether another deployment writes these orders.
+    is_preview: bool = False
+
+
+@dataclass
+class Project:
+    seed: int
+    framework: str
+    # The origins of the databases, by their aliases.
+    databases: dict[str, str]
+    tenants: list[str]
+    has_pool: bool
+    has_dead_replica: bool
+    has_reader: bool
+    has_second_backend: bool
+    has_schedule: bool
+    keeps_connections: bool
+    steps: list[Step] = field(default_factory=list)
+
+    @property
+    def orders(self):
+        return [order for step in self.steps for order in step.orders]
+
+    def describe(self):
+        features = [name for name, value in vars(self).items() if value is True]
+        faults = [step.fault or ("a preview" if step.is_preview else "no fault") for step in self.steps]
+        return f"{self.framework}, {self.databases}, tenants {self.tenants}, {features}; {', '.join(faults)}"
+
+
+def generate(seed, framework=None):
+    rng = random.Random(seed)
+    drawn = rng.choices(FRAMEWORKS, [3, 1, 1, 1])[0]
+    framework = framework or drawn
+    is_django = framework == "django"
+    origins = ORIGINS + DJANGO_ORIGINS if is_django else ORIGINS
+    project = Project(
+        seed,
+        framework,
+        {"default": "migrated"} | {alias: rng.choice(origins) for alias in ("east", "west")[: rng.randint(0, 2)]},
+        ["bakery", "flower shop"][: rng.randint(0, 2)],
+        has_pool=rng.random() < 0.3,
+        has_dead_replica=rng.random() < 0.3,
+        has_reader=rng.random() < 0.4,
+        has_second_backend=is_django and rng.random() < 0.4,
+        has_schedule=rng.random() < 0.5,
+        keeps_connections=rng.random() < 0.5,
+    )
+    for _ in range(rng.randint(3, 5)):
+        project.steps.append(_step(rng, project))
+    # One order for each database, which must commit. So a project that cannot even begin does not pass.
+    controls = [Order(f"control-{alias}", alias, tasks=["mail"]) for alias in project.databases]
+    project.steps.append(Step(controls, 0, ""))
+    return project
+
+
+def _step(rng, project):
+    is_preview = rng.random() < 0.2
+    fault = "" if is_preview else rng.choice(["", *FAULTS])
+    losses = ("kill a worker", "stop the cluster")
+    if fault in losses and sum(step.fault in losses for step in project.steps) == _KILL_COUNT_MAX:
+        fault = ""
+    orders = [_order(rng, project, f"{len(project.steps)}-{number}") for number in range(rng.randint(4, 10))]
+    if is_preview:
+        orders = [Order(order.id, "default", order.tenant, "commit", ["invoice"]) for order in orders]
+    elif rng.random() < 0.6:
+        orders[-1].ending = "die"
+    return Step(orders, rng.uniform(0, 1.5), fault, is_preview)
+
+
+def _order(rng, project, order_id):
+    database = rng.choice(list(project.databases))
+    endings = ["commit", "commit", "commit", "roll back"]
+    if project.framework == "django" and database != "default":
+        endings.append("roll back inside")
+    tasks = ["mail"]
+    if project.databases[database] not in WITHOUT_TICKETS:
+        tasks.append("invoice")
+    if project.has_reader and rng.random() < 0.5:
+        tasks.append("report")
+    if project.has_second_backend and rng.random() < 0.3:
+        tasks.append("charge")
+    tenant = rng.choice(["", *project.tenants]) if database == "default" else ""
+    return Order(order_id, database, tenant, rng.choice(endings), tasks)
