@@ -75,8 +75,8 @@ TEST = Tier(
         "tests/unit/sql/",
     ),
 )
-# What `.ci/run` adds: the rules of the source and the manual, tickets, races, the last release, the demo, and the
-# other fast unit tests.
+# What `.ci/run` adds: the rules of the source and the manual, tickets, races, a supervised PostgreSQL, the last
+# release, the demo, and the other fast unit tests.
 CI = Tier(
     whole=(
         "tests/tidy/",
@@ -85,6 +85,10 @@ CI = Tier(
         "tests/contract/finder/",
         "tests/contract/races/",
         "tests/sim/races/",
+        "tests/contract/postgresql_port/test_port_gate.py",
+        "tests/contract/postgresql_port/test_port_routes.py",
+        "tests/contract/supervisor/test_commands.py",
+        "tests/exhaustive/test_postgresql_scopes.py::test_random_runs_",
         "tests/releases/test_stored.py::test_all_data_of_the_fifth_release_",
         "tests/releases/test_surface.py",
         "tests/releases/test_upgrade.py::test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills[e9de285-",

@@ -1,5 +1,6 @@
 """The settings of a supervised server: those that the guarantees need, and the defaults that a user may replace."""
 
+import mmap
 import re
 from collections.abc import Mapping
 from typing import Final
@@ -64,6 +65,15 @@ def why_refused(name: str, value: str) -> str:
     return "a value must be one line" if re.search(r"[\r\n\0]", value) else ""
 
 
+def _may_generate_code() -> bool:
+    """Return whether written memory can become executable. `MemoryDenyWriteExecute` of systemd forbids it."""
+    try:
+        mmap.mmap(-1, mmap.PAGESIZE, mmap.MAP_PRIVATE, mmap.PROT_WRITE | mmap.PROT_EXEC).close()
+    except PermissionError:
+        return False
+    return True
+
+
 def server_settings(setup: Setup, *, version: int, disk_bytes: int) -> dict[str, str]:
     """Return the settings that do not depend on the role or on the paths of the server."""
 
@@ -85,6 +95,9 @@ def server_settings(setup: Setup, *, version: int, disk_bytes: int) -> dict[str,
         # A statement ends when the port has closed its session. A commit keeps waiting for the standbys.
         "client_connection_check_interval": "1s",
     }
+    if not _may_generate_code():
+        # Otherwise the first expensive query would end its session.
+        defaults["jit"] = "off"
     address = parse_address(setup.server, "postgresql.server")
     reserved_count = OPERATOR_SESSION_COUNT + _OWN_SESSION_COUNT
     own = {

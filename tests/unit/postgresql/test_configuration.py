@@ -1,5 +1,8 @@
 """What [postgresql] refuses, and the message for a machine without PostgreSQL."""
 
+import subprocess
+import sys
+
 import pytest
 
 from quorate.kernel.errors import ConfigError, UsageError
@@ -61,3 +64,24 @@ def test_the_error_for_a_missing_server_has_the_command_that_installs_it(monkeyp
         UsageError, match=r"15 to 18 is not installed; run .*`micromamba install -c conda-forge postgresql=18`"
     ):
         versions.require_runnable("", tmp_path)
+
+
+PRINT_JIT = """
+import ctypes, sys, types
+from quorate.postgresql.settings import server_settings
+
+PR_SET_MDWE = 65
+if sys.argv[1] == "forbidden" and (sys.platform != "linux" or ctypes.CDLL(None).prctl(PR_SET_MDWE, 1, 0, 0, 0)):
+    sys.exit(print("unknown"))
+setup = types.SimpleNamespace(server="a:7280", session_count_max=10, settings={})
+print(server_settings(setup, version=15, disk_bytes=1 << 30).get("jit", "default"))
+"""
+
+
+@pytest.mark.parametrize(("generated_code", "jit"), [("allowed", "default"), ("forbidden", "off")])
+def test_queries_are_not_compiled_where_the_system_forbids_generated_code(generated_code, jit):
+    printed = subprocess.check_output([sys.executable, "-c", PRINT_JIT, generated_code], text=True).strip()
+    if printed == "unknown":
+        pytest.skip("Linux 6.3")
+
+    assert printed == jit
