@@ -26,7 +26,7 @@ from quorate.races.deliveries import Delivery
 from quorate.races.details import Details, details_of
 from quorate.races.forks import NoVerdict
 from quorate.races.orders import Access, Move, Order, Sleepers, still_asleep
-from quorate.races.outcomes import Outcome, Record, status_of, text_of
+from quorate.races.outcomes import SERVER_ERROR, Outcome, Record, status_of, text_of
 from quorate.races.points import SERVICES, Point, current_point, own_place
 from quorate.races.serial_orders import kept_orders
 from quorate.races.source import describe
@@ -89,7 +89,7 @@ class Trace:
     details: set[Details] = field(default_factory=set)
     # Actor → the exception with which it has ended.
     errors: dict[str, str] = field(default_factory=dict)
-    # The requests among those that have ended with a serialization failure.
+    # The requests that have ended with a serialization failure.
     conflicts: set[str] = field(default_factory=set)
     # How the invariant has failed.
     violation: str = ""
@@ -245,12 +245,14 @@ class Interleaving:
             end = Point("end", text, has_raised=isinstance(result, BaseException), status=status_of(record))
             self._stage.points.visit(end, bool)
             self.results[index] = result
+            # Flask turns the exception into a response.
+            errors = [event.point.error for event in self.trace.events if event.actor == actor.name]
+            if _is_conflict(result) or (end.status == SERVER_ERROR and "SerializationFailure" in errors):
+                self.trace.conflicts.add(actor.name)
             self.trace.outcome[record] += 1
             self.trace.details.update(details_of(record.subject, result))
             if isinstance(result, BaseException):
                 self.trace.errors[actor.name] = describe(result)
-                if _is_conflict(result):
-                    self.trace.conflicts.add(actor.name)
                 if isinstance(result, AssertionError) and not self._plan.fault[0]:
                     self.trace.violation = describe(result)
 

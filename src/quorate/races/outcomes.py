@@ -28,6 +28,8 @@ KEY_READS: Final = {
     "zset": [b"ZRANGE", b"0", b"-1", b"WITHSCORES"],
     "stream": [b"XLEN"],
 }
+CLIENT_ERROR_MIN: Final = 400
+SERVER_ERROR: Final = 500
 _DEPTH_MAX: Final = 6
 _FIRST_RANK: Final = 200
 _ATOMS: Final = (

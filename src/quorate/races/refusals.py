@@ -5,14 +5,10 @@ matters because a request that drops its write and still reports success leaves 
 """
 
 from collections import defaultdict
-from typing import Final
 
 from quorate.races.interleaving import Trace
-from quorate.races.outcomes import Record, result_of, status_of
+from quorate.races.outcomes import CLIENT_ERROR_MIN, SERVER_ERROR, Record, result_of, status_of
 from quorate.races.points import Point
-
-SERVER_ERROR: Final = 500
-CLIENT_ERROR_MIN: Final = 400
 
 
 def has_effect(point: Point) -> bool:

@@ -6,8 +6,7 @@ from typing import Final
 from quorate.races.comparison import Mismatch
 from quorate.races.cures import title_of
 from quorate.races.interleaving import Trace
-from quorate.races.outcomes import Outcome, result_of, status_of, text_of
-from quorate.races.refusals import CLIENT_ERROR_MIN
+from quorate.races.outcomes import CLIENT_ERROR_MIN, Outcome, result_of, status_of, text_of
 
 _SYMPTOM_COUNT_MAX: Final = 2
 _TASK_FAILS: Final = "a task fails"
@@ -41,9 +40,10 @@ def crash_sentences(trace: Trace, mismatch: Mismatch | None) -> str:
 def _answers(trace: Trace, mismatch: Mismatch) -> tuple[list[str], str]:
     """Return at most one clause about the answers of the requests, and one about those of the serial order."""
     requests = sorted(name.removeprefix("result ") for name in mismatch.differences if name.startswith("result "))
+    if trace.conflicts:
+        loser = title_of(min(trace.conflicts))
+        return [f"{loser} fails with a serialization failure, and nothing retries it"], "neither fails"
     for actor, error in trace.errors.items():
-        if actor in trace.conflicts:
-            return [f"{title_of(actor)} fails with a serialization failure, and nothing retries it"], "neither fails"
         if actor in requests or (not actor.isdecimal() and "task" in mismatch.differences):
             return [f"{title_of(actor)} fails with {error.partition(':')[0]}"], "it does not fail in this way"
     for request in requests:

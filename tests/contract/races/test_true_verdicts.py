@@ -146,6 +146,18 @@ def test_a_serialization_failure_refutes_only_on_request(url, sql):
     expect("refuted", twice(request, retry_conflicts=False), "a serialization failure, and nothing retries it", "40001")
 
 
+@pytest.mark.soak
+def test_a_serialization_failure_is_named_behind_the_500_of_a_framework(url, sql):
+    def request():
+        try:
+            deposit(psycopg, url, before="SET TRANSACTION ISOLATION LEVEL REPEATABLE READ")
+        except psycopg.Error:
+            return httpx.Response(500)
+        return httpx.Response(200)
+
+    expect("refuted", twice(request), "fails with a serialization failure")
+
+
 def test_the_card_tells_what_happened_and_marks_the_read_that_decided(url, sql):
     def redeem():
         with autocommit(url) as cursor:

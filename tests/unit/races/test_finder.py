@@ -127,6 +127,10 @@ def test_a_request_is_not_undone_if_the_later_one_uses_its_new_row():
     assert pair.rewound == []
 
 
+def test_a_refused_request_is_not_paired_where_nothing_can_be_undone():
+    assert titles(recorded(take(1), ("POST /cancel", step(READ, 1)), can_be_undone=False)) == ["POST /take"]
+
+
 def test_a_refused_request_and_a_task_without_a_worker_are_paired():
     test = recorded(take(1), ("POST /cancel", step(READ, 1)), (f"{TASK} expire",))
 

@@ -9,6 +9,7 @@ from quorate.races.finder.plans import Ending, SearchResult
 from quorate.races.finder.prediction import Kind, RecordedTest, SeenRequest
 
 BEYOND_BUDGET: Final = "the budget has ended before their search; raise --races-budget"
+_TEST_FAILED: Final = "their test has failed"
 _OBSTACLE_OF_TASK: Final = "a task of their test uses the network or a child process; mock that call"
 
 
@@ -37,13 +38,16 @@ def coverage_of(
     """Count the requests of some tests. `rest` says why the search has ended before some targets."""
     coverage = Coverage()
     settled: set[str] = set()
+    # By candidate, and by the test and name of a request that was itself tried.
     reasons: dict[str, str] = {}
-    for result in results:
-        if result.target.kind == kind and result.ending.is_verdict:
+    own_reasons: dict[tuple[str, str], str] = {}
+    for result in [result for result in results if result.target.kind == kind]:
+        if result.ending.is_verdict:
             settled |= result.target.candidates
             coverage.search_count += 1
         else:
             reasons |= dict.fromkeys(result.target.candidates, _reason_of(result))
+            own_reasons[result.target.test, result.target.name] = _reason_of(result)
     reasons = _obstacles(kind, tests, failed_tests) | reasons
     covered: list[SeenRequest] = []
     requests = [(test.test, request) for test in tests for request in test.requests]
@@ -51,7 +55,10 @@ def coverage_of(
         unsettled = sorted(request.candidates[kind] - settled)
         # Without a candidate, an obstacle means that the recording is not complete, or is of another database.
         if unsettled or (request.obstacle and not request.candidates[kind]):
-            reason = request.obstacle or next((reasons[name] for name in unsettled if name in reasons), rest)
+            reason = request.obstacle or own_reasons.get((test_id, request.name))
+            if not reason and test_id in failed_tests:
+                reason = _TEST_FAILED
+            reason = reason or next((reasons[name] for name in unsettled if name in reasons), rest)
             coverage.gaps[reason].append(f"{request.name} in {test_id}")
         else:
             covered.append(request)
@@ -69,7 +76,7 @@ def _obstacles(kind: Kind, tests: Sequence[RecordedTest], failed_tests: Collecti
     for test in tests:
         obstacle = next((request.obstacle for request in test.requests if request.obstacle), _OBSTACLE_OF_TASK)
         if test.test in failed_tests:
-            obstacle = "their test has failed"
+            obstacle = _TEST_FAILED
         else:
             reachable.update(*(target.candidates for target in test.targets))
         for request in test.requests:

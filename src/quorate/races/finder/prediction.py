@@ -43,6 +43,8 @@ class Recording:
     steps: list[Step] = field(default_factory=list)
     # Whether Django empties the database after its test, and so deletes the rows of the migrations.
     is_flushed: bool = False
+    # Whether the search can undo its writes, which needs PostgreSQL.
+    can_be_undone: bool = True
     # Why it cannot be searched, or "".
     obstacle: str = ""
 
@@ -186,7 +188,7 @@ def predict(test: str, recordings: Sequence[Recording]) -> RecordedTest:
 def _add_target(
     recorded: RecordedTest, kind: Kind, analysis: _Analysis, candidates: set[str], earlier: _Analysis | None = None
 ) -> Target:
-    """Give some actions candidates. The target is kept only if it could settle one that no earlier target can."""
+    """Give some actions candidates. The target is kept unless it has an obstacle, or repeats a pair."""
     recording = analysis.recording
     target = Target(
         kind, recorded.test, recording.position, recording.name, candidates, is_flushed=recording.is_flushed
@@ -199,7 +201,7 @@ def _add_target(
     for member in members:
         member.candidates[kind] |= candidates
         target.writes |= {f"{step.line} {[rows.table]}" for _, step, rows in member.writes}
-    is_repetition = earlier is not None and any(candidates == other.candidates for other in recorded.targets)
+    is_repetition = bool(earlier and candidates) and any(candidates == other.candidates for other in recorded.targets)
     if candidates and not is_repetition and not any(member.recording.obstacle for member in members):
         recorded.targets.append(target)
     return target
@@ -251,15 +253,15 @@ def _add_pairs(recorded: RecordedTest, earlier: _Analysis, later: _Analysis) -> 
     """
     if earlier.recording.method == later.recording.method == TASK:
         return
-    candidates = {*_windows(earlier, later), *_windows(later, earlier), *_hidden_windows(earlier, later)}
-    if not candidates:
-        return
+    candidates = {*_windows(earlier, later), *_windows(later, earlier), *_task_windows(earlier, later)}
     is_dependent = any(earlier.has_created(rows) for step in later.steps for rows in [*step.reads, step.write] if rows)
-    if not is_dependent:
-        _add_target(recorded, "race", later, candidates, earlier).rewound = sorted(earlier.tables - {ANY_TABLE})
+    can_rewind = earlier.recording.can_be_undone and not is_dependent
+    if can_rewind:
+        target = _add_target(recorded, "race", later, {*candidates, *_refusal_windows(earlier, later)}, earlier)
+        target.rewound = sorted(earlier.tables - {ANY_TABLE})
     inserts = [rows for _, step, rows in earlier.writes if step.verb == "insert"]
     is_repeatable = any(rows.may_change(read) for rows in inserts for _, _, read in later.reads)
-    if is_dependent or (is_repeatable and later.tables and earlier.recording.name != later.recording.name):
+    if not can_rewind or (is_repeatable and later.tables and earlier.recording.name != later.recording.name):
         _add_target(recorded, "race", later, {candidate_of("after", name) for name in candidates}, earlier)
 
 
@@ -275,15 +277,15 @@ def _windows(interrupted: _Analysis, other: _Analysis) -> Iterator[str]:
         yield candidate_of("pair", interrupted.steps[index].name, rival.name, guards)
 
 
-def _hidden_windows(earlier: _Analysis, later: _Analysis) -> Iterator[str]:
-    """Yield the candidates with an action whose writes the recording lacks.
-
-    The later request may have been refused because of the earlier one, as a cancellation is after a payment. And a
-    task has not run at all if the suite has no worker.
-    """
+def _task_windows(earlier: _Analysis, later: _Analysis) -> Iterator[str]:
+    """Yield a candidate for a task that may do anything. It has not run, because the suite has no worker."""
     for task, request in ((earlier, later), (later, earlier)):
         if task.recording.method == TASK and not task.steps and request.tables:
             yield candidate_of("task", task.recording.name, [step.name for _, step, _ in request.writes])
+
+
+def _refusal_windows(earlier: _Analysis, later: _Analysis) -> Iterator[str]:
+    """Yield a candidate if the earlier action may have stopped the later one, as a payment stops a cancellation."""
     if not later.tables:
         for _, read, rows in reversed(later.reads):
             if rows.table not in _INCIDENTAL and (rival := earlier.rival_of(rows)):

@@ -177,6 +177,8 @@ class Recorder(Listener):
             wrapper = cursor.db
             if step := self._statement(cursor.cursor, wrapper.alias, sql, parameters, is_many=is_many):
                 self._set_obstacle("" if hasattr(wrapper, "_join") else why_not_postgresql(wrapper.vendor))
+                if self._current is not None and hasattr(wrapper, "_join"):  # the embedded tables
+                    self._current.can_be_undone = False
                 if self._depths[wrapper.alias]:
                     step.transaction = (wrapper.alias, self._ended_counts[wrapper.alias])
             return result
@@ -247,7 +249,7 @@ class Recorder(Listener):
             if database not in self._hidden_code:
                 self._hidden_code[database] = _HiddenCode.of(cursor.connection)
             self._hidden_code[database].add_to(step, shape)
-        elif step.write:  # its table may have a trigger
+        elif step.write or (shape.calls and not step.reads):  # it may run a trigger or a stored function
             step.is_opaque = True
         self._add(step)
         return step

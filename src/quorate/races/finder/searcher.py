@@ -111,7 +111,8 @@ class Searcher(Listener):
         extent = Extent(self._began_s + self.plan.budget_s, self.plan.needs_one_failure, target.earlier is None)
         card = survey(members, self._scenario(target), extent)
         _import_all(card.modules)
-        if card.has_no_effect and target.writes:
+        # A pair that runs after its earlier action may have nothing left to do.
+        if card.has_no_effect and target.writes and (target.earlier is None or target.rewound):
             self._end(Ending.UNKNOWN, f"run alone, {card.obstacle}")
         else:
             self._end(_ending_of(card), card.obstacle, card)

@@ -16,9 +16,9 @@ from quorate.races.finder.prediction import SESSIONS
 from quorate.races.forks import NoVerdict
 from quorate.races.interleaving import Plan, Trace
 from quorate.races.orders import Order
-from quorate.races.outcomes import Outcome, Record, result_of, status_of
+from quorate.races.outcomes import CLIENT_ERROR_MIN, SERVER_ERROR, Outcome, Record, result_of, status_of
 from quorate.races.points import Point
-from quorate.races.refusals import CLIENT_ERROR_MIN, SERVER_ERROR, outline_of
+from quorate.races.refusals import outline_of
 from quorate.races.requests import Request, _Proof, prove_requests
 from quorate.races.source import Scenario
 from quorate.races.wording import crash_sentences

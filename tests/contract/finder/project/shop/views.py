@@ -46,7 +46,7 @@ def api(request):
 
 
 def export(request, how):
-    Gift.objects.create()
+    Gift.objects.get_or_create()
     if how == "file":
         with Path("exports").open("a") as file:
             file.write("file\n")
