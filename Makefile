@@ -55,9 +55,9 @@ $(TEST_STAMP): requirements.lock pyproject.toml | $(BIN)/python
 	$(call install_locked,$(DEMO_PACKAGES) $(TEST_PACKAGES))
 	@touch $(TEST_STAMP) $(DEMO_STAMP)
 
-# With the planted bug: make demo BUG=1
+# On a real PostgreSQL if one is installed. With the planted bug: make demo BUG=1
 demo: $(DEMO_STAMP)
-	@$(BIN)/quorate demo $(if $(filter-out 0,$(BUG)),--bug)
+	@option=$$($(BIN)/python tools/demo_option.py) && $(BIN)/quorate demo $$option $(if $(filter-out 0,$(BUG)),--bug)
 
 PYTEST := $(BIN)/python -m pytest -n auto -q --dist worksteal --repeat-real $(PYTEST_OPTIONS)
 

@@ -1,5 +1,6 @@
 """The whole demo, as a user runs it."""
 
+import re
 import subprocess
 import sys
 
@@ -16,9 +17,16 @@ pytestmark = [pytest.mark.slow, pytest.mark.real]
     ],
 )
 @pytest.mark.parametrize(
-    "rows", [[], pytest.param(["--postgresql"], marks=pytest.mark.soak)], ids=["quorate", "postgresql"]
+    ("rows", "faults"),
+    [
+        ([], {"lose-disk", "cut-links"}),
+        pytest.param(["--postgresql"], {"kill-rows", "lose-disk", "cut-links"}, marks=pytest.mark.soak),
+        (["--run-postgresql"], {"wipe-standby", "kill-primary", "cut-primary"}),
+    ],
+    ids=["quorate", "postgresql", "run-postgresql"],
 )
-def test_only_the_planted_bug_makes_the_demo_invalid(tmp_path, monkeypatch, rows, options, status, words):
+def test_only_the_planted_bug_makes_the_demo_invalid(tmp_path, monkeypatch, rows, faults, options, status, words):
+    """Under root, the user of PostgreSQL cannot enter `tmp_path`."""
     monkeypatch.setenv("QUORATE_USER", "of-another-cluster")
     monkeypatch.setenv("QUORATE_PASSWORD", "its-password")
     monkeypatch.setenv("PGSERVICE", "of-another-server")
@@ -26,7 +34,6 @@ def test_only_the_planted_bug_makes_the_demo_invalid(tmp_path, monkeypatch, rows
     result = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, timeout=550)
     assert result.returncode == status, result.stdout + result.stderr
     report = (tmp_path / "demo/report.html").read_text()
-    for text in (words, "kill-web", "kill-worker", "lose-disk", "cut-links", "kill-leader"):
-        assert text in report
-    assert ("kill-rows" in report) == bool(rows)
+    assert words in report
+    assert set(re.findall(r'"fault":"([a-z-]+)"', report)) == {"kill-web", "kill-worker", "kill-leader", *faults}
     assert " ".join(["demo", *rows, "--serve"]) in result.stdout

@@ -27,6 +27,7 @@ IMPORTED_BY_MODULE = (
         "kernel.exports",
         "kernel.file_kinds",
         "kernel.missing_programs",
+        "lab.demo.rows",
         "lab.demo.run",
         "kernel.processes",
         "races.finder",

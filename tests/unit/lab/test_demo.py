@@ -15,6 +15,7 @@ from quorate.check import Operation
 from quorate.kernel.errors import UsageError
 from quorate.lab.demo.books import Books, OrderRow, check_books
 from quorate.lab.demo.deployment import deployed
+from quorate.lab.demo.rows import Rows
 from quorate.lab.demo.terms import OPENING_CENTS
 
 ROOT = Path(__file__).parents[3]
@@ -102,12 +103,17 @@ def test_make_demo_installs_what_the_demo_needs():
     assert listed == needed if sys.version_info < (3, 12) else listed >= needed
 
 
-def test_a_demo_that_cannot_use_postgresql_says_why_and_keeps_the_last_data(tmp_path, monkeypatch):
+@pytest.mark.parametrize(
+    ("rows", "advice"),
+    [(Rows.PRIVATE_POSTGRESQL, "install the postgresql package"), (Rows.CLUSTER_POSTGRESQL, "micromamba install")],
+)
+def test_a_demo_that_cannot_use_postgresql_says_why_and_keeps_the_last_data(tmp_path, monkeypatch, rows, advice):
     with deployed(tmp_path, has_bug=False, keeps_data=False) as first:
         assert first.postgres is None
-    monkeypatch.setattr("shutil.which", lambda *_, **__: None)
-    for keeps_data, words in ((False, "install the postgresql package"), (True, "has its rows in Quorate")):
-        later = deployed(tmp_path, has_bug=False, keeps_data=keeps_data, on_postgresql=True)
+    for module in ("programs", "versions"):
+        monkeypatch.setattr(f"quorate.postgresql.{module}.installed_directories", list)
+    for keeps_data, words in ((False, advice), (True, "has its rows in Quorate")):
+        later = deployed(tmp_path, has_bug=False, keeps_data=keeps_data, rows=rows)
         with pytest.raises(UsageError, match=words), later:
             pass
     assert first.cluster.exists()

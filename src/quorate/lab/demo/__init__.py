@@ -1,6 +1,7 @@
 """`quorate demo`: a Django shop on three real nodes, under concurrent buyers and faults, with a checked verdict.
 
 shop        the application, an ordinary Django project
+rows        where it keeps its rows
 deployment  its processes: the nodes, gunicorn and the workers
 buyers      the load, and its history
 faults      what goes wrong, in order

@@ -4,7 +4,10 @@ import asyncio
 import fcntl
 import json
 import os
+import random
+import secrets
 import shutil
+import signal
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -13,34 +16,46 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final
 
+import msgspec
+
+from quorate.base.common.backend import PostgresqlInfo
+from quorate.base.env import parse_address
 from quorate.kernel import NodeId, errors
-from quorate.lab.demo.postgres import ShopPostgres, shop_postgres
+from quorate.lab.demo.postgres import ShopPostgres, reachable, shop_postgres
+from quorate.lab.demo.rows import Rows
 from quorate.lab.demo.web import request
-from quorate.lab.processes import Children, free_address, supervised
+from quorate.lab.processes import Children, Links, free_address, supervised
 from quorate.lab.systems import Leadership
+from quorate.lab.systems.postgresql_proxies import open_proxies, postgresql_table, primary_of, require_programs
 from quorate.lab.systems.process_system import newest_leader
 from quorate.node.process.config_file import load_config
 from quorate.node.process.local_configs import write_local_configs
 from quorate.postgresql.programs import Programs
+from quorate.postgresql.server import remove_shared_memory
 
 NODES: Final = (NodeId(1), NodeId(2), NodeId(3))
 NAMES: Final = {NodeId(1): "node-1", NodeId(2): "node-2", NodeId(3): "node-3", NodeId(4): "web", NodeId(5): "workers"}
 _SHOP: Final = "quorate.lab.demo.shop"
 _LOCK_FILE: Final = ".quorate-demo"
 _POSTGRES_DATA: Final = "postgresql"
+_PASSWORD_FILE: Final = "postgresql-password"
 
 
 class Deployment:
     """Starts and asks the processes."""
 
-    def __init__(self, directory: Path, holds: Path, postgres: ShopPostgres | None, *, has_bug: bool) -> None:
-        self.postgres = postgres
-        self.cluster, self.logs, self.holds = directory / "cluster", directory / "logs", holds
+    def __init__(
+        self, *, cluster: Path, logs: Path, holds: Path, rows: Rows, postgres: ShopPostgres | None, has_bug: bool
+    ) -> None:
+        self.rows, self.postgres = rows, postgres
+        self.cluster, self.logs, self.holds = cluster, logs, holds
         self.logs.mkdir(exist_ok=True)
-        if not self.cluster.exists():
-            for path, text in _with_free_ports(write_local_configs(len(NODES), self.cluster, 1)):
-                path.write_text(text, encoding="utf-8")
-        self.listen = {node: load_config(self.cluster / f"node-{node}.toml").listen for node in NODES}
+        if not (cluster / "node-1.toml").exists():
+            _write_configs(cluster, rows)
+        self._configs = {node: load_config(cluster / f"node-{node}.toml") for node in NODES}
+        self.listen = {node: config.listen for node, config in self._configs.items()}
+        # Only the connections of the nodes' PostgreSQL pass these. Drills cut those of the nodes themselves.
+        self.links = Links(NODES, rng=random.Random(0))
         self.token = (self.cluster / "http-password").read_text(encoding="utf-8").strip()
         self.shop = str(free_address())
         self.children = Children(with_families=True)
@@ -51,11 +66,30 @@ class Deployment:
             "SHOP_DATABASE": f"quorate://{','.join(one.redis for one in self.listen.values())}/shop",
             "SHOP_HAS_BUG": "1" if has_bug else "",
             "SHOP_HOLDS": str(holds),
-            "SHOP_POSTGRESQL": "" if postgres is None else str(postgres.host),
+            "SHOP_POSTGRESQL": json.dumps(self._postgresql_settings()),
+        }
+
+    def _postgresql_settings(self) -> dict[str, Any]:
+        """Return how Django reaches PostgreSQL, as `quorate postgresql create` prints it; nothing without one."""
+        if self.postgres is not None:
+            return {"HOST": str(self.postgres.host), "NAME": "shop", "USER": "shop"}
+        if self.rows is Rows.EMBEDDED:
+            return {}
+        ports = [parse_address(config.postgresql.listen, "postgresql.listen") for config in self._configs.values()]
+        return {
+            "HOST": ",".join(address.host for address in ports),
+            "PORT": ",".join(str(address.port) for address in ports),
+            "NAME": "app",
+            "USER": "app",
+            "PASSWORD": (self.cluster / _PASSWORD_FILE).read_text(encoding="utf-8"),
+            "OPTIONS": {"connect_timeout": 5},
+            "CONN_HEALTH_CHECKS": True,
         }
 
     async def start(self) -> None:
         """Start everything, and wait until the shop shows its page."""
+        if self.rows is Rows.CLUSTER_POSTGRESQL:
+            await open_proxies(self.links, self._configs, self.children)
         for node in NODES:
             self.start_node(node)
         if self.postgres is not None:
@@ -70,6 +104,17 @@ class Deployment:
     def start_node(self, node: NodeId) -> None:
         """Start one node."""
         self._start(node, [sys.executable, "-m", "quorate", "serve", "--config", f"node-{node}.toml"])
+
+    def kill_node(self, node: NodeId) -> None:
+        """Kill a node and all its processes at once, as if its machine had died."""
+        self.children.send(node, signal.SIGKILL)
+        remove_shared_memory(self.cluster / f"node-{node}" / "postgresql" / "data")
+
+    def close(self) -> None:
+        """Kill all processes."""
+        for node in NODES:
+            self.kill_node(node)
+        self.children.close()
 
     async def start_postgres(self, postgres: ShopPostgres) -> None:
         """Start PostgreSQL, and wait for the end of its recovery."""
@@ -100,14 +145,37 @@ class Deployment:
         leaders = [node for node, status in found.items() if status["role"] == "leader"]
         return newest_leader({node: status["term"] for node, status in found.items()}, leaders)
 
+    async def primary(self) -> Leadership:
+        """Return the primary of the PostgreSQL that the nodes run."""
+        found = {node: status["postgresql"] for node, status in (await self.statuses()).items()}
+        return primary_of(msgspec.convert(found, dict[NodeId, PostgresqlInfo], str_keys=True))
+
+    async def wait_for_copies(self) -> NodeId:
+        """Wait until both standbys stream from the primary, and count for its commits; return the primary."""
+        while (primary := await self.primary()).node is None or len(primary.answered) < len(NODES):
+            await self.pause()
+        return primary.node
+
     async def wait_until_healthy(self) -> NodeId:
         """Wait until all nodes vote, need no repair, and follow one leader; return that leader."""
+        if self.rows is Rows.CLUSTER_POSTGRESQL:
+            await self.wait_for_copies()
         while True:
             found = (await self.statuses()).values()
             leaders = [one["leader"] for one in found if one["role"] in {"leader", "follower"} and not one["repairs"]]
             if leaders and leaders[0] and leaders == leaders[:1] * len(NODES):
                 return NodeId(leaders[0])
             await self.pause()
+
+
+def _write_configs(cluster: Path, rows: Rows) -> None:
+    paths, password = write_local_configs(len(NODES), cluster, 1), secrets.token_hex(16)
+    if rows is Rows.CLUSTER_POSTGRESQL:
+        (cluster / _PASSWORD_FILE).touch(mode=0o600)
+        (cluster / _PASSWORD_FILE).write_text(password, encoding="utf-8")
+    for path, text in _with_free_ports(paths):
+        table = postgresql_table(password) if rows is Rows.CLUSTER_POSTGRESQL else ""
+        path.write_text(text + table, encoding="utf-8")
 
 
 def _with_free_ports(paths: list[Path]) -> Iterator[tuple[Path, str]]:
@@ -120,8 +188,32 @@ def _with_free_ports(paths: list[Path]) -> Iterator[tuple[Path, str]]:
         yield path, text
 
 
+def _stored_rows(directory: Path, wanted: Rows) -> Rows:
+    """Return where the last demo has left its rows. Raise UsageError if an option names another place."""
+    stored = Rows.EMBEDDED
+    if (directory / _POSTGRES_DATA).exists():
+        stored = Rows.PRIVATE_POSTGRESQL
+    elif (directory / "cluster" / _PASSWORD_FILE).exists():
+        stored = Rows.CLUSTER_POSTGRESQL
+    if wanted not in (stored, Rows.EMBEDDED):
+        raise errors.UsageError(
+            f"the shop in {directory} has its rows in {stored.place}; omit {wanted.value} or --serve"
+        )
+    return stored
+
+
 @contextmanager
-def deployed(directory: Path, *, has_bug: bool, keeps_data: bool, on_postgresql: bool = False) -> Iterator[Deployment]:
+def _reachable_cluster(cluster: Path, programs: Programs) -> Iterator[Path]:
+    cluster.mkdir(exist_ok=True)
+    cluster.chmod(0o755)
+    with reachable(cluster, programs) as folder:
+        for data in folder.glob("node-*/postgresql/data"):
+            programs.give(data)
+        yield folder
+
+
+@contextmanager
+def deployed(directory: Path, *, has_bug: bool, keeps_data: bool, rows: Rows = Rows.EMBEDDED) -> Iterator[Deployment]:
     """Yield a deployment that has not started, and kill its processes afterwards.
 
     Raises:
@@ -129,12 +221,12 @@ def deployed(directory: Path, *, has_bug: bool, keeps_data: bool, on_postgresql:
     """
     if not (find_spec("django") and find_spec("gunicorn") and find_spec("psycopg")):
         raise errors.UsageError("the demo needs Django, gunicorn and psycopg: install Quorate with the extra 'demo'")
-    if keeps_data and (directory / "cluster").exists():
-        has_postgresql = (directory / _POSTGRES_DATA).exists()
-        if on_postgresql and not has_postgresql:
-            raise errors.UsageError(f"the shop in {directory} has its rows in Quorate; omit --postgresql or --serve")
-        on_postgresql = has_postgresql
-    if on_postgresql:  # before the data of the last demo is removed
+    cluster, logs = directory / "cluster", directory / "logs"
+    if keeps_data and (cluster / "node-1.toml").exists():
+        rows = _stored_rows(directory, rows)
+    # These raise before the data of the last demo is removed.
+    programs = require_programs() if rows is Rows.CLUSTER_POSTGRESQL else None
+    if rows is Rows.PRIVATE_POSTGRESQL:
         Programs()
     directory.mkdir(parents=True, exist_ok=True)
     if not (directory / _LOCK_FILE).exists() and any(directory.iterdir()):
@@ -151,9 +243,11 @@ def deployed(directory: Path, *, has_bug: bool, keeps_data: bool, on_postgresql:
                 (directory / name).unlink(missing_ok=True)
         with ExitStack() as stack:
             postgres = None
-            if on_postgresql:
-                log = directory / "logs" / "postgresql.log"
-                postgres = stack.enter_context(shop_postgres(directory / _POSTGRES_DATA, log))
-            deployment = Deployment(directory, Path(holds), postgres, has_bug=has_bug)
-            stack.enter_context(closing(deployment.children))
-            yield deployment
+            if rows is Rows.PRIVATE_POSTGRESQL:
+                postgres = stack.enter_context(shop_postgres(directory / _POSTGRES_DATA, logs / "postgresql.log"))
+            if programs is not None:
+                cluster = stack.enter_context(_reachable_cluster(cluster, programs))
+            deployment = Deployment(
+                cluster=cluster, logs=logs, holds=Path(holds), rows=rows, postgres=postgres, has_bug=has_bug
+            )
+            yield stack.enter_context(closing(deployment))

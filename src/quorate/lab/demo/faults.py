@@ -9,9 +9,10 @@ from contextlib import contextmanager
 
 from quorate.kernel import NodeId, errors
 from quorate.lab.demo.buyers import Buyers
-from quorate.lab.demo.deployment import Deployment
+from quorate.lab.demo.deployment import NODES, Deployment
 from quorate.lab.demo.holds import held
 from quorate.lab.demo.postgres import ShopPostgres
+from quorate.lab.demo.rows import Rows
 from quorate.lab.demo.web import request
 from quorate.lab.load import FaultSpan
 
@@ -50,11 +51,43 @@ class ShopFaults:
         if self._deployment.postgres is not None:
             await self._kill_postgres(self._deployment.postgres)
             await self._wait_for_orders()
-        # The disk is lost first, so that the later majorities depend on the node that was rebuilt.
-        for fault in (self._lose_disk, self._cut_links, self._kill_leader):
-            await fault(await self._deployment.wait_until_healthy())
+        # A disk is lost first, so that the later majorities depend on the node that was rebuilt.
+        leader_faults = [self._lose_disk, self._cut_links, self._kill_leader]
+        if self._deployment.rows is Rows.CLUSTER_POSTGRESQL:
+            leader_faults = [self._kill_leader]
+            for fault in (self._wipe_standby, self._kill_primary, self._cut_off_primary):
+                await self._deployment.wait_until_healthy()
+                await fault(await self._deployment.wait_for_copies())
+                await self._wait_for_orders()
+        for leader_fault in leader_faults:
+            await leader_fault(await self._deployment.wait_until_healthy())
             await self._wait_for_orders()
         await self._deployment.wait_until_healthy()
+
+    async def _wipe_standby(self, primary: NodeId) -> None:
+        standby = next(node for node in NODES if node != primary)
+        with self._span("wipe-standby", f"node {standby}, cloned again"):
+            self._deployment.kill_node(standby)
+            # The proxies run in this thread. If they paused, the primary would seem to have failed.
+            await asyncio.to_thread(shutil.rmtree, self._deployment.cluster / f"node-{standby}")
+            await self._wait_for_orders()
+            self._deployment.start_node(standby)
+            await self._deployment.wait_until_healthy()
+
+    async def _kill_primary(self, primary: NodeId) -> None:
+        async with held(self._deployment.holds, "receipt"):
+            self._deployment.kill_node(primary)
+        with self._span("kill-primary", f"node {primary}, during a receipt"):
+            await self._wait_for_next_primary(primary)
+            self._deployment.start_node(primary)
+
+    async def _cut_off_primary(self, primary: NodeId) -> None:
+        with self._span("cut-primary", f"node {primary}"):
+            self._deployment.links.partition([primary], [node for node in NODES if node != primary])
+            await self._drill(primary, "isolate/300")
+            await self._wait_for_next_primary(primary)
+            await self._drill(primary, "stop")
+            self._deployment.links.heal()
 
     async def _kill_postgres(self, postgres: ShopPostgres) -> None:
         async with held(self._deployment.holds, "receipt"):
@@ -65,7 +98,7 @@ class ShopFaults:
 
     async def _lose_disk(self, leader: NodeId) -> None:
         with self._span("lose-disk", f"node {leader} (leader), rebuilt"):
-            self._deployment.children.send(leader, signal.SIGKILL)
+            self._deployment.kill_node(leader)
             shutil.rmtree(self._deployment.cluster / f"node-{leader}")
             await self._wait_for_successor(leader)
             self._deployment.start_node(leader)
@@ -79,7 +112,7 @@ class ShopFaults:
 
     async def _kill_leader(self, leader: NodeId) -> None:
         with self._span("kill-leader", f"node {leader}"):
-            self._deployment.children.send(leader, signal.SIGKILL)
+            self._deployment.kill_node(leader)
             await self._wait_for_successor(leader)
             self._deployment.start_node(leader)
 
@@ -91,6 +124,11 @@ class ShopFaults:
 
     async def _wait_for_successor(self, leader: NodeId) -> None:
         while (await self._deployment.leadership()).node in {leader, None}:
+            await self._deployment.pause()
+        await self._wait_for_orders()
+
+    async def _wait_for_next_primary(self, primary: NodeId) -> None:
+        while (await self._deployment.primary()).node in {primary, None}:
             await self._deployment.pause()
         await self._wait_for_orders()
 

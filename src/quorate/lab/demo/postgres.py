@@ -36,21 +36,33 @@ class ShopPostgres(Server):
 
 @contextmanager
 def shop_postgres(data: Path, log: Path) -> Iterator[ShopPostgres]:
-    """Yield a server that has not started, and kill it afterwards.
-
-    If its user cannot reach `data`, as below /root, it works on a temporary copy, which replaces `data` at the end.
-    """
-    data = data.absolute()
+    """Yield a server that has not started, and kill it afterwards."""
     data.mkdir(mode=0o700, exist_ok=True)
-    with tempfile.TemporaryDirectory(prefix="quorate-postgres-") as host:
-        server = ShopPostgres(data, Path(host), log)
-        if not server.programs.can_enter(data.parent):
-            server.data = shutil.copytree(data, server.host / "data")
+    with reachable(data, Programs()) as folder, tempfile.TemporaryDirectory(prefix="quorate-postgres-") as host:
+        server = ShopPostgres(folder, Path(host), log)
         server.programs.give(server.host, server.data)
         try:
             yield server
         finally:
             server.kill()
-            if server.data != data:
-                shutil.rmtree(data)
-                shutil.move(server.data, data)
+
+
+@contextmanager
+def reachable(folder: Path, programs: Programs) -> Iterator[Path]:
+    """Yield a folder whose parent the user of PostgreSQL can enter.
+
+    If that user cannot reach `folder`, as below /root, this is a temporary copy, which replaces `folder` at the end.
+    Copies belong to the user of this process.
+    """
+    folder = folder.absolute()
+    if programs.can_enter(folder.parent):
+        yield folder
+        return
+    with tempfile.TemporaryDirectory(prefix="quorate-demo-") as parent:
+        Path(parent).chmod(0o711)
+        copy = shutil.copytree(folder, Path(parent, folder.name))
+        try:
+            yield copy
+        finally:
+            shutil.rmtree(folder)
+            shutil.move(copy, folder)

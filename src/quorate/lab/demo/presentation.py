@@ -4,6 +4,7 @@ from collections import Counter
 
 from rich.console import Console
 
+from quorate.lab.demo.rows import Rows
 from quorate.lab.demo.terms import BUYERS, PRICES_CENTS
 from quorate.lab.trials import TrialResult
 from quorate.lab.trials.card import LoadWords, print_card
@@ -28,11 +29,13 @@ _REPORT_WORDS = {
 }
 
 
-def present(result: TrialResult, console: Console, *, has_bug: bool, on_postgresql: bool) -> None:
+def present(result: TrialResult, console: Console, *, has_bug: bool, rows: Rows) -> None:
     """Write the report, and print the card."""
     title = "A Django shop on three nodes"
-    if on_postgresql:
+    if rows is Rows.PRIVATE_POSTGRESQL:
         title += " and PostgreSQL"
+    elif rows is Rows.CLUSTER_POSTGRESQL:
+        title += " that run PostgreSQL"
     hit_count = sum(call.result is True for call in result.calls)
     subtitle = (
         f"{len(BUYERS)} buyers · 2 web processes · 2 workers · {result.reads.count} pages, {hit_count} from the cache"

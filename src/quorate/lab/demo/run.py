@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import time
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 
 import msgspec
@@ -15,6 +15,7 @@ from quorate.lab.demo.buyers import Buyers
 from quorate.lab.demo.deployment import NODES, Deployment, deployed
 from quorate.lab.demo.faults import ShopFaults
 from quorate.lab.demo.presentation import present
+from quorate.lab.demo.rows import Rows
 from quorate.lab.demo.terms import BUYERS, PRICES_CENTS
 from quorate.lab.demo.web import request
 from quorate.lab.load import FaultSpan, availability, latencies, outages, throughput
@@ -22,47 +23,57 @@ from quorate.lab.systems import Leadership
 from quorate.lab.trials import TrialOptions, TrialResult
 
 _PHASE_TIMEOUT_S = 240
+_FAULTS_TIMEOUT_S = 420
 
 
-def run_demo(directory: Path, console: Console, *, has_bug: bool, on_postgresql: bool) -> int:
+def run_demo(directory: Path, console: Console, *, has_bug: bool, rows: Rows) -> int:
     """Run the demo in a new cluster; return 0 if it is valid, 1 if invalid, and 2 if unknown.
 
     Raises:
         Unreachable: a process ended by itself, or the shop stopped serving.
     """
     with (
-        deployed(directory, has_bug=has_bug, keeps_data=False, on_postgresql=on_postgresql) as deployment,
-        asyncio.Runner() as runner,
+        deployed(directory, has_bug=has_bug, keeps_data=False, rows=rows) as deployment,
+        _started(deployment, console) as runner,
     ):
-        runner.run(_start(deployment, console))
         demo = _Demo(deployment, console)
         runner.run(demo.load(has_bug=has_bug))
         console.print("Waiting for the last jobs, and checking the books.")
         result = demo.judge(runner.run(final_books(deployment)), directory)
-    present(result, console, has_bug=has_bug, on_postgresql=on_postgresql)
+    present(result, console, has_bug=has_bug, rows=rows)
     return result.exit_status
 
 
-def serve_demo(directory: Path, console: Console, *, has_bug: bool, on_postgresql: bool) -> None:
+def serve_demo(directory: Path, console: Console, *, has_bug: bool, rows: Rows) -> None:
     """Run the shop until Ctrl-C, with the data of the last demo if there is any."""
     with (
-        deployed(directory, has_bug=has_bug, keeps_data=True, on_postgresql=on_postgresql) as deployment,
-        asyncio.Runner() as runner,
+        deployed(directory, has_bug=has_bug, keeps_data=True, rows=rows) as deployment,
+        _started(deployment, console) as runner,
     ):
-        runner.run(_start(deployment, console))
         console.print("Ctrl-C stops them; the data stays.")
         with contextlib.suppress(KeyboardInterrupt):
             while True:
                 runner.run(deployment.pause())
 
 
+@contextlib.contextmanager
+def _started(deployment: Deployment, console: Console) -> Iterator[asyncio.Runner]:
+    """Yield the event loop of a started deployment. Its proxies work only while that loop runs."""
+    with asyncio.Runner() as runner:
+        try:
+            runner.run(_start(deployment, console))
+            yield runner
+        finally:
+            runner.run(deployment.links.close())
+
+
 @contextlib.asynccontextmanager
-async def _phase(deployment: Deployment, what: str) -> AsyncIterator[None]:
+async def _phase(deployment: Deployment, what: str, timeout_s: int = _PHASE_TIMEOUT_S) -> AsyncIterator[None]:
     try:
-        async with asyncio.timeout(_PHASE_TIMEOUT_S):
+        async with asyncio.timeout(timeout_s):
             yield
     except TimeoutError:
-        raise errors.Unreachable(f"the shop did not {what} in {_PHASE_TIMEOUT_S} s; see {deployment.logs}") from None
+        raise errors.Unreachable(f"the shop did not {what} in {timeout_s} s; see {deployment.logs}") from None
     except ExceptionGroup as group:
         raise group.exceptions[0] from None
 
@@ -71,6 +82,8 @@ async def _start(deployment: Deployment, console: Console) -> None:
     console.print("Starting three nodes, and a Django shop with two web processes and two workers.")
     if deployment.postgres is not None:
         console.print("Its rows are in PostgreSQL. The nodes have its cache, tasks and workflows.")
+    elif deployment.rows is Rows.CLUSTER_POSTGRESQL:
+        console.print("Its rows are in the PostgreSQL that the nodes run: a primary and two standbys.")
     async with _phase(deployment, "start"):
         await deployment.start()
     console.out(f"  shop     http://{deployment.shop}/", highlight=False)
@@ -113,7 +126,7 @@ class _Demo:
 
     async def load(self, *, has_bug: bool) -> None:
         self._console.out(f"{len(BUYERS)} buyers order. Each order commits a task and a workflow.", highlight=False)
-        async with _phase(self._deployment, "get through the faults"), asyncio.TaskGroup() as group:
+        async with _phase(self._deployment, "get through the faults", _FAULTS_TIMEOUT_S), asyncio.TaskGroup() as group:
             group.create_task(self._watch_leaders())
             await self._faults.race(None if has_bug else 0.5)
             for buyer in range(len(BUYERS)):

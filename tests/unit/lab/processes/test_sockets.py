@@ -41,3 +41,18 @@ def test_an_unused_port_has_no_owner() -> None:
     with socket.socket() as unconnected:
         unconnected.bind(("127.0.0.1", 0))
         assert sockets.owner_of(unconnected.getsockname()[1], {ME: os.getpid()}) is None
+
+
+@pytest.mark.parametrize("has_netlink", [True, False])
+def test_the_process_is_found_by_both_ends_of_its_connection(
+    monkeypatch: pytest.MonkeyPatch, has_netlink: bool
+) -> None:
+    if not has_netlink:
+        monkeypatch.delattr(socket, "AF_NETLINK")
+    processes = [2**22 + 1, os.getpid()]
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        with socket.create_connection(listener.getsockname()) as connection:
+            ends = connection.getsockname(), connection.getpeername()
+            assert operating_system.connected_process(processes, *ends) == os.getpid()
+            assert operating_system.connected_process(processes[:1], *ends) is None
+        assert operating_system.connected_process(processes, *ends) is None

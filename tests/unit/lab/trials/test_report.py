@@ -10,6 +10,7 @@ from rich.console import Console
 from quorate.check import check
 from quorate.kernel import MILLISECOND, SECOND, NodeId, errors, seconds
 from quorate.lab.demo.presentation import present
+from quorate.lab.demo.rows import Rows
 from quorate.lab.histories.files import judge_file
 from quorate.lab.load.recorder import Recorder
 from quorate.lab.load.statistics import availability, latencies, outages, throughput
@@ -137,7 +138,7 @@ def test_seconds_without_an_answer_lower_the_served_share():
 def test_the_demo_counts_orders_without_pages(tmp_path, capsys):
     result = known_result(lost=False)
     result.report = tmp_path / "report.html"
-    present(result, Console(width=110), has_bug=False, on_postgresql=False)
+    present(result, Console(width=110), has_bug=False, rows=Rows.EMBEDDED)
     card = capsys.readouterr().out
     assert "3 orders: 1 acknowledged, 1 refused, 1 unknown" in card
     assert "on 2 keys" not in card

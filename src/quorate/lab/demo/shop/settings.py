@@ -1,14 +1,15 @@
 """The settings of the shop. Its cache, tasks and workflows are in one cluster, by default with its tables."""
 
+import json
 import os
 import secrets
 from pathlib import Path
 
-SHOP_POSTGRESQL = os.environ["SHOP_POSTGRESQL"]
+SHOP_POSTGRESQL = json.loads(os.environ["SHOP_POSTGRESQL"])
 _CLUSTER = os.environ["SHOP_DATABASE"]
 
 if SHOP_POSTGRESQL:
-    _ROWS = {"ENGINE": "django.db.backends.postgresql", "HOST": SHOP_POSTGRESQL, "NAME": "shop", "USER": "shop"}
+    _ROWS = {"ENGINE": "django.db.backends.postgresql", **SHOP_POSTGRESQL}
     for _name in list(os.environ):
         if _name.startswith("PG"):  # PGHOSTADDR or PGSERVICE would lead to another server
             del os.environ[_name]
