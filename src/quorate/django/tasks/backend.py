@@ -213,7 +213,8 @@ class QuorateBackend(BaseTaskBackend):
         if choice.others:
             warn_of_several(choice)
         for other in choice.others:
-            on_rollback(other, withdraw)
+            if other.in_atomic_block:  # without one, a rollback is also the usual end of a read
+                on_rollback(other, withdraw)
 
     def _ticket_of(self, call: Call, progress: Progress, delay_s: float, alias: str) -> tickets.NewTicket:
         put = self._unnamed_queue._call_of(delay_s, call.id, None, call.priority, None)

@@ -1,6 +1,6 @@
 """Chooses the transaction that a task follows, among those that the calling thread has open."""
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
@@ -11,7 +11,7 @@ from quorate.django.tickets.tasks import never_commits
 from quorate.kernel.errors import UsageError
 from quorate.services import tickets
 
-_IDLE = 0  # a transaction status of libpq
+_IDLE: Final = 0  # a transaction status of libpq
 
 
 class TransactionChoice(NamedTuple):
@@ -21,7 +21,7 @@ class TransactionChoice(NamedTuple):
     wrapper: BaseDatabaseWrapper
     # Whether its database is in the cluster, and its open transaction can put the job itself.
     can_put: bool
-    # The other open transactions. The task is withdrawn if one of them rolls back first.
+    # The other open transactions. The task is withdrawn if a block of one of them rolls back first.
     others: list[BaseDatabaseWrapper]
 
 

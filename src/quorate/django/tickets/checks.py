@@ -42,7 +42,7 @@ def _primaries() -> Iterator[BaseDatabaseWrapper]:
     for alias in connections:
         with contextlib.suppress(ImproperlyConfigured):  # the driver of an unused database may be missing
             wrapper = connections[alias]
-            is_replica = wrapper.settings_dict["TEST"].get("MIRROR")
+            is_replica = wrapper.settings_dict.get("TEST", {}).get("MIRROR")
             if wrapper.vendor == "postgresql" and not hasattr(wrapper, "_join") and not is_replica:
                 yield wrapper
 

@@ -24,6 +24,8 @@ def connection_failure(error: BaseException) -> ConnectionFailure | None:
         return None
     if tickets.sqlstate_of(cause) == tickets.READ_ONLY:
         return ConnectionFailure(tickets.Interruption.READ_ONLY, tickets.source_named(DEFAULT_DB_ALIAS))
+    if not tickets.is_server_gone(cause):  # such as a timeout, beside a connection that has failed earlier
+        return None
     for wrapper in connections.all(initialized_only=True):
         if not (_is_postgresql(wrapper) and wrapper.errors_occurred):
             continue

@@ -56,7 +56,7 @@ class DjangoSource(tickets.TicketSource):
         self.tables_remedy = (
             f"run `manage.py migrate --database {alias}`; with django-tenants, list quorate.django in SHARED_APPS"
         )
-        self.is_mirror = bool(connections.settings[alias]["TEST"].get("MIRROR"))
+        self.is_mirror = bool(connections.settings[alias].get("TEST", {}).get("MIRROR"))
         self.declared_name = connections.settings[alias]["NAME"]
         # The NAME for which the rest holds. The test runner changes it.
         self._probed_name = self.declared_name
@@ -195,7 +195,7 @@ class DjangoSource(tickets.TicketSource):
 
 
 def _is_for_tests(database: dict[str, Any]) -> bool:
-    return str(database["NAME"]).startswith(database["TEST"]["NAME"] or TEST_DATABASE_PREFIX)
+    return str(database["NAME"]).startswith(database.get("TEST", {}).get("NAME") or TEST_DATABASE_PREFIX)
 
 
 class _OwnConnection:

@@ -10,7 +10,7 @@ import msgspec
 from cases import calls, finished, notes, setUpModule, swept, tasks, unoffered, until  # noqa: F401  (workers)
 from django.core import checks
 from django.core.management import call_command
-from django.db import connection, connections, transaction
+from django.db import OperationalError, connection, connections, transaction
 from django.utils import timezone
 from shop import note, plain, sql, task, write
 
@@ -56,6 +56,16 @@ def lose_connection(statement):
 def read_other():
     calls.append(1)
     return sql("SELECT 1", using="other")
+
+
+@task
+@exactly_once
+def time_out_beside_the_replica():
+    calls.append(1)
+    with contextlib.suppress(OperationalError):
+        sql("SELECT 1", using="replica")
+    sql("SET LOCAL statement_timeout = 1; SELECT 1")
+    sql("SELECT pg_sleep(60)")
 
 
 @task
@@ -278,6 +288,9 @@ class Layouts(unittest.TestCase):
             calls.clear()
             result = finished(lose_connection.enqueue(statement))
             assert (result.status, result.attempts, len(calls)) == ("FAILED", 1, run_count)
+
+    def test_an_error_of_the_task_counts_although_a_replica_is_down(self):
+        assert (finished(time_out_beside_the_replica.enqueue()).status, calls) == ("FAILED", [1])
 
     def test_an_outage_stops_only_the_tasks_that_need_the_database_and_uses_no_attempt(self):
         with transaction.atomic("other"):
