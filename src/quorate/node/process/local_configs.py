@@ -205,9 +205,17 @@ def place_postgresql_ports(paths: list[Path], first_port: int | None, *, is_new:
         elif is_new:
             address = f"{host}:{5432 + place}" if has_usual_ports else str(free_address())
         if first_port is None and address and is_port_taken(*parse_address(address, "postgresql")):
-            address = f"{host}:{free_address().port}"
+            address = f"{host}:{unused_port(configs)}"
         if address != config.listen.postgresql:
             _write_postgresql_address(path, address)
+
+
+def unused_port(configs: list[Config]) -> int:
+    """Return a free port that the files of a cluster do not name. While it is stopped, all its ports look free."""
+    named = {text.rpartition(":")[2] for config in configs for text in _addresses(config)}
+    while str(port := free_address().port) in named:
+        pass
+    return port
 
 
 def rewrite_config(path: Path, text: str, name: str) -> None:

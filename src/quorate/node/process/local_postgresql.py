@@ -4,10 +4,9 @@ import secrets
 from pathlib import Path
 from typing import Final
 
-from quorate.base.runtime import free_address
 from quorate.kernel.errors import ConfigError, UsageError
 from quorate.node.process.config_file import load_config, read_text
-from quorate.node.process.local_configs import rewrite_config
+from quorate.node.process.local_configs import rewrite_config, unused_port
 from quorate.node.server import Config
 from quorate.operating_system import is_port_taken
 from quorate.postgresql.scram import stored_password
@@ -45,14 +44,14 @@ def add_postgresql(paths: list[Path], first_port: int | None, *, is_new: bool) -
         text, former = read_text(path), config.postgresql.listen
         if not former:
             may_be_usual = has_usual_ports and not is_port_taken(_HOST, _USUAL_PORT + place)
-            port = ports[place] if ports else _USUAL_PORT + place if may_be_usual else free_address().port
-            text += _table(port, directory)
+            port = ports[place] if ports else _USUAL_PORT + place if may_be_usual else unused_port(configs)
+            text += _table(port, unused_port(configs), directory)
         elif ports:
             text = text.replace(f'listen = "{former}"', f'listen = "{former.rpartition(":")[0]}:{ports[place]}"')
         rewrite_config(path, text, f"{path} with PostgreSQL")
 
 
-def _table(port: int, directory: Path) -> str:
+def _table(port: int, server_port: int, directory: Path) -> str:
     file = directory / _PASSWORD_FILE
     if not file.exists():
         file.touch(mode=0o600)
@@ -60,7 +59,7 @@ def _table(port: int, directory: Path) -> str:
     return f"""
 [postgresql]
 listen = "{_HOST}:{port}"
-server = "{free_address()}"
+server = "{_HOST}:{server_port}"
 app_password = "{stored_password(read_text(file).strip())}"
 """
 
