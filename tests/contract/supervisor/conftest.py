@@ -1,4 +1,6 @@
+import gc
 import os
+import warnings
 
 import pytest
 
@@ -31,3 +33,11 @@ def rig(module_rig):
 @pytest.fixture
 def primary(rig):
     return rig.serving()[0]
+
+
+@pytest.fixture(autouse=True)
+def _allow_unanswered_closes():
+    """A command ends its loop without waiting for a slow or frozen node to confirm the end of TLS."""
+    warnings.filterwarnings("ignore", "unclosed (transport|<socket)", ResourceWarning)
+    yield
+    gc.collect()
