@@ -52,7 +52,9 @@ def test_the_checks_of_layouts_and_of_options_pass(site, cases):
         site.environment["ROWS"] += f" {other}"
         site.shell(f"{MIGRATE}call_command('migrate', database='other')\nsql({NOTES!r}, using='other')")
         site.environment["DJANGO_SETTINGS_MODULE"] = "layout_settings"
-        site.shell(f"import unittest\nunittest.main({cases!r}, argv=['', '-v'])")
+        output = site.shell(f"import unittest\nunittest.main({cases!r}, argv=['', '-v'])")
+
+    assert int(re.search(r"Ran (\d+) tests", output)[1]) >= 14
 
 
 @pytest.mark.soak

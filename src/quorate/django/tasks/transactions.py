@@ -68,7 +68,7 @@ def _manual_transactions() -> list[BaseDatabaseWrapper]:
 
 
 def warn_of_several(choice: TransactionChoice) -> None:
-    """Say once which transaction the tasks follow, and how to choose."""
+    """Log once which transaction the tasks follow, and how to choose."""
     others = " and ".join(repr(wrapper.alias) for wrapper in choice.others)
     tickets.warn_once(
         f"a task commits with the database {choice.wrapper.alias!r}, but a transaction is also open on {others}; it "

@@ -36,11 +36,13 @@ class SourceBinding(NamedTuple):
     # False for a replica, which may lack the latest tickets.
     is_writable: bool
     schema: str
+    # It differs from `source_id` until the first use.
+    stored_id: str
 
     @property
     def report_key(self) -> bytes:
         """The key in the cluster that names its oldest waiting ticket."""
-        return REPORT_PREFIX + f"{self.actual.database}/{self.source_id}".encode()
+        return REPORT_PREFIX + f"{self.actual.database}/{self.stored_id}".encode()
 
     def refusal(self, source: TicketSource) -> str:
         """Return why the tickets must not be used; empty if they may."""
@@ -102,12 +104,11 @@ async def read_binding(
         rows = await link.fetch(statements.READ_BINDING, schema=tables.schema)
     if not rows:
         return None
-    source_id, *home = rows[0]
+    stored_id, *home = rows[0]
     stored = TicketHome(*home)
     actual = TicketHome(await cluster_id_of(db), source.name, tables.database or stored.database)
-    if not stored.cluster:  # its first use stores this id
-        source_id = _derived_id(source_id, actual.database, tables.schema)
-    return SourceBinding(source_id, stored, actual, tables.is_writable, tables.schema)
+    source_id = stored_id if stored.cluster else _derived_id(stored_id, actual.database, tables.schema)
+    return SourceBinding(source_id, stored, actual, tables.is_writable, tables.schema, stored_id)
 
 
 async def bind(
@@ -124,6 +125,8 @@ async def bind(
         await _adopt(source, tables, db, found)
     else:
         return found
+    with contextlib.suppress(Denied):  # the id in its key may have changed
+        await db.delete(found.report_key)
     found = await read_binding(source, link, db, schema)
     if found is not None and not found.stored.cluster:
         raise SourceError(f"{source.title} was emptied while it was being bound")
@@ -152,8 +155,6 @@ async def _adopt(source: TicketSource, tables: SchemaLink, db: Database, found: 
     if has_original:
         source_id = _derived_id(source_id, found.actual.database, found.schema)
     await tables.fetch(statements.BIND, source_id, *found.actual, found.stored.cluster)
-    with contextlib.suppress(Denied):
-        await db.delete(found.report_key)
 
 
 async def _leave_tickets_to_original(
