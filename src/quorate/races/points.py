@@ -47,6 +47,7 @@ _CARRIERS: Final = tuple(
         *("quorate", "psycopg", "psycopg2", "psycopg_pool", "sqlalchemy", "sqlmodel", "asgiref"),
         *("redis", "valkey", "django_redis", "celery", "django_tasks", "django.tasks"),
         *("django.db", "django.core", "django.utils", "django.shortcuts", "django.dispatch", "django.template"),
+        "django.test.utils",
     )
 )
 _LOCK_COMMANDS: Final = (b"QUORATE.TAKE", b"QUORATE.RENEW", b"QUORATE.RELEASE", b"QUORATE.ATEND")

@@ -165,8 +165,8 @@ def test_the_card_tells_what_happened_and_marks_the_read_that_decided(url, sql):
             if cursor.execute(READ).fetchone() != (0,):
                 return httpx.Response(409)
             cursor.execute("SELECT id FROM account WHERE id = 1")
-            cursor.execute("SELECT * FROM account WHERE id = 9")
-            cursor.execute("DELETE FROM account WHERE id = 9")
+            cursor.execute("SELECT * FROM account WHERE balance = 9")
+            cursor.execute("DELETE FROM account WHERE balance = 9")
             cursor.execute("UPDATE account SET balance = 1 WHERE id = 1")
             cursor.execute("INSERT INTO account (balance) VALUES (5)")
             return httpx.Response(200)

@@ -1,6 +1,7 @@
 """Chooses the targets to search: few, but enough to settle every candidate."""
 
 import heapq
+import math
 from collections import Counter, defaultdict
 from collections.abc import Sequence
 from typing import Final
@@ -43,7 +44,7 @@ def _distance(numbers: tuple[int, ...], others: tuple[int, ...]) -> int:
 
 
 class Agenda:
-    """The targets that are left. The next one is that whose open candidates belong to the most requests.
+    """The targets that are left. The next one is that whose open candidates do most to cover requests.
 
     Races come before crashes. Within both, the tests after which Django empties the database come last, because a
     test that follows one of them needs a new database.
@@ -51,13 +52,11 @@ class Agenda:
 
     def __init__(self, tests: Sequence[RecordedTest], targets: Sequence[Target]) -> None:
         self._targets = targets
-        self._weights = Counter(
-            candidate
-            for test in tests
-            for request in test.requests
-            for candidates in request.candidates.values()
-            for candidate in candidates
-        )
+        # Each request is worth one, and shares that among its candidates.
+        self._weights: defaultdict[str, float] = defaultdict(float)
+        for candidates in [own for test in tests for request in test.requests for own in request.candidates.values()]:
+            for candidate in candidates:
+                self._weights[candidate] += 1 / len(candidates)
         self._open = {candidate for target in targets for candidate in target.candidates}
         self._attempt_counts: Counter[str] = Counter()
         self._searched: set[int] = set()
@@ -69,9 +68,9 @@ class Agenda:
         """The number of candidates that are neither settled nor given up."""
         return len(self._open)
 
-    def _rank(self, index: int) -> tuple[int, bool, int, int, int]:
+    def _rank(self, index: int) -> tuple[int, bool, float, int, int]:
         target = self._targets[index]
-        gain = sum(max(1, self._weights[candidate]) for candidate in target.candidates & self._open)
+        gain = math.fsum(self._weights.get(candidate, 1) for candidate in target.candidates & self._open)
         return KINDS.index(target.kind), target.is_flushed, -gain, target.position.number, index
 
     def peek(self) -> tuple[int, Target] | None:
