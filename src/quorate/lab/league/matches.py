@@ -16,6 +16,7 @@ from quorate.lab.systems import make_system
 from quorate.lab.trials import TrialOptions, run_trial
 
 FAULTS: Final = ("crash-leader", "pause-leader", "isolate-leader")
+_WORKLOADS: Final = ("registers", "inserts")
 _INTRODUCTION: Final = (
     "<p>Three nodes of each system, on one machine. <b>registers</b>: are reads, writes, compare-and-set and "
     "increments linearizable? <b>inserts</b>: is every acknowledged write still there at the end? A trial can refute a "
@@ -62,7 +63,7 @@ def run_league(names: Sequence[str], output: Path, *, seed: int, fault_s: float,
     matches = []
     for name in names or ENTRANTS:
         try:
-            for workload in make_system(name).workloads:
+            for workload in [known for known in make_system(name).workloads if known in _WORKLOADS]:
                 options = TrialOptions(
                     system=name, workload=workload, node_count=3, worker_count=9, rate_per_second=rate, seed=seed,
                     # Long enough for each fault and the pause after it.

@@ -14,8 +14,11 @@ import msgspec
 from quorate.check import Event, History
 from quorate.kernel import errors
 
-# Result of a call: a value, whether a condition was true, a counter, the members of a set, or nothing.
-Result = int | bool | list[int] | None
+# A step of a transaction: ("append", key, element), or ("r", key, None), whose result has the list instead of None.
+Step = tuple[str, str, Any]
+
+# Result of a call: a value, whether a condition was true, a counter, the members of a set, steps, or nothing.
+Result = int | bool | list[int] | list[Step] | None
 
 
 class Call(msgspec.Struct, kw_only=True):
@@ -28,7 +31,7 @@ class Call(msgspec.Struct, kw_only=True):
     worker: int
     f: str
     key: str
-    value: int | tuple[int, int] | None
+    value: int | tuple[int, int] | list[Step] | None
     invoke_ns: int
     # "open" until it completes.
     outcome: str = "open"
@@ -39,6 +42,8 @@ class Call(msgspec.Struct, kw_only=True):
     @property
     def is_update(self) -> bool:
         """Whether the operation changes data."""
+        if self.f == "txn" and isinstance(self.value, list):
+            return any(function == "append" for function, _key, _element in self.value)
         return self.f != "read"
 
     @property
@@ -77,7 +82,9 @@ class Recorder:
         """Return nanoseconds since the recorder was created."""
         return self._clock() - self._start_ns
 
-    def invoke(self, *, process: int, worker: int, f: str, key: str, value: int | tuple[int, int] | None) -> Call:
+    def invoke(
+        self, *, process: int, worker: int, f: str, key: str, value: int | tuple[int, int] | list[Step] | None
+    ) -> Call:
         """Record the start of a call."""
         now = self.now_ns()
         call = Call(
@@ -129,7 +136,7 @@ class Recorder:
                 process=call.process,
                 type=kind,  # type: ignore[arg-type]  # asserted above
                 f=call.f,
-                key=call.key,
+                key=call.key or None,
                 value=value,
                 error=error,
             )

@@ -7,7 +7,7 @@ from typing import Any
 from quorate.kernel import SECOND, errors
 from quorate.lab.load.recorder import Call, Recorder, Result
 from quorate.lab.load.workload import Bucket, Intent, Workload
-from quorate.lab.systems import Client
+from quorate.lab.systems import Client, PostgresClient
 
 # Pause after an operation on an unreachable node, seconds.
 _UNREACHABLE_WAIT_S = 0.05
@@ -83,7 +83,7 @@ def _timed_out(error: Exception) -> Exception:
     return errors.TimedOut("no answer before the timeout") if isinstance(error, TimeoutError) else error
 
 
-async def _send(client: Client, intent: Intent) -> int | bool | None:
+async def _send(client: Client, intent: Intent) -> Result:
     match intent.f, intent.value:
         case "read", None:
             return await client.read(intent.key)
@@ -94,6 +94,8 @@ async def _send(client: Client, intent: Intent) -> int | bool | None:
             return await client.compare_and_set(intent.key, expected=expected, value=value)
         case "increment", 1:
             return await client.increment(intent.key)
+        case "txn", list(steps) if isinstance(client, PostgresClient):
+            return await client.transact(steps)
         case _:
             raise AssertionError(f"no client can do {intent}")
 
@@ -111,7 +113,12 @@ def _learn(workload: Workload, call: Call) -> None:
 
 
 async def final_reads(
-    workers: list[Worker], keys: list[str], *, deadline_ns: int, now_ns: Callable[[], int]
+    workers: list[Worker],
+    keys: list[str],
+    *,
+    deadline_ns: int,
+    now_ns: Callable[[], int],
+    read: Callable[[str], Intent] = Workload.final_read,
 ) -> list[str]:
     """Read every key once, distributed over the workers, with retries until the deadline; return the unread keys.
 
@@ -121,7 +128,7 @@ async def final_reads(
     async def read_share(worker: Worker, share: list[str]) -> list[str]:
         unread: list[str] = []
         for key in share:
-            while (call := await worker.perform(Intent("read", key))).outcome != "ok":
+            while (call := await worker.perform(read(key))).outcome != "ok":
                 if now_ns() > deadline_ns:
                     unread.append(key)
                     break

@@ -8,17 +8,23 @@ import random
 
 import msgspec
 
+from quorate.check import Finding, History, check, txn
 from quorate.kernel import SECOND
+from quorate.lab.load.recorder import Step
+
+_LEVEL = "strict-serializable"
+_STEP_COUNT_MAX = 4
 
 
 class Intent(msgspec.Struct, frozen=True):
     """One operation to perform."""
 
-    # read, write, cas or increment.
+    # read, write, cas, increment or txn.
     f: str
+    # Empty for a transaction.
     key: str
-    # write: the value; cas: (expected, new); increment: 1; read: None.
-    value: int | tuple[int, int] | None = None
+    # write: the value; cas: (expected, new); increment: 1; read: None; txn: its steps.
+    value: int | tuple[int, int] | list[Step] | None = None
 
 
 class Workload:
@@ -29,6 +35,9 @@ class Workload:
         key_count: number of keys in use at the same time. Every fourth is a counter.
         operation_count_max: number of operations on a key before a new one replaces it.
     """
+
+    # What `judge` checks.
+    guarantee = "linearizable"
 
     def __init__(self, rng: random.Random, *, key_count: int = 16, operation_count_max: int = 120) -> None:
         assert key_count >= 1, "key_count must be at least 1"
@@ -44,13 +53,25 @@ class Workload:
 
     def next(self) -> Intent:
         """Return the next operation. Complexity: O(1)."""
+        return self._intent(self._next_key())
+
+    @staticmethod
+    def final_read(key: str) -> Intent:
+        """Return the operation that reads a key after the faults."""
+        return Intent("read", key)
+
+    def judge(self, history: History, budget: int) -> Finding:
+        """Check a history of these operations, with a limit on the steps of the search."""
+        return check(history, "kv", budget=budget)
+
+    def _next_key(self) -> str:
         place = self._rng.randrange(len(self._active))
         key = self._active[place]
         self._left[key] -= 1
         if self._left[key] == 0:
             self._active[place] = self._new_key()
             self.keys.append(self._active[place])
-        return self._intent(key)
+        return key
 
     def learn(self, key: str, value: int) -> None:
         """Remember an observed value, so that a later compare-and-set can succeed."""
@@ -69,9 +90,12 @@ class Workload:
 
     def _new_key(self) -> str:
         self._made_count += 1
-        key = f"{'counter' if self._made_count % 4 == 0 else 'register'}-{self._made_count}"
+        key = self._name_of(self._made_count)
         self._left[key] = self._operation_count_max
         return key
+
+    def _name_of(self, number: int) -> str:
+        return f"{'counter' if number % 4 == 0 else 'register'}-{number}"
 
 
 class Inserts(Workload):
@@ -83,7 +107,61 @@ class Inserts(Workload):
         return Intent("write", self.keys[-1], len(self.keys))
 
 
-WORKLOADS = {"registers": Workload, "inserts": Inserts}
+class Transactions(Workload):
+    """Transactions of up to four steps, which read lists and append to them (see `check/txn/list_append.py`)."""
+
+    guarantee = "strictly serializable"
+
+    def next(self) -> Intent:
+        """Return the next transaction. Its lists are sorted, because a deadlock would look like an outage."""
+        keys = sorted(self._next_key() for _ in range(self._rng.randint(1, _STEP_COUNT_MAX)))
+        return Intent("txn", "", [self._step(key) for key in keys])
+
+    def _step(self, key: str) -> Step:
+        if self._rng.random() < 0.5:
+            return "r", key, None
+        self._last_value += 1
+        return "append", key, self._last_value
+
+    def _name_of(self, number: int) -> str:
+        return f"list-{number}"
+
+    @staticmethod
+    def final_read(key: str) -> Intent:
+        """Return a transaction that only reads one list."""
+        return Intent("txn", "", [("r", key, None)])
+
+    def judge(self, history: History, budget: int) -> Finding:
+        """Check for strict serializability, and say how many commits are lost."""
+        finding = txn.judge_levels(history.operations, "list-append", [_LEVEL], budget=budget)[1][_LEVEL]
+        lost_count, commit_count = _count_lost_commits(history)
+        sentence = f"{lost_count:,} of {commit_count:,} acknowledged commits are lost"
+        return msgspec.structs.replace(finding, explanation=f"{finding.explanation.rstrip('.')}. {sentence}.")
+
+
+def _count_lost_commits(history: History) -> tuple[int, int]:
+    """Return the commits with an append that the last read of its list lacks, and all acknowledged commits."""
+    committed = [operation for operation in history.operations if operation.outcome == "ok"]
+    last_reads = {
+        key: (transaction.call, elements)
+        for transaction in committed
+        for function, key, elements in transaction.result
+        if function == "r"
+    }
+    lost_count = commit_count = 0
+    for transaction in committed:
+        appends = [(key, element) for function, key, element in transaction.result if function == "append"]
+        if appends:
+            commit_count += 1
+        for key, element in appends:
+            read_at, elements = last_reads.get(key, (0, ()))
+            if read_at > transaction.done and element not in elements:
+                lost_count += 1
+                break
+    return lost_count, commit_count
+
+
+WORKLOADS = {"registers": Workload, "inserts": Inserts, "transactions": Transactions}
 
 
 class Bucket:

@@ -5,7 +5,6 @@ Clients use the node whose Patroni answers /primary with 200, as they do behind 
 Source: Patroni documentation, "Replication modes" and "REST API".
 """
 
-import functools
 import json
 from collections.abc import Sequence
 from pathlib import Path
@@ -15,8 +14,9 @@ from quorate.base.env import Address
 from quorate.kernel import NodeId, errors
 from quorate.lab.processes import Children, Links, client_library, free_address, program, supervised
 from quorate.lab.systems.base import Client, Leadership
+from quorate.lab.systems.callers import Callers
 from quorate.lab.systems.etcd import EtcdSystem
-from quorate.lab.systems.postgres_client import PostgresClient
+from quorate.lab.systems.postgres_client import SQL_WORKLOADS, TABLES, PostgresClient
 from quorate.lab.systems.process_system import ASK_TIMEOUT_S, StartedSystem, newest_leader
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.server import remove_shared_memory
@@ -30,6 +30,8 @@ _CLUSTER = {
         "parameters": {
             "shared_buffers": "16MB", "unix_socket_directories": "", "dynamic_shared_memory_type": "mmap",
             "wal_sender_timeout": "2s", "wal_receiver_timeout": "2s", "wal_retrieve_retry_interval": "200ms",
+            # Sessions that clients have given up must not take the connections that Patroni needs.
+            "max_connections": 200, "client_connection_check_interval": "1s",
         },
     },
 }  # fmt: skip
@@ -55,6 +57,7 @@ class PatroniSystem(StartedSystem):
 
     skew_refusal = "it depends on etcd, whose clock cannot be set"
     is_slow_to_start = True
+    workloads = SQL_WORKLOADS
 
     def __init__(self, *, timeout_s: float = 1.0, etcd: StartedSystem | None = None) -> None:
         super().__init__("patroni", timeout_s=timeout_s)
@@ -70,21 +73,24 @@ class PatroniSystem(StartedSystem):
         self._use_directory(directory, user="postgres")
         (directory / "etcd").mkdir()
         await self._etcd.setup(directory / "etcd", nodes, links)
+        callers = Callers(self._children)
         for node in nodes:
             self._addresses[node], api = free_address(), free_address()
             self._status_clients[node] = _HealthCheck(api)
-            route = functools.partial(links.route_shared, node, source_of=self._source_of)
+            api_proxy = await callers.route(links, node, api, listen=free_address())
+            server_proxy = await callers.route(links, node, self.door(node), listen=free_address())
             configuration = {
                 "scope": "trial", "name": f"node{node}",
                 "etcd3": {"hosts": str(self._etcd.door(node)), "use_proxies": True},
-                "restapi": {"listen": str(api), "connect_address": str(await route(api))},
+                "restapi": {"listen": str(api), "connect_address": str(api_proxy)},
                 "watchdog": {"mode": "off"},
                 "bootstrap": {
-                    "dcs": _CLUSTER, "initdb": ["no-sync", {"locale": "C"}],
-                    "post_init": f"{programs}/psql -c 'CREATE TABLE kv (k text PRIMARY KEY, v bigint NOT NULL)'",
+                    # In SQL_ASCII, psycopg 3 would give Patroni bytes instead of text.
+                    "dcs": _CLUSTER, "initdb": ["no-sync", {"locale": "C"}, {"encoding": "UTF8"}],
+                    "post_init": f"{programs}/psql -c '{'; '.join(TABLES)}'",
                 },
                 "postgresql": {
-                    "listen": str(self.door(node)), "connect_address": str(await route(self.door(node))),
+                    "listen": str(self.door(node)), "connect_address": str(server_proxy),
                     "data_dir": str(self._home(node)), "pgpass": f"{self._home(node)}.pgpass", "bin_dir": str(programs),
                     "authentication": {"superuser": {"username": "postgres"}, "replication": {"username": "standby"}},
                     "basebackup": ["no-sync", {"checkpoint": "fast"}],

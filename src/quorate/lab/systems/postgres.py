@@ -23,7 +23,7 @@ import msgspec
 from quorate.kernel import NodeId, errors
 from quorate.lab.processes import Children, Links, free_address
 from quorate.lab.systems.base import SIGNALS, Client, Leadership
-from quorate.lab.systems.postgres_client import PostgresClient
+from quorate.lab.systems.postgres_client import SQL_WORKLOADS, TABLES, PostgresClient
 from quorate.lab.systems.process_system import ASK_TIMEOUT_S, PrimarySystem
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.server import remove_shared_memory
@@ -82,6 +82,8 @@ class PostgresSystem(PrimarySystem):
         timeout_s: client timeout, seconds.
         is_synchronous: whether a commit waits until half of the standbys have it on disk.
     """
+
+    workloads = SQL_WORKLOADS
 
     def __init__(self, *, timeout_s: float = 1.0, is_synchronous: bool = True) -> None:
         super().__init__("postgres" if is_synchronous else "postgres with asynchronous standbys", timeout_s=timeout_s)
@@ -252,10 +254,10 @@ class PostgresSystem(PrimarySystem):
         return len(self._addresses) // 2
 
     def _make(self, home: Path) -> None:
-        """Create the first database with its table."""
+        """Create the first database with its tables."""
         self._programs.create_throwaway(home, _SETTINGS)
-        table = b"CREATE TABLE kv (k text PRIMARY KEY, v bigint NOT NULL);\n"
-        self._programs.run("postgres", "--single", "-D", home, "postgres", given=table)
+        tables = "".join(f"{statement};\n" for statement in TABLES).encode()
+        self._programs.run("postgres", "--single", "-D", home, "postgres", given=tables)
 
     def _configure(self, node: NodeId) -> None:
         home = self._home(node)

@@ -7,18 +7,32 @@ and a warning counts as an unknown outcome. asyncpg repeats a statement only if 
 """
 
 import asyncio
+import contextlib
 import functools
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Sequence
+from typing import Any, Final
 
 from quorate.base.env import Address
 from quorate.kernel import errors
 from quorate.lab.processes import client_library
 from quorate.lab.systems.sandbox import Sandbox
 
+# The workloads of a server that has these tables.
+SQL_WORKLOADS: Final = ("registers", "inserts", "transactions")
+TABLES: Final = (
+    "CREATE TABLE IF NOT EXISTS kv (k text PRIMARY KEY, v bigint NOT NULL)",
+    "CREATE TABLE IF NOT EXISTS lists (k text PRIMARY KEY, v bigint[] NOT NULL)",
+)
+_APPEND: Final = (
+    "INSERT INTO lists VALUES ($1, ARRAY[$2::bigint]) ON CONFLICT (k) DO UPDATE SET v = lists.v || EXCLUDED.v"
+)
+_SERIALIZATION_FAILURE: Final = "40001"
+# "append" or "r", a key, and the element or the list.
+_Step = tuple[str, str, Any]
+
 
 class PostgresClient:
-    """A client of a primary. Every operation is one statement in its own transaction. It connects on demand.
+    """A client of a primary. Every operation is one transaction. It connects on demand.
 
     Args:
         address_of: returns the server's address; called before each statement, so that a client can follow a primary.
@@ -86,22 +100,48 @@ class PostgresClient:
         total: int = (await self.query(sql, key))[0][0]
         return total
 
+    async def transact(self, steps: Sequence[_Step]) -> list[_Step]:
+        """Run steps on the table `lists` in a serializable transaction; return them with the lists that were read."""
+        # All statements use this connection. On a new one, the remaining steps would commit one by one.
+        connection = await self._connected()
+        try:
+            await self._run(connection, "BEGIN ISOLATION LEVEL SERIALIZABLE")
+            results = [await self._take_step(connection, step) for step in steps]
+        except errors.IndefiniteError as cause:
+            raise errors.Refused(f"before the commit: {cause}") from cause
+        except errors.DefiniteError:
+            with contextlib.suppress(errors.IndefiniteError):  # then the connection is closed
+                await self._run(connection, "ROLLBACK")
+            raise
+        await self._run(connection, "COMMIT")
+        return results
+
+    async def _take_step(self, connection: Any, step: _Step) -> _Step:
+        function, key, element = step
+        if function == "append":
+            await self._run(connection, _APPEND, key, element)
+            return step
+        rows = await self._run(connection, "SELECT v FROM lists WHERE k = $1", key)
+        return function, key, rows[0][0] if rows else []
+
     async def query(self, statement: str, *values: str | int) -> list[Any]:
         """Run one statement in its own transaction; return its rows.
 
         Raises:
             Unreachable: nothing was sent.
-            Refused: the server reported an error, and rolled the statement back.
+            Refused, Conflict: the server reported an error, and rolled the statement back.
             TimedOut, ConnectionLost: it may have been committed.
         """
-        connection = await self._connected()
+        return await self._run(await self._connected(), statement, *values)
+
+    async def _run(self, connection: Any, statement: str, *values: str | int) -> list[Any]:
         running = asyncio.ensure_future(connection.fetch(statement, *values))
+        running.add_done_callback(lambda done: done.cancelled() or done.exception())  # the caller may have given up
         try:
             # Unlike `asyncio.timeout`, this does not cancel the statement.
             await asyncio.wait([running], timeout=self._timeout_s)
         finally:
             if not running.done():
-                running.add_done_callback(lambda late: late.exception())  # the connection was closed
                 await self.close()
         if not running.done():
             raise errors.TimedOut(f"no answer from {self._address} within {self._timeout_s} s")
@@ -111,6 +151,8 @@ class PostgresClient:
             return rows
         # Errors of the library itself have no severity, and after a fatal one the server closes the connection.
         if getattr(error, "severity_en", None) == "ERROR":
+            if getattr(error, "sqlstate", None) == _SERIALIZATION_FAILURE:
+                raise errors.Conflict(str(error)) from error
             raise errors.Refused(str(error)) from error
         await self.close()
         raise errors.ConnectionLost(f"{self._address}: {error or self._warnings[0]}") from error

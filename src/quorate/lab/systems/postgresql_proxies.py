@@ -6,8 +6,7 @@ connections between nodes pass a proxy, while applications connect to the second
 """
 
 import socket
-from collections.abc import Iterator, Mapping
-from functools import partial
+from collections.abc import Mapping
 from typing import Final
 
 from quorate.base.common.backend import PostgresqlInfo
@@ -15,8 +14,9 @@ from quorate.base.env import Address, parse_address
 from quorate.kernel import NodeId, errors
 from quorate.lab.processes import Children, Links, free_address
 from quorate.lab.systems.base import Leadership
+from quorate.lab.systems.callers import Callers
 from quorate.node.server import Config
-from quorate.operating_system import SECOND_LOOPBACK, connected_process, parents_by_process
+from quorate.operating_system import SECOND_LOOPBACK
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.scram import stored_password
 from quorate.postgresql.versions import find_versions, why_missing
@@ -50,43 +50,11 @@ settings = {{ shared_buffers = "16MB", dynamic_shared_memory_type = "mmap" }}
 
 async def open_proxies(links: Links, configs: Mapping[NodeId, Config], children: Children) -> None:
     """Open the proxies of nodes that have a `postgresql_table`, and whose processes are `children`."""
-    callers = _Callers(children)
+    callers = Callers(children)
     for node, config in configs.items():
         for text in config.postgresql.addresses:
             hidden = parse_address(text, "postgresql")
-            public = Address(_PUBLIC_HOST, hidden.port)
-            await links.route_shared(node, hidden, source_of=partial(callers.node_of, node, public), listen=public)
-
-
-class _Callers:
-    """Finds the node that has opened a connection.
-
-    All proxies wait meanwhile, and a long wait looks like a failed primary. Ports and supervisors connect several times
-    a second, so the processes that have connected before are asked first. Only a new one needs a list of all processes.
-    """
-
-    def __init__(self, children: Children) -> None:
-        self._children = children
-        self._known: dict[int, NodeId] = {}
-        # The processes of all nodes, when they were last listed.
-        self._listed: dict[int, NodeId] = {}
-
-    def node_of(self, target: NodeId, proxy: Address, caller: Address) -> NodeId | None:
-        if not self._children.is_running(target):  # the connection fails anyway, and standbys try very often
-            return None
-        if (pid := connected_process(self._candidates(), caller, proxy)) is None:
-            return None
-        return self._known.setdefault(pid, self._listed[pid])
-
-    def _candidates(self) -> Iterator[int]:
-        yield from self._known
-        parents = parents_by_process()
-        self._listed, generation = {}, {pid: node for node, pid in self._children.pids().items()}
-        while generation:
-            self._listed |= generation
-            generation = {pid: generation[parent] for pid, parent in parents.items() if parent in generation}
-        self._known = {pid: self._listed[pid] for pid in self._known if pid in self._listed}
-        yield from sorted(self._listed, reverse=True)
+            await callers.route(links, node, hidden, listen=Address(_PUBLIC_HOST, hidden.port))
 
 
 def primary_of(infos: Mapping[NodeId, PostgresqlInfo]) -> Leadership:

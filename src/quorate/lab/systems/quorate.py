@@ -88,11 +88,9 @@ class QuorateSystem(StartedSystem):
         command = [sys.executable, "-m", "quorate", "serve", "--config", str(config)]
         self._children.start(node, command, log=self._log(node))
 
-    async def administer(self, node: NodeId, *words: str | int) -> None:
+    async def administer(self, node: NodeId, *words: str | int, timeout_s: float = ASK_TIMEOUT_S) -> None:
         """Send a command as the administrator."""
-        client = RedisClient(
-            lambda: self._addresses[node], timeout_s=ASK_TIMEOUT_S, user="admin", password=_ADMIN_PASSWORD
-        )
+        client = RedisClient(lambda: self._addresses[node], timeout_s=timeout_s, user="admin", password=_ADMIN_PASSWORD)
         try:
             await client.command(*words)
         finally:

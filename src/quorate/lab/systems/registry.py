@@ -13,6 +13,7 @@ from quorate.lab.systems.nats import NATSSystem
 from quorate.lab.systems.patroni import PatroniSystem
 from quorate.lab.systems.postgres import PostgresSystem
 from quorate.lab.systems.quorate import QuorateSystem
+from quorate.lab.systems.quorate_postgresql import QuoratePostgresqlSystem
 from quorate.lab.systems.rabbitmq import RabbitMQSystem
 from quorate.lab.systems.redis import RedisSystem
 from quorate.lab.systems.sentinel import SentinelSystem
@@ -23,6 +24,7 @@ from quorate.protocols.ordering import DESIGNS
 _MAKERS: Mapping[str, Callable[[], System]] = {
     "quorate": QuorateSystem,
     "quorate-etcd": EtcdPortSystem,
+    "quorate-postgresql": QuoratePostgresqlSystem,
     "redis": RedisSystem,
     "redis-sentinel": SentinelSystem,
     "etcd": EtcdSystem,

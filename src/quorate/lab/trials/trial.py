@@ -18,7 +18,7 @@ from pathlib import Path
 import uvloop
 from rich.console import Console
 
-from quorate.check import BUDGET_DEFAULT, Finding, History, Verdict, check
+from quorate.check import BUDGET_DEFAULT, Finding, History, Verdict
 from quorate.kernel import SECOND, NodeId, Seeds, errors, seconds
 from quorate.lab.load import (
     WORKLOADS,
@@ -235,6 +235,7 @@ class Trial:
             deadline_ns=self._recorder.now_ns()
             + (self._options.recovery_timeout if self._recovery_ns is not None else 0),
             now_ns=self._recorder.now_ns,
+            read=self._workload.final_read,
         )
         self._end_ns = self._recorder.now_ns()
 
@@ -289,7 +290,7 @@ class Trial:
         begin_ns = recorder.now_ns()
         history = recorder.history()
         with self._console.status(f"checking {len(recorder.calls):,} operations"):
-            finding = check(history, "kv", budget=options.budget or BUDGET_DEFAULT)
+            finding = self._workload.judge(history, options.budget or BUDGET_DEFAULT)
         judge_ns = recorder.now_ns() - begin_ns
         path = options.output / "history.jsonl"
         _write_history(path, history)
@@ -335,12 +336,13 @@ class Trial:
             return finding.verdict, finding.explanation
         if not self._recorder.outcomes["ok"]:
             return "unknown", "no operation succeeded, so nothing was tested"
+        holds = f"the history is {self._workload.guarantee}"
         if self._recovery_ns is None:
             waited_s = self._options.recovery_timeout / SECOND
-            return "unknown", f"the history is linearizable, but the system did not recover within {waited_s:.0f} s"
+            return "unknown", f"{holds}, but the system did not recover within {waited_s:.0f} s"
         if self._unread:
             count = len(self._unread)
-            return "unknown", f"the history is linearizable, but {count} keys could not be read at the end"
+            return "unknown", f"{holds}, but {count} keys could not be read at the end"
         return "valid", finding.explanation
 
 

@@ -14,13 +14,15 @@ const span = (us) => us < 1000 ? `${Math.round(us)} µs` : us < 1e6 ? `${(us / 1
 const ms = (ns) => (ns / 1e6).toLocaleString("en", { maximumFractionDigits: ns < 1e8 ? 1 : 0 });
 const count = (n) => (n || 0).toLocaleString("en");
 const make = (tag, text, cls) => { const e = document.createElement(tag); if (text !== undefined) e.textContent = text; if (cls) e.className = cls; return e; };
-const isUpdate = (c) => c[F] !== "read";
+const isUpdate = (c) => c[F] === "txn" ? c[VALUE].some((step) => step[0] === "append") : c[F] !== "read";
+const stepWords = ([f, key, value]) => f === "append" ? `append ${value} to ${key}` : `read ${key}${value ? ` → ${value.length} elements` : ""}`;
 
 function words(c) {
   const out = c[OUTCOME] === 2 ? " ?" : c[OUTCOME] === 1 ? " ✗" : "";
   if (c[F] === "order") return `order ${c[VALUE][0]}: ${c[VALUE][1]} ${D.keys[c[KEY]]}${out || ` → ${c[RESULT]} left`}`;
   if (c[F] === "read" && D.texts.read) return `${D.texts.read}${c[RESULT] ? " from the cache" : out}`;
   if (c[F] === "read") return c[OUTCOME] === 0 ? `read → ${c[RESULT] === null ? "nothing" : c[RESULT]}` : `read${out}`;
+  if (c[F] === "txn") return `${(c[RESULT] ?? c[VALUE]).map(stepWords).join(", ")}${out}`;
   if (c[F] === "write") return `write ${c[VALUE]}${out}`;
   if (c[F] === "cas") return `cas ${c[VALUE][0]} → ${c[VALUE][1]}${c[OUTCOME] === 0 ? (c[RESULT] ? " ✓" : " refused") : out}`;
   return c[OUTCOME] === 0 ? `increment → ${c[RESULT]}` : `increment${out}`;
@@ -357,7 +359,7 @@ function fillTexts() {
     [`${D.server_cpu} · ${D.generator_cpu}`, D.texts.cpu_label ?? "CPU cores: servers · clients and proxies"],
   ];
   for (const [big, small] of tiles) { const t = make("div", undefined, "tile"); t.append(make("b", big), make("span", small)); $("tiles").append(t); }
-  const legend = [["read", "read"], ["update", "write, cas or increment"], ["refused", "cas refused: value differs"], ["fail", "fail: did not happen"], ["info", "info: may have happened"], ["fault", "fault"]];
+  const legend = [["read", "read"], ["update", "write, cas, increment or append"], ["refused", "cas refused: value differs"], ["fail", "fail: did not happen"], ["info", "info: may have happened"], ["fault", "fault"]];
   for (const [name, text] of legend) if (D.texts[name] !== "") { const s = make("span"), i = make("i"); i.style.background = `var(--${name})`; s.append(i, D.texts[name] ?? text); $("legend").append(s); }
 }
 
