@@ -391,6 +391,27 @@ def second_year(
 
 
 @app.command()
+def postgresql(
+    only: Annotated[Literal["pauses", "rates"] | None, typer.Argument(help="One of the two tables.")] = None,
+    failovers: Annotated[int, typer.Option(min=1, help="How often each fault happens.")] = 3,
+    rounds: Annotated[int, typer.Option(min=1, help="How often each rate is measured.")] = 5,
+    seconds: Annotated[int, typer.Option(min=1, help="Length of one measurement of a rate.")] = 3,
+    scale: Annotated[int, typer.Option(min=1, help="That of pgbench: 100,000 accounts each.")] = 4,
+) -> None:
+    """Measure the PostgreSQL that three nodes run: its pauses at a failover, and its rates through the port."""
+    import uvloop
+
+    from benchmarks.postgresql.pauses import measure_pauses
+    from benchmarks.postgresql.rates import measure_rates
+
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are stopped
+    if only != "rates":
+        uvloop.run(measure_pauses(failovers, typer.echo))
+    if only != "pauses":
+        measure_rates(typer.echo, round_count=rounds, span_s=seconds, scale=scale)
+
+
+@app.command()
 def shop_soak(
     output: Annotated[Path, typer.Argument(help="A new directory for the samples, the data and the logs.")],
     minutes: Annotated[float, typer.Option(min=1)] = 120,

@@ -1,0 +1,6 @@
+"""`python -m benchmarks postgresql`: the real PostgreSQL that three nodes run.
+
+pauses   the time without commits when the primary fails or changes
+servers  a cluster from `quorate init`, and a plain PostgreSQL to compare it with
+rates    the transactions of Django and pgbench on both
+"""

@@ -1,0 +1,20 @@
+"""The benchmark of the PostgreSQL that the nodes run."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.soak]
+
+
+def test_every_fault_and_route_gets_a_row():
+    sizes = ["--failovers=1", "--rounds=1", "--seconds=1", "--scale=1"]
+    command = [sys.executable, "-m", "benchmarks", "postgresql", *sizes]
+    done = subprocess.run(command, cwd=Path(__file__).parents[3], capture_output=True, text=True, timeout=550)
+    assert done.returncode == 0, done.stderr
+    rows = [line.split(" | ")[0] for line in done.stdout.splitlines() if line.startswith("| ")]
+    assert rows[1:5] == ["| kill", "| freeze", "| partition", "| switchover"]
+    assert rows[6:] == ["| Django"] * 4 + ["| pgbench"] * 4
+    assert "\n0 of " in done.stdout
