@@ -15,7 +15,7 @@ def _engines() -> list[Any]:
     from django.forms.renderers import get_default_renderer
     from django.template import engines
 
-    backends = [*engines.all(), getattr(get_default_renderer(), "engine", None)]
+    backends: list[Any] = [*engines.all(), getattr(get_default_renderer(), "engine", None)]
     return [backend.engine for backend in backends if hasattr(backend, "engine")]
 
 
