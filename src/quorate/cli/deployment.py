@@ -54,7 +54,7 @@ def init(
     if run_postgresql and any(directory.glob("node-*.toml")) and not (hosts or nodes or backups or keep or mount):
         add_postgresql(directory, postgresql_port)
         echo(f"Install PostgreSQL on each host, and copy {shown}/postgresql.* and its node-ID.toml there. Then run:")
-        echo(f"  . {shown}/env\n  quorate rollout\n  quorate postgresql status")
+        echo(f"  . {shown}/env\n  quorate rollout restart\n  quorate postgresql status")
         return
     if for_restore:
         old = rewrite_for_restore(directory, ids := for_restore.split(","))

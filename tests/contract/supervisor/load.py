@@ -31,9 +31,13 @@ class Load:
             sql.execute(TABLES)
             sql.execute("TRUNCATE ballast")
         for machine in rig.running():
-            self._start(self._write, machine.url(), self.new_writer())
-            self._start(self._read, machine.url())
+            self.use(machine)
         self._start(self._write_heavily, rig.url())
+
+    def use(self, machine):
+        """Write and read through the port of a machine."""
+        self._start(self._write, machine.url(), self.new_writer())
+        self._start(self._read, machine.url())
 
     def new_writer(self):
         self.acknowledged[writer := next(WRITERS)] = []

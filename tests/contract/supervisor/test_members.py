@@ -44,6 +44,7 @@ def test_a_lost_machine_is_replaced_and_a_cluster_shrinks_to_a_standby(programs)
             with no_failover(rig):
                 rig.forget(lost)
                 new = add_node(rig, replaced=lost.node)
+                load.use(new)
                 assert rig.heal()[1].members == tuple(sorted([primary.node, kept.node, new.node]))
             for machine in (primary, kept):
                 rig.cli(f"quorate cluster members remove {machine.node}")
@@ -61,7 +62,7 @@ def test_a_running_cluster_adds_it_and_survives_crashes_of_the_founder(programs)
         rig.cli(f"quorate init {rig.directory} --run-postgresql")
         for machine in rig.running():
             machine.configure()
-        rig.cli("quorate rollout")
+        rig.cli("quorate rollout restart")
         founder = rig.machines[1]
         for words in ("creating the first copy", "founded the cluster"):
             while not founder.count_in_log(words):
