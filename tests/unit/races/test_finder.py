@@ -148,6 +148,8 @@ def test_the_last_request_that_a_limit_lets_through_is_searched():
 
     assert order(searched(*tests)) == "2"
     assert [result.target.position.number for result in in_one_test if not result.target.earlier] == [3]
+    [with_refused] = [result.target for result in in_one_test if result.target.position.number == 4]
+    assert with_refused.earlier.number == 3
 
 
 def test_only_several_commits_need_a_search_for_crashes():
