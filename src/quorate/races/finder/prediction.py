@@ -173,7 +173,7 @@ def predict(test: str, recordings: Sequence[Recording]) -> RecordedTest:
             target = _add_target(recorded, "race", analysis, _own_candidates(analysis, analyses[index + 1 :]))
             target.numbers = {step.name: step.numbers for _, step, rows in analysis.reads if analysis.rival_of(rows)}
             _add_target(recorded, "crash", analysis, _crash_candidates(analysis))
-        # Of equal pairs the first is kept. With the nearest partner, that is the last request that a limit lets through.
+        # Of equal pairs the first is kept. For a refused request, the nearest partner is the last one let through.
         for earlier in reversed(analyses[max(0, index - _PARTNER_COUNT_MAX) : index]):
             _add_pairs(recorded, earlier, analysis)
     for analysis in analyses:

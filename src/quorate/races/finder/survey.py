@@ -76,7 +76,7 @@ def real_time_s() -> float:
 def survey(members: Sequence[tuple[Request, str]], scenario: Scenario, extent: Extent) -> SurveyCard:
     """Race or crash some requests, which have names. Raise NoVerdict or UsageError."""
     names = [name for _, name in members]
-    title = f"{names[0]}, twice" if len(names) > len(set(names)) else " and ".join(names)
+    title = f"{names[0]}, twice" if extent.are_equal and len(names) > 1 else " and ".join(names)
     make_proof = functools.partial(_Survey, extent, names)
     card = prove_requests(title, [request for request, _ in members], scenario, None, make_proof=make_proof)
     if not isinstance(card, SurveyCard):
