@@ -50,17 +50,13 @@ def init(
         raise UsageError("--replace needs --add with the host of the new node")
     if not is_new:
         _refuse_options_of_new_cluster(has_backups=bool(backups or keep), mount=mount, run_postgresql=run_postgresql)
-    shown = shlex.quote(str(directory))
     if run_postgresql and any(directory.glob("node-*.toml")) and not (hosts or nodes or backups or keep or mount):
         add_postgresql(directory, postgresql_port)
-        echo(f"Install PostgreSQL on each host, and copy {shown}/postgresql.* and its node-ID.toml there. Then run:")
-        echo(f"  . {shown}/env\n  quorate rollout restart\n  quorate postgresql status")
+        _print_steps_for_postgresql(directory)
         return
     if for_restore:
-        old = rewrite_for_restore(directory, ids := for_restore.split(","))
-        options = " ".join(f"--config {shown}/node-{one}.toml" for one in ids)
-        command = f"quorate backup restore {shlex.quote(old or 'REPOSITORY')} {options}"
-        echo(f"The previous files end in .old. Run:\n  . {shown}/env\n  {command}")
+        ids = for_restore.split(",")
+        _print_steps_for_restore(directory, ids, rewrite_for_restore(directory, ids))
         return
     if add:
         node, commands = write_next_node(directory, add, replace)
@@ -80,9 +76,24 @@ def init(
             echo("If the data has a volume of its own, name it with --mount, or as `mount` under [storage].")
         if backups in ("", "none"):
             echo("This cluster takes no backups until you set `repository` under [backups] in its files.")
-        echo(f"Keep a copy of {shown}/backup-key elsewhere: backups cannot be restored without it.")
+        echo(
+            f"Keep a copy of {shlex.quote(str(directory))}/backup-key elsewhere: backups cannot be restored without it."
+        )
         placed, commands = dict(enumerate(names, 1)), ["quorate status"]
     _print_next_steps(directory, placed, commands, is_new=is_new)
+
+
+def _print_steps_for_postgresql(directory: Path) -> None:
+    shown = shlex.quote(str(directory))
+    echo(f"Install PostgreSQL on each host, and copy {shown}/postgresql.* and its node-ID.toml there. Then run:")
+    echo(f"  . {shown}/env\n  quorate rollout restart\n  quorate postgresql status")
+
+
+def _print_steps_for_restore(directory: Path, ids: list[str], repository: str | None) -> None:
+    shown = shlex.quote(str(directory))
+    options = " ".join(f"--config {shown}/node-{node}.toml" for node in ids)
+    command = f"quorate backup restore {shlex.quote(repository or 'REPOSITORY')} {options}"
+    echo(f"The previous files end in .old. Run:\n  . {shown}/env\n  {command}")
 
 
 def _refuse_options_of_new_cluster(*, has_backups: bool, mount: str, run_postgresql: bool) -> None:

@@ -103,7 +103,7 @@ def server_settings(setup: Setup, *, version: int, disk_bytes: int) -> dict[str,
     own = {
         "listen_addresses": address.host,
         "port": str(address.port),
-        # Applications are refused while fewer than the reserve are free, whoever has the others.
+        # Applications are refused while fewer than the reserve are free, no matter who has the others.
         "max_connections": str(setup.session_count_max + 2 * reserved_count),
         "superuser_reserved_connections": str(reserved_count),
     }
