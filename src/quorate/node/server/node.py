@@ -40,7 +40,7 @@ from quorate.node.server.memory import STEP_INTERVAL
 from quorate.node.server.moves import Supervisor
 from quorate.node.server.part import KeyspacePart, Part, PartContext
 from quorate.node.server.part_events import PartEvents
-from quorate.node.server.postgresql import PostgresqlRecord, describe_postgresql
+from quorate.node.server.postgresql import describe_postgresql
 from quorate.node.server.raft_part import Replica
 from quorate.node.server.routing import (
     Chooser,
@@ -147,16 +147,11 @@ class Node:
         self._watchers = Watchers()
         self._awaits_commits = False
         self._administration = Administration(config, self.members, self.parts, self.keyspaces, self.replicas)
-        self.actions = self._administration.actions
+        self.actions, self.postgresql = self._administration.actions, self._administration.postgresql.stored
         if not config.audit:
             self.actions[b"FINALIZE"] = self.formats.finalize
         self._administration.back_up = lambda args: self._exports.run(args)  # noqa: PLW0108  (created on first use)
         self.backup_relay = BackupRelay(env, self.links, self._administration.back_up)
-
-    @property
-    def postgresql(self) -> PostgresqlRecord:
-        """The record of the election of PostgreSQL's primary."""
-        return self._administration.postgresql.stored
 
     @property
     def is_member(self) -> bool:

@@ -5,6 +5,5 @@ Every node has this part, also one that runs no server. `node/process/postgresql
 
 from quorate.node.server.postgresql.commands import PostgresqlCommands
 from quorate.node.server.postgresql.description import describe_postgresql
-from quorate.node.server.postgresql.stored_record import PostgresqlRecord
 
-__all__ = ["PostgresqlCommands", "PostgresqlRecord", "describe_postgresql"]
+__all__ = ["PostgresqlCommands", "describe_postgresql"]
