@@ -130,7 +130,7 @@ class Machine:
         """Return what the node says about PostgreSQL; an empty answer if it does not answer."""
         with contextlib.suppress(QuorateError):
             if self.is_running:
-                status = json.loads(self.rig.access(self).ask(b"STATUS", timeout=1.0))
+                status = json.loads(self.rig.access(self).ask(b"STATUS", timeout=2.5))
                 return msgspec.convert(status["postgresql"] or {}, PostgresqlInfo, str_keys=True)
         return PostgresqlInfo()
 
