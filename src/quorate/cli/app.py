@@ -153,7 +153,7 @@ class _Root(_Group):
     def format_help(self, ctx: Any, formatter: Any) -> None:
         """Fit the help into 24 lines of 80 columns, and import no command for it."""
         echo(f"Usage: {ctx.command_path} COMMAND [--help] | --version | --install-completion")
-        echo(f"{fill(self.help or '', 80)}\n")
+        echo(fill(self.help or "", 80))
         for name, (summary, _) in _COMMANDS.items():
             echo(f"  {name:<11}{summary}")
 
@@ -176,13 +176,16 @@ def _print_version(is_wanted: bool) -> None:
         raise typer.Exit
 
 
-@app.callback()
+@app.callback(
+    help="One cluster for the whole state of a Python application: "
+    "its PostgreSQL, keys, cache, locks, jobs and workflows."
+)
 def options(
     version: Annotated[
         bool, typer.Option("--version", help="Print the version and exit.", is_eager=True, callback=_print_version)
     ] = False,
 ) -> None:
-    """One cluster for the whole state of a Python application: its tables, keys, cache, locks, jobs and workflows."""
+    """Declare the options that come before a command."""
 
 
 def main() -> None:

@@ -44,6 +44,7 @@ COMMANDS: Final = {
     "museum measure": Statuses(),
     "health": Statuses(),
     "status": Statuses(),
+    "postgresql status": Statuses(),
     "doctor": Statuses(kept=("Corrupt", "ForeignData")),
     "keyspaces check": Statuses(kept=("ConfigError",)),
     "audit verify": Statuses(kept=("Refused",)),
