@@ -82,3 +82,19 @@ def test_a_torn_record_does_not_count_and_a_missing_segment_takes_the_vote(serve
 
     (home.wal / segment_name(1, start + SEGMENT_BYTES)).unlink()
     assert home.examine().position is None
+
+
+def test_an_old_record_after_the_end_does_not_count(server):
+    """A standby writes into reused files, and only as far as it has received."""
+    home, sql, postgres = server
+    sql.execute("SELECT pg_switch_wal()")
+    commit, after_commit = write(sql, 10)
+    before, end = write(sql, 10)
+    postgres.kill()
+    with (home.wal / segment_name(1, end)).open("r+b") as file:
+        file.seek(commit % SEGMENT_BYTES)
+        old_record = file.read(after_commit - commit)
+        file.seek(end % SEGMENT_BYTES)
+        file.write(old_record)
+
+    assert end_of_wal(home.wal, before) == end_of_wal(home.wal, end) == Position(1, end)

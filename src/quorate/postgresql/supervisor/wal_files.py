@@ -105,11 +105,9 @@ def _end_of_records(wal: Path, timeline: int, starts: list[int], first_lsn: int)
         own = _content_of(segment, start)
         content = own + content if len(own) == _SEGMENT_CONTENT_BYTES else own
         _magic, flags, _timeline, _address, rest_bytes = _PAGE_HEADER.unpack_from(segment)
-        if start <= first_lsn:
-            offset = _offset_of(first_lsn - start)
-        else:
-            offset = _aligned(rest_bytes) if flags & _CONTINUES_RECORD else 0
-        if (end := _end_of_last_record(content, offset)) > offset:
+        first_offset = _aligned(rest_bytes) if flags & _CONTINUES_RECORD else 0
+        offset = _offset_of(first_lsn - start) if start <= first_lsn else first_offset
+        if (end := _end_of_last_record(content, offset, start=start, first_offset=first_offset)) > offset:
             return start + _distance_of(end)
     return first_lsn
 
@@ -125,17 +123,36 @@ def _content_of(segment: bytes, start: int) -> bytes:
     return b"".join(parts)
 
 
-def _end_of_last_record(content: bytes, offset: int) -> int:
+def _end_of_last_record(content: bytes, offset: int, *, start: int, first_offset: int) -> int:
+    """The content begins with the segment at `start`, in which the first record begins at `first_offset`.
+
+    After the last record, a reused file has old records with right checksums. Only their links give them away.
+    """
     while offset + _RECORD_HEADER.size <= len(content):
-        size_bytes, _transaction, _previous, flags, manager, checksum = _RECORD_HEADER.unpack_from(content, offset)
+        size_bytes, _transaction, previous, _flags, _manager, checksum = _RECORD_HEADER.unpack_from(content, offset)
         if size_bytes < _RECORD_HEADER.size or offset + size_bytes > len(content):
+            break
+        if previous < start:
+            is_linked = offset == first_offset
+        else:
+            count, distance_bytes = divmod(previous - start, SEGMENT_BYTES)
+            previous_offset = count * _SEGMENT_CONTENT_BYTES + _offset_of(distance_bytes)
+            is_linked = previous_offset < offset and _next_offset(content, previous_offset) == offset
+        if not is_linked:
             break
         of_body = google_crc32c.value(content[offset + _RECORD_HEADER.size : offset + size_bytes])
         if google_crc32c.extend(of_body, content[offset : offset + _CHECKED_HEADER_BYTES]) != checksum:
             break
-        offset += _aligned(size_bytes)
-        if (manager, flags & 0xF0) == _SWITCH:
-            offset += -offset % _SEGMENT_CONTENT_BYTES
+        offset = _next_offset(content, offset)
+    return offset
+
+
+def _next_offset(content: bytes, offset: int) -> int:
+    """Return the place of the record that follows one."""
+    size_bytes, _transaction, _previous, flags, manager, _checksum = _RECORD_HEADER.unpack_from(content, offset)
+    offset += _aligned(size_bytes)
+    if (manager, flags & 0xF0) == _SWITCH:
+        offset += -offset % _SEGMENT_CONTENT_BYTES
     return offset
 
 
