@@ -92,7 +92,8 @@ CI = Tier(
         "tests/releases/test_stored.py::test_all_data_of_the_fifth_release_",
         "tests/releases/test_surface.py",
         "tests/releases/test_upgrade.py::test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills[e9de285-",
-        "tests/contract/test_demo.py",
+        "tests/contract/test_demo.py::test_only_the_planted_bug_makes_the_demo_invalid[quorate-",
+        "tests/contract/supervisor/test_wal_files.py",
     ),
     fast=("tests/releases/", "tests/unit/"),
 )
