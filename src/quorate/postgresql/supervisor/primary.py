@@ -46,8 +46,7 @@ class Primary:
         # The end of the commit that `confirm` waits for.
         self._marker = ""
         self._may_skip_standbys = False
-        # Version 15 can rewind this copy only after a checkpoint, and the one of a promotion takes minutes.
-        self._needs_checkpoint = record.version < 16
+        self._needs_checkpoint = True
 
     @property
     def streaming(self) -> tuple[int, ...]:
@@ -175,12 +174,21 @@ class Primary:
 
     def look(self, standbys: Collection[int], *, is_space_tight: bool) -> None:
         """Look at the standbys, keep a slot for each, and write a commit, by which they see that this server works."""
-        if self._needs_checkpoint and self._instance.clock.since(self.claimed_s) > _CHECKPOINT_DELAY_S:
-            self._needs_checkpoint = False
-            threading.Thread(target=self.checkpoint, args=[_CHECKPOINT_S], daemon=True).start()
+        self._hasten_first_checkpoint()
         self._keep_slots(standbys, is_space_tight=is_space_tight)
         self._look_at_standbys()
         self._instance.sql.rows(_LOCAL_COMMIT)
+
+    def _hasten_first_checkpoint(self) -> None:
+        """PostgreSQL spreads the first checkpoint after a promotion over minutes, during which three things go wrong.
+
+        Version 15 cannot rewind from this copy. The WAL lacks images of pages that a standby with a later restartpoint
+        would need after a crash. And if this server crashes, it takes its files for consistent too early as a standby,
+        and stops with "WAL contains references to invalid pages" at a table that was truncated after the promotion.
+        """
+        if self._needs_checkpoint and self._instance.clock.since(self.claimed_s) > _CHECKPOINT_DELAY_S:
+            self._needs_checkpoint = False
+            threading.Thread(target=self.checkpoint, args=[_CHECKPOINT_S], daemon=True).start()
 
     def _keep_slots(self, standbys: Collection[int], *, is_space_tight: bool) -> None:
         sql, wanted = self._instance.sql, {f"{SLOT_PREFIX}{node}" for node in standbys}
