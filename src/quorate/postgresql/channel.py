@@ -51,6 +51,8 @@ class View(_Message, frozen=True):
     version: int
     voters: tuple[int, ...]
     removed: tuple[int, ...]
+    # The voters to which this node has no link.
+    unreached: tuple[int, ...]
 
 
 class WalBytes(_Message, frozen=True):
@@ -129,6 +131,12 @@ class Route(_Message, frozen=True):
     address: str = ""
 
 
+class Reach(_Message, frozen=True):
+    """Whether the members that this node cannot reach are enough to elect a primary without it."""
+
+    is_cut_off: bool = False
+
+
 class PortReport(_Message, frozen=True):
     """The state of the port, twice a second. The first one says that it listens."""
 
@@ -139,7 +147,9 @@ class PortReport(_Message, frozen=True):
     problem: str = ""
 
 
-Message: TypeAlias = Setup | View | WalBytes | Stop | Put | ReadWal | LogLine | Report | PortSetup | Route | PortReport
+Message: TypeAlias = (
+    Setup | View | WalBytes | Stop | Put | ReadWal | LogLine | Report | PortSetup | Route | Reach | PortReport
+)
 _DECODER: Final[msgspec.msgpack.Decoder[Message]] = msgspec.msgpack.Decoder(Message)
 
 

@@ -4,13 +4,14 @@ import asyncio
 import socket
 import subprocess
 import sys
+import time
 
 import asyncpg
 import psycopg
 import pytest
 
 from quorate.operating_system import is_port_taken
-from quorate.postgresql.channel import Route
+from quorate.postgresql.channel import Reach, Route
 from quorate.postgresql.port.messages import preamble
 from tests.contract.postgresql_port.rig import (
     HOST,
@@ -171,6 +172,26 @@ def test_ports_refuse_while_the_primary_has_no_majority_and_recover(pair, make_p
 
         assert "not acknowledged by a majority" in refusal_of(primary)
         assert primary.address in refusal_of(forwarder)
+        assert b"Z\0\0\0\5" not in read_to_end(session)
+
+    wait_until(lambda: not forwarder.reports[-1].problem)
+    assert answer_of(forwarder) == 42
+
+
+def test_ports_of_nodes_that_are_cut_off_give_up_early_and_only_without_a_majority(pair, make_port):
+    limits = {"has_tls": False, "hold_s": 600, "outage_s": 600, "held_reply_s": 600, "cut_off_s": 1}
+    primary = make_port(**limits).route(1)
+    forwarder = make_port(**limits).route(1, primary)
+    session, _ = log_in(primary)
+    for port in (primary, forwarder):
+        port.send(Reach(is_cut_off=True))
+    time.sleep(1.5)
+    assert b"42" in query(session, "SELECT 42")
+
+    with pair.frozen_standby():
+        query(session, "SELECT pg_logical_emit_message(true, 'a commit', '')", until=None)
+
+        assert all("reaches too few members" in refusal_of(port) for port in (primary, forwarder))
         assert b"Z\0\0\0\5" not in read_to_end(session)
 
     wait_until(lambda: not forwarder.reports[-1].problem)

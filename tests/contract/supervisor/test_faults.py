@@ -83,6 +83,31 @@ def test_the_primary_is_cut_off_and_is_rewound_afterwards(rig, primary):
     assert [primary.count_in_log(word) for word in ("rewinding", "cloning")] == [counts[0] + 1, counts[1]]
 
 
+def test_a_primary_that_is_cut_off_sends_its_clients_to_the_other_ports(rig, primary):
+    count = primary.count_in_log("has ended sessions, because this node reaches too few members")
+    with contextlib.closing(psycopg.connect(primary.url(), autocommit=True)) as sql:
+        primary.cut(*rig.others(primary))
+        with pytest.raises(psycopg.OperationalError):
+            sql.execute("SELECT pg_logical_emit_message(true, 'a commit', '')")
+
+    wait_until(lambda: primary.count_in_log("has ended sessions, because this node reaches too few members") > count)
+
+
+def test_a_new_primary_soon_has_a_checkpoint_of_its_own(rig, primary):
+    """Left alone, PostgreSQL writes ten changed pages a second, so these would take minutes."""
+    with rig.connect() as sql:
+        sql.execute("CREATE TABLE changed AS SELECT n, repeat('x', 1000) FROM generate_series(1, 20000) AS n")
+    epoch = primary.info().epoch
+    primary.kill()
+
+    successor, info = rig.serving(after=epoch)
+
+    with successor.superuser() as sql:
+        query = "SELECT timeline_id FROM pg_control_checkpoint()"
+        assert wait_until(lambda: sql.execute(query).fetchone() == (info.epoch,))
+        sql.execute("DROP TABLE changed")
+
+
 def test_one_broken_link_causes_no_failover(rig, primary):
     with no_failover(rig), checked_load(rig):
         primary.cut(rig.others(primary)[0])

@@ -146,11 +146,13 @@ class SupervisorProcess:
                 break
             except QuorateError:
                 await asyncio.sleep(_RETRY_S)
-        members, last = self._node.members, None
+        node, last = self._node, None
         while True:
             # The applied state goes back while a node that has lost its data rejoins.
             data, version = max((data, version), self._stored.applied(), key=lambda pair: pair[1])
-            view = channel.View(data, version, members.first.configuration.voters, self._stored.removed())
+            voters = node.members.first.configuration.voters
+            unreached = tuple(voter for voter in voters if voter != node.config.node and not node.links.is_up(voter))
+            view = channel.View(data, version, voters, self._stored.removed(), unreached)
             if view != last:
                 self._send(last := view)
             await asyncio.sleep(_POLL_S)

@@ -15,6 +15,8 @@ class Limits(NamedTuple):
     # Without a usable primary, new connections are held for `hold_s`, and all sessions end after `outage_s`.
     hold_s: float = 6.0
     outage_s: float = 20.0
+    # It replaces both while the node is cut off, because the other ports will then lead to a primary.
+    cut_off_s: float = 3.0
     # The replies of one session that wait for a barrier.
     held_reply_s: float = 15.0
     held_bytes_max: int = 256 << 10

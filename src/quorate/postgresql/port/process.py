@@ -14,7 +14,7 @@ from typing import Final, NoReturn
 
 from quorate.base.env import parse_address
 from quorate.kernel.errors import ConfigError
-from quorate.postgresql.channel import HEADER, Message, PortReport, PortSetup, Route, decode_message, framed
+from quorate.postgresql.channel import HEADER, Message, PortReport, PortSetup, Reach, Route, decode_message, framed
 from quorate.postgresql.port import messages
 from quorate.postgresql.port.context import Context, now_s, refuse
 from quorate.postgresql.port.forwarder import Forwarder
@@ -62,8 +62,11 @@ class _Port:
         self._route = Route()
         self._target: Primary | Forwarder | None = None
         self._gate: Gate[Delivery] = Gate()
+        self._is_cut_off = False
         self._routed_at = now_s()
-        self._holds_until = now_s() + context.limits.hold_s
+        # When any route was last usable. The start counts as that.
+        self._usable_at = now_s()
+        self._holds_for_route_until = now_s()
         self._listener: asyncio.Server | None = None
         self._listener_lock = asyncio.Lock()
         # Why it refuses connections; empty while it listens.
@@ -86,6 +89,8 @@ class _Port:
                     self._change_route(route)
                     await self._review()
                     self._report()
+                case Reach(is_cut_off):
+                    self._is_cut_off = is_cut_off
                 case PortSetup() as setup:
                     self._configure(setup)
 
@@ -107,14 +112,14 @@ class _Port:
 
     def _change_route(self, route: Route) -> None:
         if self._target is not None:
-            self._holds_until = max(self._holds_until, self._target.usable_at + self._context.limits.hold_s)
+            self._usable_at = max(self._usable_at, self._target.usable_at)
             self._target.close()
         self._route, self._routed_at = route, now_s()
         if not route.epoch:
             self._target = None
         else:
             self._target = Forwarder(self._context, route) if route.address else Primary(self._context, self._gate)
-            self._holds_until = max(self._holds_until, now_s() + _NEW_ROUTE_S)
+            self._holds_for_route_until = now_s() + _NEW_ROUTE_S
         self._context.announce_change()
 
     def _report(self) -> None:
@@ -128,12 +133,16 @@ class _Port:
         async with self._listener_lock:
             limits, target = self._context.limits, self._target
             obstacle = "the cluster has no primary" if target is None else target.obstacle
+            hold_s, outage_s = limits.hold_s, limits.outage_s
+            if self._is_cut_off:
+                hold_s = outage_s = limits.cut_off_s
+                obstacle = f"this node reaches too few members, and {obstacle}"
             if target is not None:
-                self._holds_until = max(self._holds_until, target.usable_at + limits.hold_s)
-                if target.session_count and now_s() > max(target.usable_at, self._routed_at) + limits.outage_s:
+                self._usable_at = max(self._usable_at, target.usable_at)
+                if target.session_count and now_s() > max(target.usable_at, self._routed_at) + outage_s:
                     target.end_sessions()
                     self._context.report_loss(obstacle)
-            if now_s() > self._holds_until:
+            if now_s() > max(self._usable_at + hold_s, self._holds_for_route_until):
                 self._refuse(obstacle)
             elif self._listener is None:
                 try:

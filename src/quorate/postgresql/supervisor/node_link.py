@@ -25,6 +25,7 @@ class Seen(NamedTuple):
     version: int = -1
     voters: tuple[int, ...] = ()
     removed: tuple[int, ...] = ()
+    unreached: tuple[int, ...] = ()
 
 
 class NodeLink(logging.Handler):
@@ -80,8 +81,8 @@ class NodeLink(logging.Handler):
     def _read(self) -> None:
         while (message := read_message(self._input)) is not None:
             match message:
-                case View(data, version, voters, removed):
-                    self.seen = Seen(decode_record(data) if data else None, version, voters, removed)
+                case View(data, version, voters, removed, unreached):
+                    self.seen = Seen(decode_record(data) if data else None, version, voters, removed, unreached)
                     self.on_view()
                 case WalBytes():
                     self._wal_bytes.put(message)

@@ -9,7 +9,7 @@ import threading
 import time
 from typing import Final
 
-from quorate.postgresql.channel import LogLine, Message, PortReport, PortSetup, Route, framed, read_message
+from quorate.postgresql.channel import LogLine, Message, PortReport, PortSetup, Reach, Route, framed, read_message
 from quorate.postgresql.supervisor.clock import AwakeClock
 
 log = logging.getLogger("quorate.postgresql")
@@ -27,7 +27,7 @@ class PortProcess:
         # None while the port does not listen.
         self.report: PortReport | None = None
         self._setup, self._clock = setup, clock
-        self._route = Route()
+        self._route, self._reach = Route(), Reach()
         self._lock = threading.Lock()
         self._heard_s = clock.now_s
         self._process, self._connection = self._start()
@@ -39,6 +39,13 @@ class PortProcess:
             if route != self._route:
                 self._route = route
                 self._send(route)
+
+    def set_reach(self, reach: Reach) -> None:
+        """Tell the port whether its node is cut off."""
+        with self._lock:
+            if reach != self._reach:
+                self._reach = reach
+                self._send(reach)
 
     def wait_until_closed(self) -> None:
         """Return when no session is left of the routes before an empty one."""
@@ -63,7 +70,7 @@ class PortProcess:
         own, other = socket.socketpair()
         with other:
             process = subprocess.Popen([sys.executable, "-P", "-m", "quorate.postgresql.port"], stdin=other.fileno())
-        own.sendall(framed(self._setup) + framed(self._route))
+        own.sendall(framed(self._setup) + framed(self._route) + framed(self._reach))
         return process, own
 
     def _send(self, message: Message) -> None:

@@ -23,10 +23,10 @@ from msgspec.structs import replace
 from quorate.base.env import parse_address
 from quorate.kernel.errors import QuorateError
 from quorate.postgresql import steps
-from quorate.postgresql.channel import LEASE_S, PortSetup, Report, Route
+from quorate.postgresql.channel import LEASE_S, PortSetup, Reach, Report, Route
 from quorate.postgresql.election import Election, runs_server
 from quorate.postgresql.programs import Programs
-from quorate.postgresql.record import Entry, Record
+from quorate.postgresql.record import Entry, Record, is_majority
 from quorate.postgresql.steps import Fenced, Following, Leading, Role, Signs, Step, Unfenced
 from quorate.postgresql.supervisor.clock import AwakeClock
 from quorate.postgresql.supervisor.failures import Failures
@@ -412,6 +412,8 @@ class Supervisor:
     def _update_route(self) -> None:
         with self._route_lock:
             self._port.set_route(self._route())
+            seen = self._link.seen
+            self._port.set_reach(Reach(seen.record is not None and is_majority(seen.unreached, seen.record.members)))
 
     def _route(self) -> Route:
         record, role, node = self._link.seen.record, self._role, self._setup.node
