@@ -30,6 +30,7 @@ KNOCK_TIMEOUT_S: Final = 5.0
 """Unreachable nodes are reported after this time, before a command with a longer timeout starts."""
 ADMIN_PASSWORD_DEFAULT: Final = "@data/admin-password"
 """Where `quorate up` writes it, unless --dir gives another directory."""
+_USUAL_DIRECTORY: Final = Path("cluster")
 
 _COMMON: Final = {
     name: (Annotated[str, typer.Option(f"--{name}", help=text, envvar=f"QUORATE_{name.upper()}")], default)
@@ -123,6 +124,42 @@ def for_servers(command: Command) -> Command:
 def for_admin(command: Command) -> Command:
     """Do the same for a command that only administrators may run."""
     return _with_options(command, {**_COMMON, **_ADMIN_LOGIN})
+
+
+def for_new_database(command: Command) -> Command:
+    """Do the same for a command that follows `quorate deploy cluster`, and can only add a database.
+
+    If no option or variable names a cluster, and there is none of `quorate up`, it takes the one in `./cluster`.
+    """
+    with_options = for_admin(command)
+
+    @functools.wraps(with_options)
+    def run(**values: Any) -> None:
+        is_named = (values["at"], values["admin_password"]) != (_COMMON["at"][1], ADMIN_PASSWORD_DEFAULT)
+        if not is_named and not Path(ADMIN_PASSWORD_DEFAULT[1:]).exists() and (_USUAL_DIRECTORY / "env").exists():
+            echo(f"note: using the cluster in ./{_USUAL_DIRECTORY}", err=True)
+            values |= options_of_directory(_USUAL_DIRECTORY)
+        with_options(**values)
+
+    return run
+
+
+def options_of_directory(directory: Path) -> dict[str, str]:
+    """Return the options that the file `env` of `quorate init` gives an administrator."""
+    from quorate.node.process.provisioning import newest_config
+
+    return {
+        "at": ",".join(newest_config(directory)["redis"].values()),
+        "authority": str(directory / "ca.pem"),
+        "admin_password": f"@{directory / 'admin-password'}",
+    }
+
+
+def access_of_directory(directory: Path) -> Access:
+    """Return the administrator's access to the cluster of a directory of `quorate init`."""
+    options = options_of_directory(directory)
+    access = Access(options["at"], {"user": "admin", "authority": options["authority"]})
+    return _with_admin_password(access, options["admin_password"])
 
 
 def for_admin_with_old_login(command: Command) -> Command:

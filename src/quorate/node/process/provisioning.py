@@ -97,6 +97,15 @@ def _backups_table(directory: Path, hosts: Sequence[str], repository: str, keep:
     return {"repository": repository, "keep": keep, "key": "${dir}/backup-key"}
 
 
+def newest_config(directory: Path) -> Table:
+    """Return the file of the node that was added last, whose tables name the present nodes. Raise UsageError."""
+    ids = [int(path.stem[5:]) for path in directory.glob("node-*.toml") if path.stem[5:].isdecimal()]
+    if not ids or not all((directory / name).exists() for name in ("ca.pem", "env")):
+        raise UsageError(f"{directory} was not written by `quorate init`")
+    newest = directory / f"node-{max(ids)}.toml"
+    return parse_toml(read_text(newest), str(newest))
+
+
 def write_next_node(directory: Path, host: str, replaced_node: int | None = None) -> tuple[int, list[str]]:
     """Write the files of one more node, with the settings of the newest one.
 

@@ -1,0 +1,119 @@
+"""How the commands of `quorate postgresql` reach the nodes and the primary, and what they tell an application."""
+
+import contextlib
+import json
+import re
+import ssl
+from pathlib import Path
+from typing import Any, Final
+from urllib.parse import quote, urlencode
+
+import msgspec
+
+from quorate.base.common.backend import PostgresqlInfo
+from quorate.base.env import parse_address
+from quorate.cli.access import KNOCK_TIMEOUT_S, Access
+from quorate.cli.output import echo
+from quorate.kernel.errors import IndefiniteError, Refused, Unreachable, UsageError
+from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Login, Session, SqlFailed
+
+CONNECT_TIMEOUT_S: Final = 5
+"""A port holds a new connection during a failover, and the next host is tried after this time."""
+_STATEMENT_TIMEOUT_S: Final = 120
+_NAME: Final = re.compile(r"[a-z_][a-z0-9_]{0,62}")
+
+
+def parsed_info(found: dict[str, Any]) -> PostgresqlInfo:
+    """Return the part `postgresql` of a node's status."""
+    return msgspec.convert(found, PostgresqlInfo, str_keys=True)
+
+
+def newest_info(infos: list[PostgresqlInfo]) -> PostgresqlInfo:
+    """Return the answer that knows the most about the present epoch."""
+    return max(infos, key=lambda info: (info.epoch, info.is_serving, info.activity == "primary"))
+
+
+def ask_info(access: Access) -> tuple[dict[str, Any], PostgresqlInfo]:
+    """Return the status of one node, and its part on PostgreSQL. Raise Refused if there is none."""
+    status = json.loads(access.ask(b"STATUS", timeout=KNOCK_TIMEOUT_S))
+    if not status.get("postgresql"):
+        raise Refused("this cluster runs no PostgreSQL; add --run-postgresql to `quorate up` or `quorate init`")
+    return status, parsed_info(status["postgresql"])
+
+
+def ask_all(access: Access) -> dict[int, dict[str, Any]]:
+    """Return the status of each node that has a port and answers, and of the node that was asked first."""
+    first, first_info = ask_info(access)
+    found = {first["node"]: first}
+    for peer in first["peers"]:
+        if peer["node"] in first_info.ports and peer["address"]:
+            with contextlib.suppress(Unreachable, IndefiniteError, Refused):
+                found[peer["node"]] = ask_info(access._replace(at=peer["address"]))[0]
+    return found
+
+
+def check_names(*, database: str, owner: str) -> None:
+    """Raise UsageError unless a new database and its owner may have these names."""
+    for what, text in (("the name", database), ("--owner", owner)):
+        if not _NAME.fullmatch(text):
+            raise UsageError(f"{what} must have up to 63 lower-case letters, digits and _, got {text!r}")
+    if owner in (OPERATOR_ROLE, OWN_ROLE):
+        raise UsageError(f"the role {owner} is a superuser, which applications do not get; give another --owner")
+
+
+def authority_of(access: Access, info: PostgresqlInfo) -> str:
+    """Return the file with which the certificate of the ports is checked; empty without TLS."""
+    if not info.has_tls:
+        return ""
+    if not access.login["authority"]:
+        raise UsageError("this PostgreSQL uses TLS; give the file of its authority with --authority")
+    return str(Path(access.login["authority"]).absolute())
+
+
+def superuser_session(access: Access, info: PostgresqlInfo, database: str) -> Session:
+    """Return a session through the first port that leads to the primary."""
+    password, authority = access.ask(b"POSTGRESQL", b"LOGIN").decode(), authority_of(access, info)
+    tls = None
+    if authority:
+        tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        tls.load_verify_locations(authority)
+    errors = []
+    for node in sorted(info.ports, key=lambda node: node != info.primary):
+        login = Login(parse_address(info.ports[node], "node"), OPERATOR_ROLE, password, database, tls)
+        session = Session(login, _STATEMENT_TIMEOUT_S)
+        try:
+            session.rows("SELECT 1")
+        except SqlFailed as cause:
+            errors.append(str(cause))
+        else:
+            return session
+    raise Unreachable(f"no port leads to the primary ({'; '.join(errors)}); see `quorate postgresql status`")
+
+
+def print_settings(info: PostgresqlInfo, name: str, owner: str, password: str, authority: str) -> None:
+    """Print the URL of a database, and the settings for Django and SQLAlchemy. The password may be unknown."""
+    if not password:
+        echo(f"The role {owner} exists already, so replace PASSWORD by its password.", err=True)
+        password = "PASSWORD"
+    addresses = [parse_address(text, "node") for text in info.ports.values()]
+    tls = {"sslmode": "verify-full", "sslrootcert": authority} if authority else {}
+    options = {"connect_timeout": CONNECT_TIMEOUT_S, **tls}
+    django = {
+        "ENGINE": "django.db.backends.postgresql",
+        "NAME": name,
+        "USER": owner,
+        "PASSWORD": password,
+        "HOST": ",".join(address.host for address in addresses),
+        "PORT": ",".join(str(address.port) for address in addresses),
+        "OPTIONS": options,
+        "CONN_MAX_AGE": 60,
+        "CONN_HEALTH_CHECKS": True,
+    }
+    url = f"postgresql://{owner}:{password}@{','.join(info.ports.values())}/{name}"
+    query = urlencode([*(("host", port) for port in info.ports.values()), *options.items()], safe=":/", quote_via=quote)
+    echo(f"{url}?{urlencode(tls, safe='/', quote_via=quote)}".removesuffix("?"))
+    echo('\n# Django\nDATABASES = {\n    "default": {')
+    for key, value in django.items():
+        echo(f'        "{key}": {value if isinstance(value, bool) else json.dumps(value)},')
+    echo("    }\n}\n\n# SQLAlchemy")
+    echo(f'engine = create_engine("postgresql+psycopg://{owner}:{password}@/{name}?{query}", pool_pre_ping=True)')

@@ -1,0 +1,60 @@
+"""`quorate postgresql import`: copies a database from another PostgreSQL."""
+
+from functools import partial
+from typing import Annotated
+
+import typer
+
+from quorate.cli.access import Access, for_new_database
+from quorate.cli.output import echo
+from quorate.cli.postgresql_access import ask_info, authority_of, check_names, print_settings, superuser_session
+from quorate.kernel.errors import Refused, UsageError
+from quorate.postgresql.imports.clients import choose_clients, installed_clients
+from quorate.postgresql.imports.copy import Import
+from quorate.postgresql.imports.source import read_facts, source_at
+from quorate.postgresql.imports.staging import Staging
+
+
+@for_new_database
+def import_(
+    url: Annotated[str, typer.Argument(help="The source, as postgresql://user@host/database. It is only read.")],
+    access: Access,
+    name: Annotated[str, typer.Option(help="The name of the new database. Default: that of the source.")] = "",
+    owner: Annotated[str, typer.Option(help="The role that owns it, new or existing. Default: the same name.")] = "",
+    exclude_schema: Annotated[list[str] | None, typer.Option(help="A schema to leave out; may be repeated.")] = None,
+    exclude_extension: Annotated[
+        list[str] | None, typer.Option(help="An extension to leave out; may be repeated.")
+    ] = None,
+) -> None:
+    """Copy a database from another PostgreSQL, compare the copy, and print the settings for an application."""
+    if not url.startswith(("postgresql://", "postgres://")):
+        advice = "the embedded tables move in with `quorate sql DATABASE --export URL`"
+        raise UsageError(f"the source must begin with postgresql://; {advice}")
+    status, info = ask_info(access)
+    with superuser_session(access, info, "postgres") as session:
+        superuser = session.login
+    installed, source = installed_clients(), source_at(url)
+    facts = read_facts(installed[-1], source)
+    if facts.version > info.version:
+        raise Refused(
+            f"the source runs PostgreSQL {facts.version}, and the cluster only {info.version}; "
+            f"first run `quorate postgresql upgrade {facts.version}`"
+        )
+    clients = choose_clients(installed, source_version=facts.version, target_version=info.version)
+    name = name or facts.database.datname
+    owner = owner or name
+    try:
+        check_names(database=name, owner=owner)
+    except UsageError as cause:
+        raise UsageError(f"{cause}; --name gives the copy another name than the source") from None
+    authority = authority_of(access, info)
+    password = Import(
+        clients,
+        source,
+        facts,
+        Staging(superuser, authority, database=name, owner=owner),
+        partial(echo, err=True),
+        excluded_schemas=exclude_schema or (),
+        excluded_extensions=exclude_extension or (),
+    ).run(status["cluster_id"])
+    print_settings(info, name, owner, password, authority)

@@ -1,0 +1,204 @@
+"""The steps of an import: the extensions, the tables, the rows, the indexes, and the comparison.
+
+The rows are streamed, so this machine needs no room for them. The source is compared last and with a new snapshot. So
+the comparison fails if the source has changed since the dump began.
+"""
+
+import re
+import tempfile
+import time
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Final
+
+from quorate.kernel.errors import Refused, UsageError
+from quorate.postgresql.imports import comparison
+from quorate.postgresql.imports.clients import Clients, Place
+from quorate.postgresql.imports.source import Facts, locale_options
+from quorate.postgresql.imports.staging import Staging
+from quorate.postgresql.session import SqlFailed, quoted_name, quoted_text
+
+_PROGRESS_S: Final = 5.0
+_SHOWN_COUNT_MAX: Final = 5
+_WITHOUT_ROLES: Final = ("--no-owner", "--no-privileges", "--no-tablespaces", "--no-security-labels")
+# An entry of `pg_restore --list` has three numbers, its kind, its schema or "-", its name and its owner.
+_ENTRY: Final = r"\d+; \d+ \d+ "
+# These need a superuser, or belong to the roles and the replication of the source.
+_LEFT_OUT: Final = re.compile(_ENTRY + r"(COMMENT - )?(EVENT TRIGGER|PUBLICATION|SUBSCRIPTION|USER MAPPING) ")
+# An operator may have frozen the source with the first. The second would get around the guarantees.
+_SKIPPED_SETTINGS: Final = ("default_transaction_read_only", "synchronous_commit")
+_OF_EXTENSIONS: Final = """SELECT format('GRANT ALL ON TABLE %s TO %I', unnest(extconfig)::regclass, {owner})
+FROM pg_extension UNION ALL SELECT format('GRANT USAGE ON FOREIGN DATA WRAPPER %I TO %I', fdwname, {owner})
+FROM pg_foreign_data_wrapper WHERE fdwname = 'postgres_fdw'"""
+_TICKETS: Final = r"""SELECT format('SELECT count(*), (SELECT min(cluster) FROM %1$I.quorate_binding), '
+  '(SELECT min(database) FROM %1$I.quorate_binding) FROM %1$I.quorate_tickets WHERE state IN (''new'', ''offered'')',
+  schemaname) FROM pg_tables WHERE tablename = 'quorate_binding'
+\gexec
+"""
+
+
+class Import:
+    """One attempt.
+
+    Args:
+        report: gets a line for each step, and the notes.
+    """
+
+    def __init__(
+        self,
+        clients: Clients,
+        source: Place,
+        facts: Facts,
+        staging: Staging,
+        report: Callable[[str], None],
+        *,
+        excluded_schemas: Sequence[str] = (),
+        excluded_extensions: Sequence[str] = (),
+    ) -> None:
+        self._clients, self._source, self._facts, self._staging, self._report = clients, source, facts, staging, report
+        self._excluded_schemas, self._excluded_extensions = excluded_schemas, excluded_extensions
+        self._extensions = [(name, schema) for name, schema in facts.extensions if name not in excluded_extensions]
+        self._copied_bytes, self._reported_s = 0, 0.0
+
+    def run(self, cluster_id: str) -> str:
+        """Return the result of `Staging.publish`. After an error, the cluster has no such database."""
+        facts, staging = self._facts, self._staging
+        self._report(f"the source is {facts.database.datname} on PostgreSQL {facts.version}, {_size(facts.size_bytes)}")
+        if facts.session_count:
+            self._note(f"the source has {facts.session_count} other sessions; the import fails if one of them writes")
+        try:
+            self._create()
+            with tempfile.TemporaryDirectory(prefix="quorate-import-") as directory:
+                self._copy(Path(directory))
+            self._compare()
+            self._report("collecting statistics")
+            self._clients.query(staging.place(as_owner=True), "SET client_min_messages = error; ANALYZE")
+            self._report_tickets(cluster_id)
+            self._copy_settings()
+            return staging.publish()
+        finally:
+            staging.close()
+
+    def _note(self, text: str) -> None:
+        self._report(f"note: {text}")
+
+    def _create(self) -> None:
+        """Do all that needs a superuser, before any SQL of the source has run."""
+        facts, staging, control = self._facts, self._staging, self._staging.control
+        available = {name for (name,) in control.rows("SELECT name FROM pg_available_extensions")}
+        if missing := [name for name, _schema in self._extensions if name not in available]:
+            raise UsageError(
+                f"the source has the extensions {', '.join(missing)}, which the cluster lacks. Install their packages "
+                "on all nodes, or give --exclude-extension for each that the application does not use"
+            )
+        has_utf8_locale = bool(control.rows("SELECT FROM pg_collation WHERE collname IN ('C.utf8', 'C.UTF-8')"))
+        options, note = locale_options(facts, has_utf8_locale=has_utf8_locale)
+        staging.create(options)
+        if note:
+            self._note(note)
+        for role in facts.policy_roles:
+            if not staging.has_role(role):
+                control.rows(f"CREATE ROLE {quoted_name(role)} NOLOGIN")
+                self._note(f"the role {role} was created without a login, because a policy names it")
+        if facts.other_roles:
+            self._note(
+                f"{staging.owner} owns everything; the privileges of {_listed(facts.other_roles)} are not copied"
+            )
+        with staging.superuser_session() as inside:
+            for name, schema in self._extensions:
+                if not schema.startswith("pg_"):
+                    inside.rows(
+                        f"CREATE SCHEMA IF NOT EXISTS {quoted_name(schema)} AUTHORIZATION {quoted_name(staging.owner)}"
+                    )
+                inside.rows(f"CREATE EXTENSION IF NOT EXISTS {quoted_name(name)} SCHEMA {quoted_name(schema)} CASCADE")
+            for (grant,) in inside.rows(_OF_EXTENSIONS.format(owner=quoted_text(staging.owner))):
+                inside.rows(grant)
+
+    def _copy(self, directory: Path) -> None:
+        clients, source, target = self._clients, self._source, self._staging.place(as_owner=True)
+        archive, listing = directory / "schema", directory / "entries"
+        exclusions = [f"--exclude-schema={quoted_name(schema)}" for schema in self._excluded_schemas]
+        self._report("creating the tables")
+        sections = ("--section=pre-data", "--section=post-data")
+        clients.run("pg_dump", source, "--format=custom", f"--file={archive}", *sections, *exclusions)
+        listing.write_text("".join(f"{entry}\n" for entry in self._wanted(clients.contents_of(archive))), "utf-8")
+        restore = ["pg_restore", "--file=-", f"--use-list={listing}", *_WITHOUT_ROLES, str(archive)]
+        clients.pipe([*restore, sections[0]], source, target, lambda _size_bytes: None)
+
+        self._report("copying the rows")
+        self._reported_s = time.monotonic()
+        dump = ["pg_dump", f"--dbname={source.connection}", "--section=data", *_WITHOUT_ROLES, *exclusions]
+        clients.pipe(dump, source, target, self._count)
+
+        self._report(f"copied {_size(self._copied_bytes)}; creating the indexes and constraints")
+        clients.pipe([*restore, sections[1]], source, target, lambda _size_bytes: None)
+
+    def _wanted(self, entries: list[str]) -> list[str]:
+        schemas = "".join(f"|SCHEMA - {re.escape(schema)}" for _name, schema in self._extensions)
+        is_created = re.compile(_ENTRY + f"(EXTENSION -|COMMENT - EXTENSION{schemas}) ")
+        if kinds := sorted({match[2].lower() + "s" for match in map(_LEFT_OUT.match, entries) if match}):
+            self._note(f"the {' and '.join(kinds)} of the source are not copied")
+        return [entry for entry in entries if not is_created.match(entry) and not _LEFT_OUT.match(entry)]
+
+    def _count(self, size_bytes: int) -> None:
+        self._copied_bytes += size_bytes
+        if time.monotonic() - self._reported_s > _PROGRESS_S:
+            self._reported_s = time.monotonic()
+            self._report(f"  {_size(self._copied_bytes)} so far")
+
+    def _compare(self) -> None:
+        self._report("comparing the rows and sequences")
+        script = comparison.script_of(
+            source_version=self._facts.version,
+            excluded_schemas=self._excluded_schemas,
+            excluded_extensions=self._excluded_extensions,
+        )
+        of_copy = comparison.contents(self._clients, self._staging.place(as_owner=False), script)
+        of_source = comparison.contents(self._clients, self._source, script)
+        if found := comparison.differences(of_source, of_copy):
+            raise Refused(
+                f"the source has changed during the import, so nothing was imported: {_listed(found, '; ')}. "
+                "Stop the application and its workers, and run the import again"
+            )
+        table_count = len([name for name in of_copy if name.startswith("the table ")])
+        sequence_count = len([name for name in of_copy if name.startswith("the sequence ")])
+        self._report(f"equal to the source: {table_count:,} tables and {sequence_count:,} sequences")
+
+    def _report_tickets(self, cluster_id: str) -> None:
+        lines = self._clients.query(self._staging.place(as_owner=False), _TICKETS).splitlines()
+        rows = [line.split("|", 2) for line in lines]
+        if rows:
+            self._report(f"open tickets: {sum(int(count) for count, _cluster, _database in rows):,}")
+        if any(
+            cluster and [cluster, database] != [cluster_id, self._staging.database] for _, cluster, database in rows
+        ):
+            self._note(
+                "the tickets belong to another cluster or name, so no task runs until you adopt them with "
+                "`manage.py quorate_tickets --adopt` or `quorate cluster tickets MODULE --adopt`"
+            )
+
+    def _copy_settings(self) -> None:
+        """The owner sets them, so the source cannot give a setting that needs a superuser."""
+        for name, _, value in (setting.partition("=") for setting in self._facts.settings):
+            if name in _SKIPPED_SETTINGS:
+                self._note(f"the setting {name}={value} is not copied")
+                continue
+            try:
+                with self._staging.owner_session() as session:  # FROM CURRENT keeps the quotes in a list
+                    session.rows(
+                        f"SELECT set_config({quoted_text(name)}, {quoted_text(value)}, false);"
+                        f"ALTER DATABASE {self._staging.name} SET {quoted_name(name)} FROM CURRENT"
+                    )
+            except SqlFailed as cause:
+                if cause.is_passing:
+                    raise
+                self._note(f"the setting {name} is not copied: {cause}")
+
+
+def _size(size_bytes: int) -> str:
+    return f"{size_bytes / (1 << 20):,.1f} MiB"
+
+
+def _listed(texts: list[str], separator: str = ", ") -> str:
+    more = f", and {len(texts) - _SHOWN_COUNT_MAX:,} more" if len(texts) > _SHOWN_COUNT_MAX else ""
+    return separator.join(texts[:_SHOWN_COUNT_MAX]) + more

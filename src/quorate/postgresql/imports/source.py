@@ -1,0 +1,107 @@
+"""What an import needs to know about the other database. Any role that can read the tables can read all of it."""
+
+import os
+import re
+from typing import Final
+
+import msgspec
+
+from quorate.postgresql.imports.clients import Clients, Place
+from quorate.postgresql.session import quoted_text
+
+_CONNECT_TIMEOUT_S: Final = 15
+# `to_json` gives the columns of `pg_database` that this version has.
+_FACTS: Final = """SET search_path = pg_catalog;
+SELECT json_build_object(
+  'version', current_setting('server_version_num')::int / 10000,
+  'database', to_json(d),
+  'encoding', pg_encoding_to_char(d.encoding),
+  'size_bytes', pg_database_size(d.oid),
+  'extensions', ARRAY(SELECT ARRAY[extname, nspname] FROM pg_extension e JOIN pg_namespace n ON n.oid = extnamespace
+    ORDER BY e.oid),
+  'settings', ARRAY(SELECT unnest(setconfig) FROM pg_db_role_setting
+    WHERE setdatabase IN (0, d.oid) AND setrole IN (0, (SELECT oid FROM pg_roles WHERE rolname = session_user))
+    ORDER BY setrole, setdatabase),
+  'policy_roles', ARRAY(SELECT DISTINCT rolname FROM pg_policy JOIN pg_roles r ON r.oid = ANY (polroles)),
+  'other_roles', ARRAY(SELECT DISTINCT rolname FROM pg_shdepend JOIN pg_roles r ON r.oid = refobjid
+    WHERE dbid = d.oid AND r.oid <> d.datdba AND rolname <> session_user ORDER BY 1),
+  'session_count', (SELECT count(*) FROM pg_stat_activity
+    WHERE datid = d.oid AND pid <> pg_backend_pid() AND usename IS NOT NULL)
+) FROM pg_database d WHERE datname = current_database()"""
+
+
+class _Database(msgspec.Struct, frozen=True):
+    datname: str
+    datcollate: str
+    datctype: str
+    # "c" is the C library, "i" is ICU, and "b" is built in. The locale of the latter two is in one of the next columns.
+    datlocprovider: str = "c"
+    daticulocale: str | None = None
+    datlocale: str | None = None
+    daticurules: str | None = None
+
+
+class Facts(msgspec.Struct, frozen=True):
+    """The description of a database."""
+
+    version: int
+    database: _Database
+    encoding: str
+    size_bytes: int
+    # The name and the schema of each, in the order of their creation.
+    extensions: list[tuple[str, str]]
+    # Those of the database and of the login, as name=value. A later one prevails.
+    settings: list[str]
+    policy_roles: list[str]
+    # The roles that own objects or have privileges, besides the login and the owner of the database.
+    other_roles: list[str]
+    session_count: int
+
+
+def source_at(url: str) -> Place:
+    """Return the place of a URL. The user's own variables, such as PGPASSWORD, complete it."""
+    return Place("the source", url, {"PGCONNECT_TIMEOUT": str(_CONNECT_TIMEOUT_S), **os.environ})
+
+
+def read_facts(clients: Clients, source: Place) -> Facts:
+    """Ask the database. Raise Refused if that fails."""
+    return msgspec.json.decode(clients.query(source, _FACTS), type=Facts)
+
+
+def locale_options(facts: Facts, *, has_utf8_locale: bool) -> tuple[str, str]:
+    """Return the options of CREATE DATABASE that keep the encoding and the order of text, and a note or "".
+
+    A locale of the C library would have to be installed on every node, and its order changes with that library. So it
+    is replaced by the locale of ICU for the same language.
+
+    Args:
+        facts: those of the source.
+        has_utf8_locale: whether the target has the locale C.UTF-8, in which letters beyond ASCII have a case.
+    """
+    database, note = facts.database, ""
+    letters = "C.UTF-8" if has_utf8_locale and facts.encoding == "UTF8" else "C"
+    locale = database.datlocale or database.daticulocale or ""
+    if database.datlocprovider != "c":
+        provider = "icu ICU_LOCALE" if database.datlocprovider == "i" else "builtin BUILTIN_LOCALE"
+        provider += f" {quoted_text(locale)}"
+        if database.daticurules:
+            provider += f" ICU_RULES {quoted_text(database.daticurules)}"
+    elif re.fullmatch(r"POSIX|C(\..*)?", database.datcollate):
+        provider = "libc"
+        if database.datctype in ("C", "POSIX"):
+            letters = "C"
+    elif facts.encoding == "SQL_ASCII":
+        provider, note = "libc", f"text is sorted by its bytes here, and by {database.datcollate} in the source"
+    else:
+        language = re.match(r"[a-z]{2,3}_[A-Z]{2}", database.datcollate)
+        locale = language[0].replace("_", "-") if language else "und"
+        provider = f"icu ICU_LOCALE '{locale}'"
+        note = (
+            f"text is sorted by ICU's {locale} here, and by {database.datcollate} in the source; "
+            "the order of spaces and punctuation may differ"
+        )
+    encoding = quoted_text(facts.encoding)
+    return (
+        f"TEMPLATE template0 ENCODING {encoding} LC_COLLATE 'C' LC_CTYPE '{letters}' LOCALE_PROVIDER {provider}",
+        note,
+    )

@@ -1,0 +1,165 @@
+"""`quorate postgresql import`, from a server on which the login is no superuser, as at a hosting provider."""
+
+import contextlib
+import re
+import tempfile
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from quorate.cli.postgresql_access import ask_info, superuser_session
+from quorate.kernel.errors import Refused
+from quorate.postgresql.imports.clients import Clients, choose_clients, installed_clients
+from quorate.postgresql.imports.copy import Import
+from quorate.postgresql.imports.source import read_facts, source_at
+from quorate.postgresql.imports.staging import Staging
+from quorate.postgresql.programs import Programs
+from quorate.postgresql.server import Server
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+# The provider's part, and then the customer's.
+PROVIDED = """CREATE SCHEMA tools; GRANT USAGE ON SCHEMA tools TO PUBLIC; CREATE EXTENSION pg_trgm SCHEMA tools;
+CREATE EXTENSION pg_buffercache; CREATE SCHEMA provider; CREATE TABLE provider.secrets (n int);
+CREATE FUNCTION provider.watch() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN END';
+CREATE EVENT TRIGGER watch ON ddl_command_end EXECUTE FUNCTION provider.watch()"""
+OWN = r"""CREATE TYPE mood AS ENUM ('good', 'bad');
+CREATE TABLE orders (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, note text, price float8, at timestamptz,
+  mood mood, data jsonb, raw bytea, twice bigint GENERATED ALWAYS AS (2 * id) STORED);
+INSERT INTO orders (note, price, at, mood, data, raw)
+  SELECT E'é\n\\.\nSET transaction_timeout = 0;\n' || n, n / 7.0, now(), 'good', '{"a": [1]}', '\x00ff'
+  FROM generate_series(1, 3000) AS n;
+CREATE INDEX ON orders USING gin (note tools.gin_trgm_ops);
+CREATE TABLE "Odd ""name"" | é" (id bigint REFERENCES orders, "Wide Column" int[]); CREATE TABLE no_columns ();
+INSERT INTO "Odd ""name"" | é" VALUES (1, '{1,NULL}');
+CREATE TABLE parts (n int) PARTITION BY RANGE (n); CREATE TABLE first_part PARTITION OF parts DEFAULT;
+INSERT INTO parts VALUES (1), (2);
+CREATE TABLE parent (a int); CREATE TABLE child (b int) INHERITS (parent); ALTER TABLE parent ADD c int;
+INSERT INTO child VALUES (1, 2, 3);
+CREATE MATERIALIZED VIEW totals AS SELECT count(*) FROM orders; CREATE SEQUENCE unused START 40;
+CREATE MATERIALIZED VIEW made_by AS SELECT rolsuper FROM pg_roles WHERE rolname IN (session_user, current_user);
+ALTER TABLE parts ENABLE ROW LEVEL SECURITY; CREATE POLICY own ON parts TO auditor USING (n = 1);
+CREATE TABLE quorate_tickets (state text); INSERT INTO quorate_tickets VALUES ('new'), ('offered'), ('ended');
+CREATE TABLE quorate_binding AS SELECT 'other' AS cluster, 'shop' AS database;
+SELECT lo_from_bytea(4711, 'large')"""
+
+
+@pytest.fixture(scope="module")
+def provider(module_rig):
+    """Yield the folder of the socket of a server with the system's version."""
+    programs = Programs()
+    with tempfile.TemporaryDirectory(prefix="quorate-source-") as name:
+        directory = Path(name)
+        programs.give(directory)
+        programs.create_throwaway(directory / "data", f"listen_addresses = ''\nunix_socket_directories = '{name}'\n")
+        server = Server(programs, directory / "data", directory / "log")
+        server.start()
+        try:
+            server.wait_until_ready(60)
+            with psycopg.connect(host=name, user="postgres", autocommit=True) as sql:
+                sql.execute("CREATE ROLE customer LOGIN; CREATE ROLE auditor")
+            yield name
+        finally:
+            server.kill()
+
+
+def new_source(provider, name, statements, provided="SELECT", options=""):
+    with psycopg.connect(host=provider, user="postgres", autocommit=True) as sql:
+        sql.execute(f"CREATE DATABASE {name} OWNER customer TEMPLATE template0 {options}")
+    url = f"postgresql://customer@/{name}?host={provider}"
+    for user, script in (("postgres", provided), ("customer", statements)):
+        with psycopg.connect(url, user=user, autocommit=True) as sql:
+            sql.execute(script)
+    return url
+
+
+def names_in(primary, catalog="SELECT datname FROM pg_database UNION SELECT rolname FROM pg_roles"):
+    with primary.superuser() as sql:
+        return {name for (name,) in sql.execute(catalog)}
+
+
+def staging_for(rig, name):
+    with superuser_session(rig.access(), ask_info(rig.access())[1], "postgres") as session:
+        return Staging(session.login, str(rig.directory / "ca.pem"), database=name, owner=name)
+
+
+def test_a_hosted_database_arrives_whole_and_belongs_to_its_new_owner(rig, primary, provider):
+    settings = """;ALTER DATABASE shop SET search_path = "$user", public, tools;
+        ALTER DATABASE shop SET default_transaction_read_only = on"""
+    url = new_source(provider, "shop", OWN + settings, PROVIDED, "LOCALE_PROVIDER icu ICU_LOCALE 'en-US'")
+
+    assert "permission denied for schema provider" in rig.cli(f"quorate postgresql import '{url}'", status=1)
+    assert not [name for name in names_in(primary) if name.startswith("quorate_import")]
+    printed = rig.cli(f"quorate postgresql import '{url}' --exclude-schema provider")
+
+    for words in ("8 tables and 2 sequences", "open tickets: 2", "--adopt", "event triggers"):
+        assert words in printed
+    with psycopg.connect(re.search(r"(?m)^postgresql://\S+", printed)[0], autocommit=True) as sql:
+        assert sql.execute("SELECT roles FROM pg_policies").fetchall() == [(["auditor"],)]
+        assert sql.execute("SELECT bool_or(rolsuper) FROM made_by").fetchone() == (False,)
+        assert sql.execute("INSERT INTO orders DEFAULT VALUES RETURNING id, twice").fetchone() == (3001, 6002)
+        assert sql.execute("SELECT count, nextval('unused'), lo_get(4711) FROM totals").fetchone() == (
+            3000,
+            40,
+            b"large",
+        )
+        assert sql.execute("SELECT 'apple' < 'Zebra', similarity('a', 'a')").fetchone() == (True, 1)
+        assert sql.execute("SELECT note FROM orders WHERE id = 1").fetchone()[0].count("transaction_timeout") == 1
+        owners = "SELECT DISTINCT tableowner FROM pg_tables WHERE schemaname = 'public'"
+        assert sql.execute(owners).fetchall() == [("shop",)]
+        with pytest.raises(psycopg.errors.InsufficientPrivilege):
+            sql.execute("SELECT * FROM pg_buffercache")
+    assert "exists already" in rig.cli(f"quorate postgresql import '{url}'", status=1)
+
+
+@pytest.mark.parametrize(
+    ("name", "change", "message"),
+    [
+        ("added", "INSERT INTO notes VALUES (9, 'late')", "notes has 2 rows in the source, and 1 rows in the copy"),
+        ("changed", "UPDATE notes SET text = 'other'", "notes has other values"),
+        ("advanced", "SELECT nextval('notes_id_seq')", "notes_id_seq has the value 2 in the source"),
+        ("created", "CREATE TABLE more (n int)", "more is only in the source"),
+    ],
+)
+def test_a_source_that_changes_after_its_dump_fails_the_import(rig, primary, provider, name, change, message):
+    url = new_source(provider, name, "CREATE TABLE notes (id serial, text text); INSERT INTO notes (text) VALUES ('a')")
+
+    def report(line):
+        if line.startswith("comparing"):
+            with psycopg.connect(url) as sql:
+                sql.execute(change)
+
+    clients, source, staging = installed_clients()[-1], source_at(url), staging_for(rig, name)
+    with pytest.raises(Refused, match=message):
+        Import(clients, source, read_facts(clients, source), staging, report).run("")
+
+    assert not {name, staging.name} & names_in(primary, "SELECT datname FROM pg_database")
+
+
+def test_only_the_copy_of_an_import_that_has_ended_is_removed(rig, primary, provider):
+    url = new_source(provider, "again", "CREATE TABLE notes AS SELECT 1 AS id")
+    command, staging = f"quorate postgresql import '{url}'", staging_for(rig, "again")
+    with primary.superuser() as sql:
+        sql.execute(f"CREATE DATABASE {staging.name}")
+        assert "another database has it" in rig.cli(command, status=1)
+        sql.execute(f"DROP DATABASE {staging.name}")
+
+    with contextlib.closing(staging.control):
+        staging.create("")
+        assert "another import into again is running" in rig.cli(command, status=1)
+        assert staging.name in names_in(primary, "SELECT datname FROM pg_database")
+
+    printed = rig.cli(command)
+    assert staging.name not in names_in(primary)
+    with psycopg.connect(re.search(r"(?m)^postgresql://\S+", printed)[0]) as sql:
+        assert sql.execute("SELECT id FROM notes").fetchall() == [(1,)]
+
+
+def test_the_programs_are_those_closest_to_the_cluster_that_can_read_the_source():
+    installed = [Clients(Path(), version) for version in (14, 15, 18)]
+
+    def chosen(source, target):
+        return choose_clients(installed, source_version=source, target_version=target).version
+
+    assert [chosen(12, 15), chosen(12, 17), chosen(16, 17)] == [15, 15, 18]
