@@ -22,14 +22,17 @@ from quorate.cli.backup_options import (
     TIME,
     BackupKey,
     Encrypt,
+    PostgresqlPrograms,
     RepositoryArgument,
     covering,
     export_keys,
     open_for_writing,
     open_repository,
+    open_timeline,
     parse_time,
 )
 from quorate.cli.backup_owner import detach, owner
+from quorate.cli.backup_postgresql import open_
 from quorate.cli.backup_undo import undo
 from quorate.cli.output import echo
 from quorate.kernel.errors import DiskError, DiskFull, QuorateError, UsageError
@@ -44,6 +47,8 @@ app = typer.Typer(help="Back up a cluster, stopped nodes or an embedded store; r
 _SCHEDULE: Final = 'an interval such as 6h, or a cron expression in UTC such as "0 3 * * *"'
 _KEEP: Final = "Remove what is not needed to restore this much of the past, such as 7d."
 _SEARCH_LAG_S_MAX: Final = 20
+# An idle cluster has a moment every ten minutes.
+_MOMENT_AGE_US_MAX: Final = 660_000_000
 _Keep = Annotated[str | None, typer.Option(help=_KEEP)]
 
 
@@ -62,11 +67,13 @@ def _create(
     sources: Annotated[list[Path] | None, typer.Option("--from", help=_FROM)] = None,
     partial: Annotated[bool, typer.Option("--partial", help="With --from: leave out keys that no node has.")] = False,
     backup_key: BackupKey = "",
+    postgresql_programs: PostgresqlPrograms = "",
 ) -> None:
     """Back up all data of a running cluster, or of stopped nodes. Only the keys that changed are stored."""
     if partial and not sources:
         raise UsageError("--partial needs --from")
-    _archive(access, open_for_writing(location, backup_key), keep, lambda archiver: archiver.create(is_full=full))
+    repository = open_for_writing(location, backup_key)
+    _archive(access, repository, keep, postgresql_programs, lambda archiver: archiver.create(is_full=full))
 
 
 @app.command("create")
@@ -96,21 +103,21 @@ def follow(
     keep: _Keep = None,
     interval: Annotated[float, typer.Option(help="Seconds between two copies of the log.", min=0.1, max=60)] = 10,
     backup_key: BackupKey = "",
+    postgresql_programs: PostgresqlPrograms = "",
 ) -> None:
     """Archive the log and create backups until stopped, so that any point in time can be restored."""
     from quorate.base.runtime import unblock_output
 
     unblock_output()
     next_backup = _schedule(every)
-    _archive(
-        access, open_for_writing(location, backup_key), keep, lambda archiver: archiver.follow(next_backup, interval)
-    )
+    repository = open_for_writing(location, backup_key)
+    _archive(access, repository, keep, postgresql_programs, lambda archiver: archiver.follow(next_backup, interval))
 
 
 @app.command("list")
 def list_(location: RepositoryArgument, backup_key: BackupKey = "") -> None:
     """Show the backups, the times that can be restored, and the gaps."""
-    for line in _timeline(location, backup_key).describe():
+    for line in open_timeline(location, backup_key).describe():
         echo(line)
 
 
@@ -131,7 +138,7 @@ def search(
         location, word = usual, location
     if (word is None) == (table is None) or (table is None and (database or since)):
         raise UsageError("give the REPOSITORY and a WORD, or --table; --database and --since need --table")
-    timeline, line = _timeline(location, backup_key), ""
+    timeline, line = open_timeline(location, backup_key), ""
     root, _number = backups.split_location(location)
     if backups.open_objects(root).names("nodes"):  # the cluster archives its log, and the mistake may be seconds old
         timeline = covering(timeline, time.time_ns() // 1_000, _SEARCH_LAG_S_MAX)
@@ -150,7 +157,7 @@ def search(
 @app.command()
 def verify(location: RepositoryArgument, backup_key: BackupKey = "") -> None:
     """Check that all backups are complete and undamaged (exit status 1: damaged)."""
-    problems = list(_timeline(location, backup_key).problems())
+    problems = list(open_timeline(location, backup_key).problems())
     echo("\n".join(problems) or "all backups are complete, and all checksums match")
     raise typer.Exit(1 if problems else 0)
 
@@ -181,7 +188,11 @@ def restore(
     port: Annotated[int, typer.Option(help="Without --config: the first Redis port.", min=1, max=65_000)] = 6380,
     embedded: Annotated[bool, typer.Option("--embedded", help="Make --dir a store for quorate.open.")] = False,
     skip_ids: Annotated[int, typer.Option(help="Move the ids and sequences of SQL this far ahead.", min=0)] = 0,
+    without_postgresql: Annotated[
+        bool, typer.Option("--without-postgresql", help="Leave out the PostgreSQL that the cluster has run.")
+    ] = False,
     backup_key: BackupKey = "",
+    postgresql_programs: PostgresqlPrograms = "",
 ) -> None:
     """Create the directories of a new cluster; by default with the latest state."""
     from quorate.node import backups
@@ -191,35 +202,56 @@ def restore(
         raise UsageError("give --dir or --config, and at most one of --before, --before-index and --backup")
     if embedded and config:
         raise UsageError("--embedded needs --dir, and no --config")
-    timeline = _timeline(location, backup_key)
+    timeline = open_timeline(location, backup_key)
     if (before_us := parse_time(before)) is not None:
         point = timeline.before(before_us)
     elif before_index is not None:
         point = timeline.before_index(group, before_index)
     else:
         point = timeline.latest() if backup is None else timeline.of_backup(backup)
+    if not without_postgresql:
+        if embedded and point.backup.cluster.postgresql_id:
+            raise UsageError("an embedded store runs no PostgreSQL; restore a cluster, or give --without-postgresql")
+        point = _with_postgresql(timeline, point)
+    run = functools.partial(_restore, timeline, point, skipped_count=skip_ids, programs=postgresql_programs)
     if directory and embedded:
         if (count := point.backup.cluster.layout.group_count) != 1:
             raise UsageError(f"an embedded store has one group, but the backup has {count}; restore it as a cluster")
-        _restore(timeline, point, [backups.embedded_config(point.backup.cluster, directory)], skip_ids)
+        run([backups.embedded_config(point.backup.cluster, directory)])
         echo(f"open {directory} with quorate.open and the same keyspaces; its backups need a new repository")
         return
     if directory and not config:
-        with backups.local_configs(point.backup.cluster, directory.resolve(), port) as nodes:
-            _restore(timeline, point, nodes, skip_ids)
+        programs = backups.find_programs(postgresql_programs, point.moment) if point.moment else None
+        with backups.local_configs(point.backup.cluster, directory.resolve(), port, postgresql=programs) as nodes:
+            run(nodes)
         echo("warning: these files are for loopback and set no client password; for production, use --config")
         echo(f"start the cluster: quorate up --nodes {len(nodes)} --dir {directory}")
         return
     nodes = [load_config(path) for path in config or ()]
     if directory:
         nodes = [msgspec.structs.replace(one, data=str(directory / f"node-{one.node}")) for one in nodes]
-    _restore(timeline, point, nodes, skip_ids)
+    run(nodes)
     echo("\n".join(f"the data directory of node {one.node} is {one.data}" for one in nodes))
     echo("users and their passwords are those of the restored time: repeat later removals and changes")
     echo("this is a new cluster: point your backups and restore tests to a new repository")
 
 
-def _restore(timeline: "backups.Timeline", point: "backups.Point", nodes: "list[Config]", skipped_count: int) -> None:
+def _with_postgresql(timeline: "backups.Timeline", wanted: "backups.Point") -> "backups.Point":
+    """Return the last moment with rows before a point, and warn if the log goes on for long after it."""
+    from quorate.node.backups.repository import to_date
+
+    point, end_us = timeline.with_postgresql(wanted), int(min(wanted.before_us, timeline.end_of(wanted.backup)))
+    if point.moment is not None and point.moment.name and end_us - point.moment.time_us > _MOMENT_AGE_US_MAX:
+        echo(
+            f"warning: PostgreSQL is archived only up to {to_date(point.moment.time_us)}, so everything returns to "
+            f"that time. With --without-postgresql, the other data returns to {to_date(end_us)}"
+        )
+    return point
+
+
+def _restore(
+    timeline: "backups.Timeline", point: "backups.Point", nodes: "list[Config]", *, skipped_count: int, programs: str
+) -> None:
     from quorate.node import backups
 
     amend = None
@@ -227,7 +259,9 @@ def _restore(timeline: "backups.Timeline", point: "backups.Point", nodes: "list[
         from quorate.sql import _undo
 
         amend = functools.partial(_undo.skip_all_ids, count=skipped_count, report=echo)
-    asyncio.run(backups.restore(timeline, point, nodes, echo, amend=amend))
+    asyncio.run(
+        backups.restore(timeline, point, nodes, echo, amend=amend, programs=programs, skipped_count=skipped_count)
+    )
     if not skipped_count:
         echo("warning: SQL ids and sequences continue from that time, so numbers may repeat; --skip-ids avoids that")
 
@@ -237,6 +271,7 @@ def test(
     location: RepositoryArgument,
     every: Annotated[str | None, typer.Option(help=f"Repeat until stopped: {_SCHEDULE}.")] = None,
     backup_key: BackupKey = "",
+    postgresql_programs: PostgresqlPrograms = "",
 ) -> None:
     """Restore to a temporary directory, start a node and compare digests (exit status 1: failed)."""
     from quorate.base.runtime import unblock_output
@@ -247,7 +282,7 @@ def test(
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # removes the temporary data
     while True:
         try:
-            asyncio.run(backups.rehearse(_timeline(location, backup_key), echo))
+            asyncio.run(backups.rehearse(open_timeline(location, backup_key), echo, programs=postgresql_programs))
             echo("the restore test passed")
         except (QuorateError, OSError) as cause:
             if next_test is None and isinstance(cause, OSError | UsageError | DiskError | DiskFull):
@@ -289,33 +324,28 @@ def decrypt(
 
 app.command()(copy)
 app.command()(undo)
+app.command("open")(open_)
 app.command()(owner)
 app.command()(detach)
 app.command("pack")(data.save)
 app.command("merge")(data.join)
 
 
-def _timeline(location: str, key_file: str) -> "backups.Timeline":
-    from quorate.node import backups
-
-    # After `init --for-restore`, the file `env` names the repository of a cluster that does not exist yet.
-    while location.endswith("/restored") and not backups.open_objects(location).names("cluster"):
-        echo(f"warning: {location} is still empty; reading the backups from before the restore", err=True)
-        location = location.removesuffix("/restored")
-    return backups.Timeline(open_repository(location, key_file))
-
-
 def _archive(
     access: Access,
     repository: "backups.Repository",
     keep: str | None,
+    programs: str,
     work: Callable[["backups.Archiver"], Awaitable[object]],
 ) -> None:
     from quorate.node import backups
     from quorate.services import to_seconds
 
     keep_s = None if keep is None else to_seconds(keep, "--keep")
-    access.run(lambda db: work(backups.Archiver(cast("RemoteExecutor", db.executor), repository, echo, keep_s)))
+    files = backups.LocalFiles(programs, access.login.get("authority") or "")
+    access.run(
+        lambda db: work(backups.Archiver(cast("RemoteExecutor", db.executor), repository, echo, keep_s, files=files))
+    )
 
 
 def _schedule(every: str) -> Callable[[float], float]:

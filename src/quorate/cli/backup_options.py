@@ -26,6 +26,14 @@ RepositoryArgument = Annotated[
 BackupKey = Annotated[
     str, typer.Option(metavar="FILE", help="The key file of encrypted data.", envvar="QUORATE_BACKUP_KEY")
 ]
+PostgresqlPrograms = Annotated[
+    str,
+    typer.Option(
+        metavar="FOLDER",
+        help="The programs of PostgreSQL, if they are in an unusual place.",
+        envvar="QUORATE_POSTGRESQL_PROGRAMS",
+    ),
+]
 Encrypt = Annotated[bool, typer.Option("--encrypt", help="Encrypt the exported file with --backup-key.")]
 
 
@@ -48,6 +56,17 @@ def open_repository(location: str, key_file: str) -> "backups.Repository":
     for warning in backups.warnings_of(record):
         echo(warning, err=True)
     return histories.of_owner(record)
+
+
+def open_timeline(location: str, key_file: str) -> "backups.Timeline":
+    """Return what can be restored from a location."""
+    from quorate.node import backups
+
+    # After `init --for-restore`, the file `env` names the repository of a cluster that does not exist yet.
+    while location.endswith("/restored") and not backups.open_objects(location).names("cluster"):
+        echo(f"warning: {location} is still empty; reading the backups from before the restore", err=True)
+        location = location.removesuffix("/restored")
+    return backups.Timeline(open_repository(location, key_file))
 
 
 def open_for_writing(location: str, key_file: str) -> "backups.Repository":

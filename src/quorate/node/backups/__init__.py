@@ -12,6 +12,8 @@ from quorate.node.backups.archiver import Archiver
 from quorate.node.backups.histories import Histories, split_location, warnings_of
 from quorate.node.backups.objects import open_objects
 from quorate.node.backups.ownership import Ownership
+from quorate.node.backups.postgresql.founding import find_programs, private_copy
+from quorate.node.backups.postgresql.primary import LocalFiles
 from quorate.node.backups.progress import Progress
 from quorate.node.backups.repository import Repository
 from quorate.node.backups.restore import embedded_config, local_configs, rehearse, restore, serving

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import partial
 from itertools import count
-from typing import Final
+from typing import Final, TypeAlias
 
 import msgspec
 
@@ -30,6 +30,9 @@ from quorate.node.backups.log_pieces import pieces_after
 from quorate.node.backups.objects import Unreadable
 from quorate.node.backups.ownership import Ownership
 from quorate.node.backups.pacing import CLOCK_ERROR_US_MAX, ClusterTime, Stopwatch, is_own_report, quiet_s
+from quorate.node.backups.postgresql.archiver import PendingBase, PostgresqlArchiver
+from quorate.node.backups.postgresql.primary import LocalFiles
+from quorate.node.backups.postgresql.rounds import PostgresqlRounds
 from quorate.node.backups.repository import Backup, Image, Repository, Segment, is_group, to_date
 from quorate.node.backups.source import Relay, Source
 from quorate.node.backups.tails import Tails
@@ -44,12 +47,14 @@ _INVENTORY_INTERVAL_S: Final = 300
 # Where requests cost money: the time between two inventories, and between two checks while the cluster is idle.
 _METERED_INTERVAL_S: Final = 3_600
 _GAP_SHOWN_S: Final = 3_600
+_Claim: TypeAlias = Callable[[Source, exports.Description], Awaitable[None]]
 
 
 class Archiver:
     """Copies one cluster to one repository. With `keep_s`, it prunes after each backup.
 
-    `follow` calls `on_outcome` with "log", "backup", "prune" or "gap", and the reason if that is a problem.
+    `follow` calls `on_outcome` with "log", "backup", "prune", "gap" or "postgresql", and the reason for a problem.
+    `files` are needed only if the cluster runs PostgreSQL.
     """
 
     def __init__(
@@ -60,6 +65,7 @@ class Archiver:
         keep_s: float | None = None,
         *,
         on_outcome: Callable[[str, str], None] = lambda _work, _cause: None,
+        files: LocalFiles | None = None,
     ) -> None:
         # Set while there is a backup, and the log continues it.
         self.is_following = asyncio.Event()
@@ -87,6 +93,20 @@ class Archiver:
         self._since_idle_round = Stopwatch(clock)
         self._is_hurried = asyncio.Event()
         self._on_archived: Callable[[], None] | None = None
+        self._postgresql = PostgresqlArchiver(files or LocalFiles(), self._source.may_work)
+        self._moments = PostgresqlRounds(self._postgresql, self._log_source, clock, self._note_postgresql)
+
+    @property
+    def postgresql_id(self) -> int:
+        """The system identifier of the PostgreSQL in the newest backup; 0 if it has none."""
+        return self._newest.cluster.postgresql_id if self._newest and self._newest.postgresql else 0
+
+    def _note_postgresql(self, work: str, cause: str) -> None:
+        if cause:
+            self._report(f"warning: PostgreSQL is not archived: {cause}")
+        if work == "gap":
+            self._since_gap.start()
+        self._on_outcome(work, cause)
 
     @property
     def _repository(self) -> Repository:
@@ -109,13 +129,14 @@ class Archiver:
 
     async def create(self, *, is_full: bool = False) -> Backup:
         """Add a backup. After an error, the repository has the complete backup or only unused blocks."""
-        backup = await self._add(self.ownership.claim, is_full=is_full)
+        backup = await self._add(self.ownership.claim, is_full=is_full, needs_postgresql=True)
         if self._keep_s is not None:
             remove_expired(self._repository, backup.cluster.time_us, self._keep_s)
         return backup
 
     async def _add_and_try_to_prune(self) -> None:
-        backup = await self._add(self.ownership.renew, is_full=False)
+        # While an earlier backup and the log have the keys, a backup without PostgreSQL would add nothing.
+        backup = await self._add(self.ownership.renew, is_full=False, needs_postgresql=self._newest is not None)
         if self._keep_s is None:
             return
         try:
@@ -126,34 +147,53 @@ class Archiver:
         else:
             self._on_outcome("prune", "")
 
-    async def _add(self, claim: Callable[[Source, exports.Description], Awaitable[None]], *, is_full: bool) -> Backup:
+    async def _add(self, claim: _Claim, *, is_full: bool, needs_postgresql: bool) -> Backup:
         async with self._lock:
             with closing(self._source):
                 await claim(self._source, cluster := await self._source.describe())
                 try:
-                    backup = self._newest = await self._create(cluster, is_full=is_full)
+                    backup = self._newest = await self._create(
+                        cluster, is_full=is_full, needs_postgresql=needs_postgresql
+                    )
                 finally:
                     self._begun = {}
                 self._time.has_gone_back = False
                 self._time.note(backup.cluster.time_us)
                 self._report(str(backup))
                 self._look_for_test(backup.cluster)
-                await self._publish(self._source, "backup", backup.cluster.time_us)
+                if backup.postgresql is not None:
+                    await self._publish(self._source, "backup", backup.postgresql.moment.time_us)
+                    self._since_idle_round.forget()
+                    self._is_hurried.set()  # its next moment needs the WAL since then
+                elif not cluster.postgresql_id:
+                    await self._publish(self._source, "backup", backup.cluster.time_us)
         return backup
 
-    async def _create(self, cluster: exports.Description, *, is_full: bool) -> Backup:
+    async def _create(self, cluster: exports.Description, *, is_full: bool, needs_postgresql: bool) -> Backup:
         repository = self._repository
         number = repository.highest("backups") + 1
         parent = readable(repository, number - 1, self._report)
-        return await add_backup(
-            repository, None if is_full else parent, partial(self._save, number, cluster), self._report
-        )
+        parent, warnings = None if is_full else parent, []
+        if cluster.postgresql_id:
+            tested_us, failed_us = repository.last_tests_us(cluster.time_us)
+            shared = None if failed_us > tested_us else parent  # its blocks are not read, and one may be damaged
+            try:
+                async with self._postgresql.base_backup(self._source, repository, number, shared) as base:
+                    save = partial(self._save, Backup(number, cluster, [], []), base)
+                    return await add_backup(repository, parent, save, self._report)
+            except OperationError as cause:
+                if needs_postgresql or isinstance(cause, Fenced):
+                    raise
+                warnings.append(f"it lacks PostgreSQL: {cause}")
+        save = partial(self._save, Backup(number, cluster, [], warnings), None)
+        return await add_backup(repository, parent, save, self._report)
 
     def _ends(self) -> dict[str, Segment]:
         return {segment.part: segment for segment in self._repository.segments()}
 
-    async def _save(self, number: int, cluster: exports.Description, parents: list[Image]) -> Backup:
-        source, backup = self._source, Backup(number, cluster, [], [])
+    async def _save(self, empty: Backup, base: PendingBase | None, parents: list[Image]) -> Backup:
+        source, number, cluster = self._source, empty.number, empty.cluster
+        backup, has_tails = Backup(number, cluster, [], list(empty.warnings)), cluster.needs_cut or base is not None
         tails = Tails(source, self._repository, number)
 
         async def save(part: str, position: tuple[int | str, ...], at: Address) -> Image:
@@ -162,10 +202,14 @@ class Archiver:
                 tails.images[part], self._begun[part] = image, _start(image)
             return await self._fill(number, parents, image, at, view)
 
-        async with tails.kept() if cluster.needs_cut else nullcontext():
+        async with tails.kept() if has_tails else nullcontext():
             for group in range(1, cluster.layout.group_count + 1):
                 backup.images.append(await source.on_any(partial(save, f"group.{group}", ())))
-        backup.cut_us = await tails.finish() if cluster.needs_cut else 0
+        # In this order, so that the groups have all decisions up to `cut_us` at the moment.
+        backup.cut_us = await source.cut("ALL") if cluster.needs_cut else 0
+        moment = await self._postgresql.cut(source, base.primary) if base is not None else None
+        if has_tails:
+            await tails.finish()
         keyspaces = sorted(cluster.layout.keyspaces.items())
         for part in (f"keyspace.{name}" for name, one in keyspaces if one.kind == "ranges"):
             backup.images.append(
@@ -173,9 +217,11 @@ class Archiver:
             )
         for part in (f"keyspace.{name}" for name, one in keyspaces if one.is_leaderless):
             backup.images += await self._shares(backup, parents, part)
+        if base is not None and moment is not None:
+            backup.postgresql = await asyncio.to_thread(base.complete, moment)
         after = await source.describe()
         if after.needs_cut and not cluster.needs_cut:  # the upgrade was finalized meanwhile
-            return await self._save(number, after, parents)
+            return await self._save(msgspec.structs.replace(empty, cluster=after), base, parents)
         await self.ownership.confirm(source, after)
         backup.cluster = msgspec.structs.replace(cluster, time_us=after.time_us)
         return backup
@@ -206,7 +252,7 @@ class Archiver:
 
     def _look_for_test(self, cluster: exports.Description) -> None:
         with suppress(OSError):  # only the status needs it
-            self._tested_us, failed_us = self._repository.last_tests_us(cluster.time_us)
+            self._tested_us, failed_us = self._repository.last_tests_us(cluster.time_us, cluster.postgresql_id)
             cause = "the last restore test has failed; `quorate backup test` shows why"
             self._on_outcome("damage", cause if failed_us > self._tested_us else "")
 
@@ -214,6 +260,8 @@ class Archiver:
         """Pass a time and that of the last restore test to the nodes, and let them release the log before `heads`."""
         times = (f"backup:{name}", time_us // 1_000, "backup:restore_test", self._tested_us // 1_000)
         positions = {head.part: head.position for head in heads}
+        if positions:
+            positions |= self._moments.positions
 
         async def tell(at: Address) -> None:
             if positions:
@@ -274,7 +322,7 @@ class Archiver:
                 self._take_inventory()
             newest, key = self._newest, self._repository.keys.current
             due_s = next_backup(newest.cluster.time_us / 1e6) if newest and newest.key == key else 0
-            if due_s <= self._time.now_s() or self._time.has_gone_back:
+            if due_s <= self._time.now_s() or self._time.has_gone_back or self._moments.needs_base(newest):
                 try:
                     self._source.addresses = list(self._log_source.addresses)
                     await self._add_and_try_to_prune()
@@ -309,7 +357,10 @@ class Archiver:
             self._is_hurried.clear()
             try:
                 if await self._round(heads):
-                    self.is_following.set()
+                    if self._moments.needs_base(self._newest):
+                        self.is_following.clear()
+                    else:
+                        self.is_following.set()
                     if on_archived is not None:
                         on_archived()
                     if not self._since_gap.is_within(_GAP_SHOWN_S):
@@ -331,23 +382,28 @@ class Archiver:
         """Archive what is new; return whether a backup and the log now hold everything."""
         cluster = await self._log_source.describe()
         self._time.note(cluster.time_us)
-        is_idle = self._repository.is_metered and await self._is_idle(cluster, heads)
-        if is_idle and self._since_idle_round.is_within(quiet_s(cluster)):
+        is_metered, has_postgresql = self._repository.is_metered, bool(cluster.postgresql_id)
+        is_idle = (is_metered or has_postgresql) and await self._is_idle(cluster, heads)
+        if is_metered and is_idle and self._since_idle_round.is_within(quiet_s(cluster)):
             return True
         self._since_idle_round.forget()
-        if not (is_idle and self._since_check.is_within(_METERED_INTERVAL_S)):
+        if not (is_metered and is_idle and self._since_check.is_within(_METERED_INTERVAL_S)):
             await self._check_repository(cluster, heads)
             self._look_for_test(cluster)
             self._since_check.start()
         await self.ownership.confirm(self._log_source, cluster)
+        if has_postgresql:
+            await self._moments.begin(self._repository, self._newest, cluster, is_idle=is_idle)
         if not await self._poll(cluster, heads):
             return False
+        has_moment = has_postgresql and await self._moments.finish(self._repository)
         if self._untold_count <= 0:
             self._since_idle_round.start()
-        if self._untold_count > 0 or abs(cluster.time_us - self._published_us) > _REPORT_INTERVAL_US:
+        if self._untold_count > 0 or has_moment or abs(cluster.time_us - self._published_us) > _REPORT_INTERVAL_US:
             self._untold_count = -1
             self._published_us = cluster.time_us
-            await self._publish(self._log_source, "backup_log", cluster.time_us, heads.values())
+            time_us = self._moments.restorable_us if has_postgresql else cluster.time_us
+            await self._publish(self._log_source, "backup_log", time_us, heads.values())
         return True
 
     async def _is_idle(self, cluster: exports.Description, heads: dict[str, Segment]) -> bool:
@@ -364,7 +420,7 @@ class Archiver:
                     return False
         except OperationError:  # the round deals with it
             return False
-        return True
+        return not cluster.postgresql_id or await self._moments.is_idle()
 
     async def _has_changes(self, head: Segment, at: Address) -> bool:
         view = await self._log_source.open_log(at, head.part, head.position, head.checksum)
@@ -375,7 +431,11 @@ class Archiver:
 
     async def _check_repository(self, cluster: exports.Description, heads: dict[str, Segment]) -> None:
         self._repository.claim(cluster)
-        if self._newest and self._repository.highest("backups") < self._newest.number:
+        highest = self._repository.highest("backups") if self._newest else 0
+        if self._newest and highest > self._newest.number and cluster.postgresql_id:
+            # `backup create` has added one. A restore takes that, so the next moments must continue it.
+            self._newest = readable(self._repository, highest, self._report)
+        elif self._newest and highest < self._newest.number:
             self._report("warning: backups were removed from the repository, or it is no longer mounted")
             self._newest = None
             heads.clear()
@@ -432,6 +492,10 @@ class Archiver:
 
     def _store(self, head: Segment, view: exports.Opened, rows: list[msgspec.Raw]) -> Segment:
         self._lacks_cut |= any(not is_group(head.part) or decisions.DECIDE in bytes(row) for row in rows)
+        if not self._moments.has_later_entries:
+            self._moments.has_later_entries = any(
+                not (is_group(head.part) and is_own_report(bytes(row))) for row in rows
+            )
         # An empty segment is replaced by the next one, so that an idle cluster adds no objects.
         since = head.position if head.row_count else head.since
         segment = Segment(view.position, view.time_us, since, view.checksum, len(rows), head.part)

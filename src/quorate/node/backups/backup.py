@@ -10,7 +10,7 @@ from rich.console import Console
 from quorate.base.runtime.encryption import KeyRing
 from quorate.kernel.errors import UsageError
 from quorate.node.backups.founding import Contents, check_configs, found_cluster, is_witness
-from quorate.node.backups.node_files import WITHOUT_STORE, save_node
+from quorate.node.backups.node_files import WITHOUT_POSTGRESQL, WITHOUT_STORE, save_node
 from quorate.node.backups.progress import Progress
 from quorate.node.backups.repository import Pair
 from quorate.node.backups.scratch import DiskMap
@@ -22,7 +22,10 @@ from quorate.node.server import Config, join_shares, load_merges
 
 def save_snapshot(directory: Path, file: Path, console: Console, *, key: str | Path | None = None) -> None:
     """Save all data of a stopped or killed node to a file, which a key file encrypts; see `save_node`."""
-    for line in save_node(directory, file, KeyRing(key)):
+    lines = save_node(directory, file, KeyRing(key))
+    if (directory / "postgresql" / "data").exists():
+        lines.append(f"warning: {WITHOUT_POSTGRESQL}")
+    for line in lines:
         console.print(f"{file}: {line}", soft_wrap=True, markup=False)
 
 
@@ -58,6 +61,9 @@ def _restore(saved: SavedNodes, configs: Sequence[Path], console: Console) -> No
     contents = contents._replace(progress=Progress(Console(stderr=True).print))
     if saved.headers and not index:
         saved.warnings.append(f"the files hold {WITHOUT_STORE}")
+
+    if saved.groups[0].runs_postgresql:
+        saved.warnings.append(WITHOUT_POSTGRESQL)
 
     def prepare(config: Config) -> None:
         if kept:

@@ -8,7 +8,7 @@ import asyncio
 import shutil
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, ExitStack, closing, contextmanager, suppress
+from contextlib import AbstractContextManager, AsyncExitStack, ExitStack, closing, contextmanager, nullcontext, suppress
 from itertools import islice, product
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -60,6 +60,8 @@ class Contents(NamedTuple):
     progress: Progress = Progress()
     # Changes the data of a tested cluster, after its digests were compared and before any client can reach it.
     amend: Amendment | None = None
+    # Adds the PostgreSQL of a tested cluster to the directories. Its block runs the nodes, and its value amends them.
+    postgresql: Callable[[Sequence[Config]], AbstractContextManager[Amendment]] | None = None
 
 
 async def found_cluster(
@@ -83,7 +85,8 @@ async def found_cluster(
             lock_directory(Path(config.data), node=config.node_id, cluster=config.cluster).close()
             await _found_keyspaces(config, dict.fromkeys(contents.leaderless, ()))
             prepare(config)
-        counts = await _run(contents, staged) if is_tested or contents.ranges else {}
+        with contents.postgresql(staged) if contents.postgresql else nullcontext() as bind:
+            counts = await _run(contents, staged, bind) if is_tested or contents.ranges else {}
         for config, (name, one) in product(staged, contents.leaderless.items()):
             step = f"writing keyspace.{name} to node {config.node}"
             cells = contents.progress.each(step, one.cells.items(), len(one.cells), "keys")
@@ -91,7 +94,7 @@ async def found_cluster(
         return counts
 
 
-async def _run(contents: Contents, configs: list[Config]) -> dict[str, int]:
+async def _run(contents: Contents, configs: list[Config], bind: Amendment | None) -> dict[str, int]:
     holder, digests = next(config for config in configs if not is_witness(config)), []
     for number in range(1, holder.group_count + 1):
         with closing(_open_group(holder, number)) as base:
@@ -110,8 +113,8 @@ async def _run(contents: Contents, configs: list[Config]) -> dict[str, int]:
         for replica, digest in zip(member.node.replicas.values(), digests, strict=True):
             await replica.checkpoint()
             require_equal(f"group.{replica.group_id}", _group_digest(replica.base, contents.progress), digest)
-        if contents.amend is not None:
-            await contents.amend(member)
+        for amend in filter(None, (bind, contents.amend)):
+            await amend(member)
     return counts
 
 

@@ -23,8 +23,10 @@ from quorate.kernel.errors import QuorateError, Stopped
 from quorate.node.backups.archiver import Archiver
 from quorate.node.backups.histories import history_location
 from quorate.node.backups.objects import Objects, open_objects
+from quorate.node.backups.postgresql.folders import admit_server
+from quorate.node.backups.postgresql.primary import LocalFiles
 from quorate.node.backups.repository import Repository
-from quorate.node.process.backup_process import next_message, send_message
+from quorate.node.process.backup_process import AUTHORITY_VARIABLE, PROGRAMS_VARIABLE, next_message, send_message
 from quorate.node.server import Backups, backup_relay
 
 _FAILING_S_MAX: Final = 20
@@ -78,7 +80,9 @@ class _Keeper:
         try:
             repository = Repository(open_objects(settings.repository), KeyRing(settings.key))
             repository.objects.create(f"nodes/{self.env.node}", b"")
-            archiver = Archiver(self, repository, self._say, settings.seconds("keep"), on_outcome=self._note)
+            files = LocalFiles(os.environ.get(PROGRAMS_VARIABLE, ""), os.environ.get(AUTHORITY_VARIABLE, ""))
+            keep_s = settings.seconds("keep")
+            archiver = Archiver(self, repository, self._say, keep_s, on_outcome=self._note, files=files)
             self._archiver, every_s = archiver, settings.seconds("every")
             jobs = [
                 archiver.follow(lambda last_s: last_s + every_s, settings.seconds("log_every")),
@@ -116,12 +120,12 @@ class _Keeper:
         every_s = self._settings.seconds("test_every")
         while True:
             await archiver.is_following.wait()
-            tested_us = 0
+            tested_us, postgresql_id = 0, archiver.postgresql_id
             with suppress(OSError):  # the test reports it
-                tested_us = archiver.ownership.repository.tested_us(time.time_ns() // 1_000)
+                tested_us = archiver.ownership.repository.tested_us(time.time_ns() // 1_000, postgresql_id)
             if (left_s := tested_us / 1e6 + every_s - time.time()) > 0:
                 self._note("test", "")
-                await asyncio.sleep(left_s)
+                await _rest(archiver, postgresql_id, left_s)
             with archiver.testing():
                 try:
                     cause = await self._test(history_location(self._settings.repository, archiver.ownership.number))
@@ -129,13 +133,14 @@ class _Keeper:
                     cause = str(error)
             self._note("test", cause)
             if cause:
-                await asyncio.sleep(min(every_s, _TEST_RETRY_S))
+                await _rest(archiver, postgresql_id, min(every_s, _TEST_RETRY_S))
             else:
                 self._say("the restore test passed")
 
     async def _test(self, location: str) -> str:
         """Return why a restore test fails. It has its own process, because the log must be archived meanwhile."""
         self._scratch.mkdir(0o700, parents=True, exist_ok=True)
+        admit_server(self._scratch)
         test = await asyncio.create_subprocess_exec(
             *(sys.executable, "-P", "-m", "quorate", "backup", "test", location),
             env=os.environ | {"TMPDIR": str(self._scratch), "QUORATE_BACKUP_KEY": self._settings.key},
@@ -160,6 +165,14 @@ class _Keeper:
         if test.returncode in (1, 2, 3) and last:
             return last.removeprefix("the restore test failed: ")
         return f"its process ended with the status {test.returncode}" if test.returncode else ""
+
+
+async def _rest(archiver: Archiver, postgresql_id: int, span_s: float) -> None:
+    """Sleep, but only until the backups have another PostgreSQL, about which the last test says nothing."""
+    with suppress(TimeoutError):
+        async with asyncio.timeout(span_s):
+            while archiver.postgresql_id == postgresql_id:  # noqa: ASYNC110
+                await asyncio.sleep(1)
 
 
 async def _main() -> None:

@@ -62,10 +62,14 @@ from quorate.node.storage import (
 )
 from quorate.node.storage import inspect as inspect_log
 from quorate.node.store import FirstRelease, KeyValueStore, decisions
+from quorate.postgresql.record import RECORD_KEY
 from quorate.protocols.ordering import Entry
 
 MAGIC: Final = b"quorate snapshot 1\n"
 WIDE_MAGIC: Final = b"quorate snapshot 2\n"
+WITHOUT_POSTGRESQL: Final = (
+    "PostgreSQL is left out; `quorate backup create --from DIRECTORY` saves it from a node's directory"
+)
 WITHOUT_STORE: Final = "only leaderless and multi-leader keyspaces; all other keys need the snapshot of a member"
 _OMITTED: Final = (
     "warning: omits {:,} entries or blocks whose order this node does not know. "
@@ -73,6 +77,7 @@ _OMITTED: Final = (
 )
 _RECORDS: Final = bytes([SYSTEM_DB]) + decisions.RECORD_PREFIX
 _FOUNDERS: Final = bytes([SYSTEM_DB]) + b"ranges:"
+_POSTGRESQL: Final = bytes([SYSTEM_DB]) + RECORD_KEY
 
 
 class Header(msgspec.Struct, frozen=True, array_like=True):
@@ -103,7 +108,7 @@ class Section(NamedTuple):
     meta: bytes | None
     # Reads it from the file again.
     chunks: Callable[[], Iterator[bytes]]
-    # The pairs that stay in memory: the keys of a group about ranges.
+    # The pairs that stay in memory: the keys of a group about ranges and PostgreSQL.
     kept: list[Pair]
 
     def pairs(self) -> Iterator[Pair]:
@@ -127,6 +132,11 @@ class SavedGroup(NamedTuple):
     def decided(self) -> list[bytes]:
         """The ids of the joint commits that it has recorded."""
         return [key.removeprefix(_RECORDS) for key, _ in self.section.kept if key.startswith(_RECORDS)]
+
+    @property
+    def runs_postgresql(self) -> bool:
+        """Whether its cluster has a real PostgreSQL, which no such file holds."""
+        return any(key == _POSTGRESQL for key, _ in self.section.kept)
 
     @property
     def range_keyspaces(self) -> list[str]:
@@ -328,7 +338,7 @@ def _read_sections(name: str, opener: Callable[[], IO[bytes]]) -> tuple[Header |
         while (offset := file.tell()) < size_bytes:
             reader = ChunkReader(name)
             pairs = (pair for chunk in next_stream(name, file) for pair in reader.feed(chunk))
-            kept = [pair for pair in pairs if pair[0].startswith((_RECORDS, _FOUNDERS))]
+            kept = [pair for pair in pairs if pair[0].startswith((_RECORDS, _FOUNDERS, _POSTGRESQL))]
             if not sections and reader.meta and reader.meta.startswith((MAGIC, WIDE_MAGIC)):
                 header = _HEADERS.decode(reader.meta[len(MAGIC) :])
             sections.append(Section(reader.meta, partial(chunks_at, offset), kept))

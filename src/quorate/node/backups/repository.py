@@ -6,11 +6,13 @@
     blocks/N-SHA256    sorted pairs, or rows of the tail of an image; first written for backup N
     log/SEGMENT        rows of the committed log; the name is a `Segment`
     keys/N-ID          the Nth key that has encrypted objects; no run may use an earlier one, or none
+    moments/, wal/     with the blocks of a base backup, a real PostgreSQL; see `postgresql/formats.py`
     nodes/ID           empty; by it, nodes of 0.3.0 see that they share a directory with the one that writes
     nodes/label-N      empty; it tells a directory from any other at the same path, such as a bare mount point
     pruned/N           backups below N no longer exist
     tested/TIME        the last successful restore test
     tested/failed-TIME a later one that has found damage
+    tested/postgresql-ID   a successful one has had the PostgreSQL with this system identifier
     writers/N          who writes here, and who below `histories/`; see that module
 
 Every object is MAGIC, the SHA-256 of its name and body, and the body: compressed MessagePack. With a key, the
@@ -43,8 +45,10 @@ from quorate.kernel.errors import Conflict, Corrupt, UsageError
 from quorate.node.backups.bucket import Bucket
 from quorate.node.backups.objects import Objects, Unreadable
 from quorate.node.backups.pacing import CLOCK_ERROR_US_MAX
+from quorate.node.backups.postgresql.formats import BaseBackup
 from quorate.node.backups.progress import Progress
 from quorate.node.backups.range_backup import Row
+from quorate.node.process.backup_process import FORMAT_MARK
 from quorate.node.server import exports
 
 T = TypeVar("T")
@@ -56,8 +60,11 @@ PAGED_MAGIC: Final = b"quorate repository 2\n"
 """Marks what older versions must refuse: pages, heads or streams of a keyspace in ranges, and backups with a cut."""
 SEALED_MAGIC: Final = b"quorate repository 3\n"
 """The body is sealed, or follows `_NO_KEY`."""
+POSTGRESQL_MAGIC: Final = b"quorate repository 4\n"
+"""Marks a backup of a cluster with PostgreSQL, which older versions would restore without its rows."""
+_MAGICS: Final = (MAGIC, PAGED_MAGIC, SEALED_MAGIC, POSTGRESQL_MAGIC)
 _NO_KEY: Final = bytes(KEY_ID_BYTES)
-_SECRET: Final = ("backups/", "blocks/", "log/")
+_SECRET: Final = ("backups/", "blocks/", "log/", "moments/", "wal/")
 _DAY_US: Final = 86_400_000_000
 _READ_AHEAD_COUNT: Final = 6
 _REFUSED_COUNT_MAX: Final = 20
@@ -94,6 +101,8 @@ class Backup(msgspec.Struct):
     cut_us: int = 0
     # The id of the key of all its blocks; empty if they are not encrypted.
     key: str = ""
+    # None if the cluster runs no PostgreSQL, or after a warning if that could not be saved.
+    postgresql: BaseBackup | None = None
 
     @property
     def logged(self) -> list[Image]:
@@ -103,11 +112,14 @@ class Backup(msgspec.Struct):
     @property
     def blocks(self) -> dict[str, int]:
         """The names and sizes of all blocks that a restore needs."""
-        return {name: size for image in self.images for layer in (*image.layers, image.tail) for name, size in layer}
+        layers = [layer for image in self.images for layer in (*image.layers, image.tail)]
+        layers += [self.postgresql.blocks] if self.postgresql else []
+        return {name: size for layer in layers for name, size in layer}
 
     def __str__(self) -> str:
         new_bytes = sum(size for name, size in self.blocks.items() if name.startswith(f"{self.number}-"))
         sizes = f"{sum(self.blocks.values()):,} bytes, {new_bytes:,} of them new"
+        sizes += f", with PostgreSQL {self.postgresql.moment.system.version}" if self.postgresql else ""
         sizes += f", encrypted with key {self.key}" if self.key else ""
         return "\n  warning: ".join(
             [f"backup {self.number} of {to_date(self.cluster.time_us)}: {sizes}", *self.warnings]
@@ -158,12 +170,14 @@ class Repository:
         # How many objects with data were read that are not encrypted.
         self.plain_count = 0
 
-    def write(self, name: str, value: object, *, has_pages: bool = False) -> int:
+    def write(self, name: str, value: object, *, has_pages: bool = False, has_postgresql: bool = False) -> int:
         """Create an object; return its size. Raise Conflict if it exists with another content."""
         body = plain = zlib.compress(msgspec.msgpack.encode(value), 1)
         if self.keys:
             body = b"".join(self.keys.seal([plain], name.encode())) if name.startswith(_SECRET) else _NO_KEY + plain
         magic = SEALED_MAGIC if self.keys else PAGED_MAGIC if has_pages else MAGIC
+        if has_postgresql:
+            magic, body = POSTGRESQL_MAGIC, body if self.keys else _NO_KEY + plain
         data = magic + sha256(name.encode() + body).digest() + body
         if not self.objects.create(name, data) and not self._has(name, plain):
             raise Conflict(f"another run has written {name} first; this one saved nothing")
@@ -177,13 +191,18 @@ class Repository:
 
     def write_block(self, number: int, block: object, *, has_pages: bool = False) -> tuple[str, int]:
         """Create a block for a backup; return its name and size."""
-        data = msgspec.msgpack.encode(block)
-        name = f"{number}-{self.keys.fingerprint(data) if self.keys else sha256(data).hexdigest()}"
+        name = f"{number}-{self.digest(msgspec.msgpack.encode(block))}"
         return name, self.write(f"blocks/{name}", block, has_pages=has_pages)
+
+    def digest(self, data: bytes) -> str:
+        """Return the hash in the name of a block."""
+        return self.keys.fingerprint(data) if self.keys else sha256(data).hexdigest()
 
     def add(self, backup: Backup) -> None:
         """Store a backup whose blocks are written. Raise Conflict if another run was faster."""
-        self.write(f"backups/{backup.number}", backup, has_pages=bool(backup.cut_us))
+        if has_postgresql := bool(backup.cluster.postgresql_id):
+            self.objects.create(f"keys/{FORMAT_MARK}", b"")
+        self.write(f"backups/{backup.number}", backup, has_pages=bool(backup.cut_us), has_postgresql=has_postgresql)
         if backup.number < self.highest("pruned"):
             raise Conflict("other runs have saved newer backups; this one saved nothing")
 
@@ -200,9 +219,12 @@ class Repository:
             raise Unreadable(f"{name} cannot be read: {cause}") from cause
         body = data[len(MAGIC) + 32 :]
         digest = sha256(name.encode() + body).digest()
-        if not data.startswith((MAGIC + digest, PAGED_MAGIC + digest, SEALED_MAGIC + digest)):
+        if not data.startswith(tuple(magic + digest for magic in _MAGICS)):
             raise Corrupt(f"{name} in the repository is damaged, or was written by a newer version")
-        if not data.startswith(SEALED_MAGIC):
+        if data.startswith(POSTGRESQL_MAGIC) and body.startswith(_NO_KEY):
+            self.plain_count += 1
+            return body.removeprefix(_NO_KEY)
+        if not data.startswith((SEALED_MAGIC, POSTGRESQL_MAGIC)):
             self.plain_count += name.startswith(_SECRET)
             return body
         if not name.startswith(_SECRET):
@@ -238,7 +260,7 @@ class Repository:
             )
 
     def _require_newest_key(self) -> None:
-        number, newest = max(self._numbered("keys"), default=(0, ""))
+        number, newest = max((key for key in self._numbered("keys") if key[1] != FORMAT_MARK), default=(0, ""))
         if key_id := newest.partition("-")[2]:
             self.keys.require(key_id, "the repository")
         if key_id != self.keys.current:
@@ -252,20 +274,27 @@ class Repository:
         """Return the highest number in a folder, or 0."""
         return max(self._numbered(folder), default=(0, ""))[0]
 
-    def tested_us(self, now_us: int) -> int:
+    def tested_us(self, now_us: int, postgresql_id: int = 0) -> int:
         """Return the time of the last successful restore test, or 0."""
-        return self.last_tests_us(now_us)[0]
+        return self.last_tests_us(now_us, postgresql_id)[0]
 
-    def last_tests_us(self, now_us: int) -> tuple[int, int]:
-        """Return when a restore test last passed, and last failed. One in the future was dated by a wrong clock."""
-        times = {"": 0, "failed-": 0}
-        for name in self.objects.names("tested"):
+    def last_tests_us(self, now_us: int, postgresql_id: int = 0) -> tuple[int, int]:
+        """Return when a restore test last passed, and last failed. One in the future was dated by a wrong clock.
+
+        With the system identifier of a PostgreSQL, no test has passed until one has had that PostgreSQL.
+        """
+        times, names = {"": 0, "failed-": 0}, self.objects.names("tested")
+        for name in names:
             if (match := re.fullmatch(r"(failed-|)(\d+)", name)) and int(match[2]) <= now_us + CLOCK_ERROR_US_MAX:
                 times[match[1]] = max(times[match[1]], int(match[2]))
+        if postgresql_id and f"postgresql-{postgresql_id}" not in names:
+            times[""] = 0
         return times[""], times["failed-"]
 
-    def note_test(self, time_us: int) -> None:
+    def note_test(self, time_us: int, postgresql_id: int = 0) -> None:
         """Record a successful restore test in place of all others, also those with a later date."""
+        if postgresql_id:
+            self.write(f"tested/postgresql-{postgresql_id}", None)
         self.write(f"tested/{time_us}", None)
         self.discard([f"tested/{name}" for time, name in self._numbered("tested") if time != time_us])
         self._forget_failed_tests()
@@ -376,16 +405,22 @@ class Repository:
     def prune_below(self, number: int) -> int:
         """Remove the backups before one, and all that only they need; return how many those are."""
         numbers = self.numbers()
+        number = self._with_last_base(number, numbers)
         kept = [one for one in numbers if one >= number]
         blocks: set[str] = set()
         positions: dict[str, int] = {}
+        runs_postgresql = False
         for oldest in map(self.backup, reversed(kept)):
             blocks.update(oldest.blocks)
             positions.update({image.part: image.position for image in oldest.logged})
+            runs_postgresql |= bool(oldest.cluster.postgresql_id)
         if self.highest("pruned") < oldest.number:
             self.advance("pruned", oldest.number)
         expired = self._below("backups", oldest.number)
         unused = self._below("blocks", numbers[-1] + 1, blocks)
+        for folder in ("moments", "wal") if runs_postgresql else ():
+            names = ((name.partition("-")[0], name) for name in self.objects.names(folder))
+            unused += [f"{folder}/{name}" for owner, name in names if owner.isdecimal() and int(owner) < oldest.number]
         unused += self._below("unfinished", oldest.cluster.time_us - _DAY_US)
         for one in self.segments():
             start = positions.get(one.part, one.position)
@@ -396,6 +431,15 @@ class Repository:
         else:  # only the remains of interrupted runs, which a login without the right to delete may leave
             self.discard(unused)
         return len(numbers) - len(kept)
+
+    def _with_last_base(self, number: int, numbers: list[int]) -> int:
+        """Lower the number of the oldest backup to keep, if PostgreSQL could not be saved in it or any later one."""
+        if FORMAT_MARK not in self.objects.names("keys"):
+            return number
+        for backup in map(self.backup, reversed(numbers)):
+            if backup.postgresql is not None:
+                return min(number, backup.number)
+        return number
 
 
 def overlay(*layers: Iterable[Change]) -> Iterator[Pair]:

@@ -22,16 +22,19 @@ from quorate.node.backups.founding import (
     Contents,
     check_configs,
     found_cluster,
+    is_witness,
     require_empty,
     require_equal,
 )
 from quorate.node.backups.objects import Unreadable
-from quorate.node.backups.repository import Digest, Image, Pair, is_group
+from quorate.node.backups.postgresql.founding import PostgresqlFounding, find_programs
+from quorate.node.backups.repository import Backup, Digest, Image, Pair, is_group
 from quorate.node.backups.scratch import DiskMap
 from quorate.node.backups.thawing import is_cold, naming_cold_objects
 from quorate.node.backups.timeline import Point, Timeline
 from quorate.node.process.config_file import load_config
 from quorate.node.process.local_configs import write_local_configs
+from quorate.node.process.local_postgresql import add_restored_postgresql
 from quorate.node.process.running import serve_real
 from quorate.node.server import (
     Config,
@@ -49,6 +52,7 @@ from quorate.node.server import (
 )
 from quorate.node.storage import Base, LMDBBase
 from quorate.node.store import KeyValueStore, log_time
+from quorate.postgresql.programs import Programs
 from quorate.protocols.ordering import Design
 from quorate.protocols.transactions import EXPIRING, split_expiry
 
@@ -63,13 +67,20 @@ async def restore(
     only: Container[str] | None = None,
     *,
     amend: Amendment | None = None,
+    programs: str = "",
+    skipped_count: int = 0,
+    is_test: bool = False,
 ) -> None:
     """Fill the empty data directories of all nodes of a new cluster. After an error they are empty again.
 
     With `only`, other keyspaces stay empty, and the nodes are not tested. For `amend`, see `Contents`.
+    A point with a moment also restores PostgreSQL, whose `programs` may be in another folder than those of the nodes.
+    Its sequences move `skipped_count` values ahead.
+    A test checks the contents of that PostgreSQL, and gives it to a node that has no [postgresql].
     """
     backup, layout, floor = point.backup, point.backup.cluster.layout, time.time_ns() // 1_000
     _check_layout(layout, configs)
+    postgresql = _postgresql_of(timeline, point, configs, report, programs, is_test=is_test)
     report(f"restoring {backup}")
 
     async def load(image: Image, base: Base) -> KeyValueStore:
@@ -96,6 +107,7 @@ async def restore(
         {name: pairs_of(image) for name, image in ranges.items()},
         timeline.repository.progress,
         amend,
+        partial(postgresql.beside, skipped_count=skipped_count) if postgresql else None,
     )
     with naming_cold_objects(timeline, point):
         counts = await found_cluster(
@@ -112,6 +124,29 @@ async def restore(
         report(
             f"the nodes started and their digests match; locks are released, and new fencing tokens are above {floor}"
         )
+
+
+def _postgresql_of(
+    timeline: Timeline, point: Point, configs: Sequence[Config], report: Report, programs: str, *, is_test: bool
+) -> PostgresqlFounding | None:
+    if (moment := point.moment) is None:
+        return None
+    hosts = [config for config in configs if (config.postgresql.listen or is_test) and not is_witness(config)]
+    if not hosts:
+        raise ConfigError(
+            "the backup has a PostgreSQL, but no node has the table [postgresql]. Add it with "
+            "`quorate init DIRECTORY --run-postgresql`, or give --without-postgresql"
+        )
+    return PostgresqlFounding(
+        programs=find_programs(programs or hosts[0].postgresql.programs, moment),
+        archive=timeline.archive,
+        backup=point.backup,
+        moment=moment,
+        is_exact=bool(moment.name) and point.cut is None,
+        nodes=[config.node for config in hosts],
+        is_test=is_test,
+        report=report,
+    )
 
 
 @asynccontextmanager
@@ -191,27 +226,29 @@ def embedded_config(cluster: exports.Description, directory: Path) -> Config:
     return Config(1, str(directory), {1: ""}, "embedded", **asdict(alone))
 
 
-async def rehearse(timeline: Timeline, report: Report) -> None:
+async def rehearse(timeline: Timeline, report: Report, *, programs: str = "") -> None:
     """Restore the latest state to one temporary node, check the log between two backups, and record the result."""
     try:
-        await _rehearse(timeline, report)
+        backup = await _rehearse(timeline, report, programs)
     except Corrupt:
         with suppress(OSError):  # the damage is the more important error
             timeline.repository.note_failed_test(time.time_ns() // 1_000)
         raise
-    timeline.repository.note_test(time.time_ns() // 1_000)
+    timeline.repository.note_test(time.time_ns() // 1_000, backup.cluster.postgresql_id)
 
 
-async def _rehearse(timeline: Timeline, report: Report) -> None:
-    point = timeline.latest()
+async def _rehearse(timeline: Timeline, report: Report, programs: str) -> Backup:
+    point = timeline.with_postgresql(timeline.latest())
     with TemporaryDirectory(prefix="quorate-restore-") as scratch:
-        await restore(timeline, point, [embedded_config(point.backup.cluster, Path(scratch))], report)
+        config = embedded_config(point.backup.cluster, Path(scratch))
+        await restore(timeline, point, [config], report, programs=programs, is_test=True)
     try:
         await _compare_with_previous(timeline, point, report)
     except Unreadable as error:
         if not is_cold(error):
             raise
         report(f"the previous backup was not compared: {error}")
+    return point.backup
 
 
 async def _compare_with_previous(timeline: Timeline, point: Point, report: Report) -> None:
@@ -227,7 +264,9 @@ async def _compare_with_previous(timeline: Timeline, point: Point, report: Repor
 
 
 @contextmanager
-def local_configs(cluster: exports.Description, directory: Path, first_port: int) -> Iterator[list[Config]]:
+def local_configs(
+    cluster: exports.Description, directory: Path, first_port: int, *, postgresql: Programs | None = None
+) -> Iterator[list[Config]]:
     """Write the files of a cluster on this machine, like a saved one. Remove them after an error."""
     require_empty(directory)
     ids = {old: NodeId(new) for new, old in enumerate(sorted(cluster.members), 1)}
@@ -242,6 +281,8 @@ def local_configs(cluster: exports.Description, directory: Path, first_port: int
             lines += [f"[{name}]", *_assignments(table), ""]
         path.write_text("\n".join([*lines, keys[node].to_toml() if signs else ""]), encoding="utf-8")
     try:
+        if postgresql is not None:
+            add_restored_postgresql(paths, postgresql)
         yield [load_config(path) for path in paths]
     except BaseException:
         for path in (*paths, *directory.glob("*-password")):

@@ -57,12 +57,16 @@ class Source:
         self.history = ""
         # The metadata of the last view that was read.
         self.meta: bytes | None = None
+        # While it is cleared, `pairs` yields no further chunks, so that their reader does not block the event loop.
+        self.may_work = asyncio.Event()
+        self.may_work.set()
         self._connections: dict[Address, Connection] = {}
 
     def fork(self) -> "Source":
         """Return a source of the same cluster for another task."""
         other = Source(self.executor)
         other.addresses, other.history = list(self.addresses), self.history
+        other.may_work = self.may_work
         return other
 
     def close(self) -> None:
@@ -185,6 +189,7 @@ class Source:
         """Yield the content of a view."""
         reader = ChunkReader(str(at))
         while data := await self.ask(at, "READ", view.handle):
+            await self.may_work.wait()
             reader = ChunkReader(str(at)) if reader.is_complete else reader
             for chunk in split_chunks(reader.name, data):
                 for pair in reader.feed(chunk):

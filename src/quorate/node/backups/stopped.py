@@ -8,12 +8,15 @@ from itertools import chain
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
+from msgspec.structs import replace
+
 from quorate.base.common.keys import is_page_row
 from quorate.base.runtime.encryption import KeyRing, decrypted
 from quorate.kernel import NodeId
 from quorate.kernel.errors import Refused, UsageError
 from quorate.node.backups.images import add_backup, readable, store_pairs
 from quorate.node.backups.node_files import Header, SavedGroup, SnapshotFile, read_snapshot, save_node
+from quorate.node.backups.postgresql.stopped import StoppedCopy, find_copies, save_copy, warning_of
 from quorate.node.backups.repository import Backup, Image, Pair, Repository, overlay
 from quorate.node.process.config_file import load_config
 from quorate.node.server import (
@@ -147,13 +150,15 @@ def back_up_stopped(
     """
     configs = {path: load_config(path) for path in sources if path.suffix == ".toml" and path.is_file()}
     with TemporaryDirectory(prefix="quorate-backup-") as scratch, ExitStack() as stack:
-        files = []
-        for place, path in enumerate(Path(configs[one].data) if one in configs else one for one in sources):
+        files, paths = [], [Path(configs[one].data) if one in configs else one for one in sources]
+        for place, path in enumerate(paths):
             files.append(Path(scratch, str(place)) if path.is_dir() else path)
             for line in save_node(path, files[-1]) if path.is_dir() else ():
                 report(f"{path}: {line}")
         stopped = stack.enter_context(open_saved(files, repository.keys, is_partial=is_partial))
         cluster = _describe(stopped, next(iter(configs.values()), None))
+        if copy := _postgresql_of(stopped, [path for path in paths if path.is_dir()], list(cluster.members)):
+            cluster = replace(cluster, postgresql_id=copy.system.id)
         parts = list(_parts(stopped, cluster))
         repository.claim(cluster)
         number = repository.highest("backups") + 1
@@ -161,12 +166,28 @@ def back_up_stopped(
         async def save(parents: list[Image]) -> Backup:
             for image, pairs in parts:
                 await store_pairs(repository, number, parents, image, _each(pairs()))
-            return Backup(number, cluster, [image for image, _ in parts], stopped.warnings)
+            saved = Backup(number, cluster, [image for image, _ in parts], stopped.warnings)
+            if copy is not None:
+                saved.postgresql = save_copy(repository, saved, parent, copy)
+            return saved
 
         parent = None if is_full else readable(repository, number - 1, report)
         backup = asyncio.run(add_backup(repository, parent, save, report))
     report(str(backup))
     return backup
+
+
+def _postgresql_of(stopped: SavedNodes, directories: list[Path], voters: list[int]) -> StoppedCopy | None:
+    """Return the copy with the newest rows, and report what it may lack."""
+    if not (copies := find_copies(directories)):
+        if stopped.groups[0].runs_postgresql:
+            stopped.report_missing(
+                "no source has a whole copy of PostgreSQL; give the directory of a node, because a packed file lacks it"
+            )
+        return None
+    if warning := warning_of(copies, voters):
+        stopped.warnings.append(warning)
+    return max(copies)
 
 
 def _describe(stopped: SavedNodes, config: Config | None) -> exports.Description:

@@ -3,6 +3,7 @@
 Groups are read one after another, and keyspaces in ranges after them. A joint commit must be in all of them or in none.
 So the backup keeps the entries that follow the image of each group, until it has a cut: a time up to which all groups
 have decided. It reads the ranges at that time, and a restore applies each tail up to its first later decision.
+In the same way, the tails lead to the first moment of a base backup of PostgreSQL.
 """
 
 import asyncio
@@ -47,16 +48,14 @@ class Tails:
             task.cancel()
             await asyncio.wait([task])
 
-    async def finish(self) -> int:
-        """Return a cut, after extending all images to it."""
-        cut_us = await self._source.cut("ALL")
+    async def finish(self) -> None:
+        """Extend all images to the present, which is after the cuts of the backup."""
         try:
             await self._extend_all(self._source)
         except HistoryCollected as cause:
             raise HistoryCollected(
                 f"nothing was saved, because a part of the log was dropped during the backup ({cause}); try again"
             ) from cause
-        return cut_us
 
     async def _extend_all(self, source: Source) -> None:
         for image in list(self.images.values()):

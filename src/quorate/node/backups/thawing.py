@@ -24,6 +24,8 @@ def naming_cold_objects(timeline: Timeline, point: Point) -> Iterator[None]:
         needed = [f"blocks/{name}" for name in point.backup.blocks]
         for image in point.backup.logged:
             needed += [str(segment) for segment in timeline._needed(point, image) if segment.row_count]
+        if point.moment is not None:
+            needed += [str(piece) for piece, _start, _end in timeline.archive.pieces(point.backup, point.moment)]
         cold = "".join(f"\n  {name}" for name in _cold_among(needed, timeline.repository.objects))
         raise Unreadable(f"{error}. Thaw these objects of the repository, and try again:{cold}") from error.__cause__
 

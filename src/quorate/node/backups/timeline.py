@@ -10,6 +10,7 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
+from functools import cached_property
 from itertools import takewhile
 from typing import Final, NamedTuple
 
@@ -20,6 +21,8 @@ from quorate.kernel.errors import Corrupt, UsageError
 from quorate.node.backups.chains import require_one_history
 from quorate.node.backups.objects import Unreadable
 from quorate.node.backups.pacing import CLOCK_ERROR_US_MAX, QUIET_S_MAX
+from quorate.node.backups.postgresql.archive import Archive
+from quorate.node.backups.postgresql.formats import Moment
 from quorate.node.backups.range_backup import Row
 from quorate.node.backups.repository import Backup, Image, Pair, Repository, Segment, is_group, overlay, to_date
 from quorate.node.replication import STAMP
@@ -53,11 +56,19 @@ class Point(NamedTuple):
     before_entry: tuple[str, int] = ("", 0)
     # None if there are no joint commits.
     cut: Cut | None = None
+    # With PostgreSQL, whose indexes replace the time for all groups.
+    moment: Moment | None = None
+
+    def stop_index(self, part: str) -> int:
+        """Return the first entry of a group that is left out; 0 if the time decides."""
+        if self.moment is not None and part in self.moment.indexes:
+            return self.moment.indexes[part] + 1
+        return self.before_entry[1] if part == self.before_entry[0] else 0
 
     def is_before(self, image: Image, index: int, time_us: int) -> bool:
         """Return whether an entry of a group is before this point, apart from the cut."""
-        part, stop_index = self.before_entry
-        return index < stop_index if part == image.part else time_us < self.before_us
+        stop_index = self.stop_index(image.part)
+        return index < stop_index if stop_index else time_us < self.before_us
 
 
 class Timeline:
@@ -69,6 +80,11 @@ class Timeline:
         self._segments: dict[str, list[Segment]] = {}
         for segment in repository.segments():
             self._segments.setdefault(segment.part, []).append(segment)
+
+    @cached_property
+    def archive(self) -> Archive:
+        """The moments of PostgreSQL."""
+        return Archive(self.repository)
 
     def chain(self, image: Image) -> list[Segment]:
         """Return the segments that continue an image without a gap."""
@@ -113,6 +129,8 @@ class Timeline:
             raise Corrupt(f"blocks/{min(missing)} is missing from the repository")
         for image in backup.logged:
             require_one_history(self.repository, self.chain(image))
+        if backup.postgresql is not None:
+            self.archive.require_complete(backup)
 
     def latest(self) -> Point:
         """Return the newest backup with all of the log."""
@@ -165,6 +183,40 @@ class Timeline:
                 return self.before(min(next(filter(None, times), segment.time_us), segment.time_us), (part, index))
         raise UsageError(f"the archived log does not have index {index} of group {group}; {_HINT}")
 
+    def with_postgresql(self, point: Point) -> Point:
+        """Move a point back to the last moment that has both rows and log, if its cluster runs PostgreSQL."""
+        backup = point.backup
+        if not backup.cluster.postgresql_id:
+            return point
+        if backup.postgresql is None:
+            raise UsageError(
+                f"backup {backup.number} lacks PostgreSQL, so nothing was written. Choose an earlier state with "
+                "--before, or give --without-postgresql"
+            )
+        if later := self._later_moment(point, backup):
+            return later
+        first = backup.postgresql.moment
+        # The previous backup is continued until this one is complete.
+        earlier = [number for number in self.repository.numbers() if number < backup.number] if point.before_us else []
+        with suppress(Corrupt, Unreadable, UsageError):
+            for previous in map(self.repository.backup, earlier[-1:]):
+                if (later := self._later_moment(point, previous)) and later.moment and later.moment.follows(first):
+                    self.archive.pieces(previous, later.moment)
+                    return later
+        return self.of_backup(backup.number)._replace(moment=first)
+
+    def _later_moment(self, limit: Point, backup: Backup) -> Point | None:
+        """Return the last moment after a backup that is not beyond a point, and whose log is archived."""
+        names = list(takewhile(lambda name: name.time_us < limit.before_us, self.archive.names(backup)))
+        spans = {image.part: range(image.position, self.reach(image).position + 1) for image in backup.logged}
+        for moment in map(self.archive.read, reversed(names)):
+            if all(
+                index in spans[part] and index < (limit.stop_index(part) or math.inf)
+                for part, index in moment.indexes.items()
+            ):
+                return self._with_cut(Point(backup, moment.time_us + 1, moment=moment))
+        return None
+
     def _with_cut(self, point: Point) -> Point:
         """Add the latest cut to a point for which the log of the ranges and of all groups is complete."""
         backup = point.backup
@@ -180,7 +232,7 @@ class Timeline:
             return point
         time_us = max(floor_us, min(target_us, *(bound or 0 for bound in bounds)))
         # A single group can go on to its own end, and the ranges follow it there. Several must agree beforehand.
-        ceiling_us = time_us if len(groups) > 1 else reach_us if point.before_entry[0] else target_us
+        ceiling_us = time_us if len(groups) > 1 else reach_us if point.stop_index(groups[0].part) else target_us
         return limited._replace(cut=Cut(time_us, max(time_us, ceiling_us)))
 
     def _decided_until(self, point: Point, image: Image, target_us: int) -> int | None:
@@ -224,7 +276,9 @@ class Timeline:
     def _entries(self, point: Point, image: Image) -> Iterator[list[Entry]]:
         """Yield the entries between the pairs of an image and a point, in portions."""
         for name, _size in image.tail:
-            yield [decode(data or b"", type=Entry) for _, _, data in self.repository.read(f"blocks/{name}", list[Row])]
+            tail = (decode(data or b"", type=Entry) for _, _, data in self.repository.read(f"blocks/{name}", list[Row]))
+            if included := [entry for entry in tail if entry.index < (point.stop_index(image.part) or math.inf)]:
+                yield included
         rows, entries, size_bytes = self.repository.rows(self._needed(point, image), image.position), list[Entry](), 0
         for _index, (_key, _time, data) in takewhile(lambda one: point.is_before(image, one[0], one[1][1]), rows):
             entries.append(decode(data or b"", type=Entry))
@@ -256,9 +310,9 @@ class Timeline:
     def _up_to(self, point: Point, image: Image) -> Iterator[Segment]:
         """Yield a chain only as far as necessary, so that damage after the point does not prevent a restore."""
         reached: Image | Segment = image
-        part, stop_index = point.before_entry
+        stop_index = point.stop_index(image.part)
         for segment in self.chain(image):
-            if reached.position + 1 >= stop_index if part == image.part else reached.time_us >= point.before_us:
+            if reached.position + 1 >= stop_index if stop_index else reached.time_us >= point.before_us:
                 return
             yield (reached := segment)
 
@@ -275,6 +329,10 @@ class Timeline:
             end_us = max(self.end_of(backup), backup.cluster.time_us)
             if end_us > backup.cluster.time_us:
                 yield f"  log: any time up to {to_date(min(end_us, next_us or end_us))}"
+            if backup.postgresql is not None:
+                times = [backup.postgresql.moment.time_us, *(name.time_us for name in self.archive.names(backup))]
+                span = f"{len(times):,} moments from {to_date(times[0])} to {to_date(times[-1])}"
+                yield f"  with PostgreSQL: {span if times[1:] else f'the moment {to_date(times[0])}'}"
             if self._segments and next_us and end_us < next_us:
                 yield f"  gap: no log from {to_date(end_us)} to {to_date(next_us)}"
         tested_us = self.repository.highest("tested")
@@ -300,9 +358,12 @@ class Timeline:
         repository, sound = self.repository, set[str]()
         for number in repository.numbers():
             try:
-                for name in sorted(repository.backup(number).blocks.keys() - sound):
+                backup = repository.backup(number)
+                for name in sorted(backup.blocks.keys() - sound):
                     repository.read(f"blocks/{name}", object)
                     sound.add(name)
+                if backup.postgresql is not None:
+                    self.archive.verify(backup)
             except Corrupt as cause:
                 yield f"backup {number}: {cause}"
         for segment in (one for segments in self._segments.values() for one in segments if one.row_count):

@@ -24,12 +24,20 @@ from msgspec.msgpack import decode, encode
 from quorate.base.runtime.encryption import KeyRing
 from quorate.kernel import seconds
 from quorate.kernel.errors import Stopped, UsageError
+from quorate.node.process.archive_slot import ArchiveSlot
 from quorate.node.server import BackupDuty, Backups, Node, backup_relay
 from quorate.node.store import NodeInfo
 
 log = logging.getLogger("quorate.backups")
 # The path that every release has: after a downgrade, a running node starts its children from the earlier files.
 _PACKAGE = "quorate.backups"
+
+# The child gets these as variables, because its first message must stay that of earlier releases.
+PROGRAMS_VARIABLE: Final = "QUORATE_POSTGRESQL_PROGRAMS"
+AUTHORITY_VARIABLE: Final = "QUORATE_AUTHORITY"
+FORMAT_MARK: Final = "999999999-of_format_4_which_needs_version_0_5"
+"""A name in the folder `keys` of a repository with PostgreSQL. Older versions take it for a key that they lack. So they
+add no backup without PostgreSQL, after which they would prune those with it."""
 
 _SILENCE_S_MAX: Final = 300
 _CHECK_INTERVAL: Final = seconds(5)
@@ -55,7 +63,7 @@ async def take_backups(node: Node, duty: BackupDuty) -> None:
     """Take the backups of the cluster whenever that is the duty of this node."""
     if not node.config.audit:
         await _clear(_test_directory(node, node.config.backups))  # after a crash
-        with closing(_Standby(node, duty)):
+        with closing(_Standby(node, duty)), closing(ArchiveSlot(node)):
             await duty.run(partial(_run_child, node, duty))
 
 
@@ -87,6 +95,7 @@ class _Readiness:
             return
         else:
             names = self._keys_in_bucket(settings, keys.current)
+        names = [name for name in names if name != FORMAT_MARK]
         used = [(int(match[1]), match[2]) for name in names if (match := re.fullmatch(r"(\d+)-(\w+)", name))]
         if used:
             keys.require(max(used)[1], "the repository")
@@ -174,12 +183,13 @@ async def _run_child(node: Node, duty: BackupDuty, settings: Backups) -> None:
         if (tokens := duty.awaited()) and not writer.transport.get_write_buffer_size():
             send_message(writer, "hurry", tokens)
 
+    variables = {PROGRAMS_VARIABLE: node.config.postgresql.programs, AUTHORITY_VARIABLE: node.config.tls.authority}
     with closing(writer):
         with other:
             child = await asyncio.create_subprocess_exec(
                 *(sys.executable, "-P", "-m", f"{_PACKAGE}.keeper"),
                 stdin=other.fileno(),
-                env=_environment(settings),
+                env=_environment(settings) | variables,
                 start_new_session=True,
             )
         node.on_look.append(hurry)

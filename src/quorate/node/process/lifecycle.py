@@ -63,6 +63,8 @@ class Lifecycle:
         await self._is_stopping.wait()
         following.cancel()
         if postgresql is not None:  # while the node can still pass on the vote of a primary
+            if not node.failed.done():
+                await duty.flush()  # all nodes may be stopping, and a cut needs a primary with a majority
             await postgresql.close()
         if port is not None:  # first, so that its sessions can still release their locks
             await port.close()

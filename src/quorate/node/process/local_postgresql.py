@@ -1,5 +1,6 @@
 """Gives the nodes of `quorate up` a real PostgreSQL."""
 
+import json
 import secrets
 from pathlib import Path
 from typing import Final
@@ -9,6 +10,7 @@ from quorate.node.process.config_file import load_config, read_text
 from quorate.node.process.local_configs import rewrite_config, unused_port
 from quorate.node.server import Config
 from quorate.operating_system import is_port_taken
+from quorate.postgresql.programs import Programs, installed_directories
 from quorate.postgresql.scram import stored_password
 from quorate.postgresql.versions import require_runnable
 
@@ -49,6 +51,20 @@ def add_postgresql(paths: list[Path], first_port: int | None, *, is_new: bool) -
         elif ports:
             text = text.replace(f'listen = "{former}"', f'listen = "{former.rpartition(":")[0]}:{ports[place]}"')
         rewrite_config(path, text, f"{path} with PostgreSQL")
+
+
+def add_restored_postgresql(paths: list[Path], programs: Programs) -> None:
+    """Add [postgresql] to the new files of a restored cluster. Its roles have their passwords already."""
+    configs = [load_config(path) for path in paths]
+    has_usual_ports = configs[0].listen.redis.endswith(":6380")
+    folder = (
+        "" if programs.directory in installed_directories() else f"programs = {json.dumps(str(programs.directory))}\n"
+    )
+    for place, path in enumerate(paths):
+        may_be_usual = has_usual_ports and not is_port_taken(_HOST, _USUAL_PORT + place)
+        port = _USUAL_PORT + place if may_be_usual else unused_port(configs)
+        table = f'\n[postgresql]\nlisten = "{_HOST}:{port}"\nserver = "{_HOST}:{unused_port(configs)}"\n{folder}'
+        rewrite_config(path, read_text(path) + table, f"{path} with PostgreSQL")
 
 
 def _table(port: int, server_port: int, directory: Path) -> str:

@@ -9,18 +9,21 @@ waits until the keeper has archived the log and removed the token.
 """
 
 import asyncio
+import json
 import logging
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
 from quorate.kernel import MILLISECOND, NodeId
-from quorate.kernel.errors import QuorateError
+from quorate.kernel.errors import Corrupt, QuorateError
+from quorate.node.server.backup_postgresql import served_system_id
 from quorate.node.server.backup_writer import FORKED, fork_report
 from quorate.node.server.config import Backups
 from quorate.node.server.majorities import has_majority
 from quorate.node.server.members import Members
+from quorate.node.server.postgresql.stored_record import PostgresqlRecord
 from quorate.node.server.raft_recovery import BACKUP_TIMES
 from quorate.node.store import NodeInfo
 
@@ -37,6 +40,7 @@ _SIDE_FAILURES: Final = {
     "prune": "old backups were not removed",
     "gap": "a gap in the archived log was found",
     "damage": "a damaged backup was reported",
+    "postgresql": "PostgreSQL is not archived",
 }
 _LOOK_S: Final = 0.5
 _AWAY_LOOK_COUNT: Final = 6
@@ -147,11 +151,18 @@ class BackupDuty:
         with suppress(QuorateError):
             await self._members.run([b"HDEL", _AWAITED, *tokens])
 
+    async def flush(self) -> None:
+        """Wait until the log is archived, and PostgreSQL with it. `run` must continue meanwhile."""
+        await self._wait_briefly(self._await_archive)
+
     async def leave(self) -> None:
-        """Wait until the log is archived, and give up the duty. `run` must continue meanwhile."""
+        """Like `flush`, and give up the duty."""
+        await self._wait_briefly(self._leave)
+
+    async def _wait_briefly(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         if not self._is_involved():
             return
-        task = self._context.env.background.spawn(self._await_archive(), "archive the end of the log")
+        task = self._context.env.background.spawn(work(), "archive the end of the log")
         for _ in range(round(_LEAVING_S_MAX / _LEAVING_LOOK_S)):
             voters = self._members.first.configuration.voters
             if task.done() or not has_majority(voters, [self._own, *filter(self._context.links.is_up, voters)]):
@@ -170,6 +181,9 @@ class BackupDuty:
                     await self._members.run([b"HSET", _AWAITED, token, b""])
                     is_added = True
             await asyncio.sleep(_LEAVING_LOOK_S)
+
+    async def _leave(self) -> None:
+        await self._await_archive()
         self._has_left = True
         with suppress(QuorateError):
             await self._free(self._own)
@@ -179,7 +193,20 @@ class BackupDuty:
         return bool(self._settings().repository) and is_voter and not self._context.config.audit
 
     def _is_able(self) -> bool:
-        return self._is_involved() and not self._members.first.is_witness and not self._has_left
+        if not self._is_involved() or self._members.first.is_witness or self._has_left:
+            return False
+        equipped = self._voters_with_programs()
+        return not equipped or self._own in equipped
+
+    def _voters_with_programs(self) -> list[int]:
+        """Return the voters that can take a base backup of the cluster's PostgreSQL."""
+        with suppress(Corrupt):  # the status reports it
+            if (record := PostgresqlRecord(self._members).last_known()) is not None:
+                voters = self._members.first.configuration.voters
+                return [
+                    node for node, entry in record.nodes.items() if node in voters and record.version in entry.versions
+                ]
+        return []
 
     def _is_due(self, settings: Backups) -> bool:
         return self._is_able() and settings == self._settings() and self.keeper == self._own
@@ -216,6 +243,11 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
     backup_ms, log_ms, tested_ms = (_number(members, key) for key in BACKUP_TIMES)
     info.restorable_ms = max(backup_ms, log_ms)
     facts = [f"restorable up to {_date(info.restorable_ms)}" if info.restorable_ms else "none yet"]
+    with suppress(Corrupt):  # the status of PostgreSQL reports it
+        if system_id := served_system_id(members):
+            is_included = archived_lsn(members, system_id) is not None
+            facts.append("with PostgreSQL" if is_included else "without PostgreSQL so far")
+            tested_ms = tested_ms if is_included else 0
     facts.append(f"restore tested at {_date(tested_ms)}" if tested_ms else "no restore tested yet")
     if info.restorable_ms > members.first.context.clock.wall_ns() // MILLISECOND + _AHEAD_MS_MAX:
         info.backup_problems.append("the last backup or log is dated in the future, so its age is unknown")
@@ -231,6 +263,15 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
     if settings.repository or info.restorable_ms:
         info.counters["backup_is_forked"] = int(bool(forks))
     info.backups = "; ".join(facts) if settings.repository or info.restorable_ms else ""
+
+
+def archived_lsn(members: Members, system_id: int) -> int | None:
+    """Return how far the archive has the WAL of a PostgreSQL; None if it has no base backup of it."""
+    text = members.query([b"GET", b"backup:archived"])
+    with suppress(ValueError, TypeError, KeyError):
+        if isinstance(text, bytes):
+            return int(json.loads(text)[f"postgresql.{system_id}"])
+    return None
 
 
 def _number(members: Members, key: bytes) -> int:

@@ -6,6 +6,7 @@
                                  With ALL, it is after all acknowledged commits, which costs an entry in each range
     OPEN history part AT time  → `Opened`: a view of a keyspace in ranges at such a time
     WRITER history …           see `backup_writer`
+    POSTGRESQL, INDEXES        see `backup_postgresql`
     READ handle                → the next chunks of a view (see `storage.chunks`); empty at the end
     KEEP keyspace time         keeps a time of a keyspace in ranges readable for two minutes
     DONE history (name ms)*    stores the times that all nodes report as metrics. With the name `backup:archived`, the
@@ -33,6 +34,9 @@ from quorate.client import LocalExecutor, RangeKeyspace
 from quorate.kernel import GroupId, Instant, seconds
 from quorate.kernel.errors import Conflict, HistoryCollected, Refused, StorageError, TooLarge, Unreachable
 from quorate.node.replication import stamp_of
+from quorate.node.server.backup_postgresql import LogIndexes as LogIndexes  # noqa: PLC0414  (part of this protocol)
+from quorate.node.server.backup_postgresql import PostgresqlServers as PostgresqlServers  # noqa: PLC0414
+from quorate.node.server.backup_postgresql import describe_servers, read_indexes, served_system_id
 from quorate.node.server.backup_writer import Place as Place  # noqa: PLC0414  (part of this protocol)
 from quorate.node.server.backup_writer import Writer as Writer  # noqa: PLC0414
 from quorate.node.server.backup_writer import run_writer
@@ -80,6 +84,8 @@ class Description(msgspec.Struct, frozen=True):
     members: dict[int, str]
     # Whether it can have joint commits, and therefore needs CUT.
     needs_cut: bool = False
+    # The system identifier of its real PostgreSQL; 0 if it runs none.
+    postgresql_id: int = 0
 
 
 class Opened(msgspec.Struct):
@@ -212,6 +218,11 @@ class Exports:
             case [b"WRITER", history, *words]:
                 await self._require(history)
                 return await run_writer(self._members, words)
+            case [b"POSTGRESQL", history]:
+                await self._require(history)
+                return encode(describe_servers(self._members))
+            case [b"INDEXES"]:
+                return encode(await read_indexes(self._members))
             case [b"READ", handle] if _is_number(handle):
                 return await self._read(int(handle))
             case [b"KEEP", name, time] if _is_number(time) and int(time) < 1 << 63:
@@ -281,7 +292,8 @@ class Exports:
         layout = Layout(config.group_count, config.replication, config.keyspaces, config.nodes, config.merges)
         members = {int(one): self._members.redis_address(one) for one in self._members.first.configuration.voters}
         needs_cut = bool(self._ranges()) and self._formats.required >= decisions.FORMAT
-        return Description(config.cluster, history.decode(), self._clock.wall_ns() // 1_000, layout, members, needs_cut)
+        time_us, postgresql_id = self._clock.wall_ns() // 1_000, served_system_id(self._members)
+        return Description(config.cluster, history.decode(), time_us, layout, members, needs_cut, postgresql_id)
 
     def _ranges(self) -> list[RangesPart]:
         return [part for part in self._keyspaces.values() if isinstance(part, RangesPart)]

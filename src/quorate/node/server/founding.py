@@ -105,6 +105,18 @@ def _read_founding(disk: Disk) -> _Record | None:
     return None
 
 
+def id_text(origin: Origin) -> str:
+    """Return the id of a cluster as clients see it; empty if it is not known."""
+    mark = "restored-" if origin.cluster_id and origin.is_restored else ""
+    return "" if origin.cluster_id is None else f"{mark}{origin.cluster_id:x}"
+
+
+def stored_cluster_id(disk: Disk) -> str:
+    """Return that id for the directory of a stopped node. A cluster from before `FOUNDING_FORMAT` has "0"."""
+    record = _read_founding(disk)
+    return (id_text(record.origin) if record else "") or "0"
+
+
 class Founding:
     """To which cluster a node belongs, and which peers belong to the same; see the module.
 
@@ -223,8 +235,7 @@ class Founding:
 
     def describe(self, info: NodeInfo) -> None:
         """Add the cluster to a status."""
-        mark = "restored-" if self.cluster_id and self._record.origin.is_restored else ""
-        info.cluster_id = "" if self.cluster_id is None else f"{mark}{self.cluster_id:x}"
+        info.cluster_id = id_text(replace(self._record.origin, cluster_id=self.cluster_id))
         if (refusal := self.refusal) is not None:
             info.leader, info.lacks_quorum, info.why_no_leader = None, False, refusal
         elif info.leader is None and (covered := self._covered_nodes()):

@@ -5,6 +5,7 @@ forwarder  passes connections to the port of another node
 primary    serves connections from the server of this node
 gate       decides when a reply may pass (no I/O)
 barriers   the port's own statements
+cuts       holds all replies for a backup
 admission  decides which connections get a place (no I/O)
 opening    negotiates TLS with a client and with the server
 messages   the few messages that the port reads and writes (no I/O)

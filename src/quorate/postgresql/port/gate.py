@@ -7,6 +7,8 @@ progress. Otherwise a reply waits for a barrier that begins after it has arrived
 A cancel shuts the gate because it can end the wait of a commit for the standbys. PostgreSQL then reports success, and
 shows the rows to all sessions. So a cancel is in progress from before its request is sent, until the acknowledgement of
 a barrier that began when its signal could no longer reach a commit.
+
+During a pause, which a backup needs for a cut, no barrier releases a reply or gives a lease.
 """
 
 import math
@@ -60,6 +62,7 @@ class Gate(Generic[Reply]):
         self.open_until = -math.inf
         self._held: list[Reply] = []
         self._cancels: dict[int, Cancel] = {}
+        self._pause_count = 0
 
     @property
     def is_holding(self) -> bool:
@@ -73,6 +76,15 @@ class Gate(Generic[Reply]):
     def shut(self) -> None:
         """Give up the lease."""
         self.open_until = -math.inf
+
+    def pause(self) -> None:
+        """Let no reply pass until `resume`."""
+        self._pause_count += 1
+        self.shut()
+
+    def resume(self) -> None:
+        """End one pause. The next barrier releases the replies."""
+        self._pause_count -= 1
 
     def reset(self) -> None:
         """Give up the lease, the replies and the running barrier. Cancels stay, since backends outlive sessions."""
@@ -114,6 +126,8 @@ class Gate(Generic[Reply]):
                 if _is_past_signal(backend, cancel.backend):
                     del self._cancels[cancel.pid]
                 cancel.backend = backend
+        if self._pause_count:
+            return []
         if not self._cancels:
             self.open_until = barrier.begun_at + LEASE_S
         count = len(self._held) if now < self.open_until else barrier.held_count
@@ -125,6 +139,7 @@ class Gate(Generic[Reply]):
         if now < self.open_until:
             assert not self._held, "no reply overtakes a held one"
             assert not self._cancels, "a cancel shuts the gate"
+            assert not self._pause_count, "a pause shuts the gate"
 
 
 def _is_past_signal(backend: Backend, earlier: Backend | None) -> bool:

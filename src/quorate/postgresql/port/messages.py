@@ -1,5 +1,6 @@
 """The few messages that the port reads and writes. Source: "Message Formats" in the manual of PostgreSQL."""
 
+import hmac
 import struct
 from typing import Final, NamedTuple
 
@@ -27,6 +28,10 @@ PREAMBLE_HEADER: Final = struct.pack("!I4s", 16, b"QRT1")
 PREAMBLE_BYTES: Final = 16
 ACCEPTED: Final = b"Y"
 DECLINED: Final = b"N"
+# A backup begins with this header instead; see `cuts`.
+CUT_HEADER: Final = struct.pack("!I4s", 16, b"QRTC")
+NONCE_BYTES: Final = 16
+HOLD_REQUEST: Final = struct.Struct("!I32s")
 
 MESSAGE_HEADER_BYTES: Final = 5
 AUTHENTICATION_OK: Final = b"R" + struct.pack("!II", 8, 0)
@@ -68,6 +73,16 @@ class CancelKey(NamedTuple):
 def preamble(epoch: int) -> bytes:
     """Return the first bytes of a forwarded connection."""
     return PREAMBLE_HEADER + epoch.to_bytes(8)
+
+
+def cut_preamble(epoch: int) -> bytes:
+    """Return the first bytes of a backup that wants a cut."""
+    return CUT_HEADER + epoch.to_bytes(8)
+
+
+def hold_proof(password: str, nonce: bytes, hold_ms: int) -> bytes:
+    """Return what only the cluster itself can answer to a nonce."""
+    return hmac.digest(password.encode(), b"hold" + nonce + hold_ms.to_bytes(4), "sha256")
 
 
 def packet_size(start: bytes) -> int:

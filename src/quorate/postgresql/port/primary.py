@@ -5,7 +5,7 @@ import contextlib
 import hmac
 import math
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final, TypeAlias
 
@@ -82,6 +82,8 @@ class Primary:
     def __init__(self, context: Context, gate: Gate[Delivery]) -> None:
         # When the last barrier was acknowledged.
         self.usable_at = -math.inf
+        # When that barrier had begun.
+        self._confirmed_at = -math.inf
         self._context = context
         self._gate = gate
         self._error = ""
@@ -260,6 +262,23 @@ class Primary:
 
     # -- barriers --------
 
+    @contextlib.contextmanager
+    def paused(self) -> Iterator[None]:
+        """Hold all replies during a block."""
+        self._gate.pause()
+        try:
+            yield
+        finally:
+            self._gate.resume()
+            self._needs_barrier.set()
+
+    async def wait_for_barrier(self) -> None:
+        """Return when a majority has all WAL up to now. After `close`, that is never."""
+        asked_at = now_s()
+        while self._confirmed_at <= asked_at:
+            self._needs_barrier.set()
+            await self._context.wait_for_change()
+
     def _hold(self, delivery: Delivery) -> None:
         self._gate.hold(delivery)
         self._needs_barrier.set()
@@ -293,6 +312,7 @@ class Primary:
                     await asyncio.sleep(_RETRY_INTERVAL_S)
                     continue
                 self._error, self.usable_at = "", now_s()
+                self._confirmed_at = barrier.begun_at
                 for deliver in self._gate.acknowledge(barrier, backends, self.usable_at):
                     deliver()
                 self._context.announce_change()

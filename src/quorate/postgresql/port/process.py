@@ -17,6 +17,7 @@ from quorate.kernel.errors import ConfigError
 from quorate.postgresql.channel import HEADER, Message, PortReport, PortSetup, Reach, Route, decode_message, framed
 from quorate.postgresql.port import messages
 from quorate.postgresql.port.context import Context, now_s, refuse
+from quorate.postgresql.port.cuts import serve_cut
 from quorate.postgresql.port.forwarder import Forwarder
 from quorate.postgresql.port.gate import Gate
 from quorate.postgresql.port.limits import Limits
@@ -180,10 +181,14 @@ class _Port:
     async def _handle(self, client: Link) -> None:
         try:
             async with asyncio.timeout(self._context.limits.login_s):
-                is_forwarded = await client.peek(len(messages.PREAMBLE_HEADER)) == messages.PREAMBLE_HEADER
-                preamble = await client.take(messages.PREAMBLE_BYTES) if is_forwarded else b""
-            if is_forwarded:
+                header = await client.peek(len(messages.PREAMBLE_HEADER))
+                has_preamble = header in (messages.PREAMBLE_HEADER, messages.CUT_HEADER)
+                preamble = await client.take(messages.PREAMBLE_BYTES) if has_preamble else b""
+            if header == messages.PREAMBLE_HEADER:
                 await self._serve_forwarded(client, preamble)
+            elif header == messages.CUT_HEADER:
+                if isinstance(self._target, Primary) and preamble == messages.cut_preamble(self._route.epoch):
+                    await serve_cut(self._context, self._target, client)
             else:
                 await self._serve(client)
         except Refusal as refusal:

@@ -57,13 +57,15 @@ class _Control(NamedTuple):
 class Home:
     """Only the main thread of the supervisor changes it."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, *, is_read_only: bool = False) -> None:
         self.path = path
         self.data = path / "data"
         self.wal = self.data / "pg_wal"
         self.new_data = path / "data.new"
         self._old_data = path / "data.old"
         self._account = Account.needed()
+        if is_read_only:  # a backup of a stopped node only examines it
+            return
         self.prepare()
         if self._old_data.exists() and not self.data.exists():  # a crash between the two renames of `install`
             self._old_data.rename(self.data)

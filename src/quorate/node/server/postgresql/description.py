@@ -29,8 +29,6 @@ def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlI
     if stored.report is None and config.postgresql.listen:
         own.append("its supervisor is starting, or waits for a majority of the nodes")
     notes = list(report.bypasses)
-    if config.backups.repository:
-        notes.append("the backups of the cluster do not include it; use pg_dump")
     return PostgresqlInfo(
         version=record.version,
         epoch=record.epoch,

@@ -1,0 +1,85 @@
+"""Stores a tar file in blocks, and writes only those that the previous backup lacks.
+
+The blocks are the tar file itself, cut at places that do not move when other files grow. A large file has blocks of
+its own, at fixed offsets. Small files share a block, which ends after a file whose name has a certain hash.
+"""
+
+import tarfile
+from collections.abc import Iterable, Iterator
+from typing import IO, Final
+from zlib import crc32
+
+from quorate.kernel.errors import Corrupt
+from quorate.node.backups.objects import Unreadable
+from quorate.node.backups.postgresql.threads import in_threads
+from quorate.node.backups.repository import Backup, Repository
+
+BLOCK_BYTES: Final = 4 << 20
+_LARGE_FILE_BYTES: Final = 1 << 20
+_FILES_PER_BLOCK: Final = 128
+_THREAD_COUNT: Final = 4
+
+
+def split_tar(stream: IO[bytes]) -> Iterator[bytes]:
+    """Yield a tar file in blocks. Only the exit status of its program tells whether it is complete."""
+    shared = bytearray()
+    while header := stream.read(tarfile.BLOCKSIZE):
+        shared += header
+        try:
+            member = tarfile.TarInfo.frombuf(header, "utf-8", "surrogateescape")
+        except tarfile.HeaderError:  # the zeros at the end
+            member = tarfile.TarInfo()
+        size_bytes = member.size + -member.size % tarfile.BLOCKSIZE
+        is_large = size_bytes >= _LARGE_FILE_BYTES
+        if not is_large:
+            shared += stream.read(size_bytes)
+        is_boundary = crc32(header[: tarfile.LENGTH_NAME]) % _FILES_PER_BLOCK == 0
+        if is_large or is_boundary or len(shared) >= BLOCK_BYTES:
+            yield bytes(shared)
+            shared.clear()
+        if is_large:
+            for offset in range(0, size_bytes, BLOCK_BYTES):
+                yield stream.read(min(BLOCK_BYTES, size_bytes - offset))
+    if shared:
+        yield bytes(shared)
+
+
+def reusable_blocks(repository: Repository, parent: Backup | None) -> dict[str, tuple[str, int]]:
+    """Return the blocks of a backup by their hashes; none if they have another key, or seem to be unreadable."""
+    if parent is None or parent.postgresql is None or parent.key != repository.keys.current:
+        return {}
+    present = set(repository.objects.names("blocks"))
+    blocks = [(name, size) for name, size in parent.postgresql.blocks if name in present]
+    if not blocks:
+        return {}
+    try:  # cold storage takes the oldest objects first
+        oldest, _size = min(blocks, key=lambda block: int(block[0].partition("-")[0]))
+        repository.read(f"blocks/{oldest}", bytes)
+    except (Corrupt, Unreadable):
+        return {}
+    return {name.partition("-")[2]: (name, size) for name, size in blocks}
+
+
+def store_blocks(
+    repository: Repository, number: int, blocks: Iterable[bytes], known: dict[str, tuple[str, int]]
+) -> tuple[list[tuple[str, int]], int]:
+    """Write the blocks of a backup that are not known. Return the names and stored sizes of all, and their bytes."""
+
+    def store(block: bytes) -> tuple[tuple[str, int], int]:
+        digest = repository.digest(block)
+        if digest not in known:
+            name = f"{number}-{digest}"
+            known[digest] = name, repository.write(f"blocks/{name}", block)
+        return known[digest], len(block)
+
+    stored, total_bytes = [], 0
+    for entry, size_bytes in in_threads(store, blocks, _THREAD_COUNT):
+        stored.append(entry)
+        total_bytes += size_bytes
+        repository.progress.tell("saving PostgreSQL", total_bytes, 0, "bytes")
+    return stored, total_bytes
+
+
+def read_blocks(repository: Repository, blocks: list[tuple[str, int]]) -> Iterator[bytes]:
+    """Yield the tar file again."""
+    return in_threads(lambda block: repository.read(f"blocks/{block[0]}", bytes), blocks, _THREAD_COUNT)

@@ -1,0 +1,17 @@
+"""Under root, PostgreSQL runs as another user, who must reach its folder."""
+
+import os
+import stat
+from pathlib import Path
+
+from quorate.postgresql.programs import Account
+
+
+def admit_server(*directories: Path) -> None:
+    """Let that user, and no other, pass through some private directories."""
+    if (account := Account.needed()) is None:
+        return
+    for directory in directories:
+        if not (mode := directory.stat().st_mode) & stat.S_IXOTH:
+            os.chown(directory, -1, account.group_id)
+            directory.chmod(mode & stat.S_IRWXU | stat.S_IXGRP)

@@ -1,0 +1,144 @@
+"""Gives a recovered PostgreSQL to the nodes of a new cluster, or serves it as a private copy."""
+
+import asyncio
+import secrets
+import shutil
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final, NamedTuple
+
+from quorate.api.asynchronous import Member
+from quorate.kernel.errors import UsageError
+from quorate.node.backups.founding import Amendment
+from quorate.node.backups.postgresql.archive import Archive
+from quorate.node.backups.postgresql.folders import admit_server
+from quorate.node.backups.postgresql.formats import Moment
+from quorate.node.backups.postgresql.recovery import Recovery
+from quorate.node.backups.postgresql.tickets import Rebinding, databases, unbind_tickets
+from quorate.node.backups.repository import Backup, to_date
+from quorate.node.server import Config
+from quorate.postgresql.programs import Programs
+from quorate.postgresql.record import MEMBER_COUNT_MAX, Record, encode_record
+from quorate.postgresql.server import run_while
+from quorate.postgresql.session import OPERATOR_ROLE, Login, Session, password_of
+from quorate.postgresql.supervisor.home import Home, Note, sync_directory
+from quorate.postgresql.versions import find_versions, why_missing
+
+_SKIP: Final = """SELECT setval(format('%I.%I', schemaname, sequencename), least(max_value, greatest(min_value,
+coalesce(last_value, start_value) + increment_by::numeric * {count}))::bigint) FROM pg_sequences WHERE NOT cycle"""
+
+
+def find_programs(folder: str, moment: Moment) -> Programs:
+    """Return the major version of a moment from a folder, or else from the usual places. Raise UsageError."""
+    version = moment.system.version
+    if programs := find_versions(folder).get(version) or find_versions().get(version):
+        return programs
+    raise UsageError(f"the backup needs PostgreSQL on this machine, but {why_missing(folder, version)}")
+
+
+def skip_ids(login: Login, count: int) -> int:
+    """Move all sequences of all databases ahead, at most to their ends. Return their number."""
+    moved_count = 0
+    for database in databases(login):
+        with Session(replace(login, database=database), None) as session:
+            moved_count += len(session.rows(_SKIP.format(count=count)))
+    return moved_count
+
+
+class PostgresqlFounding(NamedTuple):
+    """The PostgreSQL of a new cluster."""
+
+    programs: Programs
+    archive: Archive
+    backup: Backup
+    moment: Moment
+    # Whether the log ends exactly at the moment.
+    is_exact: bool
+    # The nodes that run PostgreSQL.
+    nodes: Sequence[int]
+    # A test checks the contents instead of making them durable.
+    is_test: bool
+    report: Callable[[str], None]
+
+    @contextmanager
+    def beside(self, staged: Sequence[Config], *, skipped_count: int) -> Iterator[Amendment]:
+        """Write PostgreSQL into the directories of new nodes. Yield the part that needs those nodes to run."""
+        moment, secret = self.moment, secrets.token_hex(16)
+        members = tuple(sorted(self.nodes)[:MEMBER_COUNT_MAX])
+        directories = [Path(config.data) for config in staged if config.node in members]
+        for directory in directories:
+            admit_server(directory.parent, directory)
+        recovery = Recovery(self.programs, directories[0] / "postgresql", secret)
+        timeline = recovery.recover(self.archive, self.backup, moment)
+        # All members have the same copy, so an ordinary election follows.
+        record = Record(
+            secret=secret,
+            system_id=moment.system.id,
+            version=moment.system.version,
+            has_served=True,
+            members=members,
+            epoch=timeline + 1,
+        )
+        with recovery.running() as login:
+            if skipped_count:
+                self.report(f"sequences of PostgreSQL that were moved ahead: {skip_ids(login, skipped_count):,}")
+
+            async def amend(member: Member) -> None:
+                rebinding = Rebinding(
+                    member,
+                    former_id=moment.cluster_id,
+                    new_id=member.node.info().cluster_id,
+                    reopen_at_us=None if self.is_exact else moment.commit_us,
+                )
+                for line in await asyncio.to_thread(rebinding.run, login):
+                    self.report(line)
+                await member.node.postgresql.put(encode_record(record), 0)
+
+            yield amend
+        self.report(f"PostgreSQL {moment.system.version}: as of {to_date(moment.time_us)}, at {moment.position}")
+        if self.is_test:
+            recovery.check_contents()
+            self.report("PostgreSQL started; its tables, indexes and checksums are sound")
+            return
+        recovery.tidy()
+        for directory in directories:
+            self._install(recovery.home, Home(directory / "postgresql"), record)
+
+    def _install(self, source: Home, home: Home, record: Record) -> None:
+        if home.path != source.path:
+            self.report(f"copying PostgreSQL to {home.path.parent.parent}")
+            shutil.copytree(source.data, home.data)
+            self.programs.give(home.data)
+        run_while(self.programs, ["initdb", "--sync-only", "-D", str(home.data)], lambda: True)
+        home.save_note(Note(secret=record.secret, served_system_id=record.system_id))
+        sync_directory(home.path)
+
+
+class PrivateCopy(NamedTuple):
+    """A running server."""
+
+    # Of a superuser, without a database.
+    url: str
+    databases: list[str]
+    # Raises UsageError when the server ends by itself.
+    wait: Callable[[], None]
+
+
+@contextmanager
+def private_copy(
+    programs: Programs, archive: Archive, backup: Backup, moment: Moment, *, before_us: int | None, port: int
+) -> Iterator[PrivateCopy]:
+    """Run a read-only server below TMPDIR. No node knows it, so nothing of it is archived."""
+    secret = secrets.token_hex(16)
+    with TemporaryDirectory(prefix="quorate-copy-") as scratch:
+        admit_server(Path(scratch))
+        recovery = Recovery(programs, Path(scratch, "postgresql"), secret, scratch=Path(scratch))
+        recovery.recover(archive, backup, moment, before_us=before_us)
+        with recovery.running() as login:
+            unbind_tickets(login)
+        with recovery.running(port, default_transaction_read_only="on") as login:
+            url = f"postgresql://{OPERATOR_ROLE}:{password_of(OPERATOR_ROLE, secret)}@{login.address}"
+            yield PrivateCopy(url, [name for name in databases(login) if name != "template1"], recovery.wait)

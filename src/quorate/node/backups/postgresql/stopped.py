@@ -1,0 +1,115 @@
+"""Saves the PostgreSQL of stopped nodes, such as the only one that is left of three."""
+
+import re
+import subprocess
+import tempfile
+from collections.abc import Sequence
+from contextlib import closing
+from pathlib import Path
+from typing import NamedTuple
+
+from quorate.base.runtime import RealDisk
+from quorate.node.backups.postgresql.blocks import reusable_blocks, split_tar, store_blocks
+from quorate.node.backups.postgresql.formats import BaseBackup, Moment, System
+from quorate.node.backups.postgresql.primary import RECOVERY_SETTINGS
+from quorate.node.backups.repository import Backup, Repository, to_date
+from quorate.node.process.maintenance import owned
+from quorate.node.server import stored_cluster_id
+from quorate.postgresql.positions import Position
+from quorate.postgresql.record import is_majority
+from quorate.postgresql.supervisor.home import Home
+from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES, read_history, segment_name
+from quorate.postgresql.wal_records import last_commit_us
+
+
+class StoppedCopy(NamedTuple):
+    """The whole copy in the directory of one node. The best one is the greatest, as in an election."""
+
+    position: Position
+    node: int
+    directory: Path
+    system: System
+
+
+def _home_of(directory: Path) -> Home:
+    return Home(directory / "postgresql", is_read_only=True)
+
+
+def find_copies(directories: Sequence[Path]) -> list[StoppedCopy]:
+    """Return the copies that have served, and are neither damaged nor in the middle of a repair."""
+    copies = []
+    for directory in directories:
+        with owned(directory) as identity:
+            copy = _home_of(directory).examine()
+        if copy is not None and copy.position is not None and copy.has_served:
+            system = System(copy.system_id, copy.version)
+            copies.append(StoppedCopy(copy.position, int(str(identity["node"])), directory, system))
+    # An upgrade resets the timeline, so positions compare only within a version.
+    newest = max((copy.system.version for copy in copies), default=0)
+    return [copy for copy in copies if copy.system.version == newest]
+
+
+def _last_commit_us(copy: StoppedCopy) -> int:
+    """A primary commits several times a second, so this tells how far the copy had followed it."""
+    wal, (timeline, end_lsn) = _home_of(copy.directory).wal, (copy.position.timeline, copy.position.lsn)
+    for start_lsn in range(end_lsn - end_lsn % SEGMENT_BYTES, 0, -SEGMENT_BYTES):
+        path = wal / segment_name(timeline, start_lsn)
+        if start_lsn < end_lsn and not path.exists():
+            break
+        if start_lsn < end_lsn and (time_us := last_commit_us(path.read_bytes()[: end_lsn - start_lsn], start_lsn)):
+            return time_us
+    return 0
+
+
+def warning_of(copies: Sequence[StoppedCopy], voters: Sequence[int]) -> str:
+    """Return what the best of some copies may lack; empty if they are a majority, so that it lacks nothing."""
+    if is_majority([copy.node for copy in copies], voters):
+        return ""
+    best = max(copies)
+    commit_us = _last_commit_us(best)
+    since = f"its last commit, of {to_date(commit_us)}" if commit_us else "its last commit"
+    others = sorted({*voters} - {copy.node for copy in copies})
+    return (
+        f"PostgreSQL is the copy of node {best.node}. The nodes {others} may have acknowledged commits after {since}; "
+        "those are missing. It may also have last commits that were never acknowledged. Jobs whose rows are missing "
+        "are cancelled, and such runs pause. If `quorate backup list` shows a later moment in the cluster's own "
+        "repository, restore that instead"
+    )
+
+
+def _settings_of(home: Home) -> dict[str, str]:
+    path = home.path / "postgresql.conf"
+    found = dict(re.findall(r"(?m)^(\w+) = '(.*)'$", path.read_text(encoding="utf-8") if path.exists() else ""))
+    return {name: found[name] for name in RECOVERY_SETTINGS if name in found}
+
+
+def save_copy(repository: Repository, backup: Backup, parent: Backup | None, copy: StoppedCopy) -> BaseBackup:
+    """Store a data directory with its WAL, without changing it."""
+    home = _home_of(copy.directory)
+    left_out = ["--exclude=./postmaster.pid", "--exclude=./pg_replslot/*", "--exclude=./pg_dynshmem/*"]
+    command = ["tar", "-c", "-h", "-f", "-", "-C", str(home.data), *left_out, "."]
+    with owned(copy.directory), tempfile.TemporaryFile() as errors:
+        with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=errors) as process:
+            assert process.stdout is not None, "it is a pipe"
+            known = reusable_blocks(repository, parent)
+            blocks, size_bytes = store_blocks(repository, backup.number, split_tar(process.stdout), known)
+        if process.returncode:
+            errors.seek(0)
+            raise OSError(f"cannot read {home.data}: {errors.read(1_000).decode(errors='replace').strip()}")
+        history = read_history(home.wal, copy.position.timeline)
+        assert history is not None, "the position was read with it"
+        with closing(RealDisk(copy.directory)) as disk:
+            cluster_id = stored_cluster_id(disk)
+    commit_us = _last_commit_us(copy) or backup.cluster.time_us
+    moment = Moment(
+        system=copy.system,
+        history=history,
+        lsn=copy.position.lsn,
+        name="",
+        indexes={},
+        time_us=commit_us,
+        commit_us=commit_us,
+        cluster_id=cluster_id,
+        settings=_settings_of(home),
+    )
+    return BaseBackup(blocks=blocks, size_bytes=size_bytes, first_lsn=moment.lsn, moment=moment)

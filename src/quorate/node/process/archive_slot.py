@@ -1,0 +1,76 @@
+"""Keeps the WAL that the archive lacks on the PostgreSQL of this node, so that a failover leaves no gap in it.
+
+PostgreSQL does not replicate slots. So each node has one of its own, and advances it as the archiver reports.
+`max_slot_wal_keep_size` limits it, and it is given up before the disk is short of space.
+"""
+
+import shutil
+import threading
+from contextlib import suppress
+from typing import Final
+
+from quorate.base.env import Address, parse_address
+from quorate.kernel import seconds
+from quorate.kernel.errors import Corrupt
+from quorate.node.server import Node, archived_lsn
+from quorate.postgresql.positions import lsn_text
+from quorate.postgresql.session import OWN_ROLE, Login, Session, SqlFailed, password_of
+from quorate.postgresql.supervisor.space import Space, space_level
+
+SLOT: Final = "quorate_archive"
+_INTERVAL: Final = seconds(2)
+_TIMEOUT_S: Final = 10.0
+_OWN: Final = f"FROM pg_replication_slots WHERE slot_name = '{SLOT}'"
+
+
+def keep_slot(session: Session, *, is_wanted: bool, is_space_tight: bool, lsn: int | None) -> None:
+    """Create, advance or drop the slot. `lsn` is the end of the archived WAL, if that is known."""
+    status = session.value(f"SELECT coalesce(wal_status, 'lost') {_OWN}")
+    is_in_the_way = is_space_tight and status in ("extended", "unreserved")
+    if status and (not is_wanted or status == "lost" or is_in_the_way):
+        session.rows(f"SELECT pg_drop_replication_slot('{SLOT}')")
+    elif is_wanted and not status:
+        session.rows(f"SELECT pg_create_physical_replication_slot('{SLOT}', true)")
+    elif is_wanted and lsn is not None:
+        text = lsn_text(lsn)
+        session.rows(f"SELECT pg_replication_slot_advance(slot_name, '{text}') {_OWN} AND restart_lsn < '{text}'")
+
+
+class ArchiveSlot:
+    """Looks at the slot regularly, until `close`."""
+
+    def __init__(self, node: Node) -> None:
+        self._node, self._thread = node, threading.Thread()
+        self._session: Session | None = None
+        self._timer = node.env.background.every(node.env.clock, _INTERVAL, self._begin, "keep WAL for the archive")
+
+    def close(self) -> None:
+        """Stop looking. The slot stays."""
+        self._timer.cancel()
+        if self._session is not None:
+            self._session.interrupt()
+
+    def _begin(self) -> None:
+        config, record = self._node.config, None
+        if not config.postgresql.server or self._thread.is_alive():
+            return
+        with suppress(Corrupt):  # the status reports it
+            record = self._node.postgresql.last_known()
+        if record is None or not record.has_served:
+            return
+        listen = parse_address(config.postgresql.server, "postgresql.server")
+        address = Address({"0.0.0.0": "127.0.0.1", "::": "::1"}.get(listen.host, listen.host), listen.port)
+        login = Login(address, OWN_ROLE, password_of(OWN_ROLE, record.secret))
+        self._session = self._session or Session(login, _TIMEOUT_S)
+        self._session.login = login
+        lsn = archived_lsn(self._node.members, record.system_id)
+        # Not in a pool, because a hanging server must not keep the node from stopping.
+        self._thread = threading.Thread(target=self._look, args=(self._session, lsn), daemon=True)
+        self._thread.start()
+
+    def _look(self, session: Session, lsn: int | None) -> None:
+        config = self._node.config
+        with suppress(SqlFailed, OSError):  # the server is starting, or is being repaired
+            disk, least = shutil.disk_usage(config.data), config.storage.free_bytes_min
+            level = space_level(Space.ENOUGH, free_bytes=disk.free, disk_bytes=disk.total, free_bytes_min=least)
+            keep_slot(session, is_wanted=bool(config.backups.repository), is_space_tight=level >= Space.TIGHT, lsn=lsn)

@@ -1,0 +1,73 @@
+"""Looks at the kinds of the records in some WAL. Source: xlogrecord.h, rmgrlist.h and xact.h of PostgreSQL 15 to 18."""
+
+import struct
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES
+
+_PAGE_BYTES: Final = 8_192
+_PAGE_HEADER_BYTES: Final = 24
+_FIRST_PAGE_HEADER_BYTES: Final = 40
+# The header of a page says here what is left of a record from the page before.
+_REST: Final = struct.Struct("=16xI")
+# The length, the transaction, the kind with some flags, and the resource manager.
+_RECORD_HEADER: Final = struct.Struct("=II8xBB6x")
+_XLOG, _TRANSACTION, _CLOG, _STANDBY, _COMMIT_TS, _MESSAGE = 0, 1, 3, 8, 18, 21
+# Checkpoints, restore points, pages with new hint bits, and lists of the running transactions.
+_ROUTINE: Final = {(_XLOG, 0x10), (_XLOG, 0xE0), (_XLOG, 0x70), (_XLOG, 0xA0), (_STANDBY, 0x10)}
+_SHORT_DATA: Final = 255
+_YEAR_2000_US: Final = 946_684_800_000_000
+
+
+class _Record(NamedTuple):
+    manager: int
+    kind: int
+    transaction: int
+    body: bytes
+
+    @property
+    def is_commit(self) -> bool:
+        return self.manager == _TRANSACTION and not self.kind & 0x70
+
+
+def _records(wal: bytes, start_lsn: int, skipped_bytes: int = 0) -> Iterator[_Record]:
+    """Yield the whole records. One of them begins after `skipped_bytes`, which do not count the headers of pages."""
+    parts = []
+    for page_lsn in range(start_lsn - start_lsn % _PAGE_BYTES, start_lsn + len(wal), _PAGE_BYTES):
+        header_bytes = _PAGE_HEADER_BYTES if page_lsn % SEGMENT_BYTES else _FIRST_PAGE_HEADER_BYTES
+        parts.append(wal[max(0, page_lsn + header_bytes - start_lsn) : page_lsn + _PAGE_BYTES - start_lsn])
+    content, offset = b"".join(parts), skipped_bytes
+    while (offset := offset + -offset % 8) + _RECORD_HEADER.size <= len(content):
+        size_bytes, transaction, flags, manager = _RECORD_HEADER.unpack_from(content, offset)
+        if size_bytes < _RECORD_HEADER.size or offset + size_bytes > len(content):
+            return
+        yield _Record(manager, flags & 0xF0, transaction, content[offset + _RECORD_HEADER.size : offset + size_bytes])
+        offset += size_bytes
+
+
+def is_routine(wal: bytes, start_lsn: int) -> bool:
+    """Return whether WAL that begins with a record has only barriers, beats, cuts and PostgreSQL's own upkeep.
+
+    Any other commit counts as a change, because the rows of its transaction may be in earlier WAL.
+    """
+    own_transactions = set()
+    for record in _records(wal, start_lsn):
+        if record.manager == _MESSAGE and record.body.endswith(b"quorate\0"):
+            own_transactions.add(record.transaction)
+        elif record.is_commit:
+            if record.transaction not in own_transactions:
+                return False
+        elif (record.manager, record.kind) not in _ROUTINE and record.manager not in (_CLOG, _COMMIT_TS):
+            return False
+    return True
+
+
+def last_commit_us(segment: bytes, start_lsn: int) -> int:
+    """Return the time of the last small commit in the beginning of a segment, in µs since 1970; 0 if it has none."""
+    time_us = 0
+    if len(segment) > _FIRST_PAGE_HEADER_BYTES:
+        for record in _records(segment, start_lsn, _REST.unpack_from(segment)[0]):
+            if record.is_commit and record.body[0] == _SHORT_DATA:
+                time_us = _YEAR_2000_US + struct.unpack_from("=q", record.body, 2)[0]
+    return time_us

@@ -1,0 +1,51 @@
+"""Reads WAL from a server as a standby does. Source: "Streaming Replication Protocol" in the manual of PostgreSQL.
+
+`pg_receivewal` would need a folder that grows while the repository is down, and it begins only at whole segments.
+"""
+
+import struct
+import time
+from dataclasses import replace
+from typing import Final
+
+from quorate.postgresql.positions import lsn_text
+from quorate.postgresql.session import Login, Session, SqlFailed
+
+WAL_REMOVED: Final = "58P01"
+"""The SQLSTATE of a request for a segment that the server no longer has."""
+_SILENCE_S: Final = 10.0
+# The type, the position of the data, the end of the server's WAL, and its time.
+_DATA_HEADER: Final = struct.Struct("!cQ16x")
+
+
+class WalSession(Session):
+    """A replication connection. It acknowledges nothing, so no commit counts it as a standby."""
+
+    def __init__(self, login: Login) -> None:
+        super().__init__(replace(login, is_replication=True), _SILENCE_S)
+
+    def read(self, system_id: int, timeline: int, start_lsn: int, end_lsn: int) -> bytes:
+        """Return some bytes from the files of a timeline. Raise SqlFailed."""
+        if int(self.value("IDENTIFY_SYSTEM")) != system_id:
+            raise SqlFailed(f"PostgreSQL at {self.login.address} has another system identifier")
+        try:
+            self._send(b"Q", f"START_REPLICATION PHYSICAL {lsn_text(start_lsn)} TIMELINE {timeline}\0".encode())
+            content = self._receive(start_lsn, end_lsn)
+            self._send(b"c", b"")
+            self._read_rows()
+        except (OSError, ValueError, struct.error) as cause:
+            raise SqlFailed(f"PostgreSQL at {self.login.address}: {cause}") from cause
+        return content
+
+    def _receive(self, start_lsn: int, end_lsn: int) -> bytes:
+        parts, lsn, received_s = [], start_lsn, time.monotonic()
+        while lsn < end_lsn:
+            kind, body = self._next_message()
+            if kind == b"d" and body.startswith(b"w"):
+                if _DATA_HEADER.unpack_from(body)[1] != lsn:
+                    raise ValueError(f"it has not sent the WAL at {lsn_text(lsn)}")
+                parts.append(body[_DATA_HEADER.size : _DATA_HEADER.size + end_lsn - lsn])
+                lsn, received_s = lsn + len(parts[-1]), time.monotonic()
+            elif kind in (b"c", b"Z") or time.monotonic() - received_s > _SILENCE_S:
+                raise ValueError(f"its WAL ends at {lsn_text(lsn)}")
+        return b"".join(parts)
