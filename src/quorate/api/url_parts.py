@@ -28,6 +28,13 @@ def url_of_parts(hosts: str, ports: object, name: str) -> str:
     return f"quorate://{','.join(map(_address, host_list, port_list))}/{quote(name, safe='')}"
 
 
+def with_default_port(address: str) -> str:
+    """Return an address of a URL with its port."""
+    if not address or ":" in address.rpartition("]")[2]:
+        return address
+    return f"{address}:{_DEFAULT_PORT}"
+
+
 def _address(host: str, port: str) -> str:
     if "/" in host:
         raise UsageError(f"the host must be the address of a node, got the path {host!r}")

@@ -9,6 +9,7 @@ from urllib.parse import parse_qsl, unquote
 from quorate.api.blocking.database import SyncDatabase
 from quorate.api.blocking.opening import connect_sync, open_sync
 from quorate.api.url_options import CONNECTION_OPTIONS
+from quorate.api.url_parts import with_default_port
 from quorate.kernel.errors import UsageError
 from quorate.kernel.processes import hooks, per_process
 from quorate.shutdown import closers
@@ -55,6 +56,7 @@ def parse_url(url: str) -> Location:
     options: dict[str, Any] = {word: text for word, text in pairs if word in _OPTIONS}
     # SQLAlchemy accepts only one address before the path.
     addresses = ",".join(filter(None, [addresses, *(text for word, text in pairs if word == "node")]))
+    addresses = ",".join(map(with_default_port, addresses.split(",")))
     user, _, password = login.partition(":")
     options |= {word: unquote(text) for word, text in (("user", user), ("password", password)) if text}
     if "request_timeout" in options:

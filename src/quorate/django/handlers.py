@@ -16,7 +16,7 @@ import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, TypeVar, cast
 
-from django.db import close_old_connections, connections, transaction
+from django.db import DEFAULT_DB_ALIAS, close_old_connections, connections, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from quorate.django import internals
@@ -110,6 +110,7 @@ def declared(function: Callable[..., T], using: str | None) -> Callable[..., T]:
                 raise _runs_later(function)
             return result
 
+    handler_calls.declare(call, lambda: [tickets.source_named(using or DEFAULT_DB_ALIAS)])
     return call
 
 
@@ -122,6 +123,7 @@ def _declared_block(function: object, block: transaction.Atomic) -> contextlib.A
     handler = handler_calls.running.get()
     attempt = attempts.uncommitted()
     if handler is None and attempt is None:  # no worker runs it
+        handler_calls.warn_if_undeclared()
         return block
     wrapper = transaction.get_connection(block.using)
     source = _source_of(wrapper, is_required=True)

@@ -241,6 +241,11 @@ def is_in_test_case(wrapper: object) -> bool:
     return any(_private(block, "_from_testcase") for block in _private(wrapper, "atomic_blocks"))
 
 
+def outermost_block(wrapper: object) -> object | None:
+    """Return the `atomic` that has begun the transaction of a connection."""
+    return next(iter(_private(wrapper, "atomic_blocks")), None)
+
+
 def set_return_value(result: object, value: object) -> None:
     """Complete a `TaskResult`, which is frozen."""
     _private(result, "_return_value")

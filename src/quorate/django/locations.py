@@ -40,6 +40,10 @@ _LOGIN: Final = ("user", "password", "certificate", "key", "authority")
 _RUN_MARK: Final = secrets.token_hex(4)
 # Set for the whole process, because other threads deliver the tasks of the one that has the connection.
 _uses_real_rows: Final = threading.Event()
+_BROKER_SETTINGS: Final = ("CELERY_BROKER_WRITE_URL", "CELERY_BROKER_URL", "BROKER_URL")
+
+broker_urls: Final[list[str]] = []
+"""Those that Celery has used in this process. Its app may have them from elsewhere than the settings."""
 
 
 @dataclass(frozen=True)
@@ -305,12 +309,15 @@ def locate_service(url: str) -> Location:
 
 
 def project_url() -> str | None:
-    """Return "" if a database is in Quorate, or else the first LOCATION in TASKS; None if there is neither."""
+    """Return "" if a database is in Quorate, or else the first LOCATION in TASKS, or else Celery's broker, or None."""
     if any(is_url(database_url(one)) for one in connections.settings.values()):
         return ""
     backends = getattr(project_settings, "TASKS", {})
     urls = (one.get("OPTIONS", {}).get("LOCATION") for one in (backends.get("default", {}), *backends.values()))
-    return next(filter(is_url, urls), None)
+    brokers = (getattr(project_settings, name, None) for name in _BROKER_SETTINGS)
+    return next(
+        filter(is_url, itertools.chain(urls, [os.environ.get("CELERY_BROKER_URL")], brokers, broker_urls)), None
+    )
 
 
 def locate_project() -> Location:

@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple, TypeVar
 
 from quorate.services import held_functions
 from quorate.services.tickets import duties
-from quorate.services.tickets.sources import registry
+from quorate.services.tickets.sources import TicketSource, registry
 
 log = logging.getLogger("quorate.workers")
 
@@ -44,6 +44,30 @@ running: Final[contextvars.ContextVar[HandlerCall | None]] = contextvars.Context
 registered: Final[weakref.WeakSet[Callable[..., object]]] = weakref.WeakSet()
 """The functions that an `App` runs as they are. It never sees a decorator that is applied to one of them later."""
 WRONG_ORDER: Final = "the app runs %s without exactly_once; put @exactly_once below the decorator of the app"
+
+undeclared_task: Final[contextvars.ContextVar[str]] = contextvars.ContextVar("undeclared_task", default="")
+"""The name of the running task of Celery, if it has no `exactly_once` of its own."""
+
+
+def declare(function: Any, find_sources: Callable[[], list[TicketSource | None]]) -> None:
+    """Mark a function with `exactly_once`, for Celery's worker. `functools.wraps` passes the mark on."""
+    function._find_ticket_sources = find_sources
+
+
+def is_declared(function: object) -> bool:
+    """Return whether a function has `exactly_once`."""
+    return hasattr(function, "_find_ticket_sources")
+
+
+def declared_source(function: Any) -> TicketSource | None:
+    """Return the PostgreSQL for the receipts of a function with `exactly_once`; None if it has none."""
+    return next((source for source in function._find_ticket_sources() if source and source.is_postgresql), None)
+
+
+def warn_if_undeclared() -> None:
+    """Log once that `exactly_once` is only a transaction here. Celery must know of it before the task begins."""
+    if name := undeclared_task.get():
+        duties.warn_once(f"exactly_once is only a transaction in what the task {name} calls; put it on that task too")
 
 
 def with_atomic_rows(function: Callable[..., T], caller: Callable[..., T] | None = None) -> Callable[..., T]:

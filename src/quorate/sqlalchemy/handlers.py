@@ -159,7 +159,9 @@ def exactly_once(source: object) -> Callable[[F], F]:
             finally:
                 await greenlet_spawn(ending.close)
 
-        return cast("F", functools.wraps(function)(call_async if inspect.iscoroutinefunction(function) else call))
+        wrapper = functools.wraps(function)(call_async if inspect.iscoroutinefunction(function) else call)
+        handler_calls.declare(wrapper, lambda: [_source_of(engine) for engine in _engines_of(source)])
+        return cast("F", wrapper)
 
     return decorate
 

@@ -193,3 +193,8 @@ def with_changed_values(clause: object, change: Callable[[Any], Any]) -> Any:
     names = {"_values", "_ordered_values", "update_values_to_set"} & vars(clause).keys()
     vars(changed).update(vars(clause), **{name: change(getattr(clause, name)) for name in names})
     return changed
+
+
+def is_in_block(connection: sqlalchemy.Connection) -> bool:
+    """Return whether a connection is in `with engine.begin()` or `with connection.begin()`."""
+    return _private(connection, "_trans_context_manager") is not None

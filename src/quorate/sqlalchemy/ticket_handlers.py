@@ -14,7 +14,7 @@ from sqlalchemy.orm import Session
 from sqlalchemy.util import greenlet_spawn
 
 from quorate.kernel.errors import UsageError
-from quorate.services import attempts, running_loop, tickets
+from quorate.services import attempts, handler_calls, running_loop, tickets
 from quorate.sqlalchemy import internals
 from quorate.sqlalchemy.ticket_outbox import AFTER_COMMIT, has_waiting_tickets, is_autocommit, run_on
 from quorate.sqlalchemy.ticket_shares import SharedConnection, SharedTransaction
@@ -84,14 +84,8 @@ class EngineRows:
         self._connection.rollback()
 
     def interruption_elsewhere(self, error: BaseException) -> tickets.Interruption | None:
-        """Recognize the failure of another engine. An error of the driver without a statement comes from connecting."""
-        if not isinstance(error, DBAPIError) or tickets.is_own_timeout(error):
-            return None
-        if error.connection_invalidated:
-            return tickets.Interruption.DISCONNECTED
-        if isinstance(error, OperationalError) and error.statement is None and tickets.sqlstate_of(error) is None:
-            return tickets.Interruption.UNREACHABLE
-        return None
+        """Recognize the failure of another engine."""
+        return interruption_of(error)
 
     def close(self) -> None:
         """Give the connection back to the pool."""
@@ -118,6 +112,17 @@ class EngineRows:
         return connection
 
 
+def interruption_of(error: BaseException) -> tickets.Interruption | None:
+    """Return how a connection has failed. An error of the driver without a statement comes from connecting."""
+    if not isinstance(error, DBAPIError) or tickets.is_own_timeout(error):
+        return None
+    if error.connection_invalidated:
+        return tickets.Interruption.DISCONNECTED
+    if isinstance(error, OperationalError) and error.statement is None and tickets.sqlstate_of(error) is None:
+        return tickets.Interruption.UNREACHABLE
+    return None
+
+
 def running_rows(dialect: object = None) -> EngineRows | None:
     """Return the transaction of the running handler, if it has one; with a dialect, only on that engine."""
     duty = tickets.current_duty()
@@ -130,6 +135,8 @@ def join_engine(source: tickets.TicketSource, engine: Engine) -> None:
     """Open the transaction of the running handler, unless it is open or no worker runs the caller."""
     attempt = attempts.uncommitted()
     duty = tickets.current_duty()
+    if attempt is None:
+        handler_calls.warn_if_undeclared()
     if attempt is None or running_rows(engine.dialect):
         return
     if duty is None:

@@ -130,10 +130,10 @@ class EngineSource(tickets.TicketSource):
             return _GreenletLink(own)
         return tickets.ThreadLink(own.run, own.close)
 
-    def run_on_new_connection(self, statement: str) -> tickets.Rows:
+    def run_on_new_connection(self, statement: str, *parameters: object) -> tickets.Rows:
         """See `TicketSource`. With an asynchronous driver, the caller is in a greenlet."""
         with contextlib.closing(_UnpooledConnection(self._engine)) as own:
-            return own.run(statement)
+            return own.run(statement, *parameters)
 
 
 def _run_in_psycopg(connection: Any, text: str, parameters: tuple[object, ...]) -> tickets.Rows:

@@ -77,7 +77,9 @@ def _names(app: App, options: WorkerOptions) -> list[str]:
 def _prepare(options: WorkerOptions) -> App:
     app = _load(options.target)
     if has_green_threads():
-        raise UsageError("a worker needs real threads, but gevent has replaced them; patch only in the web server")
+        raise UsageError(
+            "a worker needs real threads, but gevent has replaced them, or eventlet; patch only in the web server"
+        )
     log_by_default("%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s", logging.INFO)
     if options.url:
         app._connection.use_url(options.url)

@@ -1,9 +1,9 @@
-"""An event loop for a thread that gevent has turned into a greenlet.
+"""An event loop for a thread that gevent or eventlet has turned into a greenlet.
 
 asyncio keeps the running loop and task for each thread of the system, which all greenlets share. So every request would
 seem to run inside our loop. Django would refuse its queries, and no second loop could start.
 
-We therefore put that state aside whenever the loop waits, which it does by switching to gevent's hub. Other switches,
+We therefore put that state aside whenever the loop waits, which it does by switching to their hub. Other switches,
 such as those of SQLAlchemy or of a long command, stay within a task and keep the state.
 """
 
@@ -12,16 +12,26 @@ import os
 import sys
 from typing import Any
 
-import gevent
 import greenlet
-from gevent.selectors import GeventSelector
+
+_gevent_monkey = sys.modules.get("gevent.monkey")
+if _gevent_monkey is not None and _gevent_monkey.is_module_patched("threading"):
+    from gevent import get_hub
+    from gevent.selectors import GeventSelector as GreenSelector
+else:
+    import eventlet.hubs
+    from eventlet.green.selectors import SelectSelector as GreenSelector
+
+    def get_hub() -> greenlet.greenlet:
+        """Return the greenlet of eventlet's hub."""
+        return eventlet.hubs.get_hub().greenlet
 
 
 class _Switches:
     """The trace function of one thread of the system."""
 
     def __init__(self) -> None:
-        self._hub = gevent.get_hub()
+        self._hub = get_hub()
         self._waiting: dict[greenlet.greenlet, tuple[asyncio.AbstractEventLoop, asyncio.Task[Any] | None, Any]] = {}
         self._earlier = greenlet.gettrace()
 
@@ -53,7 +63,7 @@ class _Switches:
             asyncio._enter_task(loop, task)
 
 
-class _OwnSelector(GeventSelector):  # type: ignore[misc]
+class _OwnSelector(GreenSelector):  # type: ignore[misc]
     """Unlike a thread, a greenlet lives on after fork(). There it must not read the sockets of the parent."""
 
     def __init__(self) -> None:
@@ -63,7 +73,7 @@ class _OwnSelector(GeventSelector):  # type: ignore[misc]
     def select(self, timeout: float | None = None) -> Any:
         ready = super().select(timeout)
         while os.getpid() != self._process_id:
-            gevent.get_hub().switch()  # nothing switches back
+            get_hub().switch()  # nothing switches back
         return ready
 
 

@@ -29,7 +29,10 @@ def new_loop() -> asyncio.AbstractEventLoop:
 
 
 def has_green_threads() -> bool:
-    """Return whether gevent has replaced threads with greenlets."""
+    """Return whether gevent or eventlet has replaced threads with greenlets."""
+    patcher = sys.modules.get("eventlet.patcher")
+    if patcher is not None and patcher.is_monkey_patched("thread"):
+        return True
     monkey = sys.modules.get("gevent.monkey")
     return monkey is not None and bool(monkey.is_module_patched("threading"))
 

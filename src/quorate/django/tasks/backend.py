@@ -38,11 +38,16 @@ from quorate.django.tasks.records import (
     read_progress,
     to_result,
 )
-from quorate.django.tasks.transactions import TransactionChoice, choose_transaction, open_transactions, warn_of_several
 from quorate.django.tasks.values import to_plain
 from quorate.django.tickets import tasks as task_tickets
 from quorate.django.tickets.checks import check_settings
 from quorate.django.tickets.tasks import ID_LENGTH
+from quorate.django.tickets.transactions import (
+    TransactionChoice,
+    choose_transaction,
+    open_transactions,
+    warn_of_several,
+)
 from quorate.django.tickets.withdrawals import on_rollback
 from quorate.kernel.errors import UsageError
 from quorate.services import Queue, tickets, to_seconds

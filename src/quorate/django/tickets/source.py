@@ -78,10 +78,10 @@ class DjangoSource(tickets.TicketSource):
         own = _OwnConnection(self)
         return tickets.ThreadLink(own.run, own.close)
 
-    def run_on_new_connection(self, statement: str) -> tickets.Rows:
+    def run_on_new_connection(self, statement: str, *parameters: object) -> tickets.Rows:
         """See `TicketSource`."""
         with contextlib.closing(_OwnConnection(self)) as own:
-            return own.run(statement)
+            return own.run(statement, *parameters)
 
     def wake(self, ticket_ids: Sequence[str], committed: Sequence[tickets.NewTicket] = ()) -> None:
         """See `TicketSource`. A test expects its jobs right after the commit, and may then empty the tables."""

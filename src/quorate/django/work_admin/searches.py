@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from quorate.base.common import queue_messages as messages
+from quorate.base.common.celery_messages import decode_celery_message
 from quorate.services import Queue, stored_jobs
 
 # Jobs in one log entry. More would delay other clients.
@@ -34,6 +35,15 @@ class RetryPosition(NamedTuple):
     left_count: int
 
 
+def _searched_text(data: bytes) -> str:
+    """Return the name and the id of a task of Celery, or else the whole payload."""
+    try:
+        message = decode_celery_message(data)
+    except msgspec.DecodeError:
+        return data.decode(errors="replace")
+    return f"{message.task} {message.id}"
+
+
 async def _matching(queue: Queue, jobs: list[messages.Found], word: str) -> list[messages.Found]:
     """Return the tasks with a word in their path, and the other jobs with it in their payload."""
     if not word:
@@ -44,7 +54,7 @@ async def _matching(queue: Queue, jobs: list[messages.Found], word: str) -> list
         try:
             text = _decode_named(data).path
         except msgspec.DecodeError:
-            text = data.decode(errors="replace")
+            text = _searched_text(data)
         if word.casefold() in text.casefold():
             found.append(job)
     return found

@@ -6,11 +6,13 @@ import time
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final, NamedTuple
 
+import msgspec
 from django.core.exceptions import ImproperlyConfigured
 from django.utils.module_loading import import_string
 
 from quorate.api import SyncDatabase
 from quorate.base.common import queue_messages
+from quorate.base.common.celery_messages import CeleryMessage
 from quorate.django import client
 from quorate.django.tickets.tasks import sources
 from quorate.django.work_admin.searches import RetryPosition, find_jobs, retry_some
@@ -67,6 +69,17 @@ def _task_fields(call: Any, progress: Any) -> dict[str, object]:
         "duration": duration,
         "attempts": len(progress.worker_ids),
     }
+
+
+def _celery_fields(payload: object) -> dict[str, object] | None:
+    """Return the columns of a task of Celery; None for any other payload."""
+    if not isinstance(payload, dict) or "celery" not in payload:
+        return None
+    try:
+        message = msgspec.convert(payload, CeleryMessage)
+    except msgspec.ValidationError:
+        return None
+    return {"task id": message.id, "work": f"{message.task}{message.arguments}"} if message.task else None
 
 
 class _FoundTask(NamedTuple):
@@ -271,7 +284,7 @@ class JobSource:
         return next(((one, call) for one in _backends() if (call := one._call_in(place, job.payload))), None)
 
     def _listed(self, place: str, job: Any) -> Listed:
-        fields: dict[str, object] = {"work": _short.repr(job.payload)}
+        fields = _celery_fields(job.payload) or {"work": _short.repr(job.payload)}
         if task := self._task(place, job):
             backend, call = task
             fields = {"task id": call.id} | _task_fields(call, backend._stored_progress(self._queue(place), call))

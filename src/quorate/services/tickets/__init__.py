@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING
 from quorate.kernel import maybe_defer_imports
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
-    from quorate.services.tickets import statements
+    from quorate.services.tickets import calls, duties, interruptions, links, marks, sources, statements
     from quorate.services.tickets.binding import bind
     from quorate.services.tickets.calls import NewTicket, PutCall, line_of
     from quorate.services.tickets.duties import Duty, current_duty, warn_once
@@ -29,6 +29,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
         is_server_gone,
         sqlstate_of,
     )
+    from quorate.services.tickets.jobs import ShiftTickets
     from quorate.services.tickets.links import ThreadLink, in_read_committed
     from quorate.services.tickets.sources import (
         Outbox,
@@ -53,23 +54,30 @@ __all__ = [
     "PutCall",
     "Rows",
     "RunStatement",
+    "ShiftTickets",
     "SourceError",
     "SourceLink",
     "ThreadLink",
     "TicketSource",
     "bind",
+    "calls",
     "count_tickets",
     "current_duty",
+    "duties",
     "grant_for",
     "in_read_committed",
+    "interruptions",
     "is_own_timeout",
     "is_server_gone",
     "line_of",
+    "links",
+    "marks",
     "needs_sweeps",
     "outbox_of",
     "probe_session",
     "registry",
     "source_named",
+    "sources",
     "sqlstate_of",
     "statements",
     "summarize",

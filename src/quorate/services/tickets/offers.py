@@ -198,7 +198,7 @@ class Offer:
             elif mark is not None and mark.startswith(marks.JOINED):
                 is_orphan = await tx.get(marks.orphan_key(prefix, int(mark.removeprefix(marks.JOINED))))
                 (missing if is_orphan else offered).append(ticket)
-            elif mark == marks.RELEASED:
+            elif mark == marks.RELEASED and not ticket.has_receipt:
                 fates[ticket.id] = ENDED
             elif mark == marks.SUCCEEDED:
                 succeeded.append(ticket)

@@ -87,7 +87,7 @@ class TicketSource(abc.ABC):
         """Return another connection, for one event loop."""
 
     @abc.abstractmethod
-    def run_on_new_connection(self, statement: str) -> Rows:
+    def run_on_new_connection(self, statement: str, *parameters: object) -> Rows:
         """Run a statement on a connection that the application has not changed. This blocks."""
 
     def find_schema(self, run: RunStatement) -> str | None:

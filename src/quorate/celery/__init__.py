@@ -1,0 +1,22 @@
+"""A transport for Kombu, so that unchanged Celery code commits with its rows; see docs/decisions/0059-celery.md.
+
+transport, channel, inbox     what Kombu calls
+broker, bindings              names in the cluster, and the requests that need no state
+broadcasts, replies           events and control messages; the results of `rpc://`
+publishing, own_tickets       whether a message becomes a ticket or a job
+waits                         the error for a result that cannot arrive
+consumer, feeds, deliveries   leases, prefetching and acknowledgements. They also run in the simulator
+bridge                        between Celery's threads and the event loop of the consumer
+worker                        in a worker's main process: the bootstep, and how each task has ended
+executions, tasks, receipts   where a task runs: what it publishes, at most once, and exactly once
+"""
+
+from typing import TYPE_CHECKING
+
+from quorate.kernel import maybe_defer_imports
+
+if TYPE_CHECKING or not maybe_defer_imports(__name__):
+    from quorate.celery.publishing import commit_with, publish_now
+    from quorate.celery.transport import Transport, use_sqlalchemy
+
+__all__ = ["Transport", "commit_with", "publish_now", "use_sqlalchemy"]

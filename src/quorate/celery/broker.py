@@ -1,0 +1,282 @@
+"""The cluster behind a broker URL: the names of its queues, and the requests that need no consumer."""
+
+import asyncio
+import atexit
+import base64
+import concurrent.futures
+import functools
+import hashlib
+import logging
+import os
+import sys
+import time
+from collections.abc import Callable, Coroutine, Iterator, Sequence
+from typing import Any, Final, Protocol, TypeVar
+from urllib.parse import urlencode
+
+import msgspec
+
+from quorate.api import SyncDatabase, parse_url, shared_client
+from quorate.base.common import queue_messages as messages
+from quorate.base.common.celery_messages import CeleryMessage
+from quorate.client import fork_count
+from quorate.kernel.errors import TooLarge, UsageError
+from quorate.services import OUTAGES, RETRY_S, Queue, Span, stored_jobs, tickets
+
+log = logging.getLogger("quorate.celery")
+
+T = TypeVar("T")
+
+KEEP_FAILED: Final = "7d"
+# For this time after its end, a message that is published again with the same key is ignored.
+_KEEP_KEYS: Final = "10m"
+_BACKOFF: Final = (0.1, 4)
+_PAYLOAD_BYTES_MAX: Final = 64 << 20
+_PAGE_COUNT: Final = 200
+_BACKGROUND_COUNT_MAX: Final = 10_000
+_FLUSH_S_MAX: Final = 1.0
+_LOGIN: Final = ("user", "password", "certificate", "key", "authority")
+# A logged command cannot publish, but a script can.
+_PUBLISH_SCRIPT: Final = b"return redis.call('PUBLISH', ARGV[1], ARGV[2])"
+
+
+class Outgoing(msgspec.Struct, frozen=True):
+    """A message on its way to one queue, or to the subscribers of one channel."""
+
+    # The name that Celery uses. Empty for a broadcast.
+    queue: str
+    message: CeleryMessage
+    # Higher ones run first.
+    priority: int = 0
+    # In seconds since 1970; 0 for now.
+    due_at: float = 0
+    retry_count: int = 0
+    channel: str = ""
+
+    @property
+    def delay_ms(self) -> int:
+        """The time from now until it is due."""
+        return max(0, round((self.due_at - time.time()) * 1000))
+
+    def with_key(self, *parts: object) -> "Outgoing":
+        """Return a copy whose key follows from its destination and from some values."""
+        digest = hashlib.blake2b(msgspec.msgpack.encode([self.queue, *parts]), digest_size=16).digest()
+        key = base64.urlsafe_b64encode(digest).decode().rstrip("=")
+        return msgspec.structs.replace(self, message=msgspec.structs.replace(self.message, key=key))
+
+
+class OpenTransaction(Protocol):
+    """A transaction of the application."""
+
+    def add(self, ticket: tickets.NewTicket, send: Callable[[], None]) -> Callable[[], bool]:
+        """Commit a ticket with it, or else call `send` after its commit. Return a test of whether that is pending."""
+
+
+class Framework(Protocol):
+    """How Django or SQLAlchemy shows its transactions; see their modules `publishing`."""
+
+    def open_transactions(self) -> list[object]:
+        """Return an object for each transaction of the caller. This runs no statement."""
+
+    def find_transaction(self, alias: str | None, ignored: Sequence[object]) -> OpenTransaction | None:
+        """Return the transaction that a message follows."""
+
+    def commit_alone(self, ticket: tickets.NewTicket, alias: str | None) -> bool:
+        """Write a ticket on an idle connection of the caller. Return False if there is none, or it has failed."""
+
+    def source_for(self, alias: str | None) -> tickets.TicketSource | None:
+        """Return the database for tickets outside of transactions."""
+
+    def interruption_of(self, error: BaseException) -> tickets.Interruption | None:
+        """Return how a connection has failed, if an error reports that."""
+
+
+class Broker:
+    """Any thread may use it. Nothing here connects before a request."""
+
+    def __init__(self, url: str) -> None:
+        parts = parse_url(url)
+        if parts.directory or not parts.name:
+            raise UsageError(
+                "the broker URL needs the addresses of a cluster and a name, as in quorate://host:6380/shop"
+            )
+        self.url = url
+        # One for each call of `use_sqlalchemy`.
+        self.engines: list[Framework] = []
+        self._name = parts.name
+        self._django: Any = None
+        self._clients: dict[str, SyncDatabase] = {}
+        self._queues: dict[tuple[SyncDatabase, str], Queue] = {}
+        # By the number of forks.
+        self._background: dict[int, set[concurrent.futures.Future[Any]]] = {}
+        atexit.register(self.flush)
+
+    @property
+    def frameworks(self) -> list[Framework]:
+        """Those whose transactions a message can follow."""
+        django = self._find_django()
+        return self.engines if django is None else [*self.engines, django]
+
+    def _find_django(self) -> Any:
+        if self._django is None and getattr(
+            getattr(sys.modules.get("django.apps"), "apps", None), "models_ready", False
+        ):
+            from quorate.django import publishing
+
+            self._django = publishing.DjangoTransactions(self.url)
+        return self._django
+
+    def locate(self) -> tuple[SyncDatabase, str]:
+        """Return the client, and the name of the project. Under Django's test runner, that is a name for tests."""
+        location = None if (django := self._find_django()) is None else django.location
+        url = self.url if location is None else location.url
+        db = self._clients.get(url)
+        if db is None or db._loop.is_closed:
+            db = self._clients[url] = shared_client(_with_login(url)) if location is None else location.client
+        return db, self._name if location is None else location.name
+
+    @property
+    def db(self) -> SyncDatabase:
+        """The client that the process shares."""
+        return self.locate()[0]
+
+    def run(self, work: Coroutine[Any, Any, T]) -> T:
+        """Run a coroutine on the event loop of the client."""
+        return self.db._loop.run(work)
+
+    def queue(self, name: str, *, keep_failed: Span | None = None) -> Queue:
+        """Return the queue for a name of Celery. Only consumers apply `keep_failed`."""
+        db, project = self.locate()
+        full_name = f"{project}:celery:{name}"
+        options: dict[str, Any] = {"attempts": None, "backoff": _BACKOFF, "keep_keys": _KEEP_KEYS}
+        if keep_failed is not None:
+            return Queue(db._inner, full_name, keep_failed=keep_failed, **options)
+        if (db, full_name) not in self._queues:
+            self._queues[db, full_name] = Queue(db._inner, full_name, **options)
+        return self._queues[db, full_name]
+
+    def key(self, part: str) -> bytes:
+        """Return a key that belongs to no queue. The permission for the project's queues covers it."""
+        return f"quorate:queue:{{{self.locate()[1]}:celery:}}:{part}".encode()
+
+    def channel(self, exchange: str) -> str:
+        """Return the prefix of the channels of an exchange. The routing key follows it."""
+        return f"{self.locate()[1]}:celery:{exchange}/"
+
+    def ticket_of(self, outgoing: Outgoing) -> tickets.NewTicket:
+        """Return the ticket that sends a message."""
+        key = outgoing.message.key
+        if outgoing.channel:
+            prefix = self.key("")
+            script = [b"EVAL", _PUBLISH_SCRIPT, b"1", prefix, outgoing.channel.encode()]
+            return tickets.NewTicket(
+                tickets.calls.CommandCall(prefix, script), outgoing.message.content.encode(), id=key
+            )
+        name = self.queue(outgoing.queue).name
+        call = tickets.PutCall(name, messages.CAPACITY_MAX, delay_ms=outgoing.delay_ms, priority=outgoing.priority)
+        return tickets.NewTicket(call, _payload_of(outgoing), id=key)
+
+    def add_to(self, transaction: OpenTransaction, outgoing: Outgoing) -> Callable[[], bool]:
+        """Send a message if and when a transaction commits; see `OpenTransaction.add`."""
+        return transaction.add(self.ticket_of(outgoing), functools.partial(self.send, outgoing))
+
+    def send(self, outgoing: Outgoing) -> None:
+        """Give a message to the cluster now. For a queue, this is safe to repeat."""
+        if outgoing.channel:
+            self.run(self.publish(outgoing.channel, outgoing.message.content))
+            return
+        queue = self.queue(outgoing.queue)
+        payload = _payload_of(outgoing)
+        tx = queue.db.transaction()
+        is_large = len(payload) > messages.BATCH_BYTES_MAX
+        if is_large:
+            payload = queue.payloads.store(tx, payload)
+        job = messages.NewJob(payload, outgoing.delay_ms, outgoing.message.key.encode(), priority=outgoing.priority)
+        command = [b"QUORATE.QPUT", queue.key, msgspec.msgpack.encode(messages.Put(messages.CAPACITY_MAX, [job]))]
+        if is_large:
+            tx.execute(*command)
+            self.run(tx.commit())
+        else:
+            self.db._loop.run_direct(queue.db.executor.write(command))
+
+    def send_patiently(self, outgoing: Outgoing) -> None:
+        """Like `send`, but wait for the end of an outage."""
+        has_warned = False
+        while True:
+            try:
+                self.send(outgoing)
+            except OUTAGES as error:
+                if not has_warned:
+                    log.warning("%s[%s] waits for the cluster: %s", outgoing.message.task, outgoing.message.id, error)
+                has_warned = True
+                time.sleep(RETRY_S)
+            else:
+                return
+
+    def publish(self, channel: str, content: str) -> Coroutine[Any, Any, Any]:
+        """Return the request that sends a message to the subscribers of a channel."""
+        return self.db._inner.executor.send([b"PUBLISH", channel.encode(), content.encode()], is_write=True)
+
+    def in_background(self, work: Coroutine[Any, Any, T]) -> concurrent.futures.Future[T] | None:
+        """Start a request that may be lost. Return None if it was dropped, because too many are in progress."""
+        pending = self._background.setdefault(fork_count(), set())
+        if len(pending) >= _BACKGROUND_COUNT_MAX:
+            work.close()
+            return None
+        future = asyncio.run_coroutine_threadsafe(work, self.db._loop.event_loop)
+        pending.add(future)
+        future.add_done_callback(pending.discard)
+        return future
+
+    def flush(self) -> None:
+        """Wait briefly for the requests in the background, before the process ends."""
+        concurrent.futures.wait(list(self._background.get(fork_count(), ())), _FLUSH_S_MAX)
+
+    def waiting_count(self, name: str) -> int:
+        """Return how many messages of a queue are ready."""
+        self.run(tickets.sources.wait_for_own_offers())
+        return self.run(self.queue(name).counts()).ready
+
+    def waiting_pages(self, name: str) -> Iterator[list[messages.Found]]:
+        """Yield the delayed and the ready jobs of a queue; at most about as many as there were at the start."""
+        queue = self.queue(name)
+        self.run(tickets.sources.wait_for_own_offers())
+        for state in ("delayed", "ready"):
+            left_count = getattr(self.run(queue.counts()), state)
+            cursor = None
+            while left_count > 0:
+                jobs, cursor = self.run(stored_jobs(queue, state, _PAGE_COUNT, cursor))
+                yield jobs
+                left_count = 0 if cursor is None else left_count - len(jobs)
+
+    def cancel(self, name: str, jobs: list[messages.Found]) -> int:
+        """Remove those of some jobs that still wait, and return their number."""
+        queue = self.queue(name)
+        tx = queue.db.transaction()
+        for job in jobs:
+            tx.execute("QUORATE.QCANCEL", queue.key, "ID", job.id)
+        return sum(self.run(tx.commit())) if jobs else 0
+
+
+def _payload_of(outgoing: Outgoing) -> bytes:
+    payload = msgspec.json.encode(outgoing.message)
+    if len(payload) > _PAYLOAD_BYTES_MAX:
+        raise TooLarge(f"a message may have at most {_PAYLOAD_BYTES_MAX:,} bytes, got {len(payload):,}")
+    return payload
+
+
+def _with_login(url: str) -> str:
+    """Complete a URL that has no secret from the environment, as the settings of Django are."""
+    options = parse_url(url).options
+    if "password" in options or "certificate" in options:
+        return url
+    found = {
+        word: text for word in _LOGIN if word not in options and (text := os.environ.get(f"QUORATE_{word.upper()}"))
+    }
+    return f"{url}{'&' if '?' in url else '?'}{urlencode(found)}" if found else url
+
+
+@functools.cache
+def broker_at(url: str) -> Broker:
+    """Return the broker of this process for a URL."""
+    return Broker(url)

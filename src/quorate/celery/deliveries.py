@@ -1,0 +1,132 @@
+"""A message that a consumer holds, and the record that keeps a task from running twice.
+
+Celery acknowledges most tasks when they start, so that they run at most once. But the task does not wait for that
+acknowledgement, and its end is never reported. So here the job stays with its worker until the task has ended, and the
+process that runs the task first writes a *start record*, under the lease of the worker. A job that returns with such a
+record becomes a dead letter. A job that returns without one was only prefetched, and runs.
+"""
+
+import enum
+import math
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+from quorate.base.common import queue_messages as messages
+from quorate.base.common.celery_messages import CeleryMessage
+from quorate.client import Database, Held
+from quorate.kernel.errors import Refused
+
+STARTED: Final = b"started"
+FINISHED: Final = b"finished"
+"""Replaces a start record, or stands alone, if a task has succeeded after its worker had lost the lease."""
+
+
+class Ending(enum.Enum):
+    """What becomes of a job. The values are the verdicts of its queue."""
+
+    DONE = "done"
+    DEAD_LETTER = "dropped"
+    # It counts as an attempt, so a job that keeps returning waits longer each time.
+    REQUEUED = "failed"
+    UNTOUCHED = "conflict"
+
+
+class DeliveryState(enum.Enum):
+    """States follow each other in this order."""
+
+    # It has a place in the prefetch window.
+    PREFETCHED = enum.auto()
+    # It has given up that place, but its job still belongs to this consumer.
+    RELEASED = enum.auto()
+    SETTLED = enum.auto()
+
+
+class StartPermit(NamedTuple):
+    """What any process needs to record the start of a task."""
+
+    queue_key: bytes
+    worker: bytes
+    epoch: int
+    job_id: int
+    step: int
+    message_key: str
+
+
+@dataclass(eq=False, slots=True)
+class Tenure:
+    """One lease on one queue."""
+
+    queue_key: bytes
+    worker: bytes
+    held: Held
+    # Its `ShiftTickets`.
+    tickets: Any
+    step_number: int = 0
+    answered_number: int = 0
+    # The jobs that the queue counts as running here, by id.
+    deliveries: dict[int, "Delivery"] = field(default_factory=dict)
+    # Those that are settled. They are sent with every step until one is answered.
+    reports: list["Delivery"] = field(default_factory=list)
+
+
+@dataclass(eq=False, slots=True)
+class Delivery:
+    """One delivery of a job. Only the event loop of its consumer changes it."""
+
+    # As Celery calls it.
+    queue: str
+    tenure: Tenure
+    job_id: int
+    step: int
+    # Whether no consumer has had this job before.
+    is_first: bool
+    message: CeleryMessage = field(default=CeleryMessage("", "", "", "", ""))
+    state: DeliveryState = DeliveryState.PREFETCHED
+    # Its `JobTicket`, if it has come from a ticket.
+    ticket: Any = None
+    is_cancelled: bool = False
+    may_have_record: bool = False
+    ending: Ending = Ending.UNTOUCHED
+    error: str = ""
+
+    @property
+    def is_current(self) -> bool:
+        """Whether its task should still start."""
+        return self.tenure.held.remaining > 0 and not self.is_cancelled
+
+    @property
+    def permit(self) -> StartPermit:
+        """See `record_start`."""
+        tenure = self.tenure
+        epoch = tenure.held.fencing_token
+        return StartPermit(tenure.queue_key, tenure.worker, epoch, self.job_id, self.step, self.message.key)
+
+    @property
+    def record_key(self) -> bytes:
+        """The key of its start record."""
+        return record_key(self.tenure.queue_key, self.message.key)
+
+
+def record_key(queue_key: bytes, message_key: str) -> bytes:
+    """Return the key of a start record."""
+    return b"%bstart:%b" % (messages.parts_prefix(queue_key), message_key.encode())
+
+
+def is_out_of_memory(refusal: Refused) -> bool:
+    """Return whether the cluster has refused a write for its `maxmemory`."""
+    return "'maxmemory'" in str(refusal)
+
+
+async def record_start(db: Database, permit: StartPermit) -> None:
+    """Make sure that no later delivery runs a task. It may be repeated. Raise Fenced if the lease has ended."""
+    tenure_name = messages.worker_tenure(permit.queue_key, permit.worker)
+    tx = db.transaction(while_held=Held(tenure_name, permit.epoch, math.inf, db.executor.env.clock))
+    tx.put(record_key(permit.queue_key, permit.message_key), STARTED)
+    try:
+        await tx.commit()
+    except Refused as refusal:
+        if not is_out_of_memory(refusal):
+            raise
+        # A full cluster must still be able to empty its queues. Then the job ends now, and leaves no dead letter.
+        acknowledgement = [b"QUORATE.QACK", permit.queue_key, permit.worker, b"%d" % permit.job_id, b"%d" % permit.step]
+        await db.executor.write(acknowledgement)

@@ -1,0 +1,96 @@
+"""The task that the calling code runs for a worker, and what it means for the messages that are published meanwhile.
+
+    successor    a retry or a replacement. Its exception would roll its ticket back, so it gets none
+    follow-up    published after the function has ended: a callback, the next task of a chain, the body of a chord
+
+A task that is delivered again publishes both again. So their keys are derived from that of the task, and the queue
+ignores the repetitions.
+"""
+
+import collections
+import contextvars
+import enum
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Any, Final, NamedTuple
+
+from quorate.celery.broker import Broker, Outgoing
+
+
+class Assignment(NamedTuple):
+    """What the process that runs a task knows of its delivery."""
+
+    message_key: str
+    # The full name.
+    queue: str
+    job_id: int
+    is_first: bool
+    is_late: bool
+    # The place in `registry.sources` of the database with its ticket, and the schema there.
+    source_index: int | None = None
+    schema: str = ""
+
+
+class Phase(enum.Enum):
+    """Where Celery's tracer is."""
+
+    BEFORE = enum.auto()
+    FUNCTION = enum.auto()
+    # In `Task.replace`.
+    REPLACING = enum.auto()
+    RETURNED = enum.auto()
+    RAISED = enum.auto()
+
+
+@dataclass(eq=False)
+class Execution:
+    """One run of Celery's tracer."""
+
+    broker: Broker
+    assignment: Assignment
+    task_name: str
+    request: dict[str, Any]
+    # What the keys of successors and follow-ups are derived from.
+    origin: str
+    phase: Phase = Phase.BEFORE
+    # A list if the successors must wait for the receipt.
+    held_successors: list[Outgoing] | None = None
+    # The transactions that the function has left open. They may never commit, so no follow-up joins them.
+    left_open: list[object] = field(default_factory=list)
+    _counts: collections.Counter[tuple[object, ...]] = field(default_factory=collections.Counter)
+
+    @property
+    def has_function_ended(self) -> bool:
+        """Whether a message outside of a new transaction is a follow-up."""
+        return self.phase in (Phase.RETURNED, Phase.RAISED)
+
+    def is_successor(self, outgoing: Outgoing) -> bool:
+        """Return whether a message takes the place of this task."""
+        if self.phase == Phase.REPLACING:
+            return True
+        is_retry = outgoing.message.id == self.request["id"] and outgoing.retry_count > self.request.get("retries", 0)
+        return is_retry and not self.has_function_ended
+
+    def with_derived_key(self, outgoing: Outgoing) -> Outgoing:
+        """Return a successor or a follow-up with the key that it also has in a repetition of this task."""
+        message = outgoing.message
+        if message.id in _task_ids_in(self.request.get("chord")):  # any part of the header may be the last one
+            return outgoing.with_key("chord", self.request.get("group"), message.id)
+        kind = (self.phase.name, outgoing.queue, message.task, outgoing.retry_count)
+        self._counts[kind] += 1
+        return outgoing.with_key(self.origin, *kind, self._counts[kind])
+
+
+def _task_ids_in(signature: object) -> Iterator[object]:
+    """Yield the ids of the tasks with which a signature begins. A group or a chain has them in its `kwargs`."""
+    if isinstance(signature, list | tuple):
+        for member in signature:
+            yield from _task_ids_in(member)
+    elif isinstance(signature, dict):
+        yield signature.get("options", {}).get("task_id")
+        if signature.get("subtask_type"):
+            for name in ("tasks", "header"):
+                yield from _task_ids_in(signature["kwargs"].get(name))
+
+
+current_execution: Final[contextvars.ContextVar[Execution | None]] = contextvars.ContextVar("celery", default=None)

@@ -1,0 +1,77 @@
+"""The settings of a Kombu connection that concern this transport."""
+
+from typing import Any, Final, NamedTuple
+from urllib.parse import parse_qsl, quote, unquote, urlencode
+
+from celery.exceptions import ImproperlyConfigured
+
+from quorate.celery.broker import KEEP_FAILED, Broker, broker_at
+from quorate.kernel.errors import UsageError
+from quorate.services import to_seconds
+
+_SCHEME: Final = "quorate://"
+_LEASE_S: Final = 15
+_LEASE_S_MAX: Final = 86_400
+_STRATEGIES: Final = ("round_robin", "priority")
+
+
+class TransportOptions(NamedTuple):
+    """From `broker_transport_options`. Other keys are ignored, because Kombu keeps its own there."""
+
+    lease_s: float
+    keep_failed_s: float
+    is_ordered: bool
+
+
+def read_options(given: dict[str, Any]) -> TransportOptions:
+    """Raise ImproperlyConfigured for an invalid value, and for an option of Redis that must not be ignored."""
+    if given.get("global_keyprefix"):
+        raise ImproperlyConfigured("Quorate has no global_keyprefix; give each deployment its own name in the URL")
+    strategy = given.get("queue_order_strategy", _STRATEGIES[0])
+    if strategy not in _STRATEGIES:
+        raise ImproperlyConfigured(f"queue_order_strategy must be one of {', '.join(_STRATEGIES)}, got {strategy!r}")
+    try:
+        lease_s = to_seconds(given.get("lease", _LEASE_S), "lease", least=1)
+        keep_failed_s = to_seconds(given.get("keep_failed", KEEP_FAILED), "keep_failed")
+        if lease_s > _LEASE_S_MAX:
+            raise UsageError(f"lease must be at most {_LEASE_S_MAX} seconds, got {lease_s:g}")
+    except UsageError as cause:
+        raise ImproperlyConfigured(f"broker_transport_options are invalid: {cause}") from None
+    return TransportOptions(lease_s, keep_failed_s, is_ordered=strategy == "priority")
+
+
+def find_broker(connection: Any) -> Broker:
+    """Return the broker of a Kombu connection.
+
+    This moves the login from the URL of the connection into its attributes, as Kombu does for its own transports.
+    Celery hides only those in its logs and in the reply to `inspect stats`.
+    """
+    url = connection.hostname or ""
+    if not url.startswith(_SCHEME):
+        scheme = url.partition("://")[0] if "://" in url else ""
+        raise ImproperlyConfigured(f"the broker URL must begin with {_SCHEME}, got the scheme {scheme!r}")
+    if len(connection.alt) > 1:
+        raise ImproperlyConfigured(f"list all nodes in one broker URL, as in {_SCHEME}db1,db2,db3/shop")
+    if connection.ssl:
+        raise ImproperlyConfigured("Quorate has no broker_use_ssl; for TLS, add ?authority=FILE to the broker URL")
+    place, _, query = url.removeprefix(_SCHEME).partition("?")
+    authority, _, name = place.partition("/")
+    login, _, addresses = authority.rpartition("@")
+    user, _, password = map(unquote, login.partition(":"))
+    pairs = parse_qsl(query, keep_blank_values=True)
+    connection.userid = user or dict(pairs).get("user") or connection.userid
+    connection.password = password or dict(pairs).get("password") or connection.password
+    query = urlencode([pair for pair in pairs if pair[0] not in ("user", "password")])
+    connection.hostname = f"{_SCHEME}{addresses}/{name}?{query}".removesuffix("?")
+    try:
+        return broker_at(url_with_login(connection.hostname, connection.userid, connection.password))
+    except UsageError as cause:
+        raise ImproperlyConfigured(f"the broker URL is invalid: {cause}") from None
+
+
+def url_with_login(url: str, user: str | None, password: str | None) -> str:
+    """Add a login to a URL that has none."""
+    if not (user or password):
+        return url
+    login = f"{quote(user or '', safe='')}:{quote(password or '', safe='*')}".removesuffix(":")
+    return f"{_SCHEME}{login}@{url.removeprefix(_SCHEME)}"

@@ -1,0 +1,69 @@
+"""Decides how the message of a task reaches the cluster."""
+
+import contextlib
+import contextvars
+from collections.abc import Iterator
+from typing import Final
+
+from quorate.celery import waits
+from quorate.celery.broker import Broker, OpenTransaction, Outgoing
+from quorate.celery.executions import Execution, current_execution
+from quorate.celery.own_tickets import write_own_ticket
+
+_is_immediate: Final = contextvars.ContextVar("publish_now", default=False)
+_alias: Final[contextvars.ContextVar[str | None]] = contextvars.ContextVar("commit_with", default=None)
+
+
+@contextlib.contextmanager
+def publish_now() -> Iterator[None]:
+    """Publish the tasks of a block at once, so that they run even if the open transaction rolls back."""
+    token = _is_immediate.set(True)
+    try:
+        yield
+    finally:
+        _is_immediate.reset(token)
+
+
+@contextlib.contextmanager
+def commit_with(alias: str) -> Iterator[None]:
+    """Make the tasks of a block follow one database of Django, if transactions are open on several."""
+    token = _alias.set(alias)
+    try:
+        yield
+    finally:
+        _alias.reset(token)
+
+
+def publish_task(broker: Broker, outgoing: Outgoing) -> None:
+    """Publish a task: with the open transaction, or else now."""
+    execution = current_execution.get()
+    if execution is not None and execution.is_successor(outgoing):
+        successor = execution.with_derived_key(outgoing)
+        if execution.held_successors is None:
+            broker.send_patiently(successor)
+        else:
+            execution.held_successors.append(successor)
+    elif (transaction := _find_transaction(broker, execution)) is not None:
+        waits.note_pending(outgoing.message.id, broker.add_to(transaction, outgoing))
+    elif execution is not None and execution.has_function_ended:
+        broker.send_patiently(execution.with_derived_key(outgoing))
+    elif outgoing.channel or not _commit_alone(broker, outgoing):
+        send = broker.send if execution is None else broker.send_patiently
+        send(outgoing)
+
+
+def _find_transaction(broker: Broker, execution: Execution | None) -> OpenTransaction | None:
+    if _is_immediate.get():
+        return None
+    ignored = [] if execution is None else execution.left_open
+    found = (framework.find_transaction(_alias.get(), ignored) for framework in broker.frameworks)
+    return next(filter(None, found), None)
+
+
+def _commit_alone(broker: Broker, outgoing: Outgoing) -> bool:
+    """Write a ticket if there is a database, so that the caller does not depend on the cluster."""
+    for framework in broker.frameworks:
+        if (source := framework.source_for(_alias.get())) is not None:
+            ticket = broker.ticket_of(outgoing)
+            return framework.commit_alone(ticket, _alias.get()) or write_own_ticket(broker, source, ticket)
+    return False

@@ -1,0 +1,184 @@
+"""What happens around Celery's tracer and around the function of a task, in the process that runs them."""
+
+import contextlib
+import functools
+import logging
+import time
+from collections.abc import Callable, Iterator
+from typing import Any, Final, NamedTuple
+
+from billiard.einfo import ExceptionInfo
+from celery import current_app
+from celery.app import trace
+from celery.exceptions import Reject, TaskPredicate
+
+from quorate.celery import receipts
+from quorate.celery.bridge import reception_of
+from quorate.celery.broker import Broker, broker_at
+from quorate.celery.deliveries import Ending, StartPermit, record_start
+from quorate.celery.executions import Assignment, Execution, Phase, current_execution
+from quorate.kernel.errors import Fenced, QuorateError
+from quorate.services import OUTAGES, RETRY_S, handler_calls
+
+log = logging.getLogger("quorate.celery")
+
+# On a backend without counters, this task polls for the end of a chord's header, and publishes its body.
+_CHORD_UNLOCK: Final = "celery.chord_unlock"
+_PREPARED: Final = "_is_prepared_for_quorate"
+
+
+class NotStarted(Reject):
+    """The function of a task has not begun, so its message returns to the queue even after an early acknowledgement."""
+
+
+class TracerCall(NamedTuple):
+    """The function that a pool calls in place of Celery's own. It is pickled for a child process."""
+
+    target: Callable[..., Any]
+    url: str
+    assignment: Assignment
+    is_current: bool
+    # For a task that runs at most once.
+    permit: StartPermit | None
+    lease_s: float
+
+    def __call__(self, task_name: str, task_id: str, request: dict[str, Any], *args: object, **options: object) -> Any:
+        """Run the tracer, unless another worker may have got the message."""
+        broker = broker_at(self.url)
+        try:
+            self._require_start(broker)
+        except NotStarted:
+            return _as_failure()
+        _prepare_in_spawned_process(task_name)
+        execution = Execution(broker, self.assignment, task_name, request, origin=self.assignment.message_key)
+        try:
+            with executing(execution):
+                return self.target(task_name, task_id, request, *args, **options)
+        except Exception as error:
+            # The tracer could not even store a failure. Celery would acknowledge the task, and its chord would hang.
+            if self.assignment.is_late and receipts.is_excused_outage(self.assignment.message_key):
+                log.warning("%s[%s] runs again, because its result is not stored: %r", task_name, task_id, error)
+                return _as_rejection(error)
+            if (reception := reception_of(request.get("properties"))) is not None:  # only prefork has a callback
+                reception.end(Ending.DEAD_LETTER, f"{type(error).__name__}: {error}")
+            raise
+
+    def _require_start(self, broker: Broker) -> None:
+        if not self.is_current:
+            raise NotStarted("the message was cancelled, or the worker has lost its lease", requeue=True)
+        deadline = time.monotonic() + self.lease_s
+        while self.permit is not None:
+            try:
+                broker.db._loop.run_direct(record_start(broker.db._inner, self.permit))
+            except QuorateError as error:
+                if not isinstance(error, (*OUTAGES, Fenced)):
+                    log.exception("the cluster refuses the start of a task")
+                if not isinstance(error, OUTAGES) or time.monotonic() >= deadline:
+                    raise NotStarted(f"its start was not recorded: {error}", requeue=True) from error
+                time.sleep(RETRY_S)
+            else:
+                return
+
+
+def _as_failure() -> tuple[int, Any, float]:
+    """Return the exception that is being handled, as a tracer does."""
+    return 1, ExceptionInfo(internal=True), 0.0
+
+
+def _as_rejection(cause: Exception) -> tuple[int, Any, float]:
+    try:
+        raise Reject(repr(cause), requeue=True)
+    except Reject:
+        return _as_failure()
+
+
+@contextlib.contextmanager
+def executing(execution: Execution) -> Iterator[None]:
+    """Make an execution the current one during a block."""
+    token = current_execution.set(execution)
+    try:
+        yield
+    finally:
+        current_execution.reset(token)
+
+
+def _prepare_in_spawned_process(task_name: str) -> None:
+    """Do what a child inherits from fork(). A tracer keeps the function that it has found when it was built."""
+    task = current_app.tasks.get(task_name)
+    if task is not None and prepare_task(task):
+        task.__trace__ = trace.build_tracer(task_name, task, app=task.app)
+
+
+def prepare_task(task: Any) -> bool:
+    """Wrap the function of a task, as Celery's own `autoretry_for` does. Return False if it was wrapped before.
+
+    Celery has no signal between the end of that function and the publication of its callbacks.
+    """
+    if vars(task).get(_PREPARED):
+        return False
+    function = task.run
+    caller = _call_plainly
+    if handler_calls.is_declared(function):
+        caller = receipts.exactly_once_caller(task, function)
+        task.acks_late = True
+        task.reject_on_worker_lost = True
+        task.retry_on_worker_lost = False  # the retry would be another message, which does not find the receipt
+    elif task.name == _CHORD_UNLOCK:
+        caller = _call_chord_unlock
+
+    @functools.wraps(function)
+    def run(*args: object, **options: object) -> Any:
+        execution = current_execution.get()
+        if execution is None or execution.phase != Phase.BEFORE or execution.task_name != task.name:
+            return function(*args, **options)  # a direct or eager call
+        execution.phase = Phase.FUNCTION
+        ending = Phase.RAISED
+        try:
+            result = caller(execution, functools.partial(function, *args, **options))
+            ending = Phase.RETURNED
+            return result
+        finally:
+            execution.phase = ending
+            for framework in execution.broker.frameworks:
+                execution.left_open += framework.open_transactions()
+
+    vars(task).update({"run": run, "on_replace": _as_replacing(task.on_replace), _PREPARED: True})
+    return True
+
+
+def _as_replacing(on_replace: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    def call(signature: Any) -> Any:
+        execution = current_execution.get()
+        if execution is None or execution.phase != Phase.FUNCTION:
+            return on_replace(signature)
+        execution.phase = Phase.REPLACING
+        try:
+            return on_replace(signature)
+        finally:
+            execution.phase = Phase.FUNCTION
+
+    return call
+
+
+def _call_plainly(execution: Execution, call: Callable[[], Any]) -> Any:
+    """Run a function. A task that is acknowledged late may run again, so an outage of PostgreSQL does not fail it."""
+    token = handler_calls.undeclared_task.set(execution.task_name)
+    try:
+        return call()
+    except TaskPredicate:
+        raise
+    except Exception as error:
+        if execution.assignment.is_late:
+            for framework in execution.broker.frameworks:
+                if receipts.is_excused(execution.assignment.message_key, framework.interruption_of(error), None):
+                    raise Reject(f"it runs again, because of PostgreSQL: {error!r}", requeue=True) from error
+        raise
+    finally:
+        handler_calls.undeclared_task.reset(token)
+
+
+def _call_chord_unlock(execution: Execution, call: Callable[[], Any]) -> Any:
+    """Treat the body of the chord as a follow-up, with the same key in all retries."""
+    execution.origin = execution.request["id"]
+    execution.phase = Phase.RETURNED
+    return call()
