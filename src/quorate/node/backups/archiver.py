@@ -179,7 +179,9 @@ class Archiver:
             shared = None if failed_us > tested_us else parent  # its blocks are not read, and one may be damaged
             try:
                 async with self._postgresql.base_backup(self._source, repository, number, shared) as base:
-                    save = partial(self._save, Backup(number, cluster, [], []), base)
+                    # An upgrade may have changed it since the description.
+                    saved = msgspec.structs.replace(cluster, postgresql_id=base.primary.system.id)
+                    save = partial(self._save, Backup(number, saved, [], []), base)
                     return await add_backup(repository, parent, save, self._report)
             except OperationError as cause:
                 if needs_postgresql or isinstance(cause, Fenced):

@@ -85,6 +85,8 @@ async def restore(
 
     async def load(image: Image, base: Base) -> KeyValueStore:
         state = await timeline.load_group(point, image, base)
+        if postgresql is not None:
+            postgresql.keep_settings(state)
         date = timeline.date_of(point, image)
         report(f"{image.part}: {state.key_count:,} keys as of index {state.applied_index}, {date}")
         return state

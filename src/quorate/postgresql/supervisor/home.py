@@ -71,6 +71,7 @@ class Home:
             self._old_data.rename(self.data)
         for leftover in (self._old_data, self.new_data):
             shutil.rmtree(leftover, ignore_errors=True)
+        self._take_over_files()
 
     def prepare(self) -> None:
         """Create the folder. An operator may have deleted it while the node ran."""
@@ -92,6 +93,13 @@ class Home:
         partial.replace(path)
         if is_durable:
             sync_directory(path.parent)
+
+    def _take_over_files(self) -> None:
+        """Give the copy to the user of the server, if root has brought it from another machine, as after a restore."""
+        if self._account is not None and self.data.exists() and self.data.stat().st_uid != self._account.user_id:
+            for folder, _folders, files in os.walk(self.data, topdown=False):  # the top comes last
+                for name in (*files, "."):
+                    os.lchown(os.path.join(folder, name), self._account.user_id, self._account.group_id)
 
     # -- the note --------
 

@@ -5,7 +5,7 @@ import secrets
 import shutil
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
@@ -19,9 +19,10 @@ from quorate.node.backups.postgresql.formats import Moment
 from quorate.node.backups.postgresql.recovery import Recovery
 from quorate.node.backups.postgresql.tickets import Rebinding, databases, unbind_tickets
 from quorate.node.backups.repository import Backup, to_date
-from quorate.node.server import Config
+from quorate.node.server import SYSTEM_DB, Config
+from quorate.node.store import KeyValueStore
 from quorate.postgresql.programs import Programs
-from quorate.postgresql.record import MEMBER_COUNT_MAX, Record, encode_record
+from quorate.postgresql.record import MEMBER_COUNT_MAX, RECORD_KEY, Record, decode_record, encode_record
 from quorate.postgresql.server import run_while
 from quorate.postgresql.session import OPERATOR_ROLE, Login, Session, password_of
 from quorate.postgresql.supervisor.home import Home, Note, sync_directory
@@ -48,7 +49,8 @@ def skip_ids(login: Login, count: int) -> int:
     return moved_count
 
 
-class PostgresqlFounding(NamedTuple):
+@dataclass(kw_only=True)
+class PostgresqlFounding:
     """The PostgreSQL of a new cluster."""
 
     programs: Programs
@@ -62,6 +64,12 @@ class PostgresqlFounding(NamedTuple):
     # A test checks the contents instead of making them durable.
     is_test: bool
     report: Callable[[str], None]
+    _settings: dict[str, str] = field(default_factory=dict)
+
+    def keep_settings(self, state: KeyValueStore) -> None:
+        """Take those of the old record from the state of a group, before a restore removes that record."""
+        if data := state.spaces[SYSTEM_DB].value(RECORD_KEY, bytes):
+            self._settings = decode_record(data).settings
 
     @contextmanager
     def beside(self, staged: Sequence[Config], *, skipped_count: int) -> Iterator[Amendment]:
@@ -81,6 +89,7 @@ class PostgresqlFounding(NamedTuple):
             has_served=True,
             members=members,
             epoch=timeline + 1,
+            settings=self._settings,
         )
         with recovery.running() as login:
             if skipped_count:
