@@ -5,7 +5,7 @@ import contextlib
 import functools
 import re
 from collections.abc import Callable
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from quorate.base.env import restarted
 from quorate.client import Connection, Database, RemoteExecutor, fork_count
@@ -20,9 +20,19 @@ _PROBE: Final = [b"QUORATE.READ", b"LINEARIZABLE", b"EXISTS", b"-"]
 _WILDCARD: Final = re.compile(r"[\\*?\[\]]")
 
 
-def escape(text: str) -> str:
-    """Return a pattern that matches only a text."""
-    return _WILDCARD.sub(r"\\\g<0>", text)
+class Topic(NamedTuple):
+    """A channel or a pattern. A user needs a rule for each pattern, so only wildcards make one."""
+
+    # "P" for a pattern: the letter before SUBSCRIBE.
+    kind: bytes
+    name: bytes
+
+
+def topic_of(prefix: str, ending: str, *, has_wildcards: bool) -> Topic:
+    """Return the topic for a routing key of an exchange."""
+    if has_wildcards and _WILDCARD.search(ending):
+        return Topic(b"P", (_WILDCARD.sub(r"\\\g<0>", prefix) + ending).encode())
+    return Topic(b"", (prefix + ending).encode())
 
 
 class Subscriptions:
@@ -33,20 +43,20 @@ class Subscriptions:
         self._db = db
         self._executor = db.executor
         self._timeout_s = db.executor.attempt_timeout / 1e9
-        self._listeners: dict[bytes, list[Listener]] = {}
+        self._listeners: dict[Topic, list[Listener]] = {}
         self._connection: Connection | None = None
         self._turn = asyncio.Lock()
         self._lost = asyncio.Event()
         db.spawn(self._keep_connected(), "keep the subscriptions of Celery")
 
-    async def add(self, pattern: bytes, listener: Listener) -> None:
+    async def add(self, topic: Topic, listener: Listener) -> None:
         """Call a listener for the messages that are published after this call. It waits as long as any request does."""
-        self._listeners.setdefault(pattern, []).append(listener)
+        self._listeners.setdefault(topic, []).append(listener)
         deadline = self._executor._deadline()
         try:
             while True:
                 try:
-                    await (await self._connected()).request([b"PSUBSCRIBE", pattern], self._timeout_s)
+                    await (await self._connected()).request([topic.kind + b"SUBSCRIBE", topic.name], self._timeout_s)
                 except OUTAGES:
                     if self._executor.env.clock.now() >= deadline:
                         raise
@@ -54,16 +64,16 @@ class Subscriptions:
                 else:
                     return
         except BaseException:
-            self.remove(pattern, listener)
+            self.remove(topic, listener)
             raise
 
-    def remove(self, pattern: bytes, listener: Listener) -> None:
+    def remove(self, topic: Topic, listener: Listener) -> None:
         """End a subscription."""
-        self._listeners[pattern].remove(listener)
-        if not self._listeners[pattern]:
-            del self._listeners[pattern]
+        self._listeners[topic].remove(listener)
+        if not self._listeners[topic]:
+            del self._listeners[topic]
             if self._connection is not None and self._connection.is_open:
-                self._connection.send([b"PUNSUBSCRIBE", pattern])
+                self._connection.send([topic.kind + b"UNSUBSCRIBE", topic.name])
 
     async def _connected(self) -> Connection:
         async with self._turn:
@@ -72,15 +82,16 @@ class Subscriptions:
                 connection.on_push = functools.partial(self._on_push, connection)
                 connection.on_lost = self._lost.set
                 self._connection = connection
-                for pattern in self._listeners:
-                    connection.send([b"PSUBSCRIBE", pattern], self._timeout_s)
+                for topic in self._listeners:
+                    connection.send([topic.kind + b"SUBSCRIBE", topic.name], self._timeout_s)
             return self._connection
 
     def _on_push(self, connection: Connection, items: list[Any]) -> None:
-        if items[0] == b"pmessage":
-            for listener in self._listeners.get(items[1], ()):
-                listener(items[3])
-        elif items[0] in (b"psubscribe", b"punsubscribe"):  # these commands have no other reply
+        if items[0] in (b"message", b"pmessage"):
+            topic = Topic(b"P" if items[0] == b"pmessage" else b"", items[1])
+            for listener in self._listeners.get(topic, ()):
+                listener(items[-1])
+        elif items[0].endswith(b"subscribe"):  # these commands have no other reply
             connection._answer(items)
 
     @restarted
@@ -107,11 +118,11 @@ class Subscriptions:
             self._lost.set()
 
 
-async def subscribe(db: Database, pattern: bytes, listener: Listener) -> Callable[[], None]:
+async def subscribe(db: Database, topic: Topic, listener: Listener) -> Callable[[], None]:
     """See `Subscriptions.add`. Return the function that ends the subscription, for the event loop."""
     name = f"subscriptions {fork_count()}"
     if name not in db.extensions:
         db.extensions[name] = Subscriptions(db)
     subscriptions: Subscriptions = db.extensions[name]
-    await subscriptions.add(pattern, listener)
-    return functools.partial(subscriptions.remove, pattern, listener)
+    await subscriptions.add(topic, listener)
+    return functools.partial(subscriptions.remove, topic, listener)

@@ -85,6 +85,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         super().__init__(connection, **options)
         self._transport = connection
         self._broker: Broker = connection.broker
+        self._options = connection.options
         self._fork_count = fork_count()
         self._bridge: ConsumerBridge | None = None
         self._window_count = 0
@@ -312,7 +313,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def _connected_bridge(self) -> ConsumerBridge:
         if self._bridge is None:
             inbox = self._transport.inbox
-            lease_s, keep_failed_s, is_ordered = self._transport.options
+            lease_s, keep_failed_s, is_ordered = self._options
 
             def deliver(deliveries: list[Delivery]) -> None:
                 inbox.add(*(functools.partial(self._pass_delivery, delivery) for delivery in deliveries))
@@ -358,11 +359,10 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                 inbox.add_urgent(functools.partial(self._pass_broadcast, queue, content))
 
             for exchange, routing_key in self._broadcast_bindings(queue):
-                ending = broadcasts.escape(routing_key)
-                if self.typeof(exchange).type == "fanout":  # as on Redis, its key is a pattern
-                    ending = routing_key.replace("#", "*") or "*"
-                pattern = broadcasts.escape(self._broker.channel(exchange)) + ending
-                subscribing = broadcasts.subscribe(self._broker.db._inner, pattern.encode(), listener)
+                is_filtered = not exchange.endswith(_CONTROL_SUFFIX)  # as on Redis, the key of a fanout is a pattern
+                ending = (routing_key.replace("#", "*") or "*") if is_filtered else routing_key
+                topic = broadcasts.topic_of(self._broker.channel(exchange), ending, has_wildcards=is_filtered)
+                subscribing = broadcasts.subscribe(self._broker.db._inner, topic, listener)
                 listening.ends.append(self._broker.run(subscribing))
             self._listenings[queue] = listening
         return self._listenings[queue]

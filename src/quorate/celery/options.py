@@ -40,20 +40,14 @@ def read_options(given: dict[str, Any]) -> TransportOptions:
     return TransportOptions(lease_s, keep_failed_s, is_ordered=strategy == "priority")
 
 
-def find_broker(connection: Any) -> Broker:
-    """Return the broker of a Kombu connection.
+def hide_login(connection: Any) -> None:
+    """Move the login from the URL of a Kombu connection into its attributes, as Kombu does for its own transports.
 
-    This moves the login from the URL of the connection into its attributes, as Kombu does for its own transports.
     Celery hides only those in its logs and in the reply to `inspect stats`.
     """
     url = connection.hostname or ""
     if not url.startswith(_SCHEME):
-        scheme = url.partition("://")[0] if "://" in url else ""
-        raise ImproperlyConfigured(f"the broker URL must begin with {_SCHEME}, got the scheme {scheme!r}")
-    if len(connection.alt) > 1:
-        raise ImproperlyConfigured(f"list all nodes in one broker URL, as in {_SCHEME}db1,db2,db3/shop")
-    if connection.ssl:
-        raise ImproperlyConfigured("Quorate has no broker_use_ssl; for TLS, add ?authority=FILE to the broker URL")
+        return
     place, _, query = url.removeprefix(_SCHEME).partition("?")
     authority, _, name = place.partition("/")
     login, _, addresses = authority.rpartition("@")
@@ -63,8 +57,23 @@ def find_broker(connection: Any) -> Broker:
     connection.password = password or dict(pairs).get("password") or connection.password
     query = urlencode([pair for pair in pairs if pair[0] not in ("user", "password")])
     connection.hostname = f"{_SCHEME}{addresses}/{name}?{query}".removesuffix("?")
+
+
+def find_broker(connection: Any) -> Broker:
+    """Return the broker of a Kombu connection, after `hide_login`."""
+    url = connection.hostname or ""
+    if not url.startswith(_SCHEME):
+        scheme = url.partition("://")[0] if "://" in url else ""
+        raise ImproperlyConfigured(
+            f"the broker URL must begin with {_SCHEME}, got the scheme {scheme!r}; for another broker, remove the "
+            "setting broker_transport"
+        )
+    if len(connection.alt) > 1:
+        raise ImproperlyConfigured(f"list all nodes in one broker URL, as in {_SCHEME}db1,db2,db3/shop")
+    if connection.ssl:
+        raise ImproperlyConfigured("Quorate has no broker_use_ssl; for TLS, add ?authority=FILE to the broker URL")
     try:
-        return broker_at(url_with_login(connection.hostname, connection.userid, connection.password))
+        return broker_at(url_with_login(url, connection.userid, connection.password))
     except UsageError as cause:
         raise ImproperlyConfigured(f"the broker URL is invalid: {cause}") from None
 

@@ -7,9 +7,10 @@ from celery.exceptions import ImproperlyConfigured
 from kombu.transport import TRANSPORT_ALIASES, virtual
 
 from quorate.celery import waits, worker
+from quorate.celery.broker import Broker
 from quorate.celery.channel import Channel
 from quorate.celery.inbox import Inbox
-from quorate.celery.options import find_broker, read_options, url_with_login
+from quorate.celery.options import TransportOptions, find_broker, hide_login, read_options, url_with_login
 from quorate.services import OUTAGES
 from quorate.version import __version__
 
@@ -32,9 +33,18 @@ class Transport(virtual.Transport):  # type: ignore[misc]
 
     def __init__(self, client: Any, **options: Any) -> None:
         super().__init__(client, **options)
-        self.broker = find_broker(client)
-        self.options = read_options(client.transport_options)
         self._hub: Any = None
+        hide_login(client)
+
+    @functools.cached_property
+    def broker(self) -> Broker:
+        """The settings are checked only now. Tests with eager tasks make a connection too, often to `memory://`."""
+        return find_broker(self.client)
+
+    @functools.cached_property
+    def options(self) -> TransportOptions:
+        """See `broker`."""
+        return read_options(self.client.transport_options)
 
     @functools.cached_property
     def inbox(self) -> Inbox:

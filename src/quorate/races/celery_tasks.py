@@ -1,7 +1,8 @@
 """Turns the messages of Celery into deliveries, whether the tests run tasks eagerly or have no broker at all.
 
 Celery itself makes each message, and runs it with the tracer of its workers. So retries, chains, groups, chords and
-signals behave as in production. Only the broker and the store of results are replaced.
+signals behave as in production. Only the broker and the store of results are replaced. An app with Quorate's transport
+keeps the rules of that transport; see `celery_tickets.py`.
 """
 
 import contextlib
@@ -11,12 +12,17 @@ import importlib
 import pkgutil
 import time
 from collections.abc import Callable
-from typing import Any
+from typing import Any, TypeAlias
 
 from quorate.races.deliveries import Delivery
 from quorate.races.orders import Access
 from quorate.races.patching import intercept
 from quorate.races.points import Point, Points
+
+Message: TypeAlias = tuple[str, str, bytes]
+"""The content type, the encoding and the body."""
+RunContext: TypeAlias = Callable[[dict[str, Any]], contextlib.AbstractContextManager[Any]]
+"""Returns what surrounds the tracer, given its request."""
 
 
 class _Results:
@@ -79,6 +85,7 @@ class CeleryTasks:
         self._kombu = importlib.import_module("kombu")
         self._trace = importlib.import_module("celery.app.trace")
         self._backends: dict[object, object] = {}
+        self._brokers: dict[object, Any] = {}
         state = importlib.import_module("celery._state")
         if state._tls.current_app is not None:  # only the thread of the test knows it
             state.set_default_app(state._tls.current_app)
@@ -113,23 +120,43 @@ class CeleryTasks:
         message = self._kombu.serialization.dumps(body, serializer)
         route = {name: options.get(name) for name in ("exchange", "routing_key", "priority")}
         request = {**headers, "delivery_info": route, "reply_to": options.get("reply_to"), "hostname": "proof"}
-        delivery = Delivery(task.name, functools.partial(self._run, task, message, request), arguments=body[:2])
+        if (broker := self._broker_of(app)) is not None:
+            broker.publish_task(task, message, request)
+        else:
+            delivery = self._delivery_of(task, message, request, contextlib.nullcontext)
+            delivery.arguments = body[:2]
+            self._points.visit(Point("call", f"enqueues {task.name}", verb="enqueue"), lambda: self._deliver(delivery))
+
+    def _broker_of(self, app: Any) -> Any:
+        """Return the stand-in for Quorate's transport; None if the app has another one."""
+        if app not in self._brokers:
+            self._brokers[app] = None
+            names = (app.conf.broker_transport, app.conf.broker_write_url)
+            if any(str(name).startswith(("quorate.celery", "quorate://")) for name in names):
+                from quorate.races.celery_tickets import ProofBroker
+
+                self._brokers[app] = ProofBroker(app, self._points, self._deliver, self._delivery_of)
+        return self._brokers[app]
+
+    def _delivery_of(self, task: Any, message: Message, request: dict[str, Any], context: RunContext) -> Delivery:
+        delivery = Delivery(task.name, functools.partial(self._run, task, message, request, context))
         delivery.survives_crash = bool(task.acks_late)
-        if headers["eta"]:
-            delivery.delay_s = max(0, dt.datetime.fromisoformat(headers["eta"]).timestamp() - time.time())
-        if retry_count := headers["retries"]:
+        if request["eta"]:
+            delivery.delay_s = max(0, dt.datetime.fromisoformat(request["eta"]).timestamp() - time.time())
+        if retry_count := request["retries"]:
             delivery.is_retry = True
             delivery.is_patient = retry_count > 1 or retry_count == task.max_retries
-        self._points.visit(Point("call", f"enqueues {task.name}", verb="enqueue"), lambda: self._deliver(delivery))
+        return delivery
 
-    def _run(self, task: Any, message: tuple[str, str, bytes], request: dict[str, Any]) -> None:
+    def _run(self, task: Any, message: Message, request: dict[str, Any], context: RunContext) -> None:
         kind, encoding, data = message
         args, kwargs, canvas = self._kombu.serialization.loads(data, kind, encoding, accept=[kind])
         task.app.set_current()
         tracer = self._trace.build_tracer(task.name, task, app=task.app, hostname=request["hostname"])
-        ending = tracer(request["id"], args, kwargs, request | canvas).info
+        with context(request | canvas):
+            ending = tracer(request["id"], args, kwargs, request | canvas).info
         if ending is not None and ending.state == "REJECTED" and ending.retval.requeue:
-            again = functools.partial(self._run, task, message, request)
+            again = functools.partial(self._run, task, message, request, context)
             self._deliver(Delivery(task.name, again, is_retry=True, is_patient=True))
         elif ending is not None and ending.state in ("FAILURE", "REJECTED"):
             raise ending.retval

@@ -1,0 +1,130 @@
+"""Stands in for the cluster behind Quorate's transport for Celery.
+
+The transport itself decides which transaction a task follows, derives the keys of retries and callbacks, and writes
+the receipts of `exactly_once`. Only a ticket is replaced: its task becomes a delivery as part of the commit.
+"""
+
+import base64
+import contextlib
+import functools
+import pickle
+from collections.abc import Callable
+from typing import Any
+
+from quorate.base.common.celery_messages import CeleryMessage
+from quorate.celery import broker, executions, publishing, tasks, waits
+from quorate.races.deliveries import Delivery
+from quorate.races.orders import Access
+from quorate.races.patching import intercept
+from quorate.races.points import Point, Points
+
+_QUEUE = "proof"
+
+
+class ProofBroker(broker.Broker):
+    """The broker of one app."""
+
+    def __init__(
+        self, app: Any, points: Points, deliver: Callable[[Delivery], None], delivery_of: Callable[..., Delivery]
+    ) -> None:
+        real = app.connection_for_write(transport="quorate.celery:Transport")
+        has_url = real.hostname.startswith("quorate://")  # the settings of tests may have replaced it
+        super().__init__(real.transport.broker.url if has_url else "quorate://127.0.0.1/proof")
+        self.engines = broker.broker_at(self.url).engines
+        self._app = app
+        self._points = points
+        self._deliver = deliver
+        self._delivery_of = delivery_of
+        self._sent_keys: set[str] = set()
+        self._count = 0
+        waits.guard_results()
+        intercept(publishing, "_commit_alone", lambda *_: False)
+
+    def publish_task(self, task: Any, message: object, request: dict[str, Any]) -> None:
+        """Do what the channel does with the message of a task."""
+        self._count += 1
+        content = base64.b64encode(pickle.dumps((message, request))).decode()
+        stored = CeleryMessage(task.name, request["id"], "", "", content)
+        outgoing = broker.Outgoing(_QUEUE, stored, retry_count=request["retries"] or 0)
+        publishing.publish_task(self, outgoing.with_key(request["id"], self._count))
+
+    def send(self, outgoing: broker.Outgoing) -> None:
+        """See `Broker`."""
+        access = Access(writes={f"message {outgoing.message.key}"})
+        point = Point("call", f"enqueues {outgoing.message.task}", access, verb="enqueue")
+        self._points.visit(point, functools.partial(self._deliver_once, outgoing.message))
+
+    def add_to(self, transaction: Any, outgoing: broker.Outgoing) -> Callable[[], bool]:
+        """See `Broker`."""
+        deliver = functools.partial(self._deliver_once, outgoing.message)
+        if hasattr(transaction, "wrapper"):
+            is_open = _with_django_commit(transaction.wrapper, deliver)
+        else:
+            is_open = _with_sqlalchemy_commit(transaction, deliver)
+        return lambda: outgoing.message.key not in self._sent_keys and is_open()
+
+    def _deliver_once(self, stored: CeleryMessage) -> None:
+        if stored.key in self._sent_keys:
+            return
+        self._sent_keys.add(stored.key)
+        task = self._app.tasks[stored.task]
+        tasks.prepare_task(task)
+        message, request = pickle.loads(base64.b64decode(stored.content))
+        assignment = executions.Assignment(stored.key, _QUEUE, 1, is_first=False, is_late=bool(task.acks_late))
+
+        def context(whole_request: dict[str, Any]) -> contextlib.AbstractContextManager[None]:
+            _ = self.frameworks  # which declares the databases of Django
+            return tasks.executing(executions.Execution(self, assignment, task.name, whole_request, stored.key))
+
+        delivery = self._delivery_of(task, message, request, context)
+        delivery.arguments = (request["argsrepr"], request["kwargsrepr"])
+        self._deliver(delivery)
+
+
+def _with_django_commit(wrapper: Any, deliver: Callable[[], None]) -> Callable[[], bool]:
+    from quorate.django import internals
+
+    if not wrapper.in_atomic_block:
+        deliver()
+        return lambda: False
+    wrapper.on_commit(deliver)
+    if wrapper.vendor == "postgresql" and not hasattr(wrapper, "_join"):
+        # It is part of the commit, so no other callback may have a point before it.
+        *earlier, own = internals.swap_commit_hooks(wrapper, [])
+        internals.swap_commit_hooks(wrapper, [own, *earlier])
+    return lambda: bool(wrapper.in_atomic_block)
+
+
+def _with_sqlalchemy_commit(transaction: Any, deliver: Callable[[], None]) -> Callable[[], bool]:
+    from sqlalchemy import event
+
+    from quorate.sqlalchemy.ticket_handlers import running_rows
+
+    if not hasattr(transaction, "connection"):  # that of `exactly_once`
+        rows = running_rows()
+        assert rows is not None, "a task with exactly_once runs"
+        rows._offers.append(deliver)
+        return lambda: running_rows() is rows
+    connection = transaction.connection
+    # The savepoints that have begun since the task was published. The rollback of any other one undoes it.
+    later_count = 0
+    is_undone = False
+
+    def note(change: int, is_rollback: bool, *_event: object) -> None:  # noqa: FBT001
+        nonlocal later_count, is_undone
+        is_undone |= is_rollback and later_count == 0
+        later_count = max(0, later_count + change)
+
+    event.listen(connection, "savepoint", functools.partial(note, 1, False))  # noqa: FBT003
+    event.listen(connection, "release_savepoint", functools.partial(note, -1, False))  # noqa: FBT003
+    event.listen(connection, "rollback_savepoint", functools.partial(note, -1, True))  # noqa: FBT003
+    earlier = transaction.outbox.on_commit
+
+    def on_commit() -> None:
+        earlier()
+        if not is_undone:
+            deliver()
+
+    transaction.outbox.on_commit = on_commit
+    root = connection.get_transaction()
+    return lambda: bool(root.is_active)
