@@ -26,7 +26,7 @@ _COMMANDS: Final[dict[str, tuple[str, str | dict[str, str]]]] = {
     "init": ("Write the files and passwords of a secure cluster.", "deployment:init"),
     "serve": ("Run one node.", "deployment:serve"),
     "status": ("Show the state of each node.", "cluster:status"),
-    "postgresql": ("Create databases in the real PostgreSQL, and switch its primary.", "postgresql:app"),
+    "postgresql": ("Create, import, configure and upgrade the real PostgreSQL.", "postgresql:app"),
     "backup": ("Back up, and restore to a point in time.", "backup:app"),
     "rollout": ("Restart or upgrade the nodes without downtime.", "rollout:app"),
     "import": ("Copy keys from Redis, Valkey, etcd or a file.", "transfer:import_"),

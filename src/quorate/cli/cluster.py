@@ -95,8 +95,8 @@ def status(
         newest = max(infos, key=lambda info: (info.get("restorable_ms", 0), len(info.get("backups", ""))))
         if newest.get("backups"):
             console.print(f"backups: {newest['backups']}", highlight=False, soft_wrap=True)
-    if running := [info["postgresql"] for info in infos if info.get("postgresql")]:
-        from quorate.cli.postgresql import summary_of
+    if running := {info["node"]: info["postgresql"] for info in infos if info.get("postgresql")}:
+        from quorate.cli.postgresql_status import summary_of
 
         console.print(summary_of(running), highlight=False, soft_wrap=True)
     for info in infos:

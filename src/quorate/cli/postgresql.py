@@ -4,71 +4,33 @@ import contextlib
 import os
 import secrets
 import shutil
-from typing import Annotated, Any
+from typing import Annotated
 
 import typer
-from rich.table import Table
 
 from quorate.base.env import parse_address
-from quorate.cli.access import Access, for_admin, for_clients, for_new_database
-from quorate.cli.console import Console
+from quorate.cli.access import Access, for_admin, for_new_database
 from quorate.cli.output import echo
 from quorate.cli.postgresql_access import (
     CONNECT_TIMEOUT_S,
-    ask_all,
     ask_info,
     authority_of,
     check_names,
-    newest_info,
-    parsed_info,
     print_settings,
     superuser_session,
 )
 from quorate.cli.postgresql_import import import_
+from quorate.cli.postgresql_settings import settings
+from quorate.cli.postgresql_status import status
 from quorate.kernel.errors import Refused, Unreachable, UsageError
 from quorate.postgresql.programs import installed_directories
 from quorate.postgresql.scram import stored_password
 from quorate.postgresql.session import OPERATOR_ROLE, SqlFailed, quoted_name, quoted_text
 
-app = typer.Typer(help="Create databases in the real PostgreSQL, and switch its primary.", no_args_is_help=True)
+app = typer.Typer(help="Create, import, configure and upgrade the real PostgreSQL.", no_args_is_help=True)
 
 
-def summary_of(found: list[dict[str, Any]]) -> str:
-    """Return one line, given what some nodes report."""
-    info = newest_info([parsed_info(fields) for fields in found])
-    if not info.is_serving:
-        return "PostgreSQL does not serve"
-    standbys = " ".join(str(node) for node in info.members if node != info.primary)
-    copies = f"the standbys are on nodes {standbys}" if standbys else "there is no standby, and so no failover"
-    return f"PostgreSQL {info.version}: the primary is on node {info.primary}; {copies}"
-
-
-@app.command()
-@for_clients
-def status(access: Access) -> None:
-    """Show the primary, the standbys and their problems (exit status 1: PostgreSQL does not serve)."""
-    found = {node: fields["postgresql"] for node, fields in ask_all(access).items()}
-    infos = {node: parsed_info(fields) for node, fields in found.items()}
-    newest = newest_info(list(infos.values()))
-    table = Table("node", "state", "member", "lag", "sessions", "port", box=None, pad_edge=False)
-    for node, port in newest.ports.items():
-        info, lag_bytes = infos.get(node), newest.lag_bytes.get(node)
-        table.add_row(
-            str(node),
-            "no answer" if info is None else info.activity or "not running",
-            "yes" if node in newest.members else "no",
-            "" if lag_bytes is None else f"{lag_bytes:,} bytes",
-            "" if info is None else str(info.session_count),
-            port,
-        )
-    echo(summary_of(list(found.values())))
-    Console().print(table)
-    lines = [problem.text for problem in newest.problems if problem.is_of_cluster]
-    for node, info in sorted(infos.items()):
-        lines += [f"node {node}: {problem.text}" for problem in info.problems if not problem.is_of_cluster]
-    for line in lines:
-        echo(line.replace("PostgreSQL: ", "", 1))
-    raise typer.Exit(0 if newest.is_serving else 1)
+app.command()(status)
 
 
 @app.command()
@@ -169,3 +131,4 @@ def create(
 
 
 app.command("import")(import_)
+app.command()(settings)

@@ -4,8 +4,10 @@ import contextlib
 import json
 import re
 import ssl
+import time
+from collections.abc import Callable
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 from urllib.parse import quote, urlencode
 
 import msgspec
@@ -14,23 +16,23 @@ from quorate.base.common.backend import PostgresqlInfo
 from quorate.base.env import parse_address
 from quorate.cli.access import KNOCK_TIMEOUT_S, Access
 from quorate.cli.output import echo
-from quorate.kernel.errors import IndefiniteError, Refused, Unreachable, UsageError
+from quorate.client.standby_check import StandbyCheck, newest_info
+from quorate.kernel.errors import IndefiniteError, QuorateError, Refused, Unreachable, UsageError
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Login, Session, SqlFailed
+
+T = TypeVar("T")
 
 CONNECT_TIMEOUT_S: Final = 5
 """A port holds a new connection during a failover, and the next host is tried after this time."""
 _STATEMENT_TIMEOUT_S: Final = 120
+_POLL_S: Final = 0.5
+_QUIET_S: Final = 5.0
 _NAME: Final = re.compile(r"[a-z_][a-z0-9_]{0,62}")
 
 
 def parsed_info(found: dict[str, Any]) -> PostgresqlInfo:
     """Return the part `postgresql` of a node's status."""
     return msgspec.convert(found, PostgresqlInfo, str_keys=True)
-
-
-def newest_info(infos: list[PostgresqlInfo]) -> PostgresqlInfo:
-    """Return the answer that knows the most about the present epoch."""
-    return max(infos, key=lambda info: (info.epoch, info.is_serving, info.activity == "primary"))
 
 
 def ask_info(access: Access) -> tuple[dict[str, Any], PostgresqlInfo]:
@@ -50,6 +52,48 @@ def ask_all(access: Access) -> dict[int, dict[str, Any]]:
             with contextlib.suppress(Unreachable, IndefiniteError, Refused):
                 found[peer["node"]] = ask_info(access._replace(at=peer["address"]))[0]
     return found
+
+
+def current_info(access: Access) -> PostgresqlInfo:
+    """Return the newest answer of all nodes."""
+    return newest_info(parsed_info(status["postgresql"]) for status in ask_all(access).values())
+
+
+def node_accesses(access: Access) -> dict[int, Access]:
+    """Return the access to each node of `ask_all`."""
+    statuses = ask_all(access)
+    members = access.ask(b"MEMBERS", timeout=KNOCK_TIMEOUT_S)
+    addresses = {member[b"node"]: member[b"redis"].decode() for member in members}
+    return {node: access._replace(at=address) for node, address in addresses.items() if node in statuses}
+
+
+def wait_for(attempt: Callable[[], T], timeout_s: float) -> T:
+    """Repeat an attempt while it raises a QuorateError. Print the errors if it takes long, and raise the last one."""
+    began_s, printed = time.monotonic(), ""
+    while True:
+        try:
+            return attempt()
+        except QuorateError as cause:
+            if time.monotonic() - began_s > timeout_s:
+                raise
+            if time.monotonic() - began_s > _QUIET_S and str(cause) != printed:
+                echo(f"waiting: {(printed := str(cause))}")
+        time.sleep(_POLL_S)
+
+
+def wait_for_standbys(
+    access: Access, timeout_s: float, *, ignored_node: int = 0, meanwhile: Callable[[], object] = lambda: None
+) -> PostgresqlInfo:
+    """Return when `StandbyCheck` passes. `meanwhile` is called before each look."""
+    standbys = StandbyCheck(ignored_node)
+
+    def check() -> PostgresqlInfo:
+        meanwhile()
+        if obstacle := standbys.obstacle(info := current_info(access)):
+            raise Refused(f"{obstacle}; see `quorate postgresql status`")
+        return info
+
+    return wait_for(check, timeout_s)
 
 
 def check_names(*, database: str, owner: str) -> None:

@@ -11,13 +11,15 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.base.common.backend import NodeInfo
+from quorate.base.common.backend import NodeInfo, PostgresqlInfo
 from quorate.base.env import Address
 from quorate.client.remote import RemoteExecutor, to_address
+from quorate.client.standby_check import StandbyCheck, newest_info
 from quorate.kernel import SECOND, Duration, Instant
 from quorate.kernel.errors import QuorateError, Refused, UsageError
 
 _INTERVAL_S: Final = 0.2
+_POSTGRESQL_MEMBER_COUNT_MIN: Final = 3
 _UPTIME_S_MIN: Final = 2
 """A healthy node has run for this long. Uptimes are whole seconds, so a shorter one would look like a restart."""
 
@@ -54,7 +56,9 @@ class Rollout:
         only: Collection[int] = (),
         allows_downtime: bool = False,
     ) -> None:
-        """Restart all members or only some, the leader last. Without a command, each node executes itself again.
+        """Restart all members or only some. Without a command, each node executes itself again.
+
+        The leader comes last, or the primary of a real PostgreSQL if there is one. That node switches over first.
 
         Raises:
             Refused: The message names the problem, and the nodes that remain.
@@ -69,10 +73,11 @@ class Rollout:
                 if command is None and self._infos[node].format_max == 1:
                     raise Refused(f"node {node} runs version 0.1.0, which cannot restart itself; give --command")
             while left:
-                node = min(left, key=lambda node: self._infos[node].role == "leader")
+                node = min(left, key=self._lateness)
                 if (group := self._needed_by[node]) and not allows_downtime:
                     raise Refused(f"{group.decode()} has no quorum without node {node}; see --allow-downtime")
-                await self._restart_one(node, command)
+                watches_postgresql = await self._release_postgresql(node, allows_downtime=allows_downtime)
+                await self._restart_one(node, command, watches_postgresql=watches_postgresql)
                 left.remove(node)
         except QuorateError as cause:
             raise Refused(f"the rollout stopped: {cause}. Nodes that remain: {left}") from cause
@@ -90,7 +95,51 @@ class Rollout:
                 await self._ask(info.node, b"QUORATE.FINALIZE")
         return newest
 
-    async def _restart_one(self, node: int, command: Callable[[int, Address], Awaitable[None]] | None) -> None:
+    def _postgresql(self) -> PostgresqlInfo:
+        """Return the newest answer of the last check; one without members if the cluster runs no PostgreSQL yet."""
+        return newest_info(info.postgresql or PostgresqlInfo() for info in self._infos.values())
+
+    def _lateness(self, node: int) -> tuple[bool, ...]:
+        """A standby that is down comes first, because the restart may be its repair."""
+        postgresql = self._postgresql()
+        return node == postgresql.primary, node not in postgresql.missing_standbys, self._infos[node].role == "leader"
+
+    async def _release_postgresql(self, node: int, *, allows_downtime: bool) -> bool:
+        """Return when PostgreSQL can do without a node. Return whether it must serve again after the restart."""
+        postgresql = self._postgresql()
+        if node not in postgresql.members or (allows_downtime and not postgresql.can_commit):
+            return False
+        if len(postgresql.members) < _POSTGRESQL_MEMBER_COUNT_MIN and not allows_downtime:
+            raise Refused(f"PostgreSQL has no majority without node {node}; see --allow-downtime")
+        await self._until_standbys_replay(ignored_node=node)
+
+        async def switch_over() -> None:
+            await self._read_statuses()
+            if self._postgresql().primary == node:
+                primary = await self._ask(node, b"QUORATE.POSTGRESQL", b"SWITCHOVER", b"0")
+                self._report(f"node {node}: node {primary} is now the primary of PostgreSQL")
+
+        if self._postgresql().primary == node and len(postgresql.members) > 1:
+            await self._until(switch_over)
+            await self._until_standbys_replay(ignored_node=node)
+        return True
+
+    async def _until_standbys_replay(self, *, ignored_node: int = 0) -> None:
+        standbys = StandbyCheck(ignored_node)
+
+        async def check() -> None:
+            await self._read_statuses()
+            if obstacle := standbys.obstacle(self._postgresql()):
+                raise Refused(f"{obstacle}; see `quorate postgresql status`")
+
+        await self._until(check)
+
+    async def _read_statuses(self) -> None:
+        self._infos = {node: await self._status(node) for node in self._addresses}
+
+    async def _restart_one(
+        self, node: int, command: Callable[[int, Address], Awaitable[None]] | None, *, watches_postgresql: bool
+    ) -> None:
         info = self._infos[node]
         followers = [other for other, one in self._infos.items() if one.role == "follower"]
         if info.format_max > 1:
@@ -103,7 +152,11 @@ class Rollout:
         await (self._ask(node, b"QUORATE.RESTART") if command is None else command(node, self._addresses[node]))
         await self._until(lambda: self._require_restart(node, began_at))
         await self._until_healthy()
-        self._report(f"node {node}: caught up, version {self._infos[node].version}")
+        release = ""
+        if watches_postgresql:
+            await self._until_standbys_replay()
+            release = f", PostgreSQL {(self._infos[node].postgresql or PostgresqlInfo()).release}"
+        self._report(f"node {node}: caught up, version {self._infos[node].version}{release}")
 
     async def _require_restart(self, node: int, since: Instant) -> None:
         elapsed = self._clock.now() - since
@@ -115,7 +168,7 @@ class Rollout:
 
         async def check() -> None:
             nonlocal target
-            self._infos = {node: await self._status(node) for node in self._addresses}
+            await self._read_statuses()
             target = target or max(info.commit_index for info in self._infos.values())
             for node, info in self._infos.items():
                 if problem := self._problem(info, target):

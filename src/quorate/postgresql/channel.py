@@ -40,7 +40,12 @@ class Setup(_Message, frozen=True, kw_only=True):
     suspect_after_s: float
     # What the node needs of the disk.
     free_bytes_min: int
+    # Those of the node's file, which prevail.
     settings: dict[str, str]
+    # The node's share of the machine.
+    memory_bytes: int = 0
+    # The supervisor adds them from the record.
+    cluster_settings: dict[str, str] = {}
 
 
 class View(_Message, frozen=True):
@@ -92,6 +97,29 @@ class LogLine(_Message, frozen=True):
     text: str
 
 
+class Tuned(msgspec.Struct, frozen=True, kw_only=True):
+    """The settings that a server has read."""
+
+    # The last ones from the record that it was given, and why it does not work with them.
+    cluster: dict[str, str]
+    refusal: str = ""
+    awaiting_restart: tuple[str, ...] = ()
+    # All that a user may change, with the defaults of Quorate.
+    values: dict[str, str] = {}
+    # Those of them that come from the node's file, and those that were raised to the value of a primary.
+    of_file: tuple[str, ...] = ()
+    of_primary: tuple[str, ...] = ()
+
+
+class SharedSettings(msgspec.Struct, frozen=True):
+    """The reply of a node to QUORATE.POSTGRESQL SETTINGS."""
+
+    of_all: dict[str, str]
+    of_nodes: dict[int, dict[str, str]]
+    # None if it has not started a server.
+    tuned: Tuned | None
+
+
 class Report(_Message, frozen=True, kw_only=True):
     """The state of the supervisor, twice a second."""
 
@@ -104,13 +132,20 @@ class Report(_Message, frozen=True, kw_only=True):
     problems: list[str] = []
     # The ways around the guarantees that the databases use.
     bypasses: list[str] = []
+    tuned: Tuned | None = None
+    # The full version of the server that was started last, such as "18.1".
+    release: str = ""
+    session_count_max: int = 0
+    free_bytes: int = 0
+    # On a member: the last result of `supervisor/meter.py`.
+    load: str = ""
 
 
 # -- between the supervisor and the port --------
 
 
 class PortSetup(_Message, frozen=True, kw_only=True):
-    """The first message. It comes again when the certificate has been renewed."""
+    """The first message. It comes again when it has changed, or the certificate has been renewed."""
 
     listen: str
     # The server of this node, and the password of `OWN_ROLE`.

@@ -74,6 +74,7 @@ class Programs:
     def process_options(self) -> dict[str, Any]:
         """Return the arguments of `subprocess` for a program: its user, and no settings for the user's own servers."""
         environment = {name: value for name, value in os.environ.items() if not name.startswith("PG")}
+        environment.pop("NOTIFY_SOCKET", None)  # or the server would tell systemd that the node starts and stops
         options: dict[str, Any] = {"env": environment | backends_die_first() | {"LC_ALL": "C"}, "cwd": "/"}
         if self.account is not None:
             options.update(user=self.account.user_id, group=self.account.group_id, extra_groups=[])

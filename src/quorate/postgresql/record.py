@@ -109,6 +109,10 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     # The member that should become the primary.
     preferred: int = 0
 
+    # The settings of all servers. While a change is rolled out, the nodes that have it are in the second table.
+    settings: dict[str, str] = {}
+    settings_of_nodes: dict[int, dict[str, str]] = {}
+
     @property
     def member_lists(self) -> tuple[tuple[int, ...], ...]:
         """The members, and during a change the next ones."""
@@ -122,6 +126,10 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     def is_quorum(self, nodes: Collection[int]) -> bool:
         """Return whether some nodes include one that has each acknowledged commit."""
         return all(is_majority(nodes, members) for members in self.member_lists)
+
+    def settings_for(self, node: int) -> dict[str, str]:
+        """Return the shared settings that the server of a node should have."""
+        return self.settings_of_nodes.get(node, self.settings)
 
     def standby_name(self, node: int) -> str:
         """Return the name under which a standby counts in this epoch."""

@@ -3,6 +3,7 @@
 import mmap
 import re
 from collections.abc import Mapping
+from functools import partial
 from typing import Final
 
 from quorate.base.env import parse_address
@@ -12,9 +13,10 @@ from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE
 NO_STANDBY: Final = "none_yet"
 """A list of standbys that no standby matches. An empty list would acknowledge every commit."""
 
-# For the supervisor, the port, `pg_rewind`, and an operator who connects to the server itself.
+# For the supervisor, the port, the members' meters, `pg_rewind`, and an operator who connects to the server itself.
 _OWN_SESSION_COUNT: Final = 12
 _MEGABYTE: Final = 1 << 20
+_SHARED_LENGTH_MAX: Final = 8_000
 
 _FIXED: Final = {
     "fsync": "on",
@@ -53,7 +55,7 @@ def why_refused(name: str, value: str) -> str:
     if not re.fullmatch(r"[a-z_][a-z0-9_]{0,62}(\.[a-z_][a-z0-9_]{0,62})?", name):
         return "this is not the name of a setting in lower case"
     if name == "max_connections":
-        return "set postgresql.session_count_max instead"
+        return "set postgresql.session_count_max, or run `quorate postgresql settings max_connections=N`"
     if name in _FIXED or ("." not in name and _RESERVED.fullmatch(name)):
         return "Quorate sets this itself, because its guarantees depend on it"
     if name == "wal_level" and value not in ("replica", "logical"):
@@ -65,6 +67,27 @@ def why_refused(name: str, value: str) -> str:
     return "a value must be one line" if re.search(r"[\r\n\0]", value) else ""
 
 
+def why_not_shared(settings: Mapping[str, str]) -> str:
+    """Return why some settings cannot be those of all nodes; empty if they can.
+
+    Among them, `max_connections` is the number of the applications' sessions.
+    """
+    if sum(len(name) + len(value) for name, value in settings.items()) > _SHARED_LENGTH_MAX:
+        return f"the settings may have at most {_SHARED_LENGTH_MAX:,} characters together"
+    for name, value in settings.items():
+        if name == "max_connections":
+            if not re.fullmatch(r"[1-9][0-9]{0,3}|10000", value):
+                return f"max_connections: must be from 1 to 10000, got {value!r}"
+        elif reason := why_refused(name, value):
+            return f"{name}: {reason}"
+    return ""
+
+
+def session_count_max(setup: Setup) -> int:
+    """Return the number of sessions that applications may have."""
+    return int(setup.cluster_settings.get("max_connections", setup.session_count_max))
+
+
 def _may_generate_code() -> bool:
     """Return whether written memory can become executable. `MemoryDenyWriteExecute` of systemd forbids it."""
     try:
@@ -74,13 +97,19 @@ def _may_generate_code() -> bool:
     return True
 
 
-def server_settings(setup: Setup, *, version: int, disk_bytes: int) -> dict[str, str]:
-    """Return the settings that do not depend on the role or on the paths of the server."""
+def changeable_settings(setup: Setup, *, disk_bytes: int) -> dict[str, str]:
+    """Return the defaults for this machine, replaced by the settings of the cluster and then by those of the node."""
 
-    def share_of_disk(divisor: int, least_mb: int, most_mb: int) -> str:
-        return f"{min(max(disk_bytes // divisor // _MEGABYTE, least_mb), most_mb)}MB"
+    def share_of(size_bytes: int, divisor: int, least_mb: int, most_mb: int) -> str:
+        return f"{min(max(size_bytes // divisor // _MEGABYTE, least_mb), most_mb)}MB"
 
+    share_of_disk, share_of_memory = partial(share_of, disk_bytes), partial(share_of, setup.memory_bytes)
     defaults = {
+        # Half of the memory is for these buffers and the sessions. The node and the cache of files have the rest.
+        "shared_buffers": share_of_memory(4, 32, 65_536),
+        "work_mem": share_of_memory(4 * session_count_max(setup), 4, 256),
+        "maintenance_work_mem": share_of_memory(20, 32, 2_048),
+        "effective_cache_size": share_of_memory(2, 64, 1 << 20),
         "timezone": "UTC",
         "log_timezone": "UTC",
         "default_text_search_config": "pg_catalog.english",
@@ -98,24 +127,29 @@ def server_settings(setup: Setup, *, version: int, disk_bytes: int) -> dict[str,
     if not _may_generate_code():
         # Otherwise the first expensive query would end its session.
         defaults["jit"] = "off"
+    return defaults | setup.cluster_settings | setup.settings | {"max_connections": str(session_count_max(setup))}
+
+
+def server_settings(setup: Setup, *, version: int, disk_bytes: int) -> dict[str, str]:
+    """Return the settings that do not depend on the role or on the paths of the server."""
     address = parse_address(setup.server, "postgresql.server")
     reserved_count = OPERATOR_SESSION_COUNT + _OWN_SESSION_COUNT
     own = {
         "listen_addresses": address.host,
         "port": str(address.port),
         # Applications are refused while fewer than the reserve are free, no matter who has the others.
-        "max_connections": str(setup.session_count_max + 2 * reserved_count),
+        "max_connections": str(session_count_max(setup) + 2 * reserved_count),
         "superuser_reserved_connections": str(reserved_count),
     }
     if version >= 17:
         own["allow_alter_system"] = "off"
-    return defaults | setup.settings | _FIXED | own
+    return changeable_settings(setup, disk_bytes=disk_bytes) | _FIXED | own
 
 
 def settings_text(settings: Mapping[str, str]) -> str:
     """Return the content of postgresql.conf."""
     escaped = {name: value.replace("\\", "\\\\").replace("'", "''") for name, value in settings.items()}
-    header = "# Written before each start. Change [postgresql.settings] in the file of the node instead.\n"
+    header = "# Written before each start. Use `quorate postgresql settings` instead.\n"
     return header + "".join(f"{name} = '{value}'\n" for name, value in escaped.items())
 
 

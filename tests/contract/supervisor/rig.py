@@ -184,7 +184,7 @@ class Rig:
         password = (self.directory / "admin-password").read_text()
         return Access(at, {"user": "admin", "password": password, "authority": str(self.directory / "ca.pem")})
 
-    def cli(self, command, status=0):
+    def cli(self, command, status=0, timeout_s=WAIT_S):
         """Run a command as the operator does, after `. env`."""
         path = f"{Path(sys.executable).parent}:{self.programs.directory}:{os.environ['PATH']}"
         script = f". {self.directory}/env && {command}"
@@ -193,7 +193,7 @@ class Rig:
             env=os.environ | {"PATH": path},
             capture_output=True,
             text=True,
-            timeout=WAIT_S,
+            timeout=timeout_s,
             check=False,
         )
         assert done.returncode == status, done.stdout + done.stderr

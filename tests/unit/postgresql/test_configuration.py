@@ -2,13 +2,14 @@
 
 import subprocess
 import sys
+import types
 
 import pytest
 
 from quorate.kernel.errors import ConfigError, UsageError
 from quorate.node.server import load
 from quorate.postgresql import versions
-from quorate.postgresql.settings import settings_text
+from quorate.postgresql.settings import server_settings, settings_text, why_not_shared
 
 NODE = """node = 1
 data = "data"
@@ -57,6 +58,32 @@ def test_other_settings_reach_the_server_unchanged():
     ]
 
 
+def settings_with(memory_gib, **fields):
+    plain = {"server": "a:7280", "session_count_max": 200, "settings": {}, "cluster_settings": {}}
+    setup = types.SimpleNamespace(memory_bytes=int(memory_gib * 2**30), **plain | fields)
+    return server_settings(setup, version=18, disk_bytes=1 << 36)
+
+
+@pytest.mark.parametrize(
+    ("memory_gib", "expected"),
+    [(0.1, ["32MB", "4MB", "32MB"]), (4, ["1024MB", "5MB", "204MB"]), (1_024, ["65536MB", "256MB", "2048MB"])],
+)
+def test_the_defaults_follow_the_memory(memory_gib, expected):
+    found = settings_with(memory_gib)
+
+    assert [found[name] for name in ("shared_buffers", "work_mem", "maintenance_work_mem")] == expected
+
+
+def test_the_file_of_a_node_prevails_over_the_cluster_and_the_guarantees_over_both():
+    shared = {"work_mem": "9MB", "shared_buffers": "1GB", "max_connections": "500", "fsync": "off"}
+
+    found = settings_with(4, cluster_settings=shared, settings={"work_mem": "7MB"})
+
+    assert [found[name] for name in shared] == ["7MB", "1GB", "530", "on"]
+    assert "guarantees depend on it" in why_not_shared(shared)
+    assert "from 1 to 10000" in why_not_shared({"max_connections": "0"})
+
+
 def test_the_error_for_a_missing_server_has_the_command_that_installs_it(monkeypatch, tmp_path):
     monkeypatch.setattr(versions, "installed_directories", list)
 
@@ -73,7 +100,7 @@ from quorate.postgresql.settings import server_settings
 PR_SET_MDWE = 65
 if sys.argv[1] == "forbidden" and (sys.platform != "linux" or ctypes.CDLL(None).prctl(PR_SET_MDWE, 1, 0, 0, 0)):
     sys.exit(print("unknown"))
-setup = types.SimpleNamespace(server="a:7280", session_count_max=10, settings={})
+setup = types.SimpleNamespace(server="a:7280", session_count_max=10, settings={}, cluster_settings={}, memory_bytes=0)
 print(server_settings(setup, version=15, disk_bytes=1 << 30).get("jit", "default"))
 """
 

@@ -35,7 +35,7 @@ STORED = (
     b'"lacks":"","is_short_of_space":false,"has_damaged_pages":false,"foreign_copy":null}},"system_id":77,"version":18,'
     b'"has_served":true,"members":[1,2,3],"next_members":[],"leaving":[],"epoch":4,"votes":{"1":{"position":'
     b'{"timeline":3,"lsn":500},"readiness":2}},"primary":1,"claim":"c","beat":0,"is_serving":true,"suspects":[],'
-    b'"lease_holder":1,"preferred":0}'
+    b'"lease_holder":1,"preferred":0,"settings":{},"settings_of_nodes":{}}'
 )
 
 

@@ -93,6 +93,25 @@ class Problem(msgspec.Struct, frozen=True):
     is_note: bool = False
 
 
+class PostgresqlLoad(msgspec.Struct, frozen=True, kw_only=True):
+    """What the primary of a real PostgreSQL is doing. `postgresql/supervisor/meter.py` measures it."""
+
+    wal_lsn: int = 0
+    # For each standby that streams: the WAL that it has not replayed, and how long its last replay was delayed.
+    replay_lag_bytes: dict[int, int] = {}
+    replay_lag_s: dict[int, float] = {}
+    connection_count: int = 0
+    # A prepared transaction has the process id 0.
+    oldest_transaction_s: float = 0.0
+    oldest_transaction_pid: int = 0
+    # The queries that wait for a lock, the longest of these waits, and the process that it waits for.
+    blocked_count: int = 0
+    longest_block_s: float = 0.0
+    blocker_pid: int = 0
+    # Of the oldest id of a transaction or a multixact that is not frozen.
+    transaction_id_age: int = 0
+
+
 class PostgresqlInfo(msgspec.Struct, frozen=True, kw_only=True):
     """The real PostgreSQL that the cluster runs, as one node sees it."""
 
@@ -113,6 +132,25 @@ class PostgresqlInfo(msgspec.Struct, frozen=True, kw_only=True):
     # Only on the primary: for each standby that streams, the WAL that it has not flushed.
     lag_bytes: dict[int, int] = {}
     problems: list[Problem] = []
+    # Of this node: the full version of its server, the limit of its port, and its disk.
+    release: str = ""
+    session_count_max: int = 0
+    free_bytes: int = 0
+    is_short_of_space: bool = False
+    # None if this node is not a member, or the primary does not answer it.
+    load: PostgresqlLoad | None = None
+
+    @property
+    def missing_standbys(self) -> list[int]:
+        """The members that are known not to replicate."""
+        if self.load is None:
+            return []
+        return [node for node in self.members if node != self.primary and node not in self.load.replay_lag_bytes]
+
+    @property
+    def can_commit(self) -> bool:
+        """Whether this node has seen that a majority of the members works."""
+        return self.is_serving and self.load is not None and 2 * len(self.missing_standbys) < len(self.members)
 
 
 class NodeInfo(msgspec.Struct, kw_only=True):

@@ -17,6 +17,7 @@ from quorate.base.env import parse_address
 from quorate.kernel.errors import ConfigError, QuorateError, UsageError
 from quorate.node.process.postgresql_wal import WalRelay
 from quorate.node.server import Config, Node
+from quorate.node.storage import memory_bytes
 from quorate.operating_system import is_port_taken
 from quorate.postgresql import channel
 from quorate.postgresql.versions import require_runnable
@@ -80,7 +81,14 @@ def _setup_of(config: Config) -> channel.Setup:
         suspect_after_s=table.suspect_after_ms / 1_000,
         free_bytes_min=config.storage.free_bytes_min,
         settings=table.setting_texts,
+        memory_bytes=memory_bytes() // _count_on_machine(config),
     )
+
+
+def _count_on_machine(config: Config) -> int:
+    """Return the number of nodes that share the memory of this machine, as those of `quorate up` do."""
+    hosts = [address.rpartition(":")[0] for address in config.peers.values()]
+    return hosts.count(config.peers[config.node].rpartition(":")[0])
 
 
 class SupervisorProcess:

@@ -31,6 +31,7 @@ from quorate.node.storage.inventory import note_state, require_states, state_pat
 from quorate.node.storage.lmdbbase import LMDBBase
 from quorate.node.storage.lmdbfile import STATE_FILE_ADDRESS_BYTES, STATE_FILE_DESCRIPTOR_COUNT, can_map
 from quorate.node.storage.memorybase import MemoryBase
+from quorate.node.storage.readahead import memory_bytes
 from quorate.node.storage.scan import Cut, Log, Segment, read_all, verify_segment
 from quorate.node.storage.small_files import replace_all, replace_in_background
 from quorate.node.storage.table import Table

@@ -9,6 +9,8 @@ home           the files: the copy, its note, and the histories; wal_files reads
 primary        promotion, the list of standbys, and their slots
 standby        following, and noticing that it is stuck
 repair         initdb, rewind and clone; wal_fetch gets the WAL of a member that cannot run
+tuning         new settings for a running server
+meter          the load of the primary
 watch          whether the primary works
 inventory      whether this machine has what the databases need
 space          whether the disk has room

@@ -13,16 +13,26 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
 from quorate.base.env import Address, parse_address
 from quorate.kernel.errors import TimedOut, UsageError
 from quorate.operating_system import command_lines, is_port_taken, processor_s
-from quorate.postgresql.channel import Setup
+from quorate.postgresql.channel import Setup, Tuned
 from quorate.postgresql.positions import parse_lsn
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import Copy, Readiness, Record
 from quorate.postgresql.server import Server
 from quorate.postgresql.session import OWN_ROLE, Login, Session, SqlFailed, password_of
-from quorate.postgresql.settings import NO_STANDBY, OF_THE_PRIMARY, login_rules, server_settings, settings_text
+from quorate.postgresql.settings import (
+    NO_STANDBY,
+    OF_THE_PRIMARY,
+    changeable_settings,
+    login_rules,
+    server_settings,
+    settings_text,
+    why_refused,
+)
 from quorate.postgresql.supervisor.clock import AwakeClock
 from quorate.postgresql.supervisor.home import Home
 
@@ -47,6 +57,10 @@ class Instance:
         self.sql = Session(self.login, _SQL_TIMEOUT_S)
         self.may_be_primary = False
         self.server: Server | None = None
+        self.release = ""
+        # `setup` has the settings for the next start. These are the ones that the server has read.
+        self.loaded = setup
+        self.tuned: Tuned | None = None
         self._log = home.path / "postgresql.log"
         # It is in the title of each process, which finds those that have outlived their postmaster.
         self._name = f"quorate-{setup.node}-{hashlib.sha256(bytes(home.path.resolve())).hexdigest()[:8]}"
@@ -126,6 +140,56 @@ class Instance:
         self.home.write(self.home.path / "postgresql.conf", settings_text(self._of_start | self._of_role))
         self.reload()
 
+    def _settings_of(self, setup: Setup, programs: Programs) -> dict[str, str]:
+        home = self.home
+        settings = server_settings(setup, version=home.version(), disk_bytes=shutil.disk_usage(home.path).total)
+        settings |= {"cluster_name": self._name, "hba_file": str(home.path / "pg_hba.conf")}
+        settings["ident_file"] = str(home.path / "pg_ident.conf")
+        if setup.certificate:
+            files = {"ssl_cert_file": str(home.path / "server.pem"), "ssl_key_file": str(home.path / "server.key")}
+            settings |= {"ssl": "on", **files}
+        control = programs.run("pg_controldata", "-D", home.data)
+        for label, of_primary in re.findall(r"(?m)^(\w+ setting): +(\d+)$", control):
+            if label in OF_THE_PRIMARY:
+                name, default = OF_THE_PRIMARY[label]
+                settings[name] = str(max(int(of_primary), int(settings.get(name, default))))
+        return settings
+
+    def check_settings(self, setup: Setup) -> None:
+        """Raise UsageError if the running server would refuse a name or a value."""
+        assert self.server is not None, "it was started"
+        file, programs = self.home.path / "postgresql.next.conf", self.server.programs
+        self.home.write(file, settings_text(self._settings_of(setup, programs)))
+        try:
+            programs.run("postgres", "-D", self.home.data, "-c", f"config_file={file}", "-C", "port")
+        finally:
+            file.unlink()
+
+    def load_settings(self, setup: Setup, **further: str) -> None:
+        """Have the running server read the settings of a setup."""
+        assert self.server is not None, "it was started"
+        self.loaded, self._of_start = setup, self._settings_of(setup, self.server.programs) | further
+        self.configure()
+
+    def note_settings(self, awaiting_restart: tuple[str, ...] = ()) -> None:
+        """Make `tuned` describe the loaded settings."""
+        values = changeable_settings(self.loaded, disk_bytes=shutil.disk_usage(self.home.path).total)
+        limits = {
+            name: values.get(name, str(default))
+            for name, default in OF_THE_PRIMARY.values()
+            if not why_refused(name, "0")
+        }
+        raised = {
+            name: self._of_start[name] for name, value in limits.items() if int(self._of_start[name]) > int(value)
+        }
+        self.tuned = Tuned(
+            cluster=self.loaded.cluster_settings,
+            awaiting_restart=awaiting_restart,
+            values=values | raised,
+            of_file=tuple(self.loaded.settings),
+            of_primary=tuple(raised),
+        )
+
     def reload(self) -> None:
         """Have a running server read its files again."""
         if self.is_running:
@@ -177,18 +241,10 @@ class Instance:
         home = self.home
         self.kill()
         self.install_certificates()
-        settings = server_settings(self.setup, version=home.version(), disk_bytes=shutil.disk_usage(home.path).total)
-        settings |= {"cluster_name": self._name, "hba_file": str(home.path / "pg_hba.conf")}
-        settings["ident_file"] = str(home.path / "pg_ident.conf")
-        if self.setup.certificate:
-            files = {"ssl_cert_file": str(home.path / "server.pem"), "ssl_key_file": str(home.path / "server.key")}
-            settings |= {"ssl": "on", **files}
-        control = programs.run("pg_controldata", "-D", home.data)
-        for label, of_primary in re.findall(r"(?m)^(\w+ setting): +(\d+)$", control):
-            if label in OF_THE_PRIMARY:
-                name, default = OF_THE_PRIMARY[label]
-                settings[name] = str(max(int(of_primary), int(settings.get(name, default))))
-        self._of_start, self._of_role = settings, {"synchronous_standby_names": NO_STANDBY}
+        self.release = "".join(re.findall(r"\(PostgreSQL\) (\S+)", programs.run("postgres", "--version")))
+        self.loaded, self._of_start = self.setup, self._settings_of(self.setup, programs)
+        self._of_role = {"synchronous_standby_names": NO_STANDBY}
+        self.note_settings()
         home.prepare_start()
         home.write(home.path / "pg_hba.conf", login_rules(has_tls=bool(self.setup.certificate)))
         home.write(home.path / "pg_ident.conf", "")
@@ -211,8 +267,14 @@ class Instance:
         try:  # this reads the settings and loads their libraries
             server.programs.run("postgres", "-D", self.home.data, *self._options(), "-C", "shared_memory_size")
         except (UsageError, OSError) as cause:
-            return str(cause), False
-        return server.last_words(), True
+            return self._refusal_of_settings(str(cause)), False
+        if re.search("could not (map|create) .*(shared memory|semaphores)", last_words := server.last_words()):
+            return self._refusal_of_settings(last_words), False
+        return last_words, True
+
+    def _refusal_of_settings(self, reason: str) -> str:
+        self.tuned = self.tuned and msgspec.structs.replace(self.tuned, refusal=reason)
+        return reason
 
     def stop(self, timeout_s: float) -> None:
         """End the server with a checkpoint, after which a primary sends all its WAL. Kill it if that takes too long."""

@@ -26,6 +26,7 @@ _TIMEOUT_S: Final = 10.0
 _NAME_COUNT_MAX: Final = 5
 
 _DATABASES: Final = "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1"
+_LOGICAL_SLOTS: Final = "SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' ORDER BY 1"
 _MACHINE: Final = """SELECT pg_is_in_recovery(), (SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'),
 current_setting('dynamic_library_path')"""
 _USES: Final = """SET lock_timeout = '1s';
@@ -105,6 +106,8 @@ class Inventory:
             [[is_standby, library_folder, library_path]] = session.rows(_MACHINE)
             available = {name for (name,) in session.rows("SELECT name FROM pg_available_extensions")}
             bypasses = [f"{owner} has {setting}" for owner, setting in session.rows(_WEAK_COMMITS)]
+            if slots := [name for (name,) in session.rows(_LOGICAL_SLOTS)]:
+                bypasses.append(f"a failover loses the logical replication slots {_listed(slots)}")
             databases = [name for (name,) in session.rows(_DATABASES)]
         self._is_standby = is_standby == "t"
         lacks, unlogged = [], []

@@ -56,6 +56,13 @@ class PortProcess:
                 return
             time.sleep(0.002)
 
+    def set_setup(self, setup: PortSetup) -> None:
+        """Give the port other limits, if they differ."""
+        with self._lock:
+            if setup != self._setup:
+                self._setup = setup
+                self._send(setup)
+
     def reload_certificate(self) -> None:
         """Have the port read its files again."""
         with self._lock:

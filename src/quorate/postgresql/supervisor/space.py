@@ -53,7 +53,7 @@ class SpaceGuard:
     """
 
     def __init__(self, directory: Path, free_bytes_min: int, while_full: Callable[[], None]) -> None:
-        self.level = Space.ENOUGH
+        self.level, self.free_bytes = Space.ENOUGH, 0
         self._directory, self._free_bytes_min, self._while_full = directory, free_bytes_min, while_full
         self._look()
         threading.Thread(target=self._run, name="space", daemon=True).start()
@@ -65,6 +65,7 @@ class SpaceGuard:
 
     def _look(self) -> None:
         disk = shutil.disk_usage(self._directory)
+        self.free_bytes = disk.free
         self.level = space_level(
             self.level, free_bytes=disk.free, disk_bytes=disk.total, free_bytes_min=self._free_bytes_min
         )

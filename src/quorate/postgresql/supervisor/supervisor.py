@@ -27,18 +27,21 @@ from quorate.postgresql.channel import LEASE_S, PortSetup, Reach, Report, Route
 from quorate.postgresql.election import Election, runs_server
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import Entry, Record, is_majority
+from quorate.postgresql.settings import session_count_max
 from quorate.postgresql.steps import Fenced, Following, Leading, Role, Signs, Step, Unfenced
 from quorate.postgresql.supervisor.clock import AwakeClock
 from quorate.postgresql.supervisor.failures import Failures
 from quorate.postgresql.supervisor.home import Home
 from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.inventory import Inventory
+from quorate.postgresql.supervisor.meter import Meter
 from quorate.postgresql.supervisor.node_link import NodeLink, Seen
 from quorate.postgresql.supervisor.port_process import PortProcess
 from quorate.postgresql.supervisor.primary import Primary
 from quorate.postgresql.supervisor.repair import Repairer, create
 from quorate.postgresql.supervisor.space import Space, SpaceGuard
 from quorate.postgresql.supervisor.standby import Condition, Standby
+from quorate.postgresql.supervisor.tuning import follow_settings
 from quorate.postgresql.supervisor.wal_fetch import fetch_wal, history_of_donor
 from quorate.postgresql.supervisor.watch import Watch
 from quorate.postgresql.versions import why_missing
@@ -70,6 +73,7 @@ class Supervisor:
         self._instance.install_certificates()
         self._inventory = Inventory(self._instance.login, setup.programs, link.has_news)
         self._failures = Failures(clock)
+        self._meter = Meter(self._instance, lambda: link.seen.record)
         self._port = PortProcess(self._port_setup(), clock)
 
         self._role: Role = Unfenced()
@@ -97,7 +101,7 @@ class Supervisor:
             password=login.password,
             certificate=certificate,
             key=key,
-            session_count_max=setup.session_count_max,
+            session_count_max=session_count_max(self._instance.setup),
         )
 
     def run(self) -> None:
@@ -127,6 +131,7 @@ class Supervisor:
         if (record := seen.record) is None or record.secret != self._secret:
             return False
         try:
+            self._notice_settings(record)
             self._notice_end_of_server()
             signs = self._observe(record, seen)
             self._take(self._election.next_step(self._role, record, signs), record, seen.version, signs)
@@ -138,6 +143,11 @@ class Supervisor:
         return True
 
     # -- observations --------
+
+    def _notice_settings(self, record: Record) -> None:
+        if (wanted := record.settings_for(self._setup.node)) != self._instance.setup.cluster_settings:
+            self._instance.setup = replace(self._setup, cluster_settings=wanted)
+            self._port.set_setup(self._port_setup())
 
     def _notice_end_of_server(self) -> None:
         instance = self._instance
@@ -234,6 +244,7 @@ class Supervisor:
         match step:
             case steps.Wait():
                 self._do_routine(record, signs)
+                self._tune(record)
                 self._link.has_news.wait(_TICK_S)
             case steps.Change():
                 self._change(step, version)
@@ -365,12 +376,20 @@ class Supervisor:
                 self._port.reload_certificate()
                 self._instance.reload()
 
+    def _tune(self, record: Record) -> None:
+        """A primary with standbys does not restart by itself. The command that changes the settings switches over."""
+        if isinstance(self._role, Leading | Following):
+            follow_settings(self._instance)
+            tuned, may_restart = self._instance.tuned, isinstance(self._role, Following) or len(record.all_members) == 1
+            if tuned is not None and tuned.awaiting_restart and may_restart:
+                self._stop_in_order()
+
     def _is_short(self) -> bool:
         return self._space.level >= Space.SHORT
 
     def _look_as_primary(self, primary: Primary, record: Record, signs: Signs) -> None:
         if self._instance.has_foreign_settings():
-            log.warning("ALTER SYSTEM is undone; change [postgresql.settings] in the files of the nodes instead")
+            log.warning("ALTER SYSTEM is undone; use `quorate postgresql settings` instead")
             self._instance.reload()
         if self._is_read_only != (is_short := self._is_short()):
             self._instance.configure(default_transaction_read_only="on" if is_short else "off")
@@ -436,6 +455,11 @@ class Supervisor:
                 lag_bytes=dict(primary.lag_bytes) if primary else {},
                 problems=list(self._problems()),
                 bypasses=list(self._inventory.findings.bypasses) if primary else [],
+                tuned=self._instance.tuned,
+                release=self._instance.release,
+                session_count_max=session_count_max(self._instance.setup),
+                free_bytes=self._space.free_bytes,
+                load=self._meter.load,
             )
             self._link.send(report)
             time.sleep(_LOOK_S)

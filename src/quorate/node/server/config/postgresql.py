@@ -20,12 +20,13 @@ class Postgresql(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     certificate: str = ""
     # Its private key.
     key: str = ""
-    # Sessions of applications, through all ports together. Above: refused.
+    # Sessions of applications, through all ports together. Above: refused. The setting max_connections prevails.
     session_count_max: int = 200
     # A primary that is silent for this time is replaced. Greater: longer outages, and fewer failovers in a network that
     # loses packets.
     suspect_after_ms: int = 2_000
-    # Settings of PostgreSQL, such as shared_buffers = "2GB": name → value. The next start of the node applies them.
+    # Settings of PostgreSQL for this node alone, from its next start on: name → value. They prevail over those of
+    # `quorate postgresql settings`.
     settings: dict[str, str | int | float | bool] = {}
 
     def __post_init__(self) -> None:

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 from quorate.kernel import NodeId
 from quorate.kernel.errors import QuorateError, Refused, TimedOut
 from quorate.node.server.members import Members
+from quorate.node.server.postgresql.setting_commands import run_settings
 from quorate.node.server.postgresql.stored_record import PostgresqlRecord
 from quorate.node.store import OK, Reply
 from quorate.postgresql.record import MEMBER_COUNT_MAX, Record, is_majority
@@ -37,10 +38,12 @@ class PostgresqlCommands:
                 return password_of(OPERATOR_ROLE, (await self._current()).secret).encode()
             case [b"SWITCHOVER", node] if node.isdigit():
                 return await self._switch_over(int(node))
+            case [b"SETTINGS", *rest]:
+                return await run_settings(self.stored, rest)
             case [b"ADOPT"]:
                 await self.stored.update(partial(_adopted, voters=self._members.first.configuration.voters))
                 return OK
-        raise Refused("QUORATE.POSTGRESQL takes LOGIN, SWITCHOVER id and ADOPT")
+        raise Refused("QUORATE.POSTGRESQL takes LOGIN, SWITCHOVER id, SETTINGS and ADOPT")
 
     async def _current(self) -> Record:
         return await self.stored.update(lambda record: record)
@@ -124,4 +127,5 @@ def _adopted(record: Record, *, voters: tuple[NodeId, ...]) -> Record:
         members=members,
         epoch=max(record.epoch, *timelines, 0) + _EPOCH_JUMP,
         lease_holder=_UNKNOWN_NODE,
+        settings=record.settings,
     )

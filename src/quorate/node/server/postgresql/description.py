@@ -2,9 +2,12 @@
 
 from collections.abc import Iterator
 
-from quorate.base.common.backend import PostgresqlInfo, Problem
+import msgspec
+
+from quorate.base.common.backend import PostgresqlInfo, PostgresqlLoad, Problem
 from quorate.kernel.errors import Corrupt
 from quorate.node.server.config import Config
+from quorate.node.server.postgresql.load_problems import load_problems, problem
 from quorate.node.server.postgresql.stored_record import PostgresqlRecord
 from quorate.postgresql.channel import Report
 from quorate.postgresql.election import common_versions
@@ -16,20 +19,14 @@ def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlI
     try:
         record = stored.last_known()
     except Corrupt as cause:
-        return PostgresqlInfo(problems=[Problem(str(cause))])
+        return PostgresqlInfo(problems=[Problem(str(cause), "QuoratePostgresqlDegraded")])
     if record is None and not config.postgresql.listen:
         return None
     record, report = record or Record(secret=""), stored.report or Report(activity="")
     removed = stored.removed()
     entries = {node: entry for node, entry in sorted(record.nodes.items()) if node not in removed}
-    shared = [*_of_election(record), *(text for node, entry in entries.items() for text in _of_entry(node, entry))]
-    if report.activity == "primary":
-        shared += _of_standbys(record, report)
-    own = list(report.problems)
-    if stored.report is None and config.postgresql.listen:
-        own.append("its supervisor is starting, or waits for a majority of the nodes")
-    notes = list(report.bypasses)
-    return PostgresqlInfo(
+    own_entry = entries.get(config.node)
+    info = PostgresqlInfo(
         version=record.version,
         epoch=record.epoch,
         primary=record.primary,
@@ -42,12 +39,24 @@ def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlI
         is_listening=report.is_listening,
         session_count=report.session_count,
         lag_bytes=report.lag_bytes,
-        problems=[
-            *(Problem(f"PostgreSQL: {text}", is_of_cluster=True) for text in shared),
-            *(Problem(f"PostgreSQL: {text}") for text in own),
-            *(Problem(f"PostgreSQL: {text}", is_of_cluster=True, is_note=True) for text in notes),
-        ],
+        release=report.release,
+        session_count_max=report.session_count_max,
+        free_bytes=report.free_bytes,
+        is_short_of_space=own_entry is not None and own_entry.is_short_of_space,
+        load=msgspec.json.decode(report.load, type=PostgresqlLoad) if report.load else None,
     )
+    own = [*report.problems, *_of_settings(report)]
+    if stored.report is None and config.postgresql.listen:
+        own.append("its supervisor is starting, or waits for a majority of the nodes")
+    problems = [
+        *(problem("Down", text) for text in _of_election(record)),
+        *(found for node, entry in entries.items() for found in _of_entry(node, entry)),
+        *load_problems(info),
+        *(problem("Degraded", text) for text in _of_record(record)),
+        *(Problem(f"PostgreSQL: {text}", "QuoratePostgresqlDegraded") for text in own),
+        *(Problem(f"PostgreSQL: {text}", is_of_cluster=True, is_note=True) for text in report.bypasses),
+    ]
+    return msgspec.structs.replace(info, problems=problems)
 
 
 def _of_election(record: Record) -> Iterator[str]:
@@ -72,24 +81,35 @@ def _of_election(record: Record) -> Iterator[str]:
         yield "there is no primary yet" + (f", and the servers of the nodes {down} do not run" if down else "")
 
 
-def _of_entry(node: int, entry: Entry) -> Iterator[str]:
+def _of_entry(node: int, entry: Entry) -> Iterator[Problem]:
     if entry.lacks:
-        yield f"node {node} does not serve, because it lacks {entry.lacks}"
+        yield problem("Degraded", f"node {node} does not serve, because it lacks {entry.lacks}")
     if entry.is_short_of_space:
-        yield f"node {node} is short of disk space; as the primary it is read-only"
+        yield problem("DiskShort", f"node {node} is short of disk space; as the primary it is read-only")
     if entry.has_damaged_pages:
-        yield f"node {node} has pages with wrong checksums; it is cloned again when another node has taken over"
+        text = f"node {node} has pages with wrong checksums; it is cloned again when another node has taken over"
+        yield problem("Degraded", text)
     if entry.foreign_copy:
-        yield (
+        yield problem(
+            "Degraded",
             f"node {node} takes no part, because the cluster's record does not know its data. To serve that data, run "
             "`quorate postgresql adopt`. To give it up, stop the node, and move the folder `postgresql` out of its "
-            "data directory"
+            "data directory",
         )
 
 
-def _of_standbys(record: Record, report: Report) -> Iterator[str]:
-    for node in record.all_members:
-        if node != record.primary and node not in report.lag_bytes:
-            yield f"node {node} does not replicate"
-    if len(record.members) == 2:
+def _of_record(record: Record) -> Iterator[str]:
+    if record.is_serving and len(record.members) == 2:
         yield f"only the nodes {list(record.members)} have copies, so the loss of either stops it"
+    if record.settings_of_nodes:
+        yield (
+            f"a change of its settings has reached only the nodes {sorted(record.settings_of_nodes)}; if "
+            "`quorate postgresql settings` is not running, repeat it"
+        )
+
+
+def _of_settings(report: Report) -> Iterator[str]:
+    if report.tuned is not None and report.tuned.refusal:
+        yield "its server does not work with its settings; the node's log says why"
+    elif report.tuned is not None and report.tuned.awaiting_restart:
+        yield f"a restart or a switchover is needed for {', '.join(report.tuned.awaiting_restart)}"

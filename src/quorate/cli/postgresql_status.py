@@ -1,0 +1,99 @@
+"""`quorate postgresql status`, and the lines on PostgreSQL in `quorate status`."""
+
+from collections.abc import Mapping
+from typing import Any
+
+import typer
+from rich.table import Column, Table
+
+from quorate.base.common.backend import PostgresqlInfo
+from quorate.cli.access import Access, for_clients
+from quorate.cli.console import Console
+from quorate.cli.output import echo
+from quorate.cli.postgresql_access import ask_all, parsed_info
+from quorate.cli.problems import line_of
+from quorate.client.standby_check import newest_info
+
+
+def summary_of(found: Mapping[int, dict[str, Any]]) -> str:
+    """Return a few lines, given what some nodes report."""
+    infos = {node: parsed_info(fields) for node, fields in found.items()}
+    newest = newest_info(infos.values())
+    lags = [f"node {node} {_lag(newest, node) or 'unknown'}" for node in newest.members if node != newest.primary]
+    disks = [f"node {node} {_size(info.free_bytes)}" for node, info in sorted(infos.items()) if info.free_bytes]
+    lines = [_roles(newest)]
+    if newest.is_serving and lags:
+        lines.append(f"  lag: {', '.join(lags)}")
+    if disks:
+        lines.append(f"  free disk space: {', '.join(disks)}")
+    if load := _load(newest):
+        lines.append(f"  {load}")
+    return "\n".join(lines)
+
+
+@for_clients
+def status(access: Access) -> None:
+    """Show the primary, the standbys, the load and the problems (exit status 1: PostgreSQL does not serve)."""
+    statuses = ask_all(access)
+    infos = {node: parsed_info(fields["postgresql"]) for node, fields in statuses.items()}
+    newest = newest_info(infos.values())
+    titles = ("node", "state", "member", "version", "lag", "sessions", "free disk", "port")
+    table = Table(*(Column(title, overflow="fold") for title in titles), box=None, pad_edge=False)
+    for node, port in newest.ports.items():
+        info = infos.get(node, PostgresqlInfo(activity="no answer"))
+        table.add_row(
+            str(node),
+            info.activity or "not running",
+            "yes" if node in newest.members else "no",
+            info.release,
+            _lag(newest, node),
+            str(info.session_count) if node in infos else "",
+            _size(info.free_bytes) if info.free_bytes else "",
+            port,
+        )
+    echo(_roles(newest))
+    Console().print(table)
+    if load := _load(newest):
+        echo(load)
+    archiver = max(statuses.values(), key=lambda fields: (fields["restorable_ms"], len(fields["backups"])))
+    echo(f"backups: {archiver['backups'] or 'none are configured'}")
+    lines = [f"backups: {text}" for text in archiver["backup_problems"]]
+    lines += [line_of(problem) for problem in newest.problems if problem.is_of_cluster]
+    for node, info in sorted(infos.items()):
+        lines += [f"node {node}: {line_of(problem)}" for problem in info.problems if not problem.is_of_cluster]
+    for line in lines:
+        echo(line.replace("PostgreSQL: ", "", 1))
+    is_stuck = newest.load is not None and not newest.can_commit
+    raise typer.Exit(0 if newest.is_serving and not is_stuck else 1)
+
+
+def _roles(info: PostgresqlInfo) -> str:
+    if not info.is_serving:
+        return "PostgreSQL does not serve"
+    standbys = " ".join(str(node) for node in info.members if node != info.primary)
+    copies = f"the standbys are on nodes {standbys}" if standbys else "there is no standby, and so no failover"
+    return f"PostgreSQL {info.version}: the primary is on node {info.primary}; {copies}"
+
+
+def _lag(info: PostgresqlInfo, node: int) -> str:
+    if info.load is None or node not in info.load.replay_lag_bytes:
+        return ""
+    return f"{_size(info.load.replay_lag_bytes[node])}, {info.load.replay_lag_s[node]:,.1f} s"
+
+
+def _load(info: PostgresqlInfo) -> str:
+    if (load := info.load) is None:
+        return ""
+    blocked = f"{load.blocked_count:,}, for up to {load.longest_block_s:,.0f} s" if load.blocked_count else "0"
+    return (
+        f"connections: {load.connection_count:,} of {info.session_count_max:,}; "
+        f"oldest transaction: {load.oldest_transaction_s:,.0f} s; blocked queries: {blocked}; "
+        f"age of transaction ids: {load.transaction_id_age:,}"
+    )
+
+
+def _size(size_bytes: int) -> str:
+    for unit, bit_count in (("GiB", 30), ("MiB", 20), ("KiB", 10)):
+        if size_bytes >> bit_count:
+            return f"{size_bytes / (1 << bit_count):,.1f} {unit}"
+    return f"{size_bytes} B"

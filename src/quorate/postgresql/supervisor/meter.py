@@ -1,0 +1,83 @@
+"""Measures the load of the primary. Every member asks the primary's server, so each node's console shows the same."""
+
+import threading
+import time
+from collections.abc import Callable
+from typing import Final
+
+from quorate.postgresql.record import Record
+from quorate.postgresql.session import Session, SqlFailed
+from quorate.postgresql.supervisor.instance import Instance
+
+_INTERVAL_S: Final = 1.0
+_TIMEOUT_S: Final = 3.0
+# The result has the fields of `PostgresqlLoad` in `base/common/backend.py`. Any user may see it, so it has no names
+# and no text of statements. Reading `pg_locks` briefly stops all locking, so that happens only if a session waits.
+_LOAD: Final = """WITH sessions AS (
+  SELECT * FROM pg_stat_activity WHERE backend_type = 'client backend' AND usename <> current_user
+), oldest AS (
+  SELECT xact_start, pid FROM sessions WHERE xact_start IS NOT NULL
+  UNION ALL SELECT prepared, 0 FROM pg_prepared_xacts ORDER BY 1 LIMIT 1
+), longest AS (
+  SELECT waitstart, pid FROM pg_locks
+  WHERE EXISTS (SELECT FROM sessions WHERE wait_event_type = 'Lock') AND NOT granted
+    AND pid IN (SELECT pid FROM sessions) ORDER BY 1 LIMIT 1
+), standbys AS (
+  SELECT node, replay_lsn, replay_lag FROM pg_stat_replication JOIN (VALUES {names}) AS names (node, application_name)
+    USING (application_name)
+  WHERE state IN ('streaming', 'catchup') AND replay_lsn IS NOT NULL
+), wal AS (SELECT pg_current_wal_flush_lsn() AS lsn)
+SELECT json_strip_nulls(json_build_object(
+  'wal_lsn', lsn - '0/0',
+  'replay_lag_bytes', (SELECT json_object_agg(node, greatest(0, lsn - replay_lsn)) FROM standbys),
+  'replay_lag_s', (SELECT json_object_agg(node, coalesce(extract(epoch FROM replay_lag), 0)) FROM standbys),
+  'connection_count', (SELECT count(*) FROM sessions),
+  'oldest_transaction_s', (SELECT greatest(0, extract(epoch FROM now() - xact_start)) FROM oldest),
+  'oldest_transaction_pid', (SELECT pid FROM oldest),
+  'blocked_count', (SELECT count(*) FROM sessions WHERE wait_event_type = 'Lock'),
+  'longest_block_s', (SELECT greatest(0, extract(epoch FROM now() - waitstart)) FROM longest),
+  'blocker_pid', (SELECT (pg_blocking_pids(pid))[1] FROM longest),
+  'transaction_id_age', (SELECT max(greatest(age(datfrozenxid), mxid_age(datminmxid))) FROM pg_database)
+)) FROM wal"""
+
+
+class Meter:
+    """Works in a thread of its own.
+
+    Args:
+        last_record: returns the record as the supervisor knows it.
+    """
+
+    def __init__(self, instance: Instance, last_record: Callable[[], Record | None]) -> None:
+        self._instance, self._last_record = instance, last_record
+        self._measured = (0, "")
+        threading.Thread(target=self._run, name="meter", daemon=True).start()
+
+    @property
+    def load(self) -> str:
+        """The last result as JSON; empty if the primary of this epoch has not answered."""
+        (epoch, load), record = self._measured, self._last_record()
+        return load if record is not None and record.epoch == epoch else ""
+
+    def _measurable_record(self) -> Record | None:
+        record = self._last_record()
+        if record is None or not record.primary or self._instance.setup.node not in record.all_members:
+            return None
+        return record
+
+    def _run(self) -> None:
+        while True:
+            if (record := self._measurable_record()) is not None:
+                self._measure_epoch(record)
+            self._measured = (0, "")
+            time.sleep(_INTERVAL_S)
+
+    def _measure_epoch(self, first: Record) -> None:
+        with Session(self._instance.login_at(first), _TIMEOUT_S) as session:
+            while (record := self._measurable_record()) is not None and record.epoch == first.epoch:
+                names = ", ".join(f"({node}, '{record.standby_name(node)}')" for node in record.nodes)
+                try:
+                    self._measured = (record.epoch, session.value(_LOAD.format(names=names)))
+                except SqlFailed:  # the watch reports a primary that does not answer
+                    return
+                time.sleep(_INTERVAL_S)
