@@ -284,6 +284,65 @@ groups:
         annotations:
           summary: SQL transactions wait for one that has been open for over 30 seconds.
           runbook: docs/operations/runbook.md#quoratesqlblocked
+      - alert: QuoratePostgresqlDown
+        expr: max by (job) (quorate_postgresql_is_serving) == 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: PostgreSQL has no primary that can commit.
+          runbook: docs/operations/runbook.md#quoratepostgresqldown
+      - alert: QuoratePostgresqlDiskShort
+        expr: quorate_postgresql_disk_is_short == 1
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: A disk is too full for a primary of PostgreSQL that writes.
+          runbook: docs/operations/runbook.md#quoratepostgresqldiskshort
+      - alert: QuoratePostgresqlWraparound
+        expr: max by (job) (quorate_postgresql_transaction_id_age) > 1e9
+        for: 5m
+        labels: {severity: page}
+        annotations:
+          summary: PostgreSQL has used half of its transaction ids without freezing old rows.
+          runbook: docs/operations/runbook.md#quoratepostgresqlwraparound
+      - alert: QuoratePostgresqlStandbyBehind
+        expr: >-
+          max by (job) (quorate_postgresql_standbys_missing) > 0
+          or max by (job) (quorate_postgresql_standby_lag_seconds) > 60
+          or max by (job) (quorate_postgresql_standby_lag_bytes) > 2 ^ 30
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: A standby of PostgreSQL does not replicate, or is far behind.
+          runbook: docs/operations/runbook.md#quoratepostgresqlstandbybehind
+      - alert: QuoratePostgresqlConnections
+        expr: max by (job) (quorate_postgresql_connections / quorate_postgresql_connections_max) >= 0.9
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: At least 90 % of the connections to PostgreSQL are in use.
+          runbook: docs/operations/runbook.md#quoratepostgresqlconnections
+      - alert: QuoratePostgresqlLongTransaction
+        expr: max by (job) (quorate_postgresql_oldest_transaction_seconds) > 3600
+        for: 0m
+        labels: {severity: ticket}
+        annotations:
+          summary: A transaction in PostgreSQL has been open for over an hour.
+          runbook: docs/operations/runbook.md#quoratepostgresqllongtransaction
+      - alert: QuoratePostgresqlBlocked
+        expr: max by (job) (max_over_time(quorate_postgresql_longest_block_seconds[2m])) > 30
+        for: 0m
+        labels: {severity: ticket}
+        annotations:
+          summary: A query in PostgreSQL has waited for a lock for over 30 seconds.
+          runbook: docs/operations/runbook.md#quoratepostgresqlblocked
+      - alert: QuoratePostgresqlDegraded
+        expr: max by (job) (quorate_postgresql_problems) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: PostgreSQL has a problem that its status names.
+          runbook: docs/operations/runbook.md#quoratepostgresqldegraded
       - alert: QuorateDrill
         expr: quorate_drill_remaining_seconds > 0
         for: 0m

@@ -41,6 +41,8 @@ SECTIONS = dict(
 STEPS = {name: text.split("```")[1].splitlines()[1:] for name, text in SECTIONS.items() if "```" in text}
 SHORTER = {r"for: \w+": "for: 0s", r"\[15m\]": "[20s]", r"\[\d+[mhd]\]": "[6s]", r"86400\)": "1)", "> 10000": "> 20"}
 SHORTER |= {r"> (26|9 \* 24) \* 3600": "> 30", " offset 9d": "", "offset 1h": "offset 6s", r"\[7d:5m\]": "[6s:1s]"}
+# tests/contract/supervisor/test_monitoring.py has those of a real PostgreSQL.
+STEPS = {name: lines for name, lines in STEPS.items() if not name.startswith("Postgresql")}
 # They report a problem with status 1.
 CHECKS = ("quorate status", "quorate cluster reload")
 

@@ -4,6 +4,7 @@ import json
 import re
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import msgspec
 import pytest
@@ -16,8 +17,11 @@ from quorate.cli.problems import find_problems
 from quorate.kernel.errors import Refused, Unreachable
 from quorate.node.doors.http import GroupRow, Overview, Sample, probe
 from quorate.node.server.backup_writer import FORKED
+from quorate.node.server.postgresql import describe_postgresql
 from quorate.node.server.problems import problems_of
 from quorate.node.server.queue_census import _FailedRuns
+from quorate.postgresql.channel import Report
+from quorate.postgresql.record import Entry, Record
 
 ALERTS = re.findall(r"alert: Quorate(\w+)", (Path(__file__).parents[3] / "monitoring/alerts.yml").read_text())
 NOW_S, DAY_S = int(time.time()), 86_400
@@ -53,6 +57,20 @@ def ago(span_s, *names):
 
 def expiry(name, day_count):
     return status(numbers={f"{name}_expiry_time_seconds": NOW_S + day_count * DAY_S})
+
+
+def postgresql(*, entry=None, record=None, lags=None, **load):
+    """Return the reply of the primary of three members."""
+    entries = dict.fromkeys((1, 2, 3), Entry("", "", **entry or {})) | dict.fromkeys((2, 3), Entry("", ""))
+    fields = {"primary": 1, "is_serving": True, "has_served": True, "members": (1, 2, 3)} | (record or {})
+    lags = {2: 0, 3: 0} if lags is None else lags
+    load = json.dumps(load | {"replay_lag_s": lags, "replay_lag_bytes": dict.fromkeys(lags, 0)})
+    stored = SimpleNamespace(
+        last_known=lambda: Record(secret="", nodes=entries, **fields),
+        removed=tuple,
+        report=Report(activity="primary", session_count_max=200, load=load),
+    )
+    return status(postgresql=describe_postgresql(stored, SimpleNamespace(node=1)))
 
 
 # Alert, words, and the replies of the nodes; None for one that is down.
@@ -107,6 +125,16 @@ CASES = [
     ("RunsFailed", "failed recently: 2", [status(queue={"recently_failed": 2})]),
     ("TicketsWaiting", "has waited", [status(tickets=["has waited"], counters={"oldest_ticket_ms": 61_000})]),
     ("SqlBlocked", "open for 31 s", [status(numbers={"sql_oldest_blocker_ms": 31_000})]),
+    ("PostgresqlDown", "will serve when", [postgresql(record={"is_serving": False})]),
+    ("PostgresqlDiskShort", "node 1 is short", [postgresql(entry={"is_short_of_space": True})]),
+    ("PostgresqlWraparound", "a billion", [postgresql(transaction_id_age=10**9 + 1)]),
+    ("PostgresqlStandbyBehind", "node 3 does not replicate", [postgresql(lags={2: 0})]),
+    ("PostgresqlStandbyBehind", "node 2 is over a minute", [postgresql(lags={2: lag_s, 3: 0}) for lag_s in (61, 62)]),
+    ("PostgresqlConnections", "its 200 connections", [postgresql(connection_count=180)]),
+    ("PostgresqlLongTransaction", "process 7", [postgresql(oldest_transaction_s=3_601, oldest_transaction_pid=7)]),
+    ("PostgresqlBlocked", "behind a prepared", [postgresql(longest_block_s=31)]),
+    ("PostgresqlDegraded", "lacks the extension", [postgresql(entry={"lacks": "the extension"})]),
+    ("PostgresqlDegraded", "only the nodes [2]", [postgresql(record={"settings_of_nodes": {2: {}}})]),
     ("Drill", "isolate ends in 9 s", [status(drill="isolate", numbers={"drill_remaining_seconds": 9})]),
     ("DeadLetters", "all their attempts: 4", [status(queue={"failed": 4})]),
     ("Restarted", "has restarted", [events(restarts=1)]),
@@ -141,6 +169,7 @@ def test_what_stays_within_the_limits_of_the_rules_is_no_problem():
         events(leader_changes=4, failed_logins=20),
         ago(25 * 3_600, "backup", "restore_test"),
         ago(8 * DAY_S, "backup_log"),
+        postgresql(lags={2: 60, 3: 0}, connection_count=179, oldest_transaction_s=3_600, longest_block_s=30),
     ):
         assert problems_in([reply]) == []
 
@@ -161,6 +190,10 @@ def test_every_finding_of_health_is_a_problem(fields):
     _code, text = probe("/health", info_of(**fields))
     said = "; ".join(problem.text.removeprefix("node 1: ") for problem in problems_in([status(**fields)]))
     assert set(text.removeprefix("ok, but ").split("; ")) <= set(said.split("; "))
+
+
+def test_a_primary_without_standbys_is_down_although_the_record_says_that_it_serves():
+    assert "QuoratePostgresqlDown" in [problem.alert for problem in problems_in([postgresql(lags={})])]
 
 
 def test_a_problem_of_the_cluster_is_shown_once():

@@ -95,6 +95,32 @@ function showCluster({ node, cluster, alerts, groups, ranges }) {
   ]);
 }
 
+function showPostgresql({ node: { node, postgresql: info, backups } }) {
+  byId("postgresql").hidden = !info;
+  if (!info) return;
+  const { load } = info, seconds = value => value < 120 ? `${count(value)}\u00a0s` : `${count(Math.round(value / 60))}\u00a0min`;
+  byId("postgresql-place").textContent = `version ${info.release || info.version || "–"} · epoch ${info.epoch}`;
+  const figure = (label, alert, value, detail) => {
+    const made = tile(label, value, element("small", "", detail));
+    made.classList.toggle("problem", info.problems.some(problem => problem.alert === `QuoratePostgresql${alert}`));
+    return made;
+  };
+  byId("postgresql-load").replaceChildren(
+    figure("Primary", "Down", info.primary ? `node ${info.primary}` : "none", info.is_serving ? "serving" : "not serving"),
+    figure("Connections", "Connections", load ? count(load.connection_count) : "–", `of ${count(info.session_count_max)}`),
+    figure("Oldest transaction", "LongTransaction", load ? seconds(load.oldest_transaction_s) : "–", load?.oldest_transaction_pid ? `process ${load.oldest_transaction_pid}` : ""),
+    figure("Blocked queries", "Blocked", load ? count(load.blocked_count) : "–", load?.blocker_pid ? `${seconds(load.longest_block_s)} behind process ${load.blocker_pid}` : ""),
+    figure("Age of transaction ids", "Wraparound", load ? count(load.transaction_id_age) : "–", "of at most 2.1B"),
+    figure("Free disk space", "DiskShort", size(info.free_bytes), `on node ${node}`));
+  table("postgresql-nodes", ["Node", "State", "Lag", "Port"], Object.entries(info.ports).map(([id, port]) => {
+    const lag = load?.replay_lag_bytes[id];
+    const state = Number(id) === info.primary ? pill("primary", "leader") : lag !== undefined ? pill("standby", "healthy")
+      : !info.members.includes(Number(id)) ? pill("not a member", "") : load ? pill("not replicating", "ticket") : pill("unknown", "ticket");
+    return [id, state, lag === undefined ? "" : `${size(lag)} · ${seconds(load.replay_lag_s[id])}`, port];
+  }), "No node has started it yet.");
+  byId("postgresql-archive").textContent = `Archive: ${backups || "no backups are configured"}`;
+}
+
 function showLatencies({ histograms, buckets_ns, slow }) {
   function quantile(counts, share) {
     let left = share * sum(counts);
@@ -156,7 +182,7 @@ async function refresh() {
     if (sent !== headers) return;
     if (!response.ok) return showRefusal(response.status, await response.text());
     const view = await response.json();
-    for (const show of [showCluster, showNodes, showDrills, showTiles, showLatencies, showServices]) show(view);
+    for (const show of [showCluster, showPostgresql, showNodes, showDrills, showTiles, showLatencies, showServices]) show(view);
     document.querySelector("main").className = "";
   } catch (error) {
     console.error(error);

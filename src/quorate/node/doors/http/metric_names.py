@@ -196,4 +196,21 @@ KEYSPACE: Final = {
     "ranges_awake": "Ranges on this node that exchange heartbeats.",
     "moving_in": "1 while keys move into this keyspace and the default keyspace still serves them.",
 }
-HELP: Final = NODE | {f"keyspace_{name}": text for name, text in KEYSPACE.items()}
+# Of a real PostgreSQL. Each member reports the same about the primary.
+POSTGRESQL: Final = {
+    "postgresql_is_serving": "1 if this node sees a primary that serves, and a majority that replicates.",
+    "postgresql_primary_id": "Id of the node with the primary; 0 during an election.",
+    "postgresql_epoch": "Epoch of the election of the primary, which is also its timeline.",
+    "postgresql_disk_is_short": "1 if the disk of this node is too full for a primary that writes.",
+    "postgresql_problems": "Problems of PostgreSQL that have no alert of their own; `quorate status` names them.",
+    "postgresql_standbys_missing": "Members that do not replicate.",
+    "postgresql_standby_lag_bytes": "WAL of the primary that a standby has not replayed.",
+    "postgresql_standby_lag_seconds": "Delay of the last WAL that a standby has replayed.",
+    "postgresql_connections": "Sessions of applications and operators on the primary.",
+    "postgresql_connections_max": "Sessions that applications may have.",
+    "postgresql_oldest_transaction_seconds": "Age of the oldest open or prepared transaction on the primary.",
+    "postgresql_blocked_queries": "Queries on the primary that wait for a lock.",
+    "postgresql_longest_block_seconds": "The longest of these waits so far.",
+    "postgresql_transaction_id_age": "Age of the oldest id of a transaction or a multixact that is not frozen.",
+}
+HELP: Final = NODE | POSTGRESQL | {f"keyspace_{name}": text for name, text in KEYSPACE.items()}

@@ -6,6 +6,7 @@ Source: Prometheus exposition formats, text format 0.0.4.
 from itertools import accumulate
 from typing import Final
 
+from quorate.base.common.backend import PostgresqlInfo
 from quorate.kernel import SECOND
 from quorate.node.doors.http.metric_names import HELP
 from quorate.node.doors.http.old_metrics import OLD_METRICS
@@ -60,6 +61,8 @@ def render_metrics(overview: Overview, *, with_old_names: bool = False) -> bytes
     page = _Page(with_old_names=with_old_names)
     _put_node(page, overview)
     _put_data(page, overview)
+    if overview.node.postgresql is not None:
+        _put_postgresql(page, overview.node.postgresql)
     for kind, keyspace, histogram in overview.histograms:
         if kind in REQUEST_KINDS:
             page.put_histogram("request_duration_seconds", histogram, kind=kind, keyspace=keyspace)
@@ -92,6 +95,27 @@ def _put_node(page: _Page, overview: Overview) -> None:
             page.put(name.removesuffix("_ms") + "_seconds", value / 1_000)
         else:
             page.put(name, value)
+
+
+def _put_postgresql(page: _Page, info: PostgresqlInfo) -> None:
+    page.put("postgresql_is_serving", int(info.can_commit))
+    page.put("postgresql_primary_id", info.primary)
+    page.put("postgresql_epoch", info.epoch)
+    page.put("postgresql_disk_is_short", int(info.is_short_of_space))
+    problems = [problem for problem in info.problems if problem.alert == "QuoratePostgresqlDegraded"]
+    page.put("postgresql_problems", len(problems))
+    if (load := info.load) is None:
+        return
+    page.put("postgresql_standbys_missing", len(info.missing_standbys))
+    for node, lag_bytes in load.replay_lag_bytes.items():
+        page.put("postgresql_standby_lag_bytes", lag_bytes, standby=node)
+        page.put("postgresql_standby_lag_seconds", load.replay_lag_s[node], standby=node)
+    page.put("postgresql_connections", load.connection_count)
+    page.put("postgresql_connections_max", info.session_count_max)
+    page.put("postgresql_oldest_transaction_seconds", load.oldest_transaction_s)
+    page.put("postgresql_blocked_queries", load.blocked_count)
+    page.put("postgresql_longest_block_seconds", load.longest_block_s)
+    page.put("postgresql_transaction_id_age", load.transaction_id_age)
 
 
 def _put_data(page: _Page, overview: Overview) -> None:
