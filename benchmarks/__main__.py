@@ -174,6 +174,15 @@ def queues(
 
 
 @app.command()
+def cache(rounds: int = 5, seconds: float = 0.3) -> None:
+    """Compare Django's cache, with and without copies in the process, with Django's RedisCache."""
+    from benchmarks.cache import compare_caches
+    from quorate.base.runtime import run
+
+    run(compare_caches(typer.echo, round_count=rounds, span_s=seconds))
+
+
+@app.command()
 def locks(rounds: int = 5, seconds: float = 1.0) -> None:
     """Benchmark uncontended locks with 64 clients, compared with plain writes, Redlock and etcd."""
     from benchmarks.locks import compare_locks

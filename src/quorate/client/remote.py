@@ -562,13 +562,17 @@ class RemoteExecutor:
         return to_address(status.leader_address or "")
 
     async def watch(self, prefix: bytes, listener: Callable[[KeyChange | None], None]) -> Callable[[], None]:
-        """Call a listener for every change. All watches share one connection."""
+        """Call a listener for every change."""
+        return await (await self.watch_connection()).watch(prefix, listener)
+
+    async def watch_connection(self) -> WatchConnection:
+        """Return the connection that all watches share."""
         self.binding.check()
         deadline = self._deadline()
         async with self._connecting_watches:
             if self._watches is None or not self._watches.connection.is_open:
                 self._watches = WatchConnection(await self._open_any(deadline), self.attempt_timeout / 1e9)
-        return await self._watches.watch(prefix, listener)
+        return self._watches
 
     async def _open_any(self, deadline: Instant) -> Connection:
         # A random order: with `_next_address`, this connection and the other one could each return to a failed node.

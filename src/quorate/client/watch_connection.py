@@ -14,6 +14,7 @@ Listener: TypeAlias = Callable[[KeyChange | None], None]
 
 _PROBE_INTERVAL_S: Final = 5.0
 _PROBE: Final = [b"QUORATE.READ", b"LINEARIZABLE", b"EXISTS", b"-"]
+_LAST_REVISION: Final = b"%d" % (1 << 62)
 
 
 class WatchConnection:
@@ -46,6 +47,24 @@ class WatchConnection:
             end()
             raise
         return end
+
+    async def can_catch_up(self, prefix: bytes) -> bool:
+        """Return False if a watched prefix has keys in ranges, whose changes reach this node at a later time."""
+        # Only for those does a node say that changes after any revision may have been missed.
+        reply = await self.connection.request([b"QUORATE.WATCH", prefix, _LAST_REVISION], self._timeout_s)
+        return not reply[b"missed"]
+
+    async def catch_up(self, prefix: bytes) -> None:
+        """Return when the listeners of a prefix with a hash tag have all changes from before this call.
+
+        The node answers a linearizable read when it has applied those changes, and it pushes each as it applies it.
+        If that fails, the connection is closed, so that the next one can choose another node.
+        """
+        try:
+            await self.connection.request([b"QUORATE.READ", b"LINEARIZABLE", b"EXISTS", prefix], self._timeout_s)
+        except QuorateError:
+            self.connection.close()
+            raise
 
     def leave_parent(self) -> None:
         """End all watches after fork(), without touching the socket."""

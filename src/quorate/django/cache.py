@@ -6,7 +6,7 @@ import hashlib
 import logging
 import pickle
 from collections.abc import Iterable, Iterator, Mapping
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
 from asgiref.sync import sync_to_async
@@ -14,13 +14,16 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 from quorate.api import SyncDatabase, SyncTransaction
 from quorate.client import WrongSettings
+from quorate.client.binding import fork_count
+from quorate.django import cache_copies, internals
 from quorate.django.cache_outages import OUTAGE_ERRORS, failing_fast
 from quorate.django.locations import Location, locate_service
 from quorate.kernel.errors import Refused
+from quorate.services.key_copies import Copy, KeyCopies
 
 log = logging.getLogger("quorate.cache")
 
-_OPTIONS: Final = ("MISS_WHEN_DOWN", "SKIP_SETS_WHEN_DOWN")
+_OPTIONS: Final = ("MISS_WHEN_DOWN", "SKIP_SETS_WHEN_DOWN", *cache_copies.OPTIONS)
 # Django reads them for every backend. They have no effect here.
 _OPTIONS_OF_DJANGO: Final = ("MAX_ENTRIES", "CULL_FREQUENCY")
 _KEY_BYTES_MAX: Final = 480
@@ -65,10 +68,14 @@ def _batches(keys: list[bytes]) -> Iterator[list[bytes]]:
 
 def _remove_prefix(db: SyncDatabase, prefix: bytes) -> None:
     start, end = prefix, prefix[:-1] + bytes([prefix[-1] + 1])
-    # A page also contains the values, so it is short.
-    while keys := [key for key, _, _ in _read(db, b"QUORATE.SCAN", start, end, b"64")]:
-        db.execute("DEL", *keys)
-        start = keys[-1] + b"\0"
+    try:
+        # A page also contains the values, so it is short.
+        while keys := [key for key, _, _ in _read(db, b"QUORATE.SCAN", start, end, b"64")]:
+            db.execute("DEL", *keys)
+            start = keys[-1] + b"\0"
+    finally:
+        for copies in cache_copies.copies_below(db, prefix):
+            copies.discard_all()
 
 
 def remove_caches(location: Location) -> None:
@@ -94,8 +101,19 @@ class _UnlessDown:
         return self._is_tolerated and isinstance(error, OUTAGE_ERRORS) and not isinstance(error, WrongSettings)
 
 
+class _KnownCopies(NamedTuple):
+    """What a hit needs. Finding the location again would take longer than the hit."""
+
+    copies: KeyCopies
+    prefix: bytes
+    fork_count: int
+
+
 class QuorateCache(BaseCache):
-    """A linearizable cache. Values are pickled, except for integers, to which the cluster can add."""
+    """A cache that is linearizable, unless the option COPIES lets it keep values in the process.
+
+    Values are pickled, except for integers, to which the cluster can add.
+    """
 
     def __init__(self, location: str, params: dict[str, Any]) -> None:
         super().__init__(params)
@@ -105,6 +123,8 @@ class QuorateCache(BaseCache):
             _warn_of_option(name)
         self._or_miss = _UnlessDown(is_tolerated=bool(options.get("MISS_WHEN_DOWN")))
         self._or_skip = _UnlessDown(is_tolerated=bool(options.get("SKIP_SETS_WHEN_DOWN")))
+        self._copy_options = cache_copies.parse_options(options)
+        self._known: _KnownCopies | None = None
 
     def _open(self) -> tuple[SyncDatabase, bytes]:
         """Return the client and the prefix. They are not kept, because the test runner changes the location."""
@@ -123,6 +143,41 @@ class QuorateCache(BaseCache):
         with failing_fast(db, prefix):
             yield db, prefix
 
+    @contextlib.contextmanager
+    def _writing(self, keys: Iterable[Any], version: int | None) -> Iterator[tuple[SyncDatabase, list[bytes]]]:
+        """Yield the client and the stored names of keys. Afterwards, this process has no copies of them."""
+        with self._requests() as (db, prefix):
+            names = [self._key(prefix, key, version) for key in keys]
+            try:
+                yield db, names
+            finally:
+                for copies in cache_copies.copies_below(db, prefix):
+                    copies.discard(names)
+
+    def _may_copy(self, key: Any) -> bool:
+        options = self._copy_options
+        return options is not None and not str(key).startswith(options.excluded_prefixes)
+
+    def _find_copy(self, key: Any, version: int | None) -> Copy | None:
+        """Return None also if this instance has to find its copies first."""
+        known = self._known
+        if known is None or known.fork_count != fork_count() or internals.has_test_environment():
+            return None
+        return known.copies.find(self._key(known.prefix, key, version)) if self._may_copy(key) else None
+
+    def _read_with_copies(self, keys: list[Any], version: int | None) -> list[bytes | None]:
+        """Return stored values, from their copies where possible."""
+        assert self._copy_options is not None, "they may be copied"
+        db, prefix = self._open()
+        copies = cache_copies.shared_copies(db, prefix, self._copy_options)
+        self._known = None if internals.has_test_environment() else _KnownCopies(copies, prefix, fork_count())
+        names = [self._key(prefix, key, version) for key in keys]
+        found = {name: copy.data for name in names if (copy := copies.find(name)) is not None}
+        for batch in _batches([name for name in names if name not in found]):
+            with failing_fast(db, prefix):
+                found.update(zip(batch, db._loop.run(copies.read(batch)), strict=True))
+        return [found[name] for name in names]
+
     def _to_ms(self, timeout: Any) -> int | None:
         """Return None for no expiry, and 0 for an entry that has already expired."""
         timeout = self.default_timeout if timeout is DEFAULT_TIMEOUT else timeout
@@ -139,12 +194,20 @@ class QuorateCache(BaseCache):
     def get(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         """Return a value, or the default."""
         data = None
-        with self._or_miss, self._requests() as (db, prefix):
-            data = db.get(self._key(prefix, key, version))
+        if (copy := self._find_copy(key, version)) is not None:
+            data = copy.data
+        elif self._may_copy(key):
+            with self._or_miss:
+                [data] = self._read_with_copies([key], version)
+        else:
+            with self._or_miss, self._requests() as (db, prefix):
+                data = db.get(self._key(prefix, key, version))
         return default if data is None else _decode(data)
 
     def has_key(self, key: Any, version: int | None = None) -> bool:
         """Return whether a key has a value."""
+        if (copy := self._find_copy(key, version)) is not None:
+            return copy.data is not None
         with self._or_miss, self._requests() as (db, prefix):
             return bool(_read(db, b"EXISTS", self._key(prefix, key, version)))
         return False
@@ -161,34 +224,32 @@ class QuorateCache(BaseCache):
 
     def set(self, key: Any, value: object, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> None:
         """Store a value."""
-        with self._or_skip, self._requests() as (db, prefix):
-            db.execute(*self._set_command(self._key(prefix, key, version), value, timeout))
+        with self._or_skip, self._writing([key], version) as (db, [name]):
+            db.execute(*self._set_command(name, value, timeout))
 
     def add(self, key: Any, value: object, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Store a value unless the key has one, atomically. Return whether it had none."""
-        with self._requests() as (db, prefix):
-            name = self._key(prefix, key, version)
+        with self._writing([key], version) as (db, [name]):
             if self._to_ms(timeout) == 0:
                 return not _read(db, b"EXISTS", name)
             return db.execute(*self._set_command(name, value, timeout), b"NX") is not None
 
     def touch(self, key: Any, timeout: Any = DEFAULT_TIMEOUT, version: int | None = None) -> bool:
         """Replace the timeout of a key. Return whether it existed."""
-        with self._requests() as (db, prefix):
-            name = self._key(prefix, key, version)
+        with self._writing([key], version) as (db, [name]):
             if (ms := self._to_ms(timeout)) is not None:
                 return bool(db.execute("PEXPIRE", name, ms))
             return bool(_commit(db, [[b"EXISTS", name], [b"PERSIST", name]])[0])
 
     def delete(self, key: Any, version: int | None = None) -> bool:
         """Remove a key. Return whether it existed."""
-        with self._requests() as (db, prefix):
-            return db.delete(self._key(prefix, key, version))
+        with self._writing([key], version) as (db, [name]):
+            return db.delete(name)
 
     def incr(self, key: Any, delta: Any = 1, version: int | None = None) -> Any:
         """Add to a value atomically, and return the sum. It keeps its timeout. Raise ValueError if it is absent."""
-        with self._requests() as (db, prefix):
-            return self._add_to(db, self._key(prefix, key, version), key, delta)
+        with self._writing([key], version) as (db, [name]):
+            return self._add_to(db, name, key, delta)
 
     @staticmethod
     def _add_to(db: SyncDatabase, name: bytes, key: Any, delta: Any) -> Any:
@@ -210,33 +271,44 @@ class QuorateCache(BaseCache):
 
     def get_many(self, keys: Iterable[Any], version: int | None = None) -> dict[Any, Any]:
         """Return the values of the keys that exist."""
-        found: dict[Any, bytes | None] = {}
-        with self._or_miss, self._requests() as (db, prefix):
-            names = {key: self._key(prefix, key, version) for key in keys}
-            values = [data for batch in _batches(list(names.values())) for data in _read(db, b"MGET", *batch)]
-            found = dict(zip(names, values, strict=True))
+        found: dict[Any, bytes | None] = dict.fromkeys(keys)
+        with self._or_miss:
+            copied = [key for key in found if self._may_copy(key)]
+            if copied:
+                found.update(zip(copied, self._read_with_copies(copied, version), strict=True))
+            if others := [key for key in found if not self._may_copy(key)]:
+                with self._requests() as (db, prefix):
+                    names = [self._key(prefix, key, version) for key in others]
+                    values = [data for batch in _batches(names) for data in _read(db, b"MGET", *batch)]
+                found.update(zip(others, values, strict=True))
         return {key: _decode(data) for key, data in found.items() if data is not None}
 
     def set_many(
         self, data: Mapping[Any, object], timeout: Any = DEFAULT_TIMEOUT, version: int | None = None
     ) -> list[Any]:
         """Store values. Return the keys that may have failed: none, or all if an outage is skipped."""
-        with self._or_skip, self._requests() as (db, prefix):
-            names = {self._key(prefix, key, version): value for key, value in data.items()}
-            _commit_in_batches(db, [self._set_command(name, value, timeout) for name, value in names.items()])
+        with self._or_skip, self._writing(data, version) as (db, names):
+            values = dict(zip(names, data.values(), strict=True))
+            _commit_in_batches(db, [self._set_command(name, value, timeout) for name, value in values.items()])
             return []
         return list(data)
 
     def delete_many(self, keys: Iterable[Any], version: int | None = None) -> None:
         """Remove keys."""
-        with self._requests() as (db, prefix):
-            for batch in _batches([self._key(prefix, key, version) for key in keys]):
+        with self._writing(keys, version) as (db, names):
+            for batch in _batches(names):
                 db.execute("DEL", *batch)
 
     def clear(self) -> None:
         """Remove the entries with this LOCATION and KEY_PREFIX, of all versions."""
         with self._requests() as (db, prefix):
             _remove_prefix(db, prefix)
+
+    async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
+        """See `get`. A copy needs no thread."""
+        if (copy := self._find_copy(key, version)) is None:
+            return await sync_to_async(self.get)(key, default, version)
+        return default if copy.data is None else _decode(copy.data)
 
     # The base class builds these from `aget` and `aset`, which is neither atomic nor one request.
 
