@@ -58,6 +58,7 @@ from quorate.node.process.postgresql_supervisor import SupervisorProcess, check_
 from quorate.node.process.resources import allow_all_clients, fit_clients, fit_process, share_process
 from quorate.node.process.tracing import open_tracer
 from quorate.node.server import AUDIT_GROUP, Config, Node, Server, is_in_ranges, is_leaderless
+from quorate.node.server.memory import FilterBudget
 from quorate.node.storage import LMDBBase, note_state, require_states, state_paths
 from quorate.version import __version__
 
@@ -160,6 +161,7 @@ async def _start(config: Config, certificates: Certificates | None, why_not_new:
         _check_group_count(directory, config)
         config = await migrate(config)
         tls = {port: certificates.context(port) for port in ("peer", "dial", *config.tls.ports)} if certificates else {}
+        filters = FilterBudget(config)
 
         def make_base(group: GroupId) -> LMDBBase:
             kind = "keyspace" if is_leaderless(group) else "ranges" if is_in_ranges(group) else "group"
@@ -170,7 +172,9 @@ async def _start(config: Config, certificates: Certificates | None, why_not_new:
                 STATE_WORKERS.take(),
                 may_raise_format=lambda: node.formats.required >= 3,
                 is_final=lambda: node.formats.required >= 4,
+                filter_room_bytes=filters.room_bytes,
             )
+            filters.add(base)
             note_state(directory, path.name)
             return base
 

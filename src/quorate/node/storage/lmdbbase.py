@@ -17,10 +17,11 @@ Damage. Every read and every commit verifies the pages that it depends on; see `
 
 import asyncio
 import contextlib
+import heapq
 import logging
 import tempfile
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import islice
 from pathlib import Path
@@ -34,6 +35,7 @@ from quorate.kernel.errors import Corrupt, DiskFull, QuorateError
 from quorate.node.storage.base import Changes, Erasure, Usage, pairs_of
 from quorate.node.storage.chunks import ChunkReader, chunks_of
 from quorate.node.storage.lmdbfile import FAILURES, LMDBFile
+from quorate.node.storage.lmdbfilter import KeyFilter
 from quorate.node.storage.lmdbrows import Writer, encode_key, orphan_lists, read_pair, scan_keys, scan_pairs, seal
 from quorate.node.storage.lmdbstate import FORMAT
 from quorate.node.storage.lmdbwalks import read_tree
@@ -53,6 +55,8 @@ RECYCLED_BYTES_MIN = 4 << 20
 # A restore commits when its pairs take this much memory.
 RESTORE_COMMIT_BYTES = 8 << 20
 _PAIR_OVERHEAD_BYTES = 128
+# Sorting holds the interpreter's lock, for about 2 ms with this many keys.
+_RUN_COUNT = 5_000
 
 T = TypeVar("T")
 _Slice = list[tuple[bytes, bytes | None]]
@@ -67,11 +71,22 @@ def _next_slice(pairs: Iterator[tuple[bytes, bytes | None]]) -> _Slice:
     return taken
 
 
+def _sorted_runs(keys: Iterator[bytes]) -> list[list[bytes]]:
+    runs = []
+    while run := sorted(islice(keys, _RUN_COUNT)):
+        runs.append(run)
+    return runs
+
+
 class _Slices:
-    """The changes of a checkpoint in slices, which can be read again after the map was too small."""
+    """The changes of a checkpoint in slices, which can be read again after the map was too small.
+
+    A mapping is read in the order of its keys, so that a slice has adjacent pages, and no page is searched twice.
+    """
 
     def __init__(self, changes: Changes, spool: IO[bytes]) -> None:
         self._changes = changes
+        self._runs = _sorted_runs(iter(changes)) if isinstance(changes, Mapping) else []
         # An iterator can be read only once, and may be larger than memory, so its slices are kept in a file.
         self._spool = spool
         self._spooled_sizes: list[int] = []
@@ -80,7 +95,9 @@ class _Slices:
         self._spool.seek(0)
         for size_bytes in self._spooled_sizes:
             yield msgspec.msgpack.decode(self._spool.read(size_bytes), type=_Slice)
-        pairs = pairs_of(self._changes)
+        changes, pairs = self._changes, pairs_of(self._changes)
+        if isinstance(changes, Mapping):
+            pairs = ((key, changes[key]) for key in heapq.merge(*self._runs))
         while slice_ := _next_slice(pairs):
             if isinstance(self._changes, Iterator):
                 self._spooled_sizes.append(self._spool.write(msgspec.msgpack.encode(slice_)))
@@ -164,6 +181,7 @@ class _Restorer:
             self._submit_pairs()
             for future in self._futures:
                 await asyncio.wrap_future(future)
+            base._filter.clear()
             await base._work(base._file.write, partial(base._swap, self._reader.meta))
             marks.hit("lmdb: restored")
             self._is_over = True
@@ -187,6 +205,7 @@ class LMDBBase:
         *,
         may_raise_format: Callable[[], bool] = bool,
         is_final: Callable[[], bool] = bool,
+        filter_room_bytes: Callable[[], int] = lambda: 16 << 20,
     ) -> None:
         """Open the environment, or create it.
 
@@ -195,6 +214,7 @@ class LMDBBase:
             executor: runs all work in one thread; `close` or an error shuts it down.
             may_raise_format: returns whether older versions no longer need to read the file; called in that thread.
             is_final: returns whether versions without checksums of pages can no longer open it; called in any thread.
+            filter_room_bytes: returns how much more memory the filter for new keys may take; called in that thread.
 
         Raises:
             DiskFull, DiskError: the environment cannot be created or read.
@@ -205,6 +225,7 @@ class LMDBBase:
         self._executor = executor
         self._may_raise_format = may_raise_format
         self._lock = asyncio.Lock()
+        self._filter = KeyFilter(filter_room_bytes)
         self._snapshots: dict[_Snapshot, None] = {}
         # The write transaction of the checkpoint in progress; only the worker thread uses it.
         self._transaction: lmdb.Transaction[bytes] | None = None
@@ -230,14 +251,23 @@ class LMDBBase:
         """The part of the used space that holds values apart from their keys."""
         return self._file.shown.current.values.size_bytes
 
+    @property
+    def filter_bytes(self) -> int:
+        """The memory of the filter for new keys."""
+        return self._filter.size_bytes
+
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key as of the last checkpoint."""
         stored, file = encode_key(key), self._file
+        if self._filter.lacks(stored):
+            return None
         try:
             with file.guard:
                 trees = file.shown.current
-                row = trees.keys.get(stored)
-                return None if row is None else read_pair(self._path, trees, stored, row)[1]
+                if (row := trees.keys.get(stored)) is None:
+                    self._filter.note_vain_lookup()
+                    return None
+                return read_pair(self._path, trees, stored, row)[1]
         except FAILURES as cause:
             self._file.reraise(cause)
 
@@ -283,7 +313,7 @@ class LMDBBase:
             try:
                 spool = tempfile.SpooledTemporaryFile(RESTORE_COMMIT_BYTES, dir=str(self._path))  # noqa: SIM115
                 with self._file.translated(), spool:
-                    slices = _Slices(changes, spool)
+                    slices = await self._work(_Slices, changes, spool)
                     while not await self._maybe_commit(slices, meta, erasures):
                         await self._work(self._abort)
                         await self._work(self._file.grow)
@@ -306,7 +336,7 @@ class LMDBBase:
             if not await self._work(_fits, _erase, writer, spans):
                 return False
         for slice_ in slices:
-            if not await self._work(_fits, writer.put_all, slice_):
+            if not await self._work(_fits, self._put, writer, slice_):
                 return False
         return await self._work(_fits, self._commit, writer, meta)
 
@@ -314,7 +344,13 @@ class LMDBBase:
         if self.usage.reusable_bytes > RECYCLED_BYTES_MIN:
             self._file.recycle()
         transaction = self._transaction = self._file.begin_write()
+        self._filter.begin_checkpoint(self._file.latest.current.keys.shape.row_count)
         return self._writer(transaction, self._file.latest.active)
+
+    def _put(self, writer: Writer, slice_: _Slice) -> None:
+        keys = [encode_key(key) for key, value in slice_ if value is not None]
+        self._filter.add(keys, self._file.latest.current.keys)
+        writer.put_all(slice_)
 
     def _writer(self, transaction: "lmdb.Transaction[bytes]", name: bytes) -> Writer:
         keeps_apart = transaction.get(b"format") == FORMAT or self._may_raise_format()

@@ -291,6 +291,12 @@ class PageTree:
                     return
                 yield file.pair(page, offset) if flags else (key, page[at : at + row_bytes])
 
+    def keys_by_leaf(self, first: bytes) -> Iterator[list[bytes]]:
+        """Yield the keys of each leaf, from the one where `first` belongs."""
+        if self.shape.depth:
+            for number in self._leaves(self.shape.root, self.shape.depth - 1, first, 1):
+                yield keys_of(self.file.read(number))
+
     def _leaves(self, number: int, height: int, bound: bytes, step: int) -> Iterator[int]:
         """Yield the leaves below a page in one direction, from the one where `bound` belongs."""
         if not height:
