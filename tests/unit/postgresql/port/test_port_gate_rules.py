@@ -28,6 +28,18 @@ def test_the_lease_counts_from_the_beginning_of_a_barrier():
     assert gate.open_until == 10.0 + LEASE_S
 
 
+def test_no_barrier_releases_a_reply_during_a_pause_and_the_next_one_releases_all():
+    gate = Gate()
+    commit(gate)
+    gate.pause()
+    gate.pause()
+    gate.hold("reply")
+    gate.resume()
+    assert (commit(gate), gate.open_until) == ([], -math.inf)
+    gate.resume()
+    assert commit(gate) == ["reply"]
+
+
 def test_a_slow_barrier_releases_only_the_replies_before_it():
     gate = Gate()
     gate.hold("before")

@@ -1,4 +1,4 @@
-"""The real PostgreSQL in the backups of its cluster; see docs/decisions/0061-one-moment-for-rows-and-jobs.md.
+"""The real PostgreSQL in the backups of its cluster; see docs/decisions/0059-one-moment-for-rows-and-jobs.md.
 
 This file imports nothing, because the repository needs `formats`, and the other modules need the repository.
 

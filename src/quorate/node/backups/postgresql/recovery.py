@@ -4,6 +4,7 @@ import contextlib
 import os
 import re
 import subprocess
+import tempfile
 import time
 from collections.abc import Callable, Iterator
 from itertools import groupby
@@ -19,7 +20,7 @@ from quorate.node.backups.postgresql.formats import BaseBackup, Moment
 from quorate.node.backups.repository import Backup, to_date
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.scram import stored_password
-from quorate.postgresql.server import Server, run_while
+from quorate.postgresql.server import Server
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Login, password_of, quoted_text
 from quorate.postgresql.settings import settings_text
 from quorate.postgresql.supervisor.home import Home
@@ -28,6 +29,7 @@ from quorate.postgresql.versions import why_closed
 
 _POLL_S: Final = 0.02
 _START_S_MAX: Final = 120
+_FINDINGS_BYTES_MAX: Final = 700
 # The old cluster may have begun a few timelines that it has not archived.
 _TIMELINE_JUMP: Final = 16
 _SETTINGS: Final = {
@@ -197,14 +199,15 @@ class Recovery:
     def _check(self, name: str, *arguments: str) -> None:
         if not Path(self._programs.path(name)).exists():
             raise UsageError(f"{self._programs.directory} lacks {name}; install the contrib package of PostgreSQL")
-        try:
-            run_while(self._programs, [name, *arguments], lambda: True)
-        except UsageError as cause:
-            if 'extension "amcheck" is not available' in str(cause):
-                raise UsageError(
-                    "the extension amcheck is missing; install the contrib package of PostgreSQL"
-                ) from None
-            raise Corrupt(str(cause)) from cause
+        command, options = [self._programs.path(name), *arguments], self._programs.process_options()
+        with tempfile.TemporaryFile() as output:
+            status = subprocess.call(command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, **options)
+            output.seek(0)
+            findings = " ".join(output.read(_FINDINGS_BYTES_MAX).decode(errors="replace").split())
+        if 'extension "amcheck" is not available' in findings:
+            raise UsageError("the extension amcheck is missing; install the contrib package of PostgreSQL")
+        if status:
+            raise Corrupt(f"{name} of PostgreSQL reports: {findings or f'the status {status}'}")
 
     def tidy(self) -> None:
         """Remove the files of this server, so that only the data directory is left."""

@@ -1,0 +1,245 @@
+"""Backups of one node with PostgreSQL to a directory. tests/contract/drill has three machines and S3."""
+
+import contextlib
+import os
+import re
+import shutil
+import subprocess
+import tempfile
+import time
+from pathlib import Path
+
+import psycopg
+import pytest
+
+from quorate.base.env import parse_address
+from quorate.base.runtime.encryption import add_key
+from quorate.node.process.archive_slot import SLOT, keep_slot
+from quorate.node.process.config_file import load_config
+from quorate.postgresql.positions import parse_lsn
+from quorate.postgresql.programs import Programs
+from quorate.postgresql.session import OPERATOR_ROLE, Login, Session
+from tests.contract.drill.postgresql_rig import (
+    PATIENCE_S,
+    LocalNode,
+    acknowledged,
+    compare,
+    private_copy,
+    quorate_command,
+    wait_for_archive,
+)
+from tests.contract.supervisor.rig import wait_until
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+PASSWORD = "app-secret"
+RANGES = 'group_count = 2\nkeyspaces.big = { placement = { by = "range" }, replication = { by = "raft" } }\n'
+
+
+class Original:
+    """A node with the shop's tables, which backs itself up."""
+
+    def __init__(self, directory, programs, layout="", test_every="1d"):
+        self.directory, self.programs, self.layout = directory, programs, layout
+        self.repository, self.key, self.log = (directory / name for name in ("backups", "key", "shop.log"))
+        add_key(self.key)
+        self.log.touch()
+        table = f'repository = "{self.repository}", key = "{self.key}", log_every = "0.5s", test_every = "{test_every}"'
+        self.node = LocalNode(directory, programs, PASSWORD, f"{layout}backups = {{ {table} }}")
+        self.site = self.node.site
+        own = {"BACKUPS": self.repository, "BACKUP_KEY": self.key, "POSTGRESQL_PROGRAMS": programs.directory}
+        own |= {"AT": self.site.at, "ADMIN_PASSWORD": "admin-secret"}
+        self.variables = os.environ | {f"QUORATE_{name}": str(value) for name, value in own.items()}
+
+    def backup(self, *arguments, status=0):
+        command = quorate_command("backup", *arguments)
+        done = subprocess.run(command, env=self.variables, capture_output=True, text=True, timeout=300, check=False)
+        assert done.returncode == status, done.stdout + done.stderr
+        return done.stdout + done.stderr
+
+    def until(self, text, field="backups"):
+        wait_until(lambda: text in str(self.node.status().get(field)), text, PATIENCE_S)
+
+    def archived_us(self):
+        return wait_for_archive(self.node.status)
+
+    def names(self, folder):
+        return set(os.listdir(self.repository / folder))
+
+    def superuser(self):
+        address = parse_address(load_config(self.node.config).postgresql.server, "the server")
+        return Session(Login(address, OPERATOR_ROLE, self.node.ask(b"POSTGRESQL", b"LOGIN").decode(), "app"), 60)
+
+    @contextlib.contextmanager
+    def restored(self, *options):
+        node = LocalNode(self.directory, self.programs, PASSWORD, self.layout)
+        self.backup("restore", *options, "--config", node.config)
+        with node.running() as site:
+            yield site
+        shutil.rmtree(node.directory)
+
+
+@contextlib.contextmanager
+def new_original(programs, **options):
+    with tempfile.TemporaryDirectory(prefix="quorate-backups-") as name:
+        os.chmod(name, 0o755)
+        original = Original(Path(name), Programs(programs and Path(programs)), **options)
+        with original.node.running() as site:
+            site.shop("create")
+            original.until("with PostgreSQL")
+            yield original
+
+
+@pytest.fixture(scope="module")
+def original(programs):
+    with new_original(programs) as original:
+        original.until("with PostgreSQL; restore tested at")
+        yield original
+
+
+def sizes_in(line):
+    return map(int, re.search(r"(\d+) bytes (\d+) of them new", line.replace(",", "")).groups())
+
+
+def restore_under_load(original):
+    with original.site.load(original.log):
+        wait_until(lambda: len(acknowledged(original.log)) > 20, "orders", PATIENCE_S)
+        lines, time_us = acknowledged(original.log), original.archived_us()
+        original.archived_us()  # later moments must not count
+    return lines, original.restored("--before", time_us, "--skip-ids", 1_000)
+
+
+def test_a_restore_has_rows_jobs_runs_and_keys_of_one_moment(original):
+    lines, restored = restore_under_load(original)
+    with restored as site:
+        count = compare(site, lines)
+        site.shop("order", "later")
+        assert compare(site, lines | {("payment", "later")}) == count + 1
+        with site.sql() as sql:
+            assert sql.execute("SELECT id FROM orders WHERE name = 'later'").fetchone()[0] > 1_000
+    compare(original.site, lines)
+
+
+def test_a_job_without_a_ticket_that_has_committed_but_is_not_acknowledged_writes_once(original):
+    """Its receipt is named after the cluster, and a restore gives the cluster another id."""
+    site = original.site
+    with site.client() as db, site.sql() as sql:
+        db.queue("notes").put("unacknowledged")
+        with site.worker(SHOP_DIES_AFTER="note"):
+            wait_until(lambda: sql.execute("SELECT FROM effects WHERE name = 'unacknowledged'").rowcount, "its commit")
+        counts = db.queue("notes").counts()
+        assert counts.running + counts.ready == 1
+    original.archived_us()
+    with original.restored() as restored:
+        compare(restored, set())
+
+
+def test_a_private_copy_has_the_rows_of_a_time_and_can_neither_write_nor_run_tasks(original):
+    with original.site.sql() as sql:
+        sql.execute("CREATE TABLE mistakes AS SELECT 1 AS n")
+        sql.execute("INSERT INTO mistakes VALUES (2)")
+        before_us = time.time_ns() // 1_000
+        sql.execute("DROP TABLE mistakes")
+    original.site.shop("order", "of-production")
+    command = quorate_command("backup", "open", "--before", before_us, "--database", "app")
+    with private_copy(command, env=original.variables) as url, psycopg.connect(url, autocommit=True) as sql:
+        assert sql.execute("SELECT n FROM mistakes").fetchall() == [(1,), (2,)]
+        with pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
+            sql.execute("DELETE FROM mistakes")
+        assert sql.execute("SELECT cluster FROM quorate_binding").fetchall() == [("private-copy",)]
+        assert sql.execute("SHOW archive_mode").fetchone() == ("off",)
+        [folder] = sql.execute("SHOW data_directory").fetchone()
+    assert not Path(folder).exists()
+    assert "no backup has PostgreSQL as of" in original.backup("open", "--before", "2020-01-01T00:00:00Z", status=2)
+
+
+def test_barriers_and_beats_alone_add_no_moment_but_the_commit_of_earlier_rows_does(original):
+    def is_quiet():
+        names = original.names("moments")
+        time.sleep(3)  # six rounds
+        return original.names("moments") == names and names
+
+    with original.site.sql() as sql:
+        with sql.transaction():
+            sql.execute("UPDATE reviews SET text = 'late' WHERE id = 1")
+            names = wait_until(is_quiet, "an archive at rest", PATIENCE_S)
+        wait_until(lambda: original.names("moments") != names, "a moment with the commit")
+
+
+def test_a_later_backup_stores_only_the_changed_blocks(original):
+    original.backup("create")
+    total_bytes, new_bytes = sizes_in(original.backup("create"))
+    assert new_bytes < total_bytes / 2
+    assert "all checksums match" in original.backup("verify")
+
+
+def test_the_restore_test_finds_an_index_that_lacks_rows_although_all_checksums_match(original):
+    function = (
+        "CREATE OR REPLACE FUNCTION rank_of(n int) RETURNS int IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN {}; END'"
+    )
+    with original.site.sql() as sql:
+        sql.execute(function.format("n"))
+        sql.execute("CREATE INDEX by_rank ON reviews (rank_of(id))")
+        sql.execute(function.format("-n"))
+        original.archived_us()
+        assert "lacks matching index tuple" in original.backup("test", status=1)
+        original.until("the last restore test has failed", "backup_problems")
+        sql.execute("DROP INDEX by_rank")
+    # Any block may be the damaged one, so none is used again.
+    total_bytes, new_bytes = sizes_in(original.backup("create"))
+    assert new_bytes > total_bytes * 0.9
+    assert "the restore test passed" in original.backup("test")
+
+
+def test_the_slot_releases_only_archived_wal_and_goes_only_for_a_reason(original):
+    def restart_lsn():
+        return parse_lsn(sql.value(f"SELECT restart_lsn FROM pg_replication_slots WHERE slot_name = '{SLOT}'") or "0/0")
+
+    with original.superuser() as sql:
+        lsn = parse_lsn(
+            sql.value("UPDATE public.reviews SET id = 2 WHERE id = 2 RETURNING pg_current_wal_insert_lsn()")
+        )
+        wait_until(lambda: restart_lsn() > lsn, "the advance of the slot")
+        archived_lsn = max(int(name.split("-")[2]) for name in original.names("moments"))
+        assert restart_lsn() <= archived_lsn
+        # Neither an unknown position nor a tight disk moves a slot that holds no more than PostgreSQL keeps anyway.
+        keep_slot(sql, is_wanted=True, is_space_tight=True, lsn=None)
+        keep_slot(sql, is_wanted=True, is_space_tight=False, lsn=1)
+        assert lsn < restart_lsn() <= max(int(name.split("-")[2]) for name in original.names("moments"))
+
+
+def test_several_groups_and_ranges_are_restored_and_a_stop_archives_the_last_commit(programs):
+    with new_original(programs, layout=RANGES, test_every="") as original:
+        with original.site.client() as db:
+            db.ranges("big").put(b"key", b"in a range")
+        lines, restored = restore_under_load(original)
+        with restored as site, site.client() as db:
+            compare(site, lines)
+            assert db.ranges("big").get(b"key") == b"in a range"
+        original.node.config.write_text(original.node.config.read_text().replace('"0.5s"', '"60s"'))
+        original.node.ask(b"RELOAD")
+        original.archived_us()
+        original.site.shop("order", "last")
+        original.node.process.terminate()
+        original.node.process.wait()
+        with original.restored() as site:
+            compare(site, {("payment", "last")})
+
+
+def test_wal_that_was_removed_before_it_was_archived_is_a_gap_and_a_new_backup_follows(programs):
+    with new_original(programs, test_every="") as original:
+        node, names = original.node, original.names("backups")
+        text = node.config.read_text()
+        node.config.write_text(re.sub(r"(?m)^backups = .*", "", text))
+        node.ask(b"RELOAD")
+        with original.superuser() as sql:
+            wait_until(lambda: not sql.rows("SELECT FROM pg_replication_slots"), "the end of the slot")
+            for _ in range(4):
+                sql.rows("UPDATE public.reviews SET text = text || '!'; SELECT pg_switch_wal()")
+                sql.rows("CHECKPOINT")
+        node.config.write_text(text)
+        node.ask(b"RELOAD")
+        original.until("no longer has its WAL", "backup_problems")
+        wait_until(lambda: original.names("backups") != names, "a new backup", PATIENCE_S)
+        with original.restored() as site, site.sql() as sql:
+            assert sql.execute("SELECT text FROM reviews WHERE id = 1").fetchone() == ("review 1!!!!",)

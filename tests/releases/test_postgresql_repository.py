@@ -1,0 +1,64 @@
+"""A repository of format 4 stays readable, and earlier releases neither restore, continue nor prune it.
+
+The fixture has a plain and an encrypted repository, from the helpers of `test_postgresql_archive.py`.
+"""
+
+import os
+import subprocess
+import sys
+import tarfile
+
+import pytest
+
+import quorate.sync
+from quorate.base.runtime.encryption import KeyRing
+from quorate.node.backups import Repository, Timeline, open_objects
+from quorate.node.backups.postgresql.blocks import read_blocks
+from quorate.node.backups.repository import MAGIC
+from tests.releases.trees import FIFTH, HERE, environment_of, run_python, source_tree
+from tests.unit.node.backups.test_postgresql_archive import DAY_US, add_backup, moment_at
+
+pytestmark = pytest.mark.real
+
+
+@pytest.mark.parametrize("name", ["plain", "encrypted"])
+def test_format_4_is_read(tmp_path, name):
+    with tarfile.open(HERE / "repository-4.tar.xz") as tar:
+        tar.extractall(tmp_path, filter="data")
+    keys = KeyRing(tmp_path / "key" if name == "encrypted" else None)
+    timeline = Timeline(Repository(open_objects(str(tmp_path / name)), keys))
+    point = timeline.with_postgresql(timeline.latest())
+    assert point.moment == moment_at(120, time_us=DAY_US + 1, index=10)
+    assert list(read_blocks(timeline.repository, point.backup.postgresql.blocks)) == [b"base 1"]
+    assert list(timeline.archive.wal(point.backup, point.moment)) == [(100, b"\2" * 10), (110, b"\2" * 10)]
+
+
+def contents(folder):
+    return {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
+
+
+@pytest.mark.slow
+def test_release_0_4_0_reads_a_repository_without_postgresql_and_leaves_one_with_it_alone(tmp_path):
+    place, tree = tmp_path / "backups", source_tree(FIFTH)
+    with quorate.sync.open(tmp_path / "data") as db:
+        db.put("k", 1)
+        for _ in range(2):
+            quorate.sync.create_backup(db, place)
+    assert {data[: len(MAGIC)] for data in contents(place).values()} == {MAGIC}
+    assert b"backup 2 of" in run_python(tree, "-m", "quorate", "backup", "list", place)
+    add_backup(Repository(open_objects(str(place))), 3, day=30_000)
+    before = contents(place)
+    create = (
+        f"import quorate.sync as q\nwith q.open('{tmp_path}/data') as db: q.create_backup(db, '{place}', keep='0s')"
+    )
+    for arguments, cause in (
+        (["-m", "quorate", "backup", "restore", place, "--dir", tmp_path / "out"], "written by a newer version"),
+        (["-m", "quorate", "backup", "prune", place, "--keep", "0s"], "written by a newer version"),
+        (["-c", create], "of_format_4_which_needs_version_0_5"),
+    ):
+        env = os.environ | environment_of(tree)
+        done = subprocess.run([sys.executable, *arguments], env=env, capture_output=True, text=True, check=False)
+        assert done.returncode
+        assert cause in " ".join(done.stderr.split())
+    assert before.items() <= contents(place).items()
+    assert sorted(os.listdir(place / "backups")) == ["1", "2", "3"]
