@@ -421,6 +421,15 @@ def postgresql(
 
 
 @app.command()
+def backups(size_mb: Annotated[int, typer.Option(min=1, help="The size of the database.")] = 2_000) -> None:
+    """Compare backups and restores of the nodes' PostgreSQL with those of pgBackRest."""
+    from benchmarks.postgresql.backups import measure_backups
+
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are stopped
+    measure_backups(size_mb, typer.echo)
+
+
+@app.command()
 def shop_soak(
     output: Annotated[Path, typer.Argument(help="A new directory for the samples, the data and the logs.")],
     minutes: Annotated[float, typer.Option(min=1)] = 120,
