@@ -69,6 +69,33 @@ def test_random_runs_find_a_bug(bug):
     assert LOST in walk(explorable.system, explorable.properties, random.Random(1), **options).counterexamples
 
 
+def is_seen_at_once(state, choice):
+    """Nodes read each change of the record before anything else happens."""
+    if any(machine.view for machine in state.machines.values()):
+        return choice == ("read the record", min(node for node, machine in state.machines.items() if machine.view))
+    return True
+
+
+@pytest.mark.parametrize("bug", ["", "serves-while-converting", "late-record"])
+def test_an_upgrade_with_a_crash_at_any_point_loses_nothing_and_not_with_a_bug(bug):
+    options = {"campaign_count": 0, "crash_count": 1, "proposal_count": 1}
+    explorable = restricted(made("postgresql-upgrading", bug=bug, **options), is_seen_at_once)
+
+    result = explore(explorable.system, explorable.properties)
+
+    assert LOST in result.counterexamples if bug else result.holds
+
+
+@pytest.mark.parametrize("node_count", [3, 5])
+def test_random_upgrades_with_all_faults_lose_nothing(node_count):
+    explorable, count = made("postgresql-upgrading", node_count=node_count, **ALL_FAULTS), sized(quick=100, soak=20_000)
+    safety = [claim for claim in explorable.properties if claim.kind == "always"]
+
+    result = walk_by_priority(explorable.system, safety, random.Random(1), walk_count=count, step_count_max=200)
+
+    assert not result.counterexamples
+
+
 def is_part_of_a_stale_return(state, choice):
     """Node 1 writes alone, and is away during the next epoch. Its successor is away during the one after that."""
     if state.budget.writes:

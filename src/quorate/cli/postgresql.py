@@ -22,6 +22,7 @@ from quorate.cli.postgresql_access import (
 from quorate.cli.postgresql_import import import_
 from quorate.cli.postgresql_settings import settings
 from quorate.cli.postgresql_status import status
+from quorate.cli.postgresql_upgrade import upgrade
 from quorate.kernel.errors import Refused, Unreachable, UsageError
 from quorate.postgresql.programs import installed_directories
 from quorate.postgresql.scram import stored_password
@@ -132,3 +133,4 @@ def create(
 
 app.command("import")(import_)
 app.command()(settings)
+app.command()(upgrade)

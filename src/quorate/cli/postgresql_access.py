@@ -96,6 +96,20 @@ def wait_for_standbys(
     return wait_for(check, timeout_s)
 
 
+def wait_for_tested_backup(access: Access, timeout_s: float) -> str:
+    """Return the state of the backups once a restore test has passed, which includes the present PostgreSQL."""
+
+    def check() -> str:
+        status = json.loads(access.ask(b"STATUS", timeout=KNOCK_TIMEOUT_S))
+        if status["backup_problems"]:
+            raise Refused(f"backups: {'; '.join(status['backup_problems'])}")
+        if not status.get("is_restore_tested"):
+            raise Refused("the first backup has not been taken and tested yet")
+        return str(status["backups"])
+
+    return wait_for(check, timeout_s)
+
+
 def check_names(*, database: str, owner: str) -> None:
     """Raise UsageError unless a new database and its owner may have these names."""
     for what, text in (("the name", database), ("--owner", owner)):

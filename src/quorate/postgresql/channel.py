@@ -5,6 +5,8 @@ from typing import IO, Final, TypeAlias
 
 import msgspec
 
+from quorate.postgresql.record import Upgrade
+
 LEASE_S: Final = 1.0
 """A primary may answer for this long after the beginning of a commit that a majority has acknowledged."""
 OPERATOR_SESSION_COUNT: Final = 3
@@ -118,6 +120,16 @@ class SharedSettings(msgspec.Struct, frozen=True):
     of_nodes: dict[int, dict[str, str]]
     # None if it has not started a server.
     tuned: Tuned | None
+
+
+class UpgradeState(msgspec.Struct, frozen=True):
+    """The reply to QUORATE.POSTGRESQL UPGRADE."""
+
+    version: int
+    upgrade: Upgrade | None
+    # The major versions that each member has installed.
+    versions: dict[int, tuple[int, ...]]
+    has_former_copies: bool
 
 
 class Report(_Message, frozen=True, kw_only=True):

@@ -11,6 +11,10 @@ that it does not have. So a standby takes the name that counts only after this m
 A supervisor takes one step at a time, and sees the versions of the record in order, beginning with a current one. So
 it never acts on an older epoch after it has voted in a newer one, although it stores no promise.
 
+In a major upgrade, the primary stops serving and converts a copy of itself, which so has all acknowledged commits. That
+copy is the only candidate of the next epoch. It serves, like any primary, once a majority has its first commit. Until
+then no client has seen it, and no old copy has changed. So any failure may lead back to an election among those.
+
 Invariants  An epoch has at most one promotion. The primary has every acknowledged commit. A node without a whole copy
             has no vote. A node gives up WAL only to a primary that has won a majority, and foreign data to none.
             `lab/explore/postgresql.py` checks them with a model of the WAL.
@@ -23,11 +27,13 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.postgresql.positions import History, Position
-from quorate.postgresql.record import MEMBER_COUNT_MAX, Copy, Readiness, Record, Vote, is_majority
+from quorate.postgresql.record import MEMBER_COUNT_MAX, Copy, Readiness, Record, Stage, Vote, is_majority
 from quorate.postgresql.steps import (
     Change,
     Confirm,
+    Convert,
     Create,
+    Exchange,
     Fence,
     Fenced,
     FetchWal,
@@ -52,6 +58,8 @@ _PATIENCE_S: Final = 0.5
 _FOUNDING_PATIENCE_S: Final = 15.0
 # A server that has the newest WAL gets this long to start, before another node fetches its files.
 _FETCH_PATIENCE_S: Final = 3.0
+# The node that has converted a copy gets this long to start it.
+_CONVERTER_PATIENCE_S: Final = 20.0
 # A larger cluster may run PostgreSQL on only this many of its nodes.
 _FOUNDER_COUNT_ENOUGH: Final = 3
 
@@ -72,8 +80,12 @@ class Election:
             return Change(record.next_epoch(), "the primary has stopped")
         if isinstance(role, Unfenced):
             return Fence()
+        if isinstance(role, Fenced) and _has_wrong_copy(role.copy, record, signs):
+            return Exchange()
         if change := self._maybe_register(role, record, signs):
             return change
+        if record.stage is Stage.SPREADING and (failure := signs.upgrade_failure):
+            return self._abandon(record, f"node {self.node}: {failure}")
         if record.nodes[self.node].foreign_copy or not runs_server(self.node, record, signs):
             is_stopped = isinstance(role, Fenced) and signs.readiness is Readiness.DOWN
             return Wait() if is_stopped else Fence(stops_server=True)
@@ -131,6 +143,8 @@ class Election:
             return Repair(history, may_rewind=False)
         if position is not None and signs.readiness is Readiness.DOWN and signs.may_start:
             return Start()
+        if not record.primary and record.stage is Stage.SPREADING:
+            return self._claim_converted(role, position, record, signs)
         if not record.primary:
             return self._elect(role, position, record, signs) if record.has_served else self._found(role, record, signs)
         if history is None or position is None or signs.readiness is Readiness.DOWN:
@@ -156,7 +170,7 @@ class Election:
     def _elect(self, role: Fenced, position: Position | None, record: Record, signs: Signs) -> Step:
         if position is None or self.node not in record.all_members:
             return Wait()
-        vote = Vote(position, signs.readiness)
+        vote = Vote(position, signs.readiness, record.system_id)
         if record.votes.get(self.node) != vote:
             return Change(replace(record, votes=record.votes | {self.node: vote}), f"voted with {position}")
         if signs.readiness is Readiness.DOWN:
@@ -170,8 +184,9 @@ class Election:
         return Wait()
 
     def _has_all_commits(self, node: int, record: Record) -> bool:
-        own = record.votes[node].position
-        return record.is_quorum([voter for voter, vote in record.votes.items() if vote.position <= own])
+        own = record.votes[node]
+        comparable = {voter: vote for voter, vote in record.votes.items() if vote.system_id == own.system_id}
+        return record.is_quorum([voter for voter, vote in comparable.items() if vote.position <= own.position])
 
     def _is_first_choice(self, candidates: list[int], record: Record, signs: Signs) -> bool:
         """Any candidate is safe. This only gives the best one a head start."""
@@ -206,7 +221,7 @@ class Election:
             return Create(max(versions)) if versions and signs.may_start else Wait()
         if signs.readiness is Readiness.DOWN:
             return Wait()
-        votes = {self.node: Vote(role.copy.position, signs.readiness)}
+        votes = {self.node: Vote(role.copy.position, signs.readiness, role.copy.system_id)}
         record = replace(
             record, members=founders, system_id=role.copy.system_id, version=role.copy.version, votes=votes
         )
@@ -230,16 +245,26 @@ class Election:
             return Change(changed, f"the members are now {list(changed.members)}")
         if step := self._maybe_hand_over(record, signs):
             return step
+        if step := self._maybe_convert(record, signs):
+            return step
         if record.is_serving and signs.entry.lacks:
             return Change(replace(record, is_serving=False), f"stopped serving: {signs.entry.lacks}")
         if not record.is_serving:
+            if record.stage is Stage.SPREADING and signs.is_examined and signs.entry.lacks:
+                return self._abandon(record, f"with the new version, node {self.node} lacks {signs.entry.lacks}")
             if signs.entry.lacks or not signs.is_examined or not self._is_lease_over(record, signs):
                 return Wait()
-            return Change(replace(record, is_serving=True, has_served=True, lease_holder=self.node), "serving")
+            return Change(self._serving(record), "serving")
         for members in self._better_members(record, signs):
             if is_majority(present, members):
                 return Change(replace(record, next_members=members), f"began to change the members to {list(members)}")
         return Wait()
+
+    def _serving(self, record: Record) -> Record:
+        """The change that lets a new version serve is also the one after which the old version never starts."""
+        if record.upgrade is not None and record.stage is Stage.SPREADING:
+            record = replace(record, upgrade=replace(record.upgrade, stage=Stage.DONE))
+        return replace(record, is_serving=True, has_served=True, lease_holder=self.node)
 
     def _is_confirmed(self, role: Leading) -> bool:
         """A new primary may have WAL that no other member has, and must not show it yet (Raft, figure 8)."""
@@ -274,6 +299,49 @@ class Election:
             # A single copy is enough only for a cluster that an administrator has reduced to one node.
             if node != self.node and _is_gone(node, record, signs) and (len(record.members) > 2 or is_alone):
                 yield tuple(member for member in record.members if member != node)
+
+    # -- major upgrades --------
+
+    def _maybe_convert(self, record: Record, signs: Signs) -> Step | None:
+        """Return None if the primary may go on as usual, which it does during a rehearsal."""
+        upgrade, conversion = record.upgrade, signs.conversion
+        if upgrade is None or upgrade.stage not in (Stage.REHEARSING, Stage.CONVERTING):
+            return None
+        if conversion is None or conversion.attempt != upgrade.attempt:
+            return Convert()
+        if conversion.failure:
+            return self._abandon(record, conversion.failure)
+        if not conversion.system_id:
+            return self._while_converting(record)
+        record = replace(record, upgrade=(upgrade := replace(upgrade, duration_s=conversion.duration_s)))
+        if upgrade.stage is Stage.REHEARSING:
+            return Change(replace(record, upgrade=replace(upgrade, stage=Stage.REHEARSED)), "the rehearsal has passed")
+        return Change(record.spreading(conversion.system_id), f"converted a copy to PostgreSQL {upgrade.version}")
+
+    def _while_converting(self, record: Record) -> Step | None:
+        """The new copy would lack whatever the primary acknowledged now."""
+        return Wait() if record.stage is Stage.CONVERTING else None
+
+    def _claim_converted(self, role: Fenced, position: Position | None, record: Record, signs: Signs) -> Step:
+        """Only one node has the new copy, so no votes are needed. The others cannot watch it before its claim."""
+        assert record.upgrade is not None, "it is spreading"
+        is_converter = record.upgrade.node == self.node
+        if is_converter and position is not None and signs.readiness is not Readiness.DOWN:
+            votes = {self.node: Vote(position, signs.readiness, record.system_id)}
+            return Change(self._claimed(role, replace(record, votes=votes)), "claimed the epoch with the new version")
+        if (is_converter and position is None) or signs.waited_s > _CONVERTER_PATIENCE_S:
+            return self._abandon(record, f"node {record.upgrade.node} has not started the new copy")
+        return Wait()
+
+    def _abandon(self, record: Record, failure: str) -> Change:
+        return Change(record.without_upgrade(failure), f"the upgrade is abandoned: {failure}")
+
+
+def _has_wrong_copy(copy: Copy | None, record: Record, signs: Signs) -> bool:
+    """Return whether an upgrade, or its end, has left a node with a copy that the record knows but does not name."""
+    if copy is None:
+        return record.system_id in signs.other_system_ids
+    return copy.system_id in (*record.former_system_ids, *record.discarded_system_ids)
 
 
 def runs_server(node: int, record: Record, signs: Signs) -> bool:

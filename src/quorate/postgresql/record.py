@@ -5,10 +5,12 @@ An epoch has three phases:
     electing   `primary` is 0. Each member stops acknowledging WAL, and adds its position as a vote.
     claimed    A member that has all the WAL of a majority has written itself as `primary`, and is promoted.
     serving    A majority has the first commit of the epoch, and the ports lead to the primary.
+
+A major upgrade has the stages of `Stage`. Decision 0061 has the reasons.
 """
 
 from collections.abc import Collection
-from enum import IntEnum
+from enum import Enum, IntEnum
 from typing import Final
 
 import msgspec
@@ -20,6 +22,8 @@ from quorate.postgresql.positions import Position
 RECORD_KEY: Final = b"postgresql:record"
 MEMBER_COUNT_MAX: Final = 5
 _FORMAT: Final = 1
+_DISCARDED_COUNT_MAX: Final = 16
+_FAILURE_LENGTH_MAX: Final = 2_000
 
 
 class Readiness(IntEnum):
@@ -35,6 +39,8 @@ class Vote(msgspec.Struct, frozen=True):
 
     position: Position
     readiness: Readiness
+    # Positions compare only within one system identifier, and `pg_upgrade` makes a new one.
+    system_id: int
 
 
 class Copy(msgspec.Struct, frozen=True):
@@ -70,6 +76,42 @@ class Entry(msgspec.Struct, frozen=True):
     def fitness(self) -> tuple[bool, bool, bool]:
         """Greater for a node that makes a better primary."""
         return not self.lacks, not self.has_damaged_pages, not self.is_short_of_space
+
+
+class Stage(Enum):
+    """How far an attempt at a major upgrade has come."""
+
+    # The primary converts a base backup of itself while it serves, and deletes the result.
+    REHEARSING = "rehearsing"
+    REHEARSED = "rehearsed"
+    # The same while it does not serve, so the result has all acknowledged commits.
+    CONVERTING = "converting"
+    # The record names the new copy, and the others clone it. All keep their old copies, and nothing is served.
+    SPREADING = "spreading"
+    # The same change of the record has let the new version serve. Only this stage cannot be left for the old version.
+    DONE = "done"
+    FAILED = "failed"
+
+
+class Upgrade(msgspec.Struct, frozen=True, kw_only=True):
+    """The last attempt at a major upgrade, or at its rehearsal."""
+
+    version: int
+    stage: Stage
+    # Random, so that the result of an earlier attempt is never taken for that of this one.
+    attempt: str
+    # The primary, which converts.
+    node: int
+    former_system_id: int
+    former_version: int
+    # How long the conversion has taken, or why the attempt has failed.
+    duration_s: float = 0.0
+    failure: str = ""
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it has neither passed nor failed."""
+        return self.stage in (Stage.REHEARSING, Stage.CONVERTING, Stage.SPREADING)
 
 
 class Record(msgspec.Struct, frozen=True, kw_only=True):
@@ -113,6 +155,12 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     settings: dict[str, str] = {}
     settings_of_nodes: dict[int, dict[str, str]] = {}
 
+    upgrade: Upgrade | None = None
+    # The copies of earlier major versions, which the nodes keep. Then those that they may delete: the copies of
+    # abandoned upgrades, and the former ones that an administrator has given up.
+    former_system_ids: tuple[int, ...] = ()
+    discarded_system_ids: tuple[int, ...] = ()
+
     @property
     def member_lists(self) -> tuple[tuple[int, ...], ...]:
         """The members, and during a change the next ones."""
@@ -136,8 +184,62 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
         return f"node_{node}_epoch_{self.epoch}_{self.claim}"
 
     def next_epoch(self) -> "Record":
-        """Return the record with which an election begins."""
+        """Return the record with which an election begins. An upgrade does not outlast its primary."""
+        record = self.without_upgrade("the primary has failed or stopped")
+        return record if record.epoch > self.epoch else record._electing()
+
+    def _electing(self) -> "Record":
         return replace(self, epoch=self.epoch + 1, votes={}, primary=0, claim="", beat=0, is_serving=False, suspects=())
+
+    # -- major upgrades --------
+
+    @property
+    def stage(self) -> Stage | None:
+        """That of the last upgrade."""
+        return None if self.upgrade is None else self.upgrade.stage
+
+    def upgrading(self, version: int, stage: Stage, *, attempt: str) -> "Record":
+        """Return the record with which a serving primary begins to rehearse or to convert."""
+        upgrade = Upgrade(
+            version=version,
+            stage=stage,
+            attempt=attempt,
+            node=self.primary,
+            former_system_id=self.system_id,
+            former_version=self.version,
+        )
+        return replace(self, upgrade=upgrade, is_serving=stage is Stage.REHEARSING)
+
+    def spreading(self, system_id: int) -> "Record":
+        """Return the record that names the converted copy. It has a new epoch, so no vote for an old copy counts."""
+        assert self.upgrade is not None and self.stage is Stage.CONVERTING, (
+            "nothing was served since the conversion began"
+        )
+        return replace(
+            self._electing(),
+            upgrade=replace(self.upgrade, stage=Stage.SPREADING),
+            system_id=system_id,
+            version=self.upgrade.version,
+            former_system_ids=(*self.former_system_ids, self.system_id),
+        )
+
+    def without_upgrade(self, failure: str) -> "Record":
+        """Return the record with which the old version goes on, if an upgrade is running."""
+        if (upgrade := self.upgrade) is None or not upgrade.is_running:
+            return self
+        record = replace(self, upgrade=replace(upgrade, stage=Stage.FAILED, failure=failure[:_FAILURE_LENGTH_MAX]))
+        if upgrade.stage is not Stage.SPREADING:
+            return record
+        return replace(
+            record._electing().discarding(self.system_id),
+            system_id=upgrade.former_system_id,
+            version=upgrade.former_version,
+            former_system_ids=self.former_system_ids[:-1],
+        )
+
+    def discarding(self, *system_ids: int) -> "Record":
+        """Return the record that lets the nodes delete some copies. A copy that it has forgotten is never deleted."""
+        return replace(self, discarded_system_ids=(*self.discarded_system_ids, *system_ids)[-_DISCARDED_COUNT_MAX:])
 
 
 def is_majority(nodes: Collection[int], members: Collection[int]) -> bool:

@@ -42,7 +42,9 @@ def _start_guard(signal_name: str, group_id: int, data: Path | str = "", scratch
     )
 
 
-def run_while(programs: Programs, command: list[str], is_wanted: Callable[[], bool]) -> None:
+def run_while(
+    programs: Programs, command: list[str], is_wanted: Callable[[], bool], *, directory: Path | str = "/"
+) -> None:
     """Run a program without a time limit. Raise UsageError if it fails, or Stopped if it is not wanted."""
     name, *arguments = command
     with tempfile.TemporaryFile() as output:
@@ -52,7 +54,7 @@ def run_while(programs: Programs, command: list[str], is_wanted: Callable[[], bo
             stdout=output,
             stderr=output,
             start_new_session=True,
-            **programs.process_options(),
+            **programs.process_options() | {"cwd": directory},
         )
         with process, _start_guard("KILL", process.pid) as guard:
             while process.poll() is None:

@@ -10,6 +10,8 @@ from quorate.base.env import parse_address
 from quorate.postgresql.channel import OPERATOR_SESSION_COUNT, Setup
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE
 
+UNUSED_SETTINGS_FILE: Final = "# Not used. Run `quorate postgresql settings` instead.\n"
+"""The content of postgresql.conf inside a copy."""
 NO_STANDBY: Final = "none_yet"
 """A list of standbys that no standby matches. An empty list would acknowledge every commit."""
 

@@ -43,8 +43,18 @@ class Leading(msgspec.Struct, frozen=True, tag=True):
 Role: TypeAlias = Unfenced | Fenced | Following | Leading
 
 
+class Conversion(msgspec.Struct, frozen=True):
+    """The work of a primary for one attempt at a major upgrade. It runs until it has an identifier or a failure."""
+
+    attempt: str
+    # That of the new copy.
+    system_id: int = 0
+    duration_s: float = 0.0
+    failure: str = ""
+
+
 class Signs(msgspec.Struct, frozen=True, kw_only=True):
-    """What a node observes. Only `history` and `has_lease_ended` must be true for the election to be safe."""
+    """What a node observes. The election is safe if `history`, `has_lease_ended` and `conversion` are true."""
 
     entry: Entry
     # The voters of the cluster's first group, and the nodes that have been removed from the cluster.
@@ -69,6 +79,12 @@ class Signs(msgspec.Struct, frozen=True, kw_only=True):
     has_lease_ended: bool = False
     # The databases have been examined since the promotion, so `entry.lacks` is current.
     is_examined: bool = False
+
+    conversion: Conversion | None = None
+    # The copies that this node has besides its own: converted, or put aside.
+    other_system_ids: tuple[int, ...] = ()
+    # Why this node cannot run the version that is being spread.
+    upgrade_failure: str = ""
 
 
 # -- steps --------
@@ -143,6 +159,27 @@ class FetchWal(msgspec.Struct, frozen=True):
     position: Position
 
 
+class Convert(msgspec.Struct, frozen=True):
+    """Begin to convert a base backup to the new major version. If the record does not serve, end all sessions first."""
+
+
+class Exchange(msgspec.Struct, frozen=True):
+    """Put the copy aside, and take the other one that the record names, if there is one. Leads to `Unfenced`."""
+
+
 Step: TypeAlias = (
-    Wait | Change | Fence | Start | Create | Promote | Require | Confirm | HandOver | Follow | Repair | FetchWal
+    Wait
+    | Change
+    | Fence
+    | Start
+    | Create
+    | Promote
+    | Require
+    | Confirm
+    | HandOver
+    | Follow
+    | Repair
+    | FetchWal
+    | Convert
+    | Exchange
 )

@@ -1,5 +1,6 @@
 """Finds the versions of PostgreSQL that a cluster can run, and says what to do if there is none."""
 
+import os
 import re
 import shutil
 from pathlib import Path
@@ -13,11 +14,11 @@ _NEEDED_PROGRAMS: Final = ("postgres", "initdb", "pg_basebackup", "pg_rewind", "
 
 
 def _directories(configured: str) -> list[Path]:
-    return [Path(configured)] if configured else installed_directories()
+    return [*map(Path, configured.split(os.pathsep))] if configured else installed_directories()
 
 
 def find_versions(configured: str = "") -> dict[int, Programs]:
-    """Return the installations that work, by their major versions. `configured` is the only folder to look in."""
+    """Return the installations that work, by their major versions. `configured` has the only folders to look in."""
     found: dict[int, Programs] = {}
     for programs in map(Programs, _directories(configured)):
         try:

@@ -19,7 +19,7 @@ HEAVY = "INSERT INTO ballast SELECT n, repeat('x', 1000) FROM generate_series(1,
 
 
 class Load:
-    def __init__(self, rig):
+    def __init__(self, rig, *, is_heavy=True):
         self.rig = rig
         # By writer: when each number was acknowledged.
         self.acknowledged = defaultdict(list)
@@ -32,7 +32,8 @@ class Load:
             sql.execute("TRUNCATE ballast")
         for machine in rig.running():
             self.use(machine)
-        self._start(self._write_heavily, rig.url())
+        if is_heavy:
+            self._start(self._write_heavily, rig.url())
 
     def use(self, machine):
         """Write and read through the port of a machine."""
@@ -109,9 +110,9 @@ class Load:
 
 
 @contextlib.contextmanager
-def checked_load(rig):
+def checked_load(rig, **options):
     """Run a block under load. Afterwards all faults end, each node gets its copy back, and the history must be valid."""
-    load = Load(rig)
+    load = Load(rig, **options)
     try:
         load.more()
         yield load

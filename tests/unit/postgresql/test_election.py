@@ -20,7 +20,7 @@ SERVING = Record(
     has_served=True,
     members=(1, 2, 3),
     epoch=4,
-    votes={1: Vote(Position(3, 500), Readiness.READY)},
+    votes={1: Vote(Position(3, 500), Readiness.READY, 77)},
     primary=1,
     claim="c",
     is_serving=True,
@@ -34,8 +34,10 @@ STORED = (
     b'{"format":1,"secret":"s","nodes":{"1":{"port":"db:5432","server":"db:7280","has_tls":false,"versions":[15,18],'
     b'"lacks":"","is_short_of_space":false,"has_damaged_pages":false,"foreign_copy":null}},"system_id":77,"version":18,'
     b'"has_served":true,"members":[1,2,3],"next_members":[],"leaving":[],"epoch":4,"votes":{"1":{"position":'
-    b'{"timeline":3,"lsn":500},"readiness":2}},"primary":1,"claim":"c","beat":0,"is_serving":true,"suspects":[],'
-    b'"lease_holder":1,"preferred":0,"settings":{},"settings_of_nodes":{}}'
+    b'{"timeline":3,"lsn":500},"readiness":2,"system_id":77}},"primary":1,"claim":"c","beat":0,'
+    b'"is_serving":true,"suspects":[],'
+    b'"lease_holder":1,"preferred":0,"settings":{},"settings_of_nodes":{},'
+    b'"upgrade":null,"former_system_ids":[],"discarded_system_ids":[]}'
 )
 
 
@@ -69,7 +71,7 @@ def test_a_single_node_never_suspects_itself():
 
 
 def test_a_running_standby_goes_before_a_primary_in_crash_recovery():
-    crashed, running = Vote(Position(4, 950), Readiness.RECOVERING), Vote(END, Readiness.READY)
+    crashed, running = Vote(Position(4, 950), Readiness.RECOVERING, 77), Vote(END, Readiness.READY, 77)
     role = Fenced(replace(FENCED.copy, position=crashed.position), "old")
 
     assert step_of(1, role, electing(n1=crashed, n2=running), readiness=Readiness.RECOVERING) == steps.Wait()
@@ -81,8 +83,8 @@ def test_a_running_standby_goes_before_a_primary_in_crash_recovery():
 
 
 def test_the_wal_of_a_member_that_cannot_run_is_fetched():
-    newest = Vote(Position(4, 950), Readiness.DOWN)
-    record = electing(n2=newest, n3=Vote(END, Readiness.READY))
+    newest = Vote(Position(4, 950), Readiness.DOWN, 77)
+    record = electing(n2=newest, n3=Vote(END, Readiness.READY, 77))
 
     assert step_of(3, FENCED, record) == steps.Wait()
     assert step_of(3, FENCED, record, waited_s=5) == steps.FetchWal(2, newest.position)

@@ -209,6 +209,8 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     backups: str = ""
     restorable_ms: int = 0
     backup_problems: list[str] = []
+    # Whether a restore test has passed, which includes the PostgreSQL that serves now.
+    is_restore_tested: bool = False
     # For the ports of RPC and actors: "on", "off", or "unset" in an upgraded cluster that should turn it on.
     protect_calls: str = "off"
     # Where the node's file would let in more clients than the cluster does.

@@ -2,6 +2,8 @@
 
 from typing import Final
 
+from msgspec.structs import replace
+
 from quorate.check import explore as x
 from quorate.kernel.errors import UsageError
 from quorate.lab.explore.catalogue import explorable
@@ -9,8 +11,8 @@ from quorate.lab.explore.options import Explorable, ExploreOptions
 from quorate.lab.explore.wal_model import Budget, PostgresqlCluster, State, begins_with, is_answering
 from quorate.postgresql.election import Election
 from quorate.postgresql.positions import History, Position
-from quorate.postgresql.record import Record
-from quorate.postgresql.steps import Fenced, Leading, Role, Signs
+from quorate.postgresql.record import Record, Stage
+from quorate.postgresql.steps import Fenced, Leading, Role, Signs, Step
 
 
 class _NoFence(PostgresqlCluster):
@@ -55,6 +57,20 @@ class _SecondPromotion(Election):
         return not isinstance(role, Fenced) or role.copy is not None
 
 
+class _ServesWhileConverting(Election):
+    """The primary goes on serving after its base backup for the new version."""
+
+    def _while_converting(self, record: Record) -> Step | None:
+        return None
+
+
+class _LateRecord(Election):
+    """The new version serves while a failure still leads back to the old one."""
+
+    def _serving(self, record: Record) -> Record:
+        return replace(super()._serving(record), upgrade=record.upgrade)
+
+
 _BUGS: Final[dict[str, tuple[type[PostgresqlCluster], type[Election]]]] = {
     "": (PostgresqlCluster, Election),
     "no-fence": (_NoFence, Election),
@@ -63,6 +79,8 @@ _BUGS: Final[dict[str, tuple[type[PostgresqlCluster], type[Election]]]] = {
     "no-lease": (PostgresqlCluster, _NoLease),
     "no-ancestry": (PostgresqlCluster, _NoAncestry),
     "second-promotion": (PostgresqlCluster, _SecondPromotion),
+    "serves-while-converting": (PostgresqlCluster, _ServesWhileConverting),
+    "late-record": (PostgresqlCluster, _LateRecord),
 }
 
 
@@ -84,7 +102,9 @@ _SAFETY: Final = (
 )
 
 
-def _cluster(options: ExploreOptions, *, member_count: int, leaving: tuple[int, ...] = ()) -> PostgresqlCluster:
+def _cluster(
+    options: ExploreOptions, *, member_count: int, leaving: tuple[int, ...] = (), upgrade_count: int = 0
+) -> PostgresqlCluster:
     """--campaigns are suspicions, --proposals writes, --losses lost copies, and --duplications delayed changes."""
     if options.bug not in _BUGS:
         raise UsageError(f"--bug must be one of {', '.join(filter(None, _BUGS))}, got {options.bug!r}")
@@ -95,6 +115,7 @@ def _cluster(options: ExploreOptions, *, member_count: int, leaving: tuple[int, 
         crashes=options.crash_count or 0,
         wipes=options.lose_count or 0,
         delayed_changes=options.repeat_count or 0,
+        upgrades=upgrade_count,
     )
     node_count = options.node_count or 0
     return system(node_count=node_count, member_count=member_count, budget=budget, leaving=leaving, election=election)
@@ -129,6 +150,27 @@ def replacing(options: ExploreOptions) -> Explorable:
     """Return a cluster whose primary is being removed, and whose last node is new."""
     goal = x.sometimes("it is replaced", lambda state: state.record.members == tuple(state.machines)[1:])
     return Explorable(_cluster(options, member_count=(options.node_count or 0) - 1, leaving=(1,)), (*_SAFETY, goal))
+
+
+def _serves_after(stage: Stage, state: State) -> bool:
+    return state.record.stage is stage and any(is_answering(state, node) for node in state.machines)
+
+
+@explorable(
+    "postgresql-upgrading",
+    "the same during a major upgrade",
+    states=1,
+    node_count=2,
+    campaign_count=0,
+    proposal_count=1,
+)
+def upgrading(options: ExploreOptions) -> Explorable:
+    """Return a serving cluster whose administrator asks for an upgrade at any time."""
+    goals = (
+        x.sometimes("the new version serves", lambda state: _serves_after(Stage.DONE, state)),
+        x.sometimes("the old version serves again", lambda state: _serves_after(Stage.FAILED, state)),
+    )
+    return Explorable(_cluster(options, member_count=options.node_count or 0, upgrade_count=1), (*_SAFETY, *goals))
 
 
 @explorable(

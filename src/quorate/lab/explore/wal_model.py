@@ -3,6 +3,8 @@
 A WAL is a tuple of records, and a record is the number of the timeline on which it was written. So its LSN is its
 length. The model has the traps of stock PostgreSQL: a standby reports the length of its own WAL also if that has
 diverged, and a promoted server shows all the WAL that it has. A node may act on an outdated record for any time.
+
+A converted copy has the records of its source, and another system identifier.
 """
 
 from collections.abc import Callable, Hashable, Iterator, Sequence
@@ -15,13 +17,14 @@ from quorate.check import explore as x
 from quorate.postgresql import steps
 from quorate.postgresql.election import Election
 from quorate.postgresql.positions import History, Position
-from quorate.postgresql.record import Copy, Entry, Readiness, Record, Vote, is_majority
-from quorate.postgresql.steps import Fenced, Following, Leading, Role, Signs, Unfenced
+from quorate.postgresql.record import Copy, Entry, Readiness, Record, Stage, Vote, is_majority
+from quorate.postgresql.steps import Conversion, Fenced, Following, Leading, Role, Signs, Unfenced
 
 _SECRET: Final = "secret"
 _ENTRY: Final = Entry(port="", server="", versions=(18,))
 _LONG_S: Final = 1_000.0
 _SYSTEM_ID: Final = 1
+_CONVERTED_SYSTEM_ID: Final = 100
 
 
 class Machine(msgspec.Struct, frozen=True):
@@ -43,6 +46,10 @@ class Machine(msgspec.Struct, frozen=True):
     marker_count: int = 0
     has_lease: bool = False
     has_lease_ended: bool = False
+    # The copies besides its own, by their system identifiers. A crash keeps them, except that of `conversion`.
+    kept: dict[int, tuple[int, ...]] = {}
+    conversion: Conversion | None = None
+    converted: tuple[int, ...] = ()
 
 
 class Budget(msgspec.Struct, frozen=True):
@@ -53,6 +60,7 @@ class Budget(msgspec.Struct, frozen=True):
     crashes: int = 0
     wipes: int = 0
     delayed_changes: int = 0
+    upgrades: int = 0
     # A primary that has handed over may win again, without end.
     handovers: int = 1
 
@@ -134,7 +142,7 @@ class PostgresqlCluster(x.System[State, Choice]):
         machines |= dict.fromkeys(self._members, Machine(wal, Following(record.epoch), receives=record.epoch))
         role = Leading(record.epoch, self._members, is_confirmed=True)
         machines[1] = Machine(wal, role, inherited_count=len(wal))
-        votes = {1: Vote(Position(1, 1), Readiness.READY)}
+        votes = {1: Vote(Position(1, 1), Readiness.READY, _SYSTEM_ID)}
         record = replace(record, system_id=_SYSTEM_ID, has_served=True, members=self._members, votes=votes)
         record = replace(record, primary=1, claim="first", is_serving=True, lease_holder=1)
         return [self._with_acknowledgements(State(record, machines, self._budget, promotions=(record.epoch,)))]
@@ -177,6 +185,15 @@ class PostgresqlCluster(x.System[State, Choice]):
             yield "write"
         if node == state.record.primary and budget.suspicions:
             yield "be suspected"
+        if (
+            node == state.record.primary
+            and budget.upgrades
+            and state.record.is_serving
+            and not state.record.next_members
+        ):
+            yield "be asked to upgrade"
+        if machine.conversion is not None and not machine.conversion.system_id:
+            yield "complete the conversion"
         if budget.crashes:
             yield "crash"
         if budget.wipes and machine.wal is not None:
@@ -210,10 +227,19 @@ class PostgresqlCluster(x.System[State, Choice]):
                 state = _spent(_changed(state, node, wal=(*machine.wal, machine.wal[-1])), writes=budget.writes - 1)
             case "be suspected":
                 state = _spent(_stored(state, state.record.next_epoch()), suspicions=budget.suspicions - 1)
+            case "be asked to upgrade":
+                record = state.record.upgrading(
+                    state.record.version + 1, Stage.CONVERTING, attempt=str(budget.upgrades)
+                )
+                state = _spent(_stored(state, record), upgrades=budget.upgrades - 1)
+            case "complete the conversion":
+                assert machine.conversion is not None, "it was possible"
+                system_id = _CONVERTED_SYSTEM_ID + int(machine.conversion.attempt)
+                state = _changed(state, node, conversion=replace(machine.conversion, system_id=system_id))
             case "crash":
-                state = _spent(_restarted(state, node, machine.wal), crashes=budget.crashes - 1)
+                state = _spent(_restarted(state, node, machine.wal, is_disk_kept=True), crashes=budget.crashes - 1)
             case "lose the copy":
-                state = _spent(_restarted(state, node, None), wipes=budget.wipes - 1)
+                state = _spent(_restarted(state, node, None, is_disk_kept=False), wipes=budget.wipes - 1)
         return self._with_acknowledgements(state)
 
     # -- servers --------
@@ -261,6 +287,8 @@ class PostgresqlCluster(x.System[State, Choice]):
             streaming=self._streaming(state, view.epoch),
             has_lease_ended=machine.has_lease_ended,
             is_examined=True,
+            conversion=machine.conversion,
+            other_system_ids=tuple(_other_copies(machine)),
         )
         return self._elections[node].next_step(machine.role, view, signs)
 
@@ -283,6 +311,7 @@ class PostgresqlCluster(x.System[State, Choice]):
         machine = state.machines[node]
         view = machine.view or state.record
         stopped = Machine(machine.wal, Unfenced(), machine.view, machine.system_id, machine.pending)
+        stopped = replace(stopped, kept=machine.kept, conversion=machine.conversion, converted=machine.converted)
         match step:
             case steps.Change(record):
                 return _changed(_stored(state, record), node, view=None)
@@ -310,7 +339,23 @@ class PostgresqlCluster(x.System[State, Choice]):
             case steps.Repair():
                 primary = state.machines[self._primary_of(state, view.epoch)]
                 machine = replace(stopped, wal=primary.wal, system_id=primary.system_id)
+            case steps.Convert():
+                assert view.upgrade is not None and machine.wal is not None, "it leads"
+                machine = replace(machine, conversion=Conversion(view.upgrade.attempt), converted=machine.wal)
+            case steps.Exchange():
+                kept = machine.kept | ({} if machine.wal is None else {machine.system_id: machine.wal})
+                taken = _other_copies(machine).get(view.system_id)
+                kept = {system_id: copy for system_id, copy in kept.items() if system_id != view.system_id}
+                machine = replace(
+                    stopped, wal=taken, system_id=view.system_id, kept=kept, conversion=None, converted=()
+                )
         return replace(state, machines=state.machines | {node: machine})
+
+
+def _other_copies(machine: Machine) -> dict[int, tuple[int, ...]]:
+    if machine.conversion is None or not machine.conversion.system_id:
+        return machine.kept
+    return machine.kept | {machine.conversion.system_id: machine.converted}
 
 
 def _safe_count(node: int, primary: Machine, members: tuple[int, ...]) -> int:
@@ -337,9 +382,8 @@ def _stored(state: State, record: Record) -> State:
     return replace(state, record=record, machines=machines)
 
 
-def _restarted(state: State, node: int, wal: tuple[int, ...] | None) -> State:
+def _restarted(state: State, node: int, wal: tuple[int, ...] | None, *, is_disk_kept: bool) -> State:
     """A new supervisor begins with the current record."""
     former = state.machines[node]
-    return replace(
-        state, machines=state.machines | {node: Machine(wal, Unfenced(), None, former.system_id, former.pending)}
-    )
+    machine = Machine(wal, Unfenced(), None, former.system_id, former.pending, kept=former.kept if is_disk_kept else {})
+    return replace(state, machines=state.machines | {node: machine})

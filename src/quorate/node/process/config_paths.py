@@ -42,8 +42,10 @@ def with_settled_paths(config: Config, path: Path, text: str) -> Config:
         data = _relative_data(data, path)
     given = {key: getattr(config.backups, key) for key in ("repository", "key", "test_directory")}
     backups = {key: str(directory / one) for key, one in given.items() if one and "://" not in one}
-    given = {key: getattr(config.postgresql, key) for key in ("certificate", "key", "programs")}
+    given = {key: getattr(config.postgresql, key) for key in ("certificate", "key")}
     postgresql = replace(config.postgresql, **{key: str(directory / file) for key, file in given.items() if file})
+    folders = [str(directory / folder) for folder in postgresql.programs.split(":") if folder]
+    postgresql = replace(postgresql, programs=":".join(folders))
     return replace(
         config,
         data=data,

@@ -248,6 +248,7 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
             is_included = archived_lsn(members, system_id) is not None
             facts.append("with PostgreSQL" if is_included else "without PostgreSQL so far")
             tested_ms = tested_ms if is_included else 0
+    info.is_restore_tested = bool(tested_ms)
     facts.append(f"restore tested at {_date(tested_ms)}" if tested_ms else "no restore tested yet")
     if info.restorable_ms > members.first.context.clock.wall_ns() // MILLISECOND + _AHEAD_MS_MAX:
         info.backup_problems.append("the last backup or log is dated in the future, so its age is unknown")

@@ -11,6 +11,7 @@ standby        following, and noticing that it is stuck
 repair         initdb, rewind and clone; wal_fetch gets the WAL of a member that cannot run
 tuning         new settings for a running server
 meter          the load of the primary
+upgrader       the copies of a major upgrade; conversion makes the new one
 watch          whether the primary works
 inventory      whether this machine has what the databases need
 space          whether the disk has room

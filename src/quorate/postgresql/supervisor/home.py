@@ -2,6 +2,7 @@
 
     data/           the copy. `data.new` is one that is being made, and `data.old` the one that it replaces
     copy.json       the note (format 1)
+    kept/, upgrade/ other copies, of a major upgrade; see `upgrader.py`
     postgresql.*    the settings and the log of the server
 
 Under root, the folder belongs to root, so the user of the server cannot make the supervisor write through a link.
@@ -236,6 +237,12 @@ class Home:
         (self.data / "promote").unlink(missing_ok=True)
         for slot in (self.data / "pg_replslot").glob(f"{SLOT_PREFIX}*"):
             shutil.rmtree(slot)
+
+
+def system_id_in(data: Path) -> int:
+    """Return the system identifier of a data directory."""
+    with (data / "global" / "pg_control").open("rb") as file:
+        return int(_CONTROL.unpack(file.read(_CONTROL.size))[0])
 
 
 def sync_directory(path: Path) -> None:

@@ -15,6 +15,8 @@ from quorate.postgresql.record import Record
 from quorate.postgresql.scram import stored_password
 from quorate.postgresql.server import run_while
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Session, SqlFailed, password_of, quoted_text
+from quorate.postgresql.settings import UNUSED_SETTINGS_FILE
+from quorate.postgresql.supervisor.home import system_id_in
 from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.standby import stream_from
 
@@ -29,18 +31,22 @@ _WORKING_SHARE: Final = 0.02
 _CHECKPOINT_S: Final = 600.0
 
 
+def initdb_options(version: int) -> list[str]:
+    """Return those of every new copy."""
+    # This order of text does not depend on the libraries of a machine, so their upgrades corrupt no index.
+    locale = ["--locale=C" if sys.platform == "darwin" else "--locale=C.UTF-8"]
+    if version >= 17:
+        locale = ["--locale=C", "--locale-provider=builtin", "--builtin-locale=C.UTF-8"]
+    return ["-U", OPERATOR_ROLE, "-A", "reject", "-E", "UTF8", "--data-checksums", *locale]
+
+
 def create(instance: Instance, programs: Programs, version: int, secret: str) -> None:
     """Make a new copy, with the cluster's own roles and the first database."""
     home = instance.home
     instance.kill()
     home.make_new_data()
-    # This order of text does not depend on the libraries of a machine, so their upgrades corrupt no index.
-    locale = ["--locale=C" if sys.platform == "darwin" else "--locale=C.UTF-8"]
-    if version >= 17:
-        locale = ["--locale=C", "--locale-provider=builtin", "--builtin-locale=C.UTF-8"]
-    options = ["-U", OPERATOR_ROLE, "-A", "reject", "-E", "UTF8", "--data-checksums", *locale]
-    programs.run("initdb", "-D", home.new_data, *options)
-    home.write(home.new_data / "postgresql.conf", "# Not used. Change [postgresql.settings] in the file of the node.\n")
+    programs.run("initdb", "-D", home.new_data, *initdb_options(version))
+    home.write(home.new_data / "postgresql.conf", UNUSED_SETTINGS_FILE)
     passwords = {role: quoted_text(stored_password(password_of(role, secret))) for role in (OPERATOR_ROLE, OWN_ROLE)}
     statements = [
         f"ALTER ROLE {OPERATOR_ROLE} PASSWORD {passwords[OPERATOR_ROLE]}",
@@ -109,6 +115,8 @@ class Repairer:
             source = instance.source(self._record, self._name)
             options = ["--checkpoint=fast", "--wal-method=stream", "--no-manifest", "--no-password"]
             self._run("pg_basebackup", "-D", str(home.new_data), "-d", source, *options)
+            if system_id_in(home.new_data) != self._record.system_id:  # an upgrade has begun or ended meanwhile
+                raise Stopped("the primary's node has another copy now")
             home.install(self._record.secret)
         finally:
             shutil.rmtree(home.new_data, ignore_errors=True)

@@ -21,7 +21,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.env import parse_address
-from quorate.kernel.errors import QuorateError
+from quorate.kernel.errors import QuorateError, Stopped
 from quorate.postgresql import steps
 from quorate.postgresql.channel import LEASE_S, PortSetup, Reach, Report, Route
 from quorate.postgresql.election import Election, runs_server
@@ -42,6 +42,7 @@ from quorate.postgresql.supervisor.repair import Repairer, create
 from quorate.postgresql.supervisor.space import Space, SpaceGuard
 from quorate.postgresql.supervisor.standby import Condition, Standby
 from quorate.postgresql.supervisor.tuning import follow_settings
+from quorate.postgresql.supervisor.upgrader import Upgrader
 from quorate.postgresql.supervisor.wal_fetch import fetch_wal, history_of_donor
 from quorate.postgresql.supervisor.watch import Watch
 from quorate.postgresql.versions import why_missing
@@ -84,6 +85,7 @@ class Supervisor:
         self._activity = "starting"
 
         self._space = SpaceGuard(self._home.path.parent, setup.free_bytes_min, self._instance.quit)
+        self._upgrader = Upgrader(self._instance, self._space, link.has_news)
         self._is_read_only = False
         self._is_port_closed = False
         self._route_lock = threading.Lock()
@@ -132,6 +134,7 @@ class Supervisor:
             return False
         try:
             self._notice_settings(record)
+            self._upgrader.look(record)
             self._notice_end_of_server()
             signs = self._observe(record, seen)
             self._take(self._election.next_step(self._role, record, signs), record, seen.version, signs)
@@ -139,6 +142,8 @@ class Supervisor:
             # A primary keeps its role, because a slow statement is no reason for a failover. Any other step that
             # fails has left the role `Unfenced`.
             self._failures.note_failed_step(cause)
+            if isinstance(self._role, Unfenced) and not isinstance(cause, Stopped):
+                self._upgrader.note_failure(record, str(cause))
             time.sleep(_TICK_S)
         return True
 
@@ -160,6 +165,7 @@ class Supervisor:
         elif not instance.is_running:
             self._become(Unfenced())
             reason, may_be_in_copy = instance.why_ended()
+            self._upgrader.note_failure(self._link.seen.record, f"the server has ended: {reason}")
             self._failures.note_end_of_server(reason, may_be_in_copy=may_be_in_copy and self._space.level < Space.SHORT)
 
     def _version(self, record: Record) -> int:
@@ -206,6 +212,9 @@ class Supervisor:
             streaming=primary.streaming if primary else (),
             has_lease_ended=primary is not None and clock.since(primary.claimed_s) > _LEASE_WAIT_S,
             is_examined=self._inventory.is_current,
+            conversion=self._upgrader.conversion,
+            other_system_ids=self._upgrader.other_system_ids(record) if isinstance(self._role, Fenced) else (),
+            upgrade_failure=self._upgrader.failure,
         )
 
     def _watch_of(self, record: Record) -> Watch | None:
@@ -282,6 +291,10 @@ class Supervisor:
                 self._repair(step, record)
             case steps.FetchWal():
                 self._fetch_wal(step)
+            case steps.Convert():
+                self._convert(record, signs)
+            case steps.Exchange():
+                self._exchange(record)
 
     def _change(self, step: steps.Change, version: int) -> None:
         self._link.put(step.record, version)
@@ -354,6 +367,23 @@ class Supervisor:
         with self._long_step(f"fetching the newest WAL from node {step.donor}, whose server does not run"):
             self._instance.stop(_SHUTDOWN_S)
             fetch_wal(self._home, read, history, role.copy.position, step.position)
+
+    def _convert(self, record: Record, signs: Signs) -> None:
+        assert self._primary is not None, "the role is Leading"
+        self._do_routine(record, signs)
+        if not record.is_serving:
+            with self._closed_port():
+                self._primary.end_sessions()
+        self._upgrader.convert(record, self._inventory.versions)
+        time.sleep(_TICK_S)
+
+    def _exchange(self, record: Record) -> None:
+        assert isinstance(self._role, Fenced), "the election has read its copy"
+        copy = self._role.copy
+        with self._long_step(f"changing to a copy of PostgreSQL {record.version}"):
+            self._upgrader.exchange(copy.system_id if copy else 0, record)
+        self._failures.note_clone()
+        self._inventory.request()
 
     # -- between the steps --------
 

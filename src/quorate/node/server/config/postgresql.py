@@ -12,7 +12,8 @@ class Postgresql(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     listen: str = ""
     # Where the server of this node listens, for the other nodes. They use this port and the host in [peers].
     server: str = ""
-    # The folder of `postgres` and `initdb`. Default: that of the PATH, or of the packages of Debian or Red Hat.
+    # The folder of `postgres` and `initdb`; for a major upgrade, two folders with a colon between them. Default:
+    # that of the PATH, and those of the packages of Debian and Red Hat.
     programs: str = ""
     # The password of the role `app`, or its SCRAM form. Only the first start uses it. "": there is no such role.
     app_password: str = ""

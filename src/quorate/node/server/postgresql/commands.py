@@ -12,6 +12,7 @@ from quorate.kernel.errors import QuorateError, Refused, TimedOut
 from quorate.node.server.members import Members
 from quorate.node.server.postgresql.setting_commands import run_settings
 from quorate.node.server.postgresql.stored_record import PostgresqlRecord
+from quorate.node.server.postgresql.upgrade_commands import run_upgrade
 from quorate.node.store import OK, Reply
 from quorate.postgresql.record import MEMBER_COUNT_MAX, Record, is_majority
 from quorate.postgresql.session import OPERATOR_ROLE, password_of
@@ -40,10 +41,12 @@ class PostgresqlCommands:
                 return await self._switch_over(int(node))
             case [b"SETTINGS", *rest]:
                 return await run_settings(self.stored, rest)
+            case [b"UPGRADE", *rest]:
+                return await run_upgrade(self.stored, rest)
             case [b"ADOPT"]:
                 await self.stored.update(partial(_adopted, voters=self._members.first.configuration.voters))
                 return OK
-        raise Refused("QUORATE.POSTGRESQL takes LOGIN, SWITCHOVER id, SETTINGS and ADOPT")
+        raise Refused("QUORATE.POSTGRESQL takes LOGIN, SWITCHOVER id, SETTINGS, UPGRADE and ADOPT")
 
     async def _current(self) -> Record:
         return await self.stored.update(lambda record: record)

@@ -11,7 +11,7 @@ from quorate.node.server.postgresql.load_problems import load_problems, problem
 from quorate.node.server.postgresql.stored_record import PostgresqlRecord
 from quorate.postgresql.channel import Report
 from quorate.postgresql.election import common_versions
-from quorate.postgresql.record import Entry, Readiness, Record
+from quorate.postgresql.record import Entry, Readiness, Record, Stage
 
 
 def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlInfo | None:
@@ -54,7 +54,10 @@ def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlI
         *load_problems(info),
         *(problem("Degraded", text) for text in _of_record(record)),
         *(Problem(f"PostgreSQL: {text}", "QuoratePostgresqlDegraded") for text in own),
-        *(Problem(f"PostgreSQL: {text}", is_of_cluster=True, is_note=True) for text in report.bypasses),
+        *(
+            Problem(f"PostgreSQL: {text}", is_of_cluster=True, is_note=True)
+            for text in (*report.bypasses, *_of_upgrade(record))
+        ),
     ]
     return msgspec.structs.replace(info, problems=problems)
 
@@ -62,7 +65,9 @@ def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlI
 def _of_election(record: Record) -> Iterator[str]:
     if record.is_serving:
         return
-    if record.primary:
+    if record.upgrade is not None and record.upgrade.is_running:
+        yield f"it does not serve during its upgrade to version {record.upgrade.version} ({record.upgrade.stage.value})"
+    elif record.primary:
         if not record.nodes[record.primary].lacks:
             yield f"node {record.primary} will serve when a majority of the members {list(record.members)} has its WAL"
     elif not record.has_served:
@@ -106,6 +111,13 @@ def _of_record(record: Record) -> Iterator[str]:
             f"a change of its settings has reached only the nodes {sorted(record.settings_of_nodes)}; if "
             "`quorate postgresql settings` is not running, repeat it"
         )
+
+
+def _of_upgrade(record: Record) -> Iterator[str]:
+    if record.upgrade is not None and record.stage is Stage.REHEARSING:
+        yield f"an upgrade to version {record.upgrade.version} is being rehearsed"
+    elif record.former_system_ids and record.is_serving:
+        yield "the nodes keep the files of its former version until `quorate postgresql upgrade --delete-old`"
 
 
 def _of_settings(report: Report) -> Iterator[str]:

@@ -258,7 +258,11 @@ def _move(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     return _admin(connection, b"MOVE", args[1:])
 
 
-@_declare_admin("QUORATE.POSTGRESQL", -2, "For `quorate postgresql`: QUORATE.POSTGRESQL LOGIN | SWITCHOVER id | ADOPT.")
+@_declare_admin(
+    "QUORATE.POSTGRESQL",
+    -2,
+    "For `quorate postgresql`: QUORATE.POSTGRESQL LOGIN | SWITCHOVER id | SETTINGS | UPGRADE | ADOPT.",
+)
 def _postgresql(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     return _admin(connection, b"POSTGRESQL", [args[1].upper(), *args[2:]])
 

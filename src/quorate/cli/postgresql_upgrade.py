@@ -1,0 +1,160 @@
+"""`quorate postgresql upgrade`: rehearses a major upgrade, and performs it.
+
+The nodes do the work, and the record has its stage. So this command only asks for a stage and watches it.
+"""
+
+import sys
+import time
+from typing import Annotated, Final
+
+import msgspec
+import typer
+
+from quorate.cli.access import Access, for_admin
+from quorate.cli.output import echo
+from quorate.cli.postgresql_access import (
+    ask_all,
+    parsed_info,
+    superuser_session,
+    wait_for,
+    wait_for_standbys,
+    wait_for_tested_backup,
+)
+from quorate.kernel.errors import Refused, UsageError
+from quorate.postgresql.channel import UpgradeState
+from quorate.postgresql.record import Stage, Upgrade
+from quorate.postgresql.versions import SUPPORTED_VERSIONS
+
+_ASK_S: Final = 5.0
+_POLL_S: Final = 1.0
+# A primary looks for new programs every 30 s.
+_NOTICE_S: Final = 40.0
+# For the WAL of the base backup, and the margins of the disk.
+_SPARE_BYTES: Final = 1 << 30
+_STAGES: Final = {
+    Stage.REHEARSING: "rehearsing on a copy; PostgreSQL keeps serving",
+    Stage.CONVERTING: "PostgreSQL has stopped serving; converting a copy with pg_upgrade",
+    Stage.SPREADING: "the standbys clone the new copy",
+}
+
+
+@for_admin
+def upgrade(
+    access: Access,
+    version: Annotated[
+        int | None,
+        typer.Argument(help="The new major version.", min=SUPPORTED_VERSIONS[0], max=SUPPORTED_VERSIONS[-1]),
+    ] = None,
+    rehearse: Annotated[bool, typer.Option("--rehearse", help="Only try it on a copy.")] = False,
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask after the rehearsal, also in a terminal.")] = False,
+    cancel: Annotated[bool, typer.Option("--cancel", help="End a running upgrade; the old version serves.")] = False,
+    delete_old: Annotated[
+        bool, typer.Option("--delete-old", help="Delete the copies that the nodes have kept of former versions.")
+    ] = False,
+    timeout: Annotated[
+        float, typer.Option(help="Seconds to wait for the nodes, and for the new backup.", min=1, max=86_400)
+    ] = 3_600,
+) -> None:
+    """Upgrade to a newer major version, after a rehearsal on a copy. PostgreSQL does not serve during the upgrade."""
+    if [version is not None, cancel, delete_old].count(True) != 1 or (rehearse and version is None):
+        raise UsageError("give one of a version, --cancel and --delete-old")
+    if cancel:
+        echo(f"the upgrade is cancelled; PostgreSQL {_ask(access, b'CANCEL').version} goes on")
+    elif version is None:
+        _delete_old(access)
+    elif _has_upgraded(access, version, timeout, only_rehearses=rehearse, asks=not yes):
+        wait_for_standbys(access, timeout)
+        echo(f"all members have PostgreSQL {version}")
+        if any(status["backups"] for status in ask_all(access).values()):
+            echo(f"backups: {wait_for_tested_backup(access, timeout)}")
+        if _ask(access).has_former_copies:
+            echo("The nodes keep the old files until you run `quorate postgresql upgrade --delete-old`.")
+
+
+def _ask(access: Access, *args: bytes) -> UpgradeState:
+    return msgspec.json.decode(access.ask(b"POSTGRESQL", b"UPGRADE", *args, timeout=_ASK_S), type=UpgradeState)
+
+
+def _delete_old(access: Access) -> None:
+    if not _ask(access).has_former_copies:
+        echo("the nodes keep no files of a former version")
+        return
+    wait_for_standbys(access, _NOTICE_S)
+    if any(status["backups"] for status in ask_all(access).values()):
+        wait_for_tested_backup(access, _ASK_S)
+    _ask(access, b"DISCARD")
+    echo("the nodes now delete the files of the former versions")
+
+
+def _has_upgraded(access: Access, version: int, timeout_s: float, *, only_rehearses: bool, asks: bool) -> bool:
+    """Continue from the stage that the cluster has. Return False after a mere rehearsal."""
+    state = _ask(access)
+    running = state.upgrade if state.upgrade is not None and state.upgrade.is_running else None
+    if running is not None and running.version != version:
+        raise Refused(f"an upgrade to PostgreSQL {running.version} is running; --cancel ends it")
+    if running is None:
+        if state.version == version:
+            return True
+        if state.version > version:
+            raise Refused(f"the cluster runs PostgreSQL {state.version}, and cannot go back to {version}")
+        _check(access, version)
+        running = _ask(access, b"REHEARSE", b"%d" % version).upgrade
+    result = _follow(access, running, timeout_s)
+    if result.stage is Stage.DONE:
+        return True
+    echo(f"The rehearsal passed in {result.duration_s:,.0f} s. The upgrade stops PostgreSQL for that and one clone.")
+    if only_rehearses:
+        return False
+    if asks and sys.stdin and sys.stdin.isatty() and sys.stdout.isatty():
+        typer.confirm(f"Upgrade now? Once PostgreSQL {version} serves, there is no way back.", abort=True)
+    wait_for_standbys(access, _NOTICE_S)
+    _follow(access, _ask(access, b"PERFORM", b"%d" % version).upgrade, timeout_s)
+    return True
+
+
+def _check(access: Access, version: int) -> None:
+    """Raise Refused unless each member has a working copy, the new programs, and room for a second copy."""
+
+    def check_programs() -> None:
+        if lacking := [node for node, versions in _ask(access).versions.items() if version not in versions]:
+            raise Refused(
+                f"the nodes {lacking} lack PostgreSQL {version}; install it beside the present version, for example "
+                f"with `quorate deploy DIRECTORY --postgresql-version {version}`"
+            )
+
+    wait_for(check_programs, _NOTICE_S)
+    info = wait_for_standbys(access, _NOTICE_S)
+    with superuser_session(access, info, "postgres") as session:
+        needed_bytes = int(session.value("SELECT sum(pg_database_size(oid)) FROM pg_database")) + _SPARE_BYTES
+    for node, status in ask_all(access).items():
+        if node in info.members and (free_bytes := parsed_info(status["postgresql"]).free_bytes) < needed_bytes:
+            raise Refused(
+                f"node {node} has {free_bytes >> 20:,} MiB free, but needs {needed_bytes >> 20:,} MiB, because "
+                "it keeps the old copy beside the new one"
+            )
+
+
+def _follow(access: Access, begun: Upgrade | None, timeout_s: float) -> Upgrade:
+    """Print the stages of an attempt, and return its end. Raise Refused if it has failed."""
+    assert begun is not None, "the cluster has accepted it"
+    now, printed = begun, None
+    try:
+        while now.is_running:
+            if now.stage is not printed:
+                echo(_STAGES[(printed := now.stage)])
+            time.sleep(_POLL_S)
+            found = wait_for(lambda: _ask(access), timeout_s).upgrade
+            if found is None or found.attempt != begun.attempt:
+                raise Refused("another command has begun an upgrade meanwhile; see `quorate postgresql status`")
+            now = found
+    except KeyboardInterrupt:
+        echo("The nodes go on. Repeat this command to watch them, or run it with --cancel.", err=True)
+        raise
+    if now.stage is Stage.FAILED:
+        what = "rehearsal" if begun.stage is Stage.REHEARSING else "upgrade"
+        raise Refused(
+            f"the {what} has failed, and PostgreSQL {now.former_version} goes on with all its rows: {now.failure}"
+        )
+    if now.stage is Stage.DONE:
+        echo(f"PostgreSQL {now.version} serves")
+    return now

@@ -1,0 +1,175 @@
+"""Makes a copy for a newer major version from a base backup of the primary. A rehearsal does exactly the same.
+
+`pg_upgrade` only sees that base backup, so no failure of it can harm a copy that the cluster uses. It links the files
+instead of copying them, so the work needs room for one more copy. The servers that it starts have only a socket in a
+private folder, and are ended at the latest when the next supervisor starts.
+"""
+
+import contextlib
+import os
+import re
+import shutil
+import signal
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
+from typing import Final
+
+from quorate.kernel.errors import Stopped, UsageError
+from quorate.operating_system import command_lines
+from quorate.postgresql.programs import Programs
+from quorate.postgresql.server import Server, run_while
+from quorate.postgresql.session import OPERATOR_ROLE
+from quorate.postgresql.settings import UNUSED_SETTINGS_FILE, settings_text
+from quorate.postgresql.supervisor.repair import initdb_options
+
+_POLL_S: Final = 0.2
+_OWN_SESSION_COUNT: Final = 30
+_DETAIL_LENGTH_MAX: Final = 600
+# The settings without which a server cannot open all databases, or `pg_dump` cannot lock all tables.
+_NEEDED: Final = re.compile(
+    r"shared_preload_libraries|dynamic_library_path|dynamic_shared_memory_type|jit|maintenance_work_mem"
+    r"|max_(connections|locks_per_transaction|prepared_transactions|worker_processes)|.*\..*"
+)
+_DATABASES: Final = "SELECT encode(convert_to(datname, 'UTF8'), 'hex') FROM pg_database WHERE datallowconn"
+_USED: Final = (
+    "FROM pg_collation WHERE oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass)"
+)
+_COLLATIONS: Final = f"""SELECT pg_database_collation_actual_version(oid) FROM pg_database
+WHERE datname = current_database()
+UNION ALL SELECT collname || pg_collation_actual_version(oid) {_USED} AND collversion IS NOT NULL ORDER BY 1"""
+_REINDEX: Final = rf"""SELECT format('REINDEX DATABASE %I', current_database())
+UNION ALL SELECT format('ALTER DATABASE %I REFRESH COLLATION VERSION', current_database())
+UNION ALL SELECT format('ALTER COLLATION %s REFRESH VERSION', oid::regcollation) {_USED} AND collversion IS NOT NULL
+\gexec
+"""
+
+
+def remove_folder(folder: Path) -> None:
+    """Delete the folder of a conversion, after ending the servers that `pg_upgrade` has left there."""
+    for pid, line in command_lines().items():
+        if re.match(rf"\S*/postgres -D {re.escape(str(folder))}/", line):
+            with contextlib.suppress(ProcessLookupError, PermissionError):
+                os.kill(pid, signal.SIGQUIT)
+    shutil.rmtree(folder, ignore_errors=True)
+
+
+class Converter:
+    """One attempt. It touches nothing outside of its folder, so it can run beside the main thread.
+
+    Args:
+        folder: must not exist. The result is `new` in there.
+        old: the programs of the present version.
+        new: those of the next one.
+        settings: those that the node gives the next version, without its files and its port.
+        is_wanted: returns False when the attempt must end.
+    """
+
+    def __init__(
+        self, folder: Path, old: Programs, new: Programs, settings: Mapping[str, str], is_wanted: Callable[[], bool]
+    ) -> None:
+        self._folder, self._old, self._new, self._settings, self._is_wanted = folder, old, new, settings, is_wanted
+        self._old_data, self.result = folder / "old", folder / "new"
+        self._sockets = Path()
+
+    def run(self, source: str, version: int) -> None:
+        """Convert the server that a `conninfo` names. Raise QuorateError or OSError."""
+        # The path of a socket may have only about 100 bytes.
+        with tempfile.TemporaryDirectory(prefix="quorate-") as sockets:
+            self._sockets = Path(sockets)
+            self._folder.mkdir(mode=0o700)
+            (self._folder / "pg_hba.conf").write_text(f"local all {OPERATOR_ROLE} trust\n", encoding="ascii")
+            self._old.give(self._folder, self._sockets)
+
+            self._run(self._new, "initdb", "-D", str(self.result), "--no-sync", *initdb_options(version))
+            self._configure(self._new, self.result, self._settings)
+            self._run(self._new, "postgres", "-D", str(self.result), "-C", "shared_memory_size")  # refuses old names
+            options = ["--checkpoint=fast", "--wal-method=stream", "--no-manifest", "--no-password", "--no-sync"]
+            self._run(self._old, "pg_basebackup", "-D", str(self._old_data), "-d", source, *options)
+            needed = {name: value for name, value in self._settings.items() if _NEEDED.fullmatch(name)}
+            self._configure(self._old, self._old_data, needed)
+            self._configure(self._new, self.result, needed)
+
+            with self._running(self._old, self._old_data):
+                databases = self._new.run("psql", *self._psql("postgres"), "-c", _DATABASES).split()
+                collations = {
+                    name: self._collations(name) for name in (bytes.fromhex(text).decode() for text in databases)
+                }
+            self._upgrade()
+            shutil.rmtree(self._old_data)
+            with self._running(self._new, self.result):
+                self._finish(collations, version)
+            (self.result / "postgresql.conf").write_text(UNUSED_SETTINGS_FILE, encoding="ascii")
+
+    def _run(self, programs: Programs, name: str, *arguments: str) -> None:
+        run_while(programs, [name, *arguments], self._is_wanted, directory=self._folder)
+
+    def _configure(self, programs: Programs, data: Path, settings: Mapping[str, str]) -> None:
+        private = {"listen_addresses": "", "unix_socket_directories": str(self._sockets), "autovacuum": "off"}
+        private |= {"hba_file": str(self._folder / "pg_hba.conf"), "lc_messages": "C"}
+        private["max_connections"] = str(int(settings["max_connections"]) + _OWN_SESSION_COUNT)
+        (data / "postgresql.conf").write_text(settings_text({**settings, **private}), encoding="utf-8")
+        programs.give(data / "postgresql.conf")
+
+    @contextlib.contextmanager
+    def _running(self, programs: Programs, data: Path) -> Iterator[None]:
+        """Run a private server, which ends with a checkpoint. Nothing limits the time of its recovery."""
+        server = Server(programs, data, self._folder / "postgresql.log")
+        server.start()
+        try:
+            while not server.is_ready():
+                if not self._is_wanted():
+                    raise Stopped("the conversion was interrupted")
+                time.sleep(_POLL_S)
+            yield
+            server.stop()
+        finally:
+            server.kill()
+
+    def _psql(self, database: str) -> list[str]:
+        """Return its arguments. The options prevail over the settings of a database."""
+        name = re.sub(r"['\\]", r"\\\g<0>", database)
+        options = "-c search_path=pg_catalog -c default_transaction_read_only=off -c statement_timeout=0"
+        login = ["-h", str(self._sockets), "-U", OPERATOR_ROLE, "-d", f"dbname='{name}' options='{options}'"]
+        return [*login, "--no-psqlrc", "--no-align", "--tuples-only", "--set=ON_ERROR_STOP=1"]
+
+    def _collations(self, database: str) -> str:
+        return self._new.run("psql", *self._psql(database), "-c", _COLLATIONS)
+
+    def _upgrade(self) -> None:
+        programs = [f"--old-bindir={self._old.directory}", f"--new-bindir={self._new.directory}"]
+        data = [f"--old-datadir={self._old_data}", f"--new-datadir={self.result}"]
+        login = [f"--username={OPERATOR_ROLE}", f"--socketdir={self._sockets}"]
+        try:
+            self._run(self._new, "pg_upgrade", "--link", *programs, *data, *login)
+        except UsageError as cause:
+            raise UsageError(f"pg_upgrade has failed: {self._objection() or cause}") from cause
+
+    def _objection(self) -> str:
+        """Return the check of `pg_upgrade` that has failed, with the objects that it has listed in a file."""
+        output = self.result / "pg_upgrade_output.d"
+        logs = [path.read_text("utf-8", "replace") for path in output.glob("*/log/pg_upgrade_internal.log")]
+        verdict = re.split(r"(?m)\bok$", "".join(logs))[-1]  # what follows the last check that has passed
+        lists = [path.read_text("utf-8", "replace") for path in output.glob("*/*.txt")]
+        dumps = [path.read_text("utf-8", "replace") for path in output.glob("*/log/pg_upgrade_[dsu]*.log")]
+        errors = re.findall(r"(?m)^.*(?:error|FATAL):.*", "".join(dumps))[:2]
+        parts = [re.sub(rf"\S*{output.name}\S*", "", text) for text in (verdict, *lists, *errors)]
+        return " ".join(" ".join(part.split())[:_DETAIL_LENGTH_MAX] for part in parts[:4]).strip()
+
+    def _finish(self, collations: Mapping[str, str], version: int) -> None:
+        """Rebuild what `pg_upgrade` leaves outdated.
+
+        Programs that were built with another ICU may sort differently. `pg_upgrade` does not notice that, and even
+        records the new version for the collations of the catalog, so no later check would.
+        """
+        script = self._folder / "reindex.sql"
+        script.write_text(_REINDEX, encoding="ascii")
+        self._new.give(script)
+        for database, former in collations.items():
+            if self._collations(database) != former:
+                self._run(self._new, "psql", *self._psql(database), f"--file={script}")
+        only_missing = ["--missing-stats-only"] if version >= 18 else []  # from then on, `pg_upgrade` keeps most
+        for database in collations:
+            login = self._psql(database)[:6]
+            self._run(self._new, "vacuumdb", *login, "--analyze-only", *only_missing)

@@ -1,0 +1,165 @@
+"""This node's part in a major upgrade: the conversion, and the copies that the record does not name now.
+
+    kept/ID/data        a copy with that system identifier, which no server runs
+    kept/ID/copy.json   its note
+    upgrade/            the folder of a conversion
+
+A copy is put aside only if the record knows its identifier, and deleted only if the record has discarded it.
+"""
+
+import logging
+import shutil
+import threading
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+import msgspec
+
+from quorate.kernel.errors import QuorateError, UsageError
+from quorate.postgresql.programs import Programs
+from quorate.postgresql.record import Record, Stage
+from quorate.postgresql.settings import changeable_settings
+from quorate.postgresql.steps import Conversion
+from quorate.postgresql.supervisor.conversion import Converter, remove_folder
+from quorate.postgresql.supervisor.home import Home, Note, sync_directory, system_id_in
+from quorate.postgresql.supervisor.instance import Instance
+from quorate.postgresql.supervisor.space import Space, SpaceGuard
+
+log = logging.getLogger("quorate.postgresql")
+
+_NOTE: Final = "copy.json"
+
+
+class KeptCopies:
+    """Each step is one rename, and the note of a copy is durable in its new place before the copy moves."""
+
+    def __init__(self, home: Home) -> None:
+        self._home, self._folder = home, home.path / "kept"
+
+    def system_ids(self) -> list[int]:
+        """Return those of the copies."""
+        return [int(data.parent.name) for data in self._folder.glob("[0-9]*/data") if data.parent.name.isdecimal()]
+
+    def put_aside(self, system_id: int) -> None:
+        """Move the node's copy here. Its server must have ended."""
+        home, place = self._home, self._folder / str(system_id)
+        if (place / "data").exists():
+            raise UsageError(f"{place} and {home.data} are copies of the same PostgreSQL; move one of them away")
+        place.mkdir(parents=True, exist_ok=True)
+        home.write(place / _NOTE, msgspec.json.encode(home.note()), is_durable=True)
+        sync_directory(self._folder)
+        home.data.rename(place / "data")
+        for directory in (place, home.path):
+            sync_directory(directory)
+
+    def take_back(self, system_id: int) -> None:
+        """Make a copy the node's own, which has no other."""
+        home, place = self._home, self._folder / str(system_id)
+        home.write(home.path / _NOTE, (place / _NOTE).read_bytes(), is_durable=True)
+        (place / "data").rename(home.data)
+        for directory in (home.path, place):
+            sync_directory(directory)
+        shutil.rmtree(place)
+
+    def discarded(self, record: Record) -> list[Path]:
+        """Return the folders that may be deleted."""
+        places = (self._folder / str(system_id) for system_id in record.discarded_system_ids)
+        return [place for place in places if place.exists()]
+
+
+class Upgrader:
+    """The main thread calls it. A second thread converts or deletes, so the primary stays alive meanwhile."""
+
+    def __init__(self, instance: Instance, space: SpaceGuard, on_result: threading.Event) -> None:
+        self.conversion: Conversion | None = None
+        self._instance, self._space, self._on_result = instance, space, on_result
+        self._folder = instance.home.path / "upgrade"
+        self._kept = KeptCopies(instance.home)
+        self._thread = threading.Thread()
+        # The attempt that the record wants, and one in which a step of this node has failed, with the error.
+        self._wanted_attempt = ""
+        self._failure = ("", "")
+
+    def look(self, record: Record) -> None:
+        """Stop and delete what the record no longer needs."""
+        upgrade = record.upgrade
+        self._wanted_attempt = upgrade.attempt if upgrade is not None and upgrade.is_running else ""
+        if self._thread.is_alive():
+            return
+        if self.conversion is not None and self.conversion.attempt != self._wanted_attempt:
+            self.conversion = None
+        folders = self._kept.discarded(record)
+        if self.conversion is None and self._folder.exists():
+            folders.append(self._folder)
+        if folders:
+            self._thread = threading.Thread(target=_remove_all, args=[folders], name="deletion", daemon=True)
+            self._thread.start()
+
+    def other_system_ids(self, record: Record) -> tuple[int, ...]:
+        """Return the identifiers of the copies that `exchange` can make the node's own."""
+        if record.upgrade is None:
+            return ()
+        is_converted = self.conversion is not None and self.conversion.system_id and (self._folder / "new").exists()
+        return (*self._kept.system_ids(), *([self.conversion.system_id] if self.conversion and is_converted else []))
+
+    def note_failure(self, record: Record | None, failure: str) -> None:
+        """Handle a step that has failed, or a server that has ended."""
+        if record is not None and record.upgrade is not None and record.upgrade.stage is Stage.SPREADING:
+            self._failure = (record.upgrade.attempt, failure)
+
+    @property
+    def failure(self) -> str:
+        """Why this node cannot run the new version in the present attempt; empty if nothing has failed."""
+        attempt, failure = self._failure
+        return failure if attempt == self._wanted_attempt else ""
+
+    def convert(self, record: Record, versions: Mapping[int, Programs]) -> None:
+        """Begin the record's attempt, unless the folder of an earlier one is still being deleted."""
+        upgrade, instance = record.upgrade, self._instance
+        assert upgrade is not None, "the election has asked for it"
+        if self._thread.is_alive() or self._folder.exists():
+            return
+        self.conversion = Conversion(upgrade.attempt)
+        if missing := [version for version in (record.version, upgrade.version) if version not in versions]:
+            self.conversion = Conversion(upgrade.attempt, failure=f"PostgreSQL {missing[0]} is not installed")
+            return
+
+        def is_wanted() -> bool:
+            return self._wanted_attempt == upgrade.attempt and self._space.level < Space.TIGHT
+
+        settings = changeable_settings(instance.setup, disk_bytes=shutil.disk_usage(instance.home.path).total)
+        converter = Converter(self._folder, versions[record.version], versions[upgrade.version], settings, is_wanted)
+        arguments = (converter, instance.source(record, "upgrade"), upgrade.attempt, upgrade.version)
+        log.info("converting a copy to PostgreSQL %d", upgrade.version)
+        self._thread = threading.Thread(target=self._run, args=arguments, name="conversion", daemon=True)
+        self._thread.start()
+
+    def _run(self, converter: Converter, source: str, attempt: str, version: int) -> None:
+        clock = self._instance.clock
+        began_s = clock.now_s
+        try:
+            converter.run(source, version)
+            self.conversion = Conversion(attempt, system_id_in(converter.result), duration_s=clock.since(began_s))
+        except (QuorateError, OSError) as cause:
+            failure = "the disk has no room for a second copy" if self._space.level >= Space.TIGHT else str(cause)
+            self.conversion = Conversion(attempt, failure=failure)
+        self._on_result.set()
+
+    def exchange(self, own_system_id: int, record: Record) -> None:
+        """Put the node's copy aside, and take the one that the record names if this node has that."""
+        home = self._instance.home
+        self._instance.kill()
+        if own_system_id:
+            self._kept.put_aside(own_system_id)
+        if record.system_id in self._kept.system_ids():
+            self._kept.take_back(record.system_id)
+        elif record.system_id in self.other_system_ids(record):
+            home.save_note(Note(secret=record.secret))
+            (self._folder / "new").rename(home.data)
+            sync_directory(home.path)
+
+
+def _remove_all(folders: list[Path]) -> None:
+    for folder in folders:
+        remove_folder(folder)

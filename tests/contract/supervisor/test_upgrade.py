@@ -1,0 +1,147 @@
+"""A major upgrade from the system's PostgreSQL to that of NEWER_POSTGRESQL. The tests are the history of one cluster."""
+
+import json
+import os
+import signal
+
+import pytest
+
+from quorate.lab.processes.programs import NotInstalled
+from tests.contract.supervisor.load import checked_load
+from tests.contract.supervisor.rig import new_rig, send, wait_until
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+CONVERSION_S = 400
+SHOP = """CREATE EXTENSION pg_trgm; CREATE TABLE words (id serial, word text COLLATE "en-x-icu" UNIQUE);
+INSERT INTO words (word) SELECT md5(n::text) FROM generate_series(1, 500) AS n"""
+ORDER = """SELECT pg_relation_filenode('words_word_key'), pg_collation_actual_version(oid), collversion
+FROM pg_collation WHERE collname = 'en-x-icu'"""
+
+
+@pytest.fixture(scope="module")
+def module_rig():
+    if "NEWER_POSTGRESQL" not in os.environ:
+        raise NotInstalled("NEWER_POSTGRESQL is not set", package="a second PostgreSQL")
+    with new_rig(3) as rig:
+        for machine in rig.machines.values():
+            # The newer programs appear after the founding, as if they were installed then.
+            machine.configure(programs=f"{rig.programs.directory}:{rig.directory}/newer", suspect_after_ms=6_000)
+        rig.heal()
+        (rig.directory / "newer").symlink_to(os.environ["NEWER_POSTGRESQL"])
+        with rig.connect() as sql:
+            sql.execute(SHOP)
+        rig.old = ask(rig)["version"]
+        rig.new = wait_until(lambda: max({0, *ask(rig)["versions"]["2"]} - {rig.old}))
+        yield rig
+
+
+def ask(rig, *words):
+    return json.loads(rig.access().ask(b"POSTGRESQL", b"UPGRADE", *words))
+
+
+def begin_conversion(rig):
+    assert "The rehearsal passed" in rig.cli(f"quorate postgresql upgrade {rig.new} --rehearse", timeout_s=CONVERSION_S)
+    primary = rig.serving()[0]
+    wait_until(lambda: not (primary.home / "upgrade").exists())
+    ask(rig, b"PERFORM", b"%d" % rig.new)
+    wait_until((primary.home / "upgrade/new/pg_upgrade_output.d").exists, timeout_s=CONVERSION_S)
+    return primary
+
+
+def version_in(machine, folder="data"):
+    file = machine.home / folder / "PG_VERSION"
+    return int(file.read_text()) if file.exists() else 0
+
+
+def supervisors(*machines):
+    return [process for machine in machines for process in machine.processes("quorate.postgresql.supervisor$")]
+
+
+def assert_old_version_serves(rig):
+    assert rig.heal()[1].version == rig.old
+    assert ask(rig)["upgrade"]["stage"] == "failed"
+    assert [version_in(machine) for machine in rig.running()] == [rig.old] * 3
+    folders = ("kept/*", "upgrade")
+    wait_until(lambda: not [path for machine in rig.running() for name in folders for path in machine.home.glob(name)])
+    with rig.connect() as sql:
+        assert sql.execute("SELECT count(*) FROM words").fetchone() == (500,)
+
+
+def test_a_rehearsal_names_what_the_new_version_refuses_and_ends_no_session(rig):
+    with rig.connect() as sql:
+        sql.execute("CREATE TABLE calls (name regproc)")
+
+        printed = rig.cli(f"quorate postgresql upgrade {rig.new}", status=1, timeout_s=CONVERSION_S)
+
+        sql.execute("DROP TABLE calls")
+    assert "the rehearsal has failed" in printed
+    assert "reg* data types" in printed
+    assert "public.calls.name" in printed
+
+
+def test_the_old_version_goes_on_if_the_primary_dies_during_pg_upgrade(rig):
+    begin_conversion(rig).kill()
+
+    assert_old_version_serves(rig)
+
+
+def test_the_old_version_goes_on_if_all_die_when_a_majority_has_the_new_copy_but_has_not_served(rig):
+    primary = begin_conversion(rig)
+    standbys = rig.others(primary)
+    wait_until(lambda: not (primary.home / "upgrade/old").exists(), timeout_s=CONVERSION_S)
+    send(supervisors(*standbys), signal.SIGSTOP)
+    wait_until(lambda: version_in(primary) == rig.new and primary.info().activity == "primary", timeout_s=CONVERSION_S)
+    assert not primary.info().is_serving
+    send(supervisors(primary), signal.SIGSTOP)
+    send(supervisors(*standbys), signal.SIGCONT)
+    wait_until(lambda: rig.new in map(version_in, standbys))
+    assert ask(rig)["upgrade"]["stage"] == "spreading"
+
+    for machine in rig.running():
+        machine.kill()
+
+    assert_old_version_serves(rig)
+
+
+def test_an_upgrade_under_load_keeps_every_commit_and_is_backed_up_again(rig):
+    for machine in rig.running():
+        machine.edit('repository = ""', f'repository = "{rig.directory}/backups"')
+    rig.cli("quorate cluster reload")
+    with rig.connect() as sql:
+        file_before, icu_before, _recorded = sql.execute(ORDER).fetchone()
+
+    with checked_load(rig, is_heavy=False):
+        printed = rig.cli(f"quorate postgresql upgrade {rig.new}", timeout_s=2 * CONVERSION_S)
+
+    print(printed)
+    assert f"all members have PostgreSQL {rig.new}" in printed
+    assert "with PostgreSQL; restore tested at" in printed
+    with rig.connect() as sql:
+        assert sql.info.server_version // 10_000 == rig.new
+        assert (
+            sql.execute("INSERT INTO words (word) VALUES ('a') RETURNING id, similarity(word, 'a')").fetchone()[0] > 500
+        )
+        assert sql.execute("SELECT count(*) FROM pg_stats WHERE tablename = 'words'").fetchone() == (2,)
+        file, icu, recorded = sql.execute(ORDER).fetchone()
+    assert (file != file_before, recorded) == (icu != icu_before, icu)
+
+
+def test_afterwards_an_old_copy_never_starts_and_is_kept_until_the_operator_deletes_it(rig, primary):
+    """The standby comes back as if it had been down during the whole upgrade."""
+    late, epoch = rig.others(primary)[0], primary.info().epoch
+    late.kill()
+    [kept] = late.home.glob("kept/*")
+    (late.home / "data").rename(late.home / "lost")
+    for name in ("data", "copy.json"):
+        (kept / name).rename(late.home / name)
+    primary.kill()
+    late.start()
+
+    wait_until((kept / "data").exists)
+    assert not late.processes("bin/postgres -D")
+    assert rig.heal()[1].epoch > epoch
+    assert [version_in(machine) for machine in rig.running()] == [rig.new] * 3
+    assert [version_in(machine, f"kept/{kept.name}/data") for machine in rig.running()] == [rig.old] * 3
+    rig.cli("quorate postgresql upgrade --delete-old", timeout_s=120)
+    assert wait_until(lambda: not any(path for machine in rig.running() for path in machine.home.glob("kept/*")))
