@@ -24,6 +24,7 @@ _COMMANDS: Final[dict[str, tuple[str, str | dict[str, str]]]] = {
     "workflows": ("List, inspect, signal, resume and cancel workflows.", "workflows:app"),
     "prove": ("Test your own code under faults in the simulator.", "prove:prove"),
     "init": ("Write the files and passwords of a secure cluster.", "deployment:init"),
+    "deploy": ("Install and start those nodes on their hosts, through ssh.", "deploy.command:deploy"),
     "serve": ("Run one node.", "deployment:serve"),
     "status": ("Show the state of each node.", "cluster:status"),
     "postgresql": ("Create, import, configure and upgrade the real PostgreSQL.", "postgresql:app"),
@@ -176,6 +177,13 @@ def _print_version(is_wanted: bool) -> None:
         raise typer.Exit
 
 
+def _print_help(context: typer.Context, is_wanted: bool) -> None:
+    """The usual option adds an empty line, for which the screen has no room."""
+    if is_wanted:
+        context.get_help()
+        raise typer.Exit
+
+
 @app.callback(
     help="One cluster for the whole state of a Python application: "
     "its PostgreSQL, keys, cache, locks, jobs and workflows."
@@ -183,6 +191,9 @@ def _print_version(is_wanted: bool) -> None:
 def options(
     version: Annotated[
         bool, typer.Option("--version", help="Print the version and exit.", is_eager=True, callback=_print_version)
+    ] = False,
+    _help: Annotated[
+        bool, typer.Option("--help", help="Print the commands.", is_eager=True, callback=_print_help)
     ] = False,
 ) -> None:
     """Declare the options that come before a command."""

@@ -2,17 +2,23 @@
 
 import gc
 import logging
+import os
 import shlex
 import shutil
 import sys
 import time
 from pathlib import Path
-from typing import Annotated, Literal
+from typing import Annotated, Final, Literal
 
 import typer
 
 from quorate.cli.output import echo
-from quorate.kernel.errors import UsageError
+
+_S3_KEYS: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
+_S3_PLACE: Final = (
+    *("AWS_REGION", "AWS_DEFAULT_REGION", "AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AWS_ALLOW_HTTP"),
+    "AWS_VIRTUAL_HOSTED_STYLE_REQUEST",
+)
 
 
 def init(
@@ -40,6 +46,7 @@ def init(
     ] = 5432,
 ) -> None:
     """Write configurations, certificates and passwords for a secure cluster."""
+    from quorate.kernel.errors import UsageError
     from quorate.node.backups import open_objects
     from quorate.node.process.provisioning import add_postgresql, rewrite_for_restore, write_cluster, write_next_node
 
@@ -72,6 +79,8 @@ def init(
         )
         if run_postgresql:
             add_postgresql(directory, postgresql_port)
+        if backups.startswith("s3://"):
+            _keep_s3_login(directory)
         if hosts and not mount:
             echo("If the data has a volume of its own, name it with --mount, or as `mount` under [storage].")
         if backups in ("", "none"):
@@ -83,8 +92,25 @@ def init(
     _print_next_steps(directory, placed, commands, is_new=is_new)
 
 
+def _keep_s3_login(directory: Path) -> None:
+    """Give the nodes the variables of this shell, because they would have no login otherwise."""
+    from quorate.node.process.provisioning import S3_FILE, write_s3_variables
+
+    is_temporary = "AWS_SESSION_TOKEN" in os.environ
+    names = _S3_PLACE if is_temporary else (*_S3_KEYS, *_S3_PLACE)
+    variables = {name: os.environ[name] for name in names if os.environ.get(name)}
+    write_s3_variables(directory, variables)
+    file = shlex.quote(str(directory / S3_FILE))
+    if variables.keys() >= set(_S3_KEYS):
+        echo(f"The nodes get this shell's AWS_ keys from {file}. Replace them if they can do more than backups.")
+    else:
+        found = "only temporary keys" if is_temporary else "no keys in its variables"
+        echo(f"This shell has {found} for S3. Add {' and '.join(_S3_KEYS)} to {file}, unless the hosts have a role.")
+
+
 def _print_steps_for_postgresql(directory: Path) -> None:
     shown = shlex.quote(str(directory))
+    echo(f"If `quorate deploy` has installed this cluster, run `quorate deploy {shown}` again. Otherwise:")
     echo(f"Install PostgreSQL on each host, and copy {shown}/postgresql.* and its node-ID.toml there. Then run:")
     echo(f"  . {shown}/env\n  quorate rollout restart\n  quorate postgresql status")
 
@@ -97,6 +123,8 @@ def _print_steps_for_restore(directory: Path, ids: list[str], repository: str | 
 
 
 def _refuse_options_of_new_cluster(*, has_backups: bool, mount: str, run_postgresql: bool) -> None:
+    from quorate.kernel.errors import UsageError
+
     if has_backups:
         raise UsageError("--backups and --keep are for a new cluster; edit [backups] in the files of this one")
     if mount:
@@ -124,7 +152,10 @@ def _print_next_steps(directory: Path, placed: dict[int, str], commands: list[st
             commands = [*commands, 'psql "$QUORATE_POSTGRESQL_URL"    # the role app, which may create databases']
         else:
             echo(f"Copy {shown}/postgresql.pem to all other nodes too, because it now names the new host.")
-    echo(f"The files are in {shown}. A node needs only its {needed}. Start:")
+    echo(f"The files are in {shown}; prometheus.yml there is for Prometheus.")
+    if not {"127.0.0.1", "localhost"} & {*placed.values()}:
+        echo(f"To install and start the nodes through ssh, run:\n  quorate deploy {shown}")
+    echo(f"A node needs only its {needed}. To start the nodes yourself:")
     for node, host in placed.items():
         echo(f"  quorate serve --config {shown}/node-{node}.toml    # on {host}")
     echo("\n  ".join(["Then run here:", f". {shown}/env", *commands]))

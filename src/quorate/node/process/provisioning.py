@@ -8,12 +8,12 @@ import json
 import re
 import secrets
 import shlex
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from quorate.base.env import parse_address
-from quorate.base.runtime import make_certificates
+from quorate.base.runtime import make_certificates, shared_files
 from quorate.base.runtime.encryption import add_key
 from quorate.kernel.errors import UsageError
 from quorate.node.doors.access import hash_password
@@ -30,6 +30,24 @@ quorate_dir=%s
 if [ -n "${BASH_VERSION-}" ]; then quorate_dir=$BASH_SOURCE; elif [ -n "${ZSH_VERSION-}" ]; then quorate_dir=$0; fi
 quorate_dir=$(realpath -- "$quorate_dir") || return
 quorate_dir=${quorate_dir%%/*}
+"""
+S3_FILE: Final = "s3-env"
+"""The variables for S3, in a form that both a shell and systemd read."""
+_READ_S3_FILE: Final = f"""\
+if [ -z "${{AWS_ACCESS_KEY_ID-}}${{AWS_PROFILE-}}" ] && [ -f "$quorate_dir/{S3_FILE}" ]; then
+  eval "$(sed -n 's/^AWS_/export &/p' "$quorate_dir/{S3_FILE}")"
+fi
+"""
+_PROMETHEUS: Final = """\
+# For `prometheus --config.file`. It needs the four files that it names, in its own directory.
+rule_files: [alerts.yml]
+scrape_configs:
+  - job_name: %s
+    scrape_interval: 15s
+    file_sd_configs: [{files: [prometheus-targets.json]}]
+    authorization: {credentials_file: http-password}
+    scheme: https
+    tls_config: {ca_file: ca.pem}
 """
 Table = dict[str, Any]
 
@@ -72,7 +90,15 @@ def write_cluster(
         _write_secret(directory / name, password)
     add_key(directory / "backup-key")
     _write_secret(directory / ".gitignore", "*\n")
+    _write_secret(directory / "prometheus.yml", _PROMETHEUS % config["cluster"])
+    _write_secret(directory / "alerts.yml", read_text(shared_files() / "monitoring" / "alerts.yml"))
     _write_env(directory, config)
+
+
+def write_s3_variables(directory: Path, variables: Mapping[str, str]) -> None:
+    """Write the file from which the nodes of `quorate deploy` get their login at S3."""
+    lines = "".join(f"{name}={shlex.quote(value)}\n" for name, value in sorted(variables.items()))
+    _write_secret(directory / S3_FILE, f"# The nodes' variables for S3, as AWS_NAME=value.\n{lines}")
 
 
 def _data_on(mount: Path, directory: Path, hosts: Sequence[str], usual: str) -> str:
@@ -181,12 +207,17 @@ def _certify_postgresql(directory: Path, config: Table) -> None:
     make_certificates(directory, ["postgresql"], hosts=hosts, renews=(directory / "postgresql.pem").exists())
 
 
-def _postgresql_addresses(config: Table) -> str:
-    """Return the ports of all nodes. On one machine, they are as far apart as the Redis ports."""
-    port = parse_address(config["postgresql"]["listen"], "postgresql.listen").port
-    distance = port - parse_address(config["listen"]["redis"], "listen.redis").port
+def _addresses_like(config: Table, listen: str) -> list[str]:
+    """Return one kind of port of all nodes. On one machine, they are as far apart as the Redis ports."""
+    distance = parse_address(listen, "listen").port - parse_address(config["listen"]["redis"], "listen.redis").port
     addresses = (parse_address(text, "redis") for text in config["redis"].values())
-    return ",".join(f"{address.host}:{address.port + distance}" for address in addresses)
+    return [f"{address.host}:{address.port + distance}" for address in addresses]
+
+
+def _first_reachable(listen: str, addresses: list[str]) -> str:
+    """A port on loopback can be reached only from its own machine."""
+    address = parse_address(listen, "listen")
+    return f"127.0.0.1:{address.port}" if address.host in _LOOPBACK else addresses[0]
 
 
 def rewrite_for_restore(directory: Path, nodes: Sequence[str]) -> str:
@@ -277,13 +308,17 @@ def _write_env(directory: Path, config: Table) -> None:
     if repository := config.get("backups", {}).get("repository"):
         values["BACKUPS"] = here.join(part and shlex.quote(part) for part in repository.split("${dir}"))
     if http := config["listen"].get("http"):
-        values["HTTP"] = f"https://127.0.0.1:{parse_address(http, 'http').port}"
+        targets = _addresses_like(config, http)
+        values["HTTP"] = f"https://{_first_reachable(http, targets)}"
+        _write_secret(directory / "prometheus-targets.json", json.dumps([{"targets": targets}]) + "\n")
     if "postgresql" in config and (directory / "postgresql-password").exists():
         password = f'"$({stripped} {here}/postgresql-password)"'
-        place = f"@{_postgresql_addresses(config)}/app?sslmode=verify-full&sslrootcert="
+        ports = ",".join(_addresses_like(config, config["postgresql"]["listen"]))
+        place = f"@{ports}/app?sslmode=verify-full&sslrootcert="
         values["POSTGRESQL_URL"] = f"postgresql://app:{password}{shlex.quote(place)}{here}/ca.pem"
     exports = "".join(f"export QUORATE_{name}={value}\n" for name, value in values.items())
-    _write_secret(directory / "env", _FIND_DIRECTORY % shlex.quote(str(directory.absolute() / "env")) + exports)
+    of_s3 = _READ_S3_FILE if repository and "://" in repository else ""
+    _write_secret(directory / "env", _FIND_DIRECTORY % shlex.quote(str(directory.absolute() / "env")) + exports + of_s3)
 
 
 def _write_secret(path: Path, text: str) -> None:

@@ -1,0 +1,130 @@
+"""Runs `host.sh` on a host through the system's ssh, so the user's keys, agent and configuration apply."""
+
+import hashlib
+import io
+import json
+import shlex
+import subprocess
+import tarfile
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from quorate.cli.deploy.nodes import Wanted
+from quorate.kernel.errors import Refused, Unreachable, UsageError
+
+_SSH_OPTIONS: Final = ("-T", "-o", "ConnectTimeout=20", "-o", "ServerAliveInterval=15")
+_SSH_FAILED: Final = 255
+_SHOWN_LINE_COUNT: Final = 12
+# The files arrive as an archive on standard input, so no secret is in a command line.
+_UNPACK: Final = """folder=$(mktemp -d) || exit; trap 'rm -rf "$folder"' EXIT
+tar -xf - -C "$folder" && sh "$folder/host.sh" "$1" </dev/null"""
+_AS_ROOT: Final = """if [ "$(id -u)" = 0 ]; then exec sh -c "$@"; fi
+sudo -n true 2>/dev/null || { echo "$(id -un) is not root, and cannot use sudo without a password" >&2; exit 1; }
+exec sudo -n sh -c "$@" """
+
+
+@dataclass(frozen=True)
+class Found:
+    """What `examine` of `host.sh` reports. Each name may have several values."""
+
+    values: Mapping[str, list[str]] = field(default_factory=dict)
+
+    @classmethod
+    def parse(cls, text: str) -> "Found":
+        """Read its lines."""
+        values = defaultdict(list)
+        for line in text.splitlines():
+            name, _, value = line.partition(" ")
+            values[name].append(value.strip())
+        return cls(dict(values))
+
+    def all(self, name: str) -> list[str]:
+        """Return the values of a name."""
+        return self.values.get(name, [])
+
+    def text(self, name: str) -> str:
+        """Return the first value; empty if there is none."""
+        return next(iter(self.all(name)), "")
+
+    def has(self, what: str) -> bool:
+        """Return whether the host has something, such as "systemd"."""
+        return what in self.all("has")
+
+    def versions(self, name: str) -> set[int]:
+        """Return the major versions of PostgreSQL under a name."""
+        return {int(text) for text in self.all(name) if text.isdecimal()}
+
+    def owner_of_data(self) -> tuple[str, int] | None:
+        """Return the cluster and the node that the data directory names."""
+        with suppress(ValueError, KeyError, TypeError):
+            identity = json.loads(self.text("identity"))
+            return identity["cluster"], identity["node"]
+        return None
+
+    def has_path(self, path: str) -> bool:
+        """Return whether one of the wanted files exists, with any content."""
+        return any(line.endswith(f"  {path}") for line in self.all("file"))
+
+    def has_file(self, path: str, content: bytes) -> bool:
+        """Return whether it has this content."""
+        return f"{hashlib.sha256(content).hexdigest()}  {path}" in self.all("file")
+
+
+class Host:
+    """The host of one node.
+
+    Args:
+        ssh: the program and its first arguments.
+    """
+
+    def __init__(self, wanted: Wanted, ssh: Sequence[str]) -> None:
+        self.wanted, self._ssh = wanted, ssh
+
+    def examine(self, hosts: Sequence[str], postgresql: str) -> Found:
+        """Return its state. `postgresql` is the version that it needs, "any", or empty."""
+        paths = " ".join(self.wanted.files)
+        return Found.parse(self._run("examine", {"hosts": " ".join(hosts), "postgresql": postgresql, "paths": paths}))
+
+    def prepare(self, packages: Sequence[str], paths: Sequence[str], installer: Mapping[str, bytes]) -> None:
+        """Install some packages, some of its files, and the program if it is given."""
+        files = {f"files{path}": self.wanted.files[path] for path in paths}
+        self._run("prepare", {"packages": " ".join(packages), "changed": " ".join(paths)}, {**files, **installer})
+
+    def start(self) -> None:
+        """Start or restart the node, and return when its ports are open."""
+        self._run("start", {"run_id": self.wanted.run_id})
+
+    def _run(self, action: str, inputs: dict[str, str], files: Mapping[str, bytes] | None = None) -> str:
+        wanted = self.wanted
+        inputs |= {"node": str(wanted.node), "program": wanted.program, "extras": wanted.extras}
+        inputs |= {"data": wanted.config.data, "mount": wanted.config.storage.mount, "backups": wanted.backup_directory}
+        variables = "".join(f"{name}={shlex.quote(value)}\n" for name, value in inputs.items())
+        script = Path(__file__).with_name("host.sh").read_bytes()
+        archive = _archive_of({"host.sh": script, "variables": variables.encode(), **(files or {})})
+        remote = shlex.join(["sh", "-c", _AS_ROOT, "sh", _UNPACK, "sh", action])
+        try:
+            command = [*self._ssh, *_SSH_OPTIONS, "--", wanted.host, remote]
+            done = subprocess.run(command, input=archive, capture_output=True, check=False)
+        except FileNotFoundError:
+            raise UsageError(f"{self._ssh[0]} is not on the PATH; install the package openssh-client") from None
+        if done.returncode:
+            lines = (done.stderr or done.stdout).decode(errors="replace").strip().splitlines()[-_SHOWN_LINE_COUNT:]
+            if done.returncode == _SSH_FAILED:
+                advice = "`ssh HOST` must work; --ssh gives it options"
+                raise Unreachable(f"{wanted.host}: {' '.join(lines)} ({advice})")
+            raise Refused(f"{wanted.host}: " + "\n  ".join(lines))
+        return done.stdout.decode(errors="replace")
+
+
+def _archive_of(files: Mapping[str, bytes]) -> bytes:
+    buffer = io.BytesIO()
+    with tarfile.open(fileobj=buffer, mode="w") as archive:
+        for name, content in files.items():
+            entry = tarfile.TarInfo(name)
+            entry.size = len(content)
+            archive.addfile(entry, io.BytesIO(content))
+    return buffer.getvalue()
