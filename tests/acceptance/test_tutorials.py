@@ -1,6 +1,7 @@
 """The commands and programs of the tutorials work as they are written, and print what their comments say."""
 
 import re
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -27,7 +28,7 @@ def three_steps(monkeypatch):
     program("curl", package="curl")
     program("psql", package="postgresql")
     cluster, site = (str(free_address().port) for _ in range(2))
-    names = ("find-races", "replace-redis-and-celery", "move-your-tables")
+    names = ("find-races", "replace-redis-and-celery", "run-postgresql", "move-your-tables")
     pages = [(DOCS / "start" / f"{name}.md").read_text("utf-8") for name in names]
     with new_database() as url:
         for name in ("host", "port", "user"):
@@ -37,14 +38,33 @@ def three_steps(monkeypatch):
         yield [re.sub("|".join(used), lambda written: used[written[0]], page) for page in pages]
 
 
-def test_a_shop_takes_the_three_steps(three_steps, tmp_path):
-    assert follow("".join(three_steps), tmp_path) == 13
+@pytest.fixture
+def open_directory():
+    """Under root, the servers of the nodes have another user, who cannot enter pytest's directories."""
+    with tempfile.TemporaryDirectory(prefix="quorate-tutorial-") as name:
+        Path(name).chmod(0o755)
+        yield Path(name)
+
+
+def test_a_shop_takes_the_three_steps(three_steps, open_directory):
+    assert follow("".join(three_steps[:3]), open_directory) == 16
+
+
+@pytest.mark.soak
+def test_quorate_runs_the_postgresql_without_the_other_steps(three_steps, open_directory):
+    shop = three_steps[0].partition("## Search for races")[0]
+    assert follow(shop + three_steps[2], open_directory) == 8
+
+
+@pytest.mark.soak
+def test_the_tables_move_after_the_second_step(three_steps, tmp_path):
+    assert follow("".join([*three_steps[:2], three_steps[3]]), tmp_path) == 13
 
 
 @pytest.mark.soak
 def test_the_tables_move_without_the_other_steps(three_steps, tmp_path):
     shop = three_steps[0].partition("## Search for races")[0]
-    assert follow(shop + three_steps[2], tmp_path) == 5
+    assert follow(shop + three_steps[3], tmp_path) == 5
 
 
 def test_the_first_program_and_its_test_run(tmp_path):
