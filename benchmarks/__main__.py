@@ -141,6 +141,15 @@ def tasks(
 
 
 @app.command()
+def celery(nodes: int = 3, rounds: int = 5, tasks: Annotated[int, typer.Option(min=1)] = 2_000) -> None:
+    """Compare Celery on our transport with the same Celery on Redis, and time the return of a dead worker's task."""
+    from benchmarks.celery_transport import compare_celery
+    from quorate.base.runtime import run
+
+    run(compare_celery(typer.echo, node_count=nodes, task_count=tasks, round_count=rounds))
+
+
+@app.command()
 def races(
     peers: Annotated[Path | None, typer.Option(help="A Python with Django, frontrun, sqlglot and psycopg2.")] = None,
 ) -> None:

@@ -4,6 +4,7 @@ import asyncio
 import enum
 import functools
 import itertools
+import math
 import threading
 import weakref
 from collections.abc import Callable
@@ -16,8 +17,8 @@ from quorate.client import fork_count
 from quorate.kernel.errors import Unreachable
 from quorate.services import Span
 
-# While more than half of the prefetch window is in use, acknowledgements wait this long for others.
-_GATHER_S: Final = 0.005
+# While enough messages are prefetched, acknowledgements wait this long for others.
+_GATHER_S: Final = 0.02
 _POLL_S_MAX: Final = 10.0
 _REJECTED: Final = "Reject: the worker has rejected the message; its log has the cause, such as an unknown task"
 
@@ -43,8 +44,8 @@ class ConsumerBridge:
         self._fork_count = fork_count()
         self._lock = threading.Lock()
         self._calls: list[Callable[[], None]] = []
-        self._window_count = 0
-        # Of the places in the window, those whose release has not reached the loop yet.
+        # Of the places in the window, those whose release has not reached the loop yet, and how many of them may wait.
+        self._freed_count_max = math.inf
         self._freed_count = 0
         self._is_hurried = False
         self._timer: asyncio.TimerHandle | None = None
@@ -55,9 +56,9 @@ class ConsumerBridge:
 
         self._consumer = self._runner.run(create())
 
-    def set_window(self, count: int) -> None:
-        """See `Consumer`."""
-        self._window_count = count
+    def set_window(self, count: int, pool_size: int) -> None:
+        """See `Consumer`. The window is filled again when it is half empty, and before the pool could become idle."""
+        self._freed_count_max = min(count / 2, count - 2 * pool_size) if count else math.inf
         self._post(functools.partial(self._consumer.set_window, count), is_urgent=True)
 
     def start(self, name: str) -> None:
@@ -104,7 +105,7 @@ class ConsumerBridge:
             self._calls.append(call)
             self._freed_count += freed_count
             was_hurried = self._is_hurried
-            self._is_hurried |= is_urgent or 0 < self._window_count <= 2 * self._freed_count
+            self._is_hurried |= is_urgent or (freed_count > 0 and self._freed_count >= self._freed_count_max)
             is_hurried = self._is_hurried
         if is_hurried and not was_hurried:
             self._runner.call_soon(self._flush)

@@ -29,7 +29,8 @@ T = TypeVar("T")
 
 KEEP_FAILED: Final = "7d"
 # For this time after its end, a message that is published again with the same key is ignored.
-_KEEP_KEYS: Final = "10m"
+_KEEP_KEYS_S: Final = 600
+_OF_REPETITION: Final = "?"
 _BACKOFF: Final = (0.1, 4)
 _PAYLOAD_BYTES_MAX: Final = 64 << 20
 _PAGE_COUNT: Final = 200
@@ -61,7 +62,10 @@ class Outgoing(msgspec.Struct, frozen=True):
     def with_key(self, *parts: object) -> "Outgoing":
         """Return a copy whose key follows from its destination and from some values."""
         digest = hashlib.blake2b(msgspec.msgpack.encode([self.queue, *parts]), digest_size=16).digest()
-        key = base64.urlsafe_b64encode(digest).decode().rstrip("=")
+        return self.with_exact_key(base64.urlsafe_b64encode(digest).decode().rstrip("="))
+
+    def with_exact_key(self, key: str) -> "Outgoing":
+        """Return a copy with another key."""
         return msgspec.structs.replace(self, message=msgspec.structs.replace(self.message, key=key))
 
 
@@ -148,7 +152,7 @@ class Broker:
         """Return the queue for a name of Celery. Only consumers apply `keep_failed`."""
         db, project = self.locate()
         full_name = f"{project}:celery:{name}"
-        options: dict[str, Any] = {"attempts": None, "backoff": _BACKOFF, "keep_keys": _KEEP_KEYS}
+        options: dict[str, Any] = {"attempts": None, "backoff": _BACKOFF, "keep_keys": _KEEP_KEYS_S}
         if keep_failed is not None:
             return Queue(db._inner, full_name, keep_failed=keep_failed, **options)
         if (db, full_name) not in self._queues:
@@ -201,17 +205,28 @@ class Broker:
 
     def send_patiently(self, outgoing: Outgoing) -> None:
         """Like `send`, but wait for the end of an outage."""
-        has_warned = False
-        while True:
-            try:
-                self.send(outgoing)
-            except OUTAGES as error:
-                if not has_warned:
-                    log.warning("%s[%s] waits for the cluster: %s", outgoing.message.task, outgoing.message.id, error)
-                has_warned = True
-                time.sleep(RETRY_S)
-            else:
-                return
+        _patiently(outgoing, functools.partial(self.send, outgoing))
+
+    def as_chord_body(self, outgoing: Outgoing, *, is_repetition: bool) -> Outgoing:
+        """Return the body of a chord with the key that another part of its header has given it, if one has.
+
+        A part that is delivered again may find the header complete, beside the part that has really completed it. The
+        ids of the chord cannot be the key, because a program may run a frozen chord again. So the parts leave a note.
+        Of two first deliveries, the later one belongs to another run.
+        """
+        note = self.key(f"chord:{outgoing.queue}:{outgoing.message.id}")
+
+        def swap(value: str, *condition: str) -> str:
+            command = ("SET", note, value, *condition, "GET", "EX", _KEEP_KEYS_S)
+            return (_patiently(outgoing, lambda: self.db.execute(*command)) or b"").decode()
+
+        if is_repetition:
+            key = swap(_OF_REPETITION + outgoing.message.key, "NX").removeprefix(_OF_REPETITION)
+        elif (earlier := swap(outgoing.message.key)).startswith(_OF_REPETITION):
+            swap(key := earlier.removeprefix(_OF_REPETITION))
+        else:
+            key = ""
+        return outgoing.with_exact_key(key or outgoing.message.key)
 
     def publish(self, channel: str, content: str) -> Coroutine[Any, Any, Any]:
         """Return the request that sends a message to the subscribers of a channel."""
@@ -256,6 +271,18 @@ class Broker:
         for job in jobs:
             tx.execute("QUORATE.QCANCEL", queue.key, "ID", job.id)
         return sum(self.run(tx.commit())) if jobs else 0
+
+
+def _patiently(outgoing: Outgoing, request: Callable[[], T]) -> T:
+    has_warned = False
+    while True:
+        try:
+            return request()
+        except OUTAGES as error:
+            if not has_warned:
+                log.warning("%s[%s] waits for the cluster: %s", outgoing.message.task, outgoing.message.id, error)
+            has_warned = True
+            time.sleep(RETRY_S)
 
 
 def _payload_of(outgoing: Outgoing) -> bytes:

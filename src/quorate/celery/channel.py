@@ -90,6 +90,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         self._bridge: ConsumerBridge | None = None
         self._window_count = 0
         self._window_count_max: int | None = None
+        self._pool_size = 0
         self._subscribers: dict[str, _Subscriber] = {}
         self._listenings: dict[str, _Listening] = {}
         self._temporary_queues: set[str] = set()
@@ -225,12 +226,13 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         del prefetch_size, apply_global
         self._window_count = self._window_count_max or prefetch_count
         if self._bridge is not None:
-            self._bridge.set_window(self._window_count)
+            self._bridge.set_window(self._window_count, self._pool_size)
 
-    def limit_window(self, count: int) -> None:
-        """Prefetch this many messages, whatever `basic_qos` says."""
-        self._window_count_max = count
-        self.basic_qos()
+    def serve_pool(self, size: int, *, prefetches: bool) -> None:
+        """Adapt to the pool of a worker. Without prefetching, its size is the window, whatever `basic_qos` says."""
+        self._pool_size = size
+        self._window_count_max = None if prefetches else size
+        self.basic_qos(prefetch_count=self._window_count)
 
     def basic_consume(
         self,
@@ -321,7 +323,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             self._bridge = ConsumerBridge(
                 self._broker, deliver, lease_s=lease_s, keep_failed=keep_failed_s, is_ordered=is_ordered
             )
-            self._bridge.set_window(self._window_count)
+            self._bridge.set_window(self._window_count, self._pool_size)
         return self._bridge
 
     def _pass_delivery(self, delivery: Delivery) -> bool:

@@ -74,11 +74,12 @@ class Execution:
     def with_derived_key(self, outgoing: Outgoing) -> Outgoing:
         """Return a successor or a follow-up with the key that it also has in a repetition of this task."""
         message = outgoing.message
-        if message.id in _task_ids_in(self.request.get("chord")):  # any part of the header may be the last one
-            return outgoing.with_key("chord", self.request.get("group"), message.id)
         kind = (self.phase.name, outgoing.queue, message.task, outgoing.retry_count)
         self._counts[kind] += 1
-        return outgoing.with_key(self.origin, *kind, self._counts[kind])
+        derived = outgoing.with_key(self.origin, *kind, self._counts[kind])
+        if message.id in _task_ids_in(self.request.get("chord")):
+            return self.broker.as_chord_body(derived, is_repetition=not self.assignment.is_first)
+        return derived
 
 
 def _task_ids_in(signature: object) -> Iterator[object]:

@@ -41,11 +41,10 @@ class WorkerStep(bootsteps.StartStopStep):  # type: ignore[misc]
         vars(consumer.pool)["apply_async"] = functools.partial(self._apply_async, consumer.pool.apply_async)
 
     def start(self, consumer: Any) -> None:
-        """Apply `worker_disable_prefetch`, which Celery implements only for the channels of Redis."""
+        """Describe the pool to the channel. Celery implements `worker_disable_prefetch` only for that of Redis."""
         self._main_thread_id = threading.get_ident()
-        if self._keeps_places:
-            count = getattr(consumer.controller, "max_concurrency", None) or consumer.pool.num_processes
-            consumer.task_consumer.channel.limit_window(count)
+        size = getattr(consumer.controller, "max_concurrency", None) or consumer.pool.limit
+        consumer.task_consumer.channel.serve_pool(size, prefetches=not self._keeps_places)
 
     def _apply_async(self, apply: Callable[..., Any], target: Any, args: Any = None, *rest: Any, **options: Any) -> Any:
         reception = None

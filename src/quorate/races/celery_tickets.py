@@ -54,6 +54,11 @@ class ProofBroker(broker.Broker):
         point = Point("call", f"enqueues {outgoing.message.task}", access, verb="enqueue")
         self._points.visit(point, functools.partial(self._deliver_once, outgoing.message))
 
+    def as_chord_body(self, outgoing: broker.Outgoing, *, is_repetition: bool) -> broker.Outgoing:
+        """See `Broker`. A proof kills one process, so no two parts are repeated together."""
+        del is_repetition
+        return outgoing
+
     def add_to(self, transaction: Any, outgoing: broker.Outgoing) -> Callable[[], bool]:
         """See `Broker`."""
         deliver = functools.partial(self._deliver_once, outgoing.message)

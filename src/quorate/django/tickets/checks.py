@@ -24,7 +24,8 @@ def _backend_options() -> list[dict[str, Any]]:
     """Return the OPTIONS of our backends. The project may lack the package that would load them."""
     entries = getattr(settings, "TASKS", {}).values()
     options = [(entry.get("BACKEND", ""), entry.get("OPTIONS", {})) for entry in entries]
-    return [given for path, given in options if path.endswith(".QuorateBackend") or is_url(given.get("LOCATION"))]
+    found = [given for path, given in options if path.endswith(".QuorateBackend") or is_url(given.get("LOCATION"))]
+    return found or ([{}] if project_url() else [])  # Celery's broker has no options
 
 
 def _are_required() -> bool:

@@ -1,0 +1,53 @@
+"""The race finder on a project with our transport."""
+
+from django.db import connection, transaction
+from django.test import TransactionTestCase
+from shop import app, exactly_once, notes, write
+
+from quorate.races import crash, race
+
+
+@app.task
+def read_order():
+    assert notes("order") == ["order"]
+
+
+def add_invoice():
+    write("invoice")
+
+
+late_invoice = app.task(name="late", acks_late=True)(add_invoice)
+early_invoice = app.task(name="early")(add_invoice)
+once_invoice = app.task(name="once")(exactly_once(add_invoice))
+
+
+def order(start):
+    def request():
+        with transaction.atomic():
+            start()
+            write("order")
+
+    return request
+
+
+def has_invoices(count):
+    return lambda: len(notes("invoice")) == count * len(notes("order"))
+
+
+class Proofs(TransactionTestCase):
+    def setUp(self):
+        connection.cursor().execute("CREATE TABLE IF NOT EXISTS notes (id serial PRIMARY KEY, text text)")
+
+    def expect(self, verdict, proof):
+        self.assertEqual(proof.verdict, verdict, proof)
+
+    def test_a_task_cannot_precede_its_commit(self):
+        self.expect("held", race(order(read_order.delay)))
+
+    def test_only_exactly_once_survives_every_crash(self):
+        self.expect("held", crash(order(once_invoice.delay), invariant=has_invoices(1)))
+        self.expect("refuted", crash(order(late_invoice.delay), invariant=has_invoices(1)))
+        self.expect("refuted", crash(order(early_invoice.delay), invariant=has_invoices(1)))
+
+    def test_a_chain_continues_once(self):
+        self.expect("held", crash(order((once_invoice.si() | once_invoice.si()).delay), invariant=has_invoices(2)))

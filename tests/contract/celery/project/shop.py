@@ -1,0 +1,117 @@
+"""Ordinary tasks of Celery in a Django project."""
+
+import os
+
+import calls
+import django
+from celery import Celery, shared_task, signals
+from django.db import connection, transaction
+from kombu import Exchange, Queue
+from kombu.common import Broadcast
+
+from quorate.django import exactly_once
+
+app = Celery("shop")
+app.config_from_object("django.conf:settings", namespace="CELERY")
+app.conf.task_queues = [
+    Queue("celery"),
+    Queue("news", Exchange("topics", "topic"), routing_key="news.#"),
+    Queue("sport", Exchange("topics", "topic"), routing_key="*.sport"),
+    Broadcast("everyone"),
+]
+django.setup()
+if dsn := os.environ.get("SENTRY"):
+    import sentry_sdk
+
+    sentry_sdk.init(dsn=dsn)
+
+
+def write(text):
+    connection.cursor().execute("INSERT INTO notes (text) VALUES (%s)", [text])
+
+
+def notes(prefix):
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT text FROM notes WHERE starts_with(text, %s) ORDER BY text", [prefix])
+        return [text for (text,) in cursor]
+
+
+@shared_task
+def record(text):
+    calls.record(text)
+    return text
+
+
+@shared_task
+def echo(value):
+    return value
+
+
+@shared_task
+def record_after(result, text):
+    calls.record(text)
+    return result
+
+
+@shared_task
+def fail_until(text):
+    with transaction.atomic():
+        record.delay(f"{text} rolled back")
+        if not calls.count(text):
+            raise ValueError(f"no {text}")
+    calls.record(f"{text} succeeded")
+
+
+@shared_task(bind=True)
+def retry_in_block(self):
+    with transaction.atomic():
+        if self.request.retries < 2:
+            raise self.retry(countdown=0.1)
+    return self.request.retries
+
+
+@shared_task(bind=True)
+def replace_in_block(self):
+    with transaction.atomic():
+        raise self.replace(echo.s("replaced") | echo.s())
+
+
+def hold(text):
+    calls.record(text)
+    calls.wait_for("go")
+    calls.record(f"{text} ended")
+
+
+hold_early = shared_task(name="hold_early")(hold)
+hold_late = shared_task(name="hold_late", acks_late=True)(hold)
+
+
+@shared_task(acks_late=True)
+def lose_connection(text):
+    calls.record(text)
+    if calls.count(text) == 1:
+        connection.cursor().execute("SELECT pg_terminate_backend(pg_backend_pid())")
+    write(text)
+
+
+@shared_task(bind=True, autoretry_for=[KeyError], default_retry_delay=0)
+@exactly_once
+def once(self, earlier, text, death="", failure_count=0):
+    calls.record(text)
+    write(text)
+    record.delay(f"{text} enqueued")
+    if self.request.retries < failure_count and calls.count(text) <= failure_count:
+        raise KeyError(text)
+    if death == "before the commit":
+        calls.die_once(text)
+    if death == "after the commit":
+        transaction.on_commit(lambda: calls.die_once(text))
+    if death == "with its connection" and calls.count(text) == 1:
+        connection.cursor().execute("SELECT pg_terminate_backend(pg_backend_pid())")
+    return [earlier, text]
+
+
+@signals.task_postrun.connect
+def die_before_the_acknowledgement(kwargs, **_):
+    if kwargs.get("death") == "after the tracer":
+        calls.die_once(kwargs["text"])

@@ -1,0 +1,125 @@
+"""Apps of Celery with SQLAlchemy and without a database, what they cost, and the move between brokers."""
+
+import json
+import re
+import subprocess
+
+import kombu
+import pytest
+from celery.exceptions import ImproperlyConfigured
+
+from quorate.lab.processes import program
+from tests.contract.conftest import free_ports
+from tests.contract.test_django import wait_until
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+TRANSPORT = "quorate.celery:Transport"
+
+
+def test_tasks_commit_with_the_sessions_of_sqlalchemy(make_shop, node):
+    shop = make_shop("alchemy", node)
+    shop.call("Base.metadata.create_all(engine)")
+    with shop.worker():
+        shop.check("alchemy.Cases")
+
+
+def test_results_return_through_the_broker_without_a_database(make_shop, node):
+    shop = make_shop("plain", node)
+    shop.environment |= {"RESULTS": "rpc://", "SETTINGS": json.dumps({"worker_disable_prefetch": True})}
+    with shop.worker():
+        output = shop.call(
+            "print(record.delay('awaited').get(90))\npolled = record.delay('polled')\n"
+            "calls.wait_until(polled.ready)\nprint(polled.result)"
+        )
+    assert output.split() == ["awaited", "polled"]
+
+
+@pytest.mark.parametrize(("is_late", "count_max"), [(True, 0.5), (False, 1.5)])
+def test_a_backlog_is_taken_and_acknowledged_in_batches(make_shop, node, is_late, count_max):
+    """A publication is one request. A task that runs at most once needs another one, for its start."""
+    task_count = 300
+    shop = make_shop("plain", node)
+    settings = {"task_acks_late": is_late, "worker_prefetch_multiplier": 20, "task_ignore_result": True}
+    shop.environment["SETTINGS"] = json.dumps(settings)
+
+    with shop.keys() as keys, shop.queue() as queue:
+
+        def work():
+            return keys.info("stats")["total_commands_processed"], node.nodes[1].status()["commit_index"]
+
+        before = work()
+        shop.call(f"for _ in range({task_count}): record.delay('counted')")
+        published = work()
+        with shop.worker("--without-gossip", "--without-heartbeat"):
+            shop.wait_for(*["counted"] * task_count)
+            wait_until(lambda: queue.counts().done == task_count)
+            done = work()
+    print(before, published, done)
+    for start, middle, end in zip(before, published, done, strict=True):
+        assert middle - start <= 1.1 * task_count
+        assert end - middle <= count_max * task_count + 40
+
+
+def test_waiting_messages_move_from_redis_and_back(make_shop, node, tmp_path):
+    shop = make_shop("plain", node)
+    [port] = free_ports(1)
+    redis_url = f"redis://127.0.0.1:{port}"
+    command = [
+        program("redis-server", package="redis-server"),
+        "--bind",
+        "127.0.0.1",
+        "--port",
+        str(port),
+        "--save",
+        "",
+    ]
+    with subprocess.Popen(command, stdout=subprocess.DEVNULL, cwd=tmp_path) as server:
+        try:
+            shop.call(
+                f"app.conf.update(broker_transport=None, broker_url={redis_url!r})\n"
+                "record.apply_async(['packed'], compression='gzip', priority=3)\n"
+                "record.apply_async(['delayed'], countdown=3600)"
+            )
+            for source, target in ((redis_url, shop.url), (shop.url, redis_url), (redis_url, shop.url)):
+                assert shop.python("-m", "quorate.celery", source, target, "celery").strip() == "celery: 2 moved"
+        finally:
+            server.terminate()
+    with shop.worker("--pool=solo"), shop.queue() as queue:
+        shop.wait_for("packed")
+        assert [job.payload["arguments"] for job in queue.jobs("delayed").jobs] == ["['delayed']"]
+
+
+@pytest.mark.parametrize(
+    ("url", "options", "message"),
+    [
+        ("quorate://127.0.0.1:1", {}, "and a name"),
+        ("redis://127.0.0.1:1", {}, "remove the setting broker_transport"),
+        ("quorate://127.0.0.1:1/a;quorate://127.0.0.1:2/a", {}, "in one broker URL"),
+        ("quorate://127.0.0.1:1/a", {"ssl": True}, "authority=FILE"),
+        ("quorate://127.0.0.1:1/a", {"transport_options": {"global_keyprefix": "a"}}, "its own name"),
+        ("quorate://127.0.0.1:1/a", {"transport_options": {"lease": 0}}, "lease"),
+        ("quorate://127.0.0.1:1/a", {"transport_options": {"queue_order_strategy": "sorted"}}, "round_robin"),
+    ],
+)
+def test_a_setting_that_is_not_supported_is_refused_before_any_request(url, options, message):
+    with pytest.raises(ImproperlyConfigured, match=message):
+        kombu.Connection(url, transport=TRANSPORT, **options).connect()
+
+
+@pytest.mark.soak
+def test_a_worker_refuses_the_first_protocol(make_shop, node):
+    shop = make_shop("plain", node)
+    shop.environment["SETTINGS"] = json.dumps({"task_protocol": 1})
+    assert "needs task_protocol 2" in shop.python("-m", "celery", "-A", "plain", "worker", status=1)
+
+
+@pytest.mark.parametrize(
+    "url", ["quorate://ann:s%2Fcret@db1,db2:7/shop", "quorate://db1,db2:7/shop?user=ann&password=s/cret"]
+)
+def test_a_connection_hides_its_password_and_keeps_it_in_a_copy(url):
+    connection = kombu.Connection(url, transport=TRANSPORT)
+
+    assert connection.as_uri() == "quorate://ann:**@db1,db2:7/shop"
+    assert not re.search("cret", connection.info()["hostname"])
+    assert connection.clone().transport.broker.url == "quorate://ann:s%2Fcret@db1,db2:7/shop"
