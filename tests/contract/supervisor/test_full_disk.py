@@ -26,10 +26,15 @@ def test_a_primary_hands_over_when_its_disk_fills_and_all_become_read_only_when_
         with rig.connect() as sql:
             sql.execute("CREATE TABLE kept AS SELECT 1 AS id; CREATE TABLE logs (text text)")
 
-        # Another program fills one disk completely.
-        primary.host.run("fallocate", "-l", free_bytes(primary) - FREE_BYTES_MIN - (8 << 20), primary.disk / "other")
+        def is_stopped_by_another_program():
+            """That program also takes the space of the WAL that a checkpoint removes."""
+            other = primary.data.parent / "other"
+            size_bytes = (other.stat().st_size if other.exists() else 0) + free_bytes(primary)
+            primary.host.run("fallocate", "-l", size_bytes - FREE_BYTES_MIN - (8 << 20), primary.disk / "other")
+            return "PostgreSQL is stopped" in primary.problems()
+
+        wait_until(is_stopped_by_another_program)
         assert rig.serving(after=info.epoch, among=rig.others(primary))
-        wait_until(lambda: "PostgreSQL is stopped" in primary.problems())
         primary.host.run("rm", primary.disk / "other")
         rig.heal()
 

@@ -58,7 +58,7 @@ def test_a_running_cluster_adds_it_and_survives_crashes_of_the_founder(programs)
     with new_rig(3, programs, runs_postgresql=False) as rig:
         rig.start()
         wait_until(lambda: all(machine.count_in_log("is up") for machine in rig.running()))
-        assert "runs no PostgreSQL" in rig.cli("quorate postgresql status", status=1)
+        assert "runs no PostgreSQL" in rig.cli("quorate postgresql status", status=3)
         rig.cli(f"quorate init {rig.directory} --run-postgresql")
         for machine in rig.running():
             machine.configure()
