@@ -21,6 +21,7 @@ from quorate.base.common import queue_messages as messages
 from quorate.base.common.celery_messages import CeleryMessage
 from quorate.client import fork_count
 from quorate.kernel.errors import TooLarge, UsageError
+from quorate.kernel.processes import per_process
 from quorate.services import OUTAGES, RETRY_S, Queue, Span, stored_jobs, tickets
 
 log = logging.getLogger("quorate.celery")
@@ -180,10 +181,6 @@ class Broker:
         call = tickets.PutCall(name, messages.CAPACITY_MAX, delay_ms=outgoing.delay_ms, priority=outgoing.priority)
         return tickets.NewTicket(call, _payload_of(outgoing), id=key)
 
-    def add_to(self, transaction: OpenTransaction, outgoing: Outgoing) -> Callable[[], bool]:
-        """Send a message if and when a transaction commits; see `OpenTransaction.add`."""
-        return transaction.add(self.ticket_of(outgoing), functools.partial(self.send, outgoing))
-
     def send(self, outgoing: Outgoing) -> None:
         """Give a message to the cluster now. For a queue, this is safe to repeat."""
         if outgoing.channel:
@@ -271,6 +268,9 @@ class Broker:
         for job in jobs:
             tx.execute("QUORATE.QCANCEL", queue.key, "ID", job.id)
         return sum(self.run(tx.commit())) if jobs else 0
+
+
+per_process(Broker, _clients=lambda _: {})
 
 
 def _patiently(outgoing: Outgoing, request: Callable[[], T]) -> T:

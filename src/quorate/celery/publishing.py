@@ -2,6 +2,7 @@
 
 import contextlib
 import contextvars
+import functools
 from collections.abc import Iterator
 from typing import Final
 
@@ -44,7 +45,8 @@ def publish_task(broker: Broker, outgoing: Outgoing) -> None:
         else:
             execution.held_successors.append(successor)
     elif (transaction := _find_transaction(broker, execution)) is not None:
-        waits.note_pending(outgoing.message.id, broker.add_to(transaction, outgoing))
+        is_pending = transaction.add(broker.ticket_of(outgoing), functools.partial(broker.send, outgoing))
+        waits.note_pending(outgoing.message.id, is_pending)
     elif execution is not None and execution.has_function_ended:
         broker.send_patiently(execution.with_derived_key(outgoing))
     elif outgoing.channel or not _commit_alone(broker, outgoing):

@@ -100,7 +100,8 @@ def use_sqlalchemy(app: Any, source: Any) -> None:
     transport = app.connection_for_write().transport
     if not isinstance(transport, Transport):
         raise ImproperlyConfigured(f'use_sqlalchemy needs an app whose broker_transport is "{_PATH}"')
-    transport.broker.engines += publishing.transactions_of(source, transport.broker.db)
+    broker = transport.broker
+    broker.engines += publishing.transactions_of(source, lambda: broker.db)
 
 
 # Celery makes a connection from the URL alone to hide its password, as in `celery report`.

@@ -24,12 +24,11 @@ def _identity_of(wrapper: BaseDatabaseWrapper) -> object:
 
 class _OpenTransaction:
     def __init__(self, location: locations.Location, choice: TransactionChoice) -> None:
-        self.wrapper = choice.wrapper
         self._location = location
         self._choice = choice
 
     def add(self, ticket: tickets.NewTicket, send: Callable[[], None]) -> Callable[[], bool]:
-        wrapper = self.wrapper
+        wrapper = self._choice.wrapper
         outbox = None
         if hasattr(wrapper, "_join"):
             tickets.warn_once(
@@ -48,7 +47,7 @@ class _OpenTransaction:
         return functools.partial(outbox.has_added, ticket.id)
 
     def _send_after_commit(self, send: Callable[[], None]) -> Callable[[], bool]:
-        wrapper = self.wrapper
+        wrapper = self._choice.wrapper
         if not wrapper.in_atomic_block:  # without a block, Django has no hook
             send()
             return lambda: False

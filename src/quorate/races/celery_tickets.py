@@ -1,7 +1,7 @@
 """Stands in for the cluster behind Quorate's transport for Celery.
 
 The transport itself decides which transaction a task follows, derives the keys of retries and callbacks, and writes
-the receipts of `exactly_once`. Only a ticket is replaced: its task becomes a delivery as part of the commit.
+the receipts of `exactly_once`. Tickets are real too, but a committed one becomes a delivery, and not a job.
 """
 
 import base64
@@ -17,6 +17,8 @@ from quorate.races.deliveries import Delivery
 from quorate.races.orders import Access
 from quorate.races.patching import intercept
 from quorate.races.points import Point, Points
+from quorate.races.real import ticket_offers
+from quorate.services import tickets
 
 _QUEUE = "proof"
 
@@ -59,14 +61,10 @@ class ProofBroker(broker.Broker):
         del is_repetition
         return outgoing
 
-    def add_to(self, transaction: Any, outgoing: broker.Outgoing) -> Callable[[], bool]:
+    def ticket_of(self, outgoing: broker.Outgoing) -> tickets.NewTicket:
         """See `Broker`."""
-        deliver = functools.partial(self._deliver_once, outgoing.message)
-        if hasattr(transaction, "wrapper"):
-            is_open = _with_django_commit(transaction.wrapper, deliver)
-        else:
-            is_open = _with_sqlalchemy_commit(transaction, deliver)
-        return lambda: outgoing.message.key not in self._sent_keys and is_open()
+        ticket_offers.diverted[outgoing.message.key] = functools.partial(self._deliver_once, outgoing.message)
+        return tickets.NewTicket(tickets.PutCall(_QUEUE, 1), b"", id=outgoing.message.key)
 
     def _deliver_once(self, stored: CeleryMessage) -> None:
         if stored.key in self._sent_keys:
@@ -84,52 +82,3 @@ class ProofBroker(broker.Broker):
         delivery = self._delivery_of(task, message, request, context)
         delivery.arguments = (request["argsrepr"], request["kwargsrepr"])
         self._deliver(delivery)
-
-
-def _with_django_commit(wrapper: Any, deliver: Callable[[], None]) -> Callable[[], bool]:
-    from quorate.django import internals
-
-    if not wrapper.in_atomic_block:
-        deliver()
-        return lambda: False
-    wrapper.on_commit(deliver)
-    if wrapper.vendor == "postgresql" and not hasattr(wrapper, "_join"):
-        # It is part of the commit, so no other callback may have a point before it.
-        *earlier, own = internals.swap_commit_hooks(wrapper, [])
-        internals.swap_commit_hooks(wrapper, [own, *earlier])
-    return lambda: bool(wrapper.in_atomic_block)
-
-
-def _with_sqlalchemy_commit(transaction: Any, deliver: Callable[[], None]) -> Callable[[], bool]:
-    from sqlalchemy import event
-
-    from quorate.sqlalchemy.ticket_handlers import running_rows
-
-    if not hasattr(transaction, "connection"):  # that of `exactly_once`
-        rows = running_rows()
-        assert rows is not None, "a task with exactly_once runs"
-        rows._offers.append(deliver)
-        return lambda: running_rows() is rows
-    connection = transaction.connection
-    # The savepoints that have begun since the task was published. The rollback of any other one undoes it.
-    later_count = 0
-    is_undone = False
-
-    def note(change: int, is_rollback: bool, *_event: object) -> None:  # noqa: FBT001
-        nonlocal later_count, is_undone
-        is_undone |= is_rollback and later_count == 0
-        later_count = max(0, later_count + change)
-
-    event.listen(connection, "savepoint", functools.partial(note, 1, False))  # noqa: FBT003
-    event.listen(connection, "release_savepoint", functools.partial(note, -1, False))  # noqa: FBT003
-    event.listen(connection, "rollback_savepoint", functools.partial(note, -1, True))  # noqa: FBT003
-    earlier = transaction.outbox.on_commit
-
-    def on_commit() -> None:
-        earlier()
-        if not is_undone:
-            deliver()
-
-    transaction.outbox.on_commit = on_commit
-    root = connection.get_transaction()
-    return lambda: bool(root.is_active)

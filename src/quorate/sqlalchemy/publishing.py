@@ -6,6 +6,7 @@ A task does not follow each transaction that is open. In `session.commit(); task
 another one, which nothing ever commits. So a transaction counts only if the program has begun it, or if it has changes.
 """
 
+import asyncio
 import contextlib
 import contextvars
 import functools
@@ -18,13 +19,14 @@ from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.orm import Session, SessionTransactionOrigin, scoped_session, sessionmaker
 
 from quorate.api import SyncDatabase
+from quorate.client import Database
 from quorate.kernel.errors import UsageError
 from quorate.services import tickets
 from quorate.sqlalchemy import internals
 from quorate.sqlalchemy.ticket_handlers import interruption_of, running_rows
 from quorate.sqlalchemy.ticket_outbox import is_autocommit, outbox_on, run_on
 from quorate.sqlalchemy.ticket_shares import SharedConnection
-from quorate.sqlalchemy.ticket_source import use_tickets
+from quorate.sqlalchemy.ticket_source import EngineSource
 
 _HAS_WRITTEN: Final = "SELECT txid_current_if_assigned() IS NOT NULL"
 
@@ -51,17 +53,17 @@ def _watch_sessions() -> None:
 
 class _OpenTransaction:
     def __init__(self, source: tickets.TicketSource, connection: Connection) -> None:
-        self.connection = connection
-        self.outbox = outbox_on(source, connection)
+        self._connection = connection
+        self._outbox = outbox_on(source, connection)
 
     def add(self, ticket: tickets.NewTicket, send: Callable[[], None]) -> Callable[[], bool]:
         del send
-        self.outbox.add(ticket)
+        self._outbox.add(ticket)
         if isinstance(ticket.call, tickets.PutCall) and ticket.call.delay_ms:
-            self.outbox.flush(self.connection)  # the delay counts from the insert
-        if (rows := running_rows(self.connection.dialect)) is not None:
+            self._outbox.flush(self._connection)  # the delay counts from the insert
+        if (rows := running_rows(self._connection.dialect)) is not None:
             return lambda: running_rows() is rows
-        reference = weakref.ref(self.connection.get_transaction())
+        reference = weakref.ref(self._connection.get_transaction())
         return lambda: (transaction := reference()) is not None and transaction.is_active
 
 
@@ -150,6 +152,18 @@ class EngineTransactions:
         return interruption_of(error)
 
 
+class _BrokerSource(EngineSource):
+    """Its client is made at the first use, so that an import starts no thread."""
+
+    def __init__(self, engine: Engine, find_client: Callable[[], SyncDatabase]) -> None:
+        super().__init__(engine)
+        self._find_client = find_client
+
+    def cluster(self) -> tuple[Database, asyncio.AbstractEventLoop]:
+        db = self._find_client()
+        return db._inner, db._loop.event_loop
+
+
 def _engines_of(source: object) -> list[Any]:
     if isinstance(source, scoped_session):
         source = source.session_factory
@@ -162,7 +176,7 @@ def _engines_of(source: object) -> list[Any]:
         return [session.get_bind()]
 
 
-def transactions_of(source: object, db: SyncDatabase) -> list[EngineTransactions]:
+def transactions_of(source: object, find_client: Callable[[], SyncDatabase]) -> list[EngineTransactions]:
     """See `quorate.celery.use_sqlalchemy`."""
     found = []
     for engine in _engines_of(source):
@@ -171,9 +185,10 @@ def transactions_of(source: object, db: SyncDatabase) -> list[EngineTransactions
                 "use_sqlalchemy needs a synchronous engine for PostgreSQL with psycopg or psycopg2, or a scoped "
                 f"session or sessionmaker that is bound to one, got {engine!r}"
             )
-        if tickets.source_named(engine.dialect) is None:
-            use_tickets(engine, db)
+        root = internals.root_of(engine)
         ticket_source = tickets.source_named(engine.dialect)
-        assert ticket_source is not None, "it was just declared"
-        found.append(EngineTransactions(internals.root_of(engine), ticket_source))
+        if ticket_source is None:
+            ticket_source = _BrokerSource(root, find_client)
+            tickets.registry.sources.append(ticket_source)
+        found.append(EngineTransactions(root, ticket_source))
     return found

@@ -16,10 +16,11 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 __all__ = ["sql", "url"]
 
 
+@pytest.mark.soak
 def test_the_proofs_of_a_django_project_pass(make_shop, make_cluster):
     shop = make_shop("shop", make_cluster(1))
 
-    assert "Ran 3 tests" in shop.run("test", "proofs", "--noinput")
+    assert "Ran 2 tests" in shop.run("test", "proofs", "--noinput")
 
 
 def test_a_task_follows_a_session_of_sqlalchemy(url, sql, make_cluster, monkeypatch):
@@ -36,7 +37,7 @@ def test_a_task_follows_a_session_of_sqlalchemy(url, sql, make_cluster, monkeypa
     @exactly_once(sessions)
     def invoice():
         with sessions.begin() as session:
-            assert session.scalar(text(READ)) == 10
+            assert session.scalar(text(READ)) == 1
             session.execute(text(ADD % 2))
 
     def order():

@@ -7,12 +7,16 @@ PostgreSQL. It guarantees that a committed ticket is offered even if its produce
 import asyncio
 import threading
 from collections import defaultdict
-from typing import Any
+from collections.abc import Callable
+from typing import Any, Final
 
 from quorate.client import Database
 from quorate.kernel.processes import per_process
 from quorate.races.patching import intercept
 from quorate.services import TicketVisit, tickets
+
+diverted: Final[dict[str, Callable[[], None]]] = {}
+"""The tickets of Celery's tasks by id, with what delivers each in place of an offer. That may be called repeatedly."""
 
 
 class TicketOffers:
@@ -34,8 +38,14 @@ class TicketOffers:
     def offer(self) -> None:
         """Offer the tickets that this thread has committed."""
         for source, ticket_ids in self._ids[threading.current_thread()].items():
-            db, loop = source.cluster()
-            asyncio.run_coroutine_threadsafe(_offer(source, db, ticket_ids), loop).result()
+            if of_celery := [ticket_id for ticket_id in ticket_ids if ticket_id in diverted]:
+                read = tickets.statements.qualify(tickets.statements.READ_CALLS, source.schema or "")
+                committed = {row[0] for row in source.run_on_new_connection(read, of_celery)}
+                for ticket_id in filter(committed.__contains__, of_celery):
+                    diverted[ticket_id]()
+            if others := [ticket_id for ticket_id in ticket_ids if ticket_id not in diverted]:
+                db, loop = source.cluster()
+                asyncio.run_coroutine_threadsafe(_offer(source, db, others), loop).result()
 
 
 async def _offer(source: tickets.TicketSource, db: Database, ticket_ids: list[str]) -> None:

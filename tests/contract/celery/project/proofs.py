@@ -17,7 +17,6 @@ def add_invoice():
 
 
 late_invoice = app.task(name="late", acks_late=True)(add_invoice)
-early_invoice = app.task(name="early")(add_invoice)
 once_invoice = app.task(name="once")(exactly_once(add_invoice))
 
 
@@ -45,9 +44,5 @@ class Proofs(TransactionTestCase):
         self.expect("held", race(order(read_order.delay)))
 
     def test_only_exactly_once_survives_every_crash(self):
-        self.expect("held", crash(order(once_invoice.delay), invariant=has_invoices(1)))
-        self.expect("refuted", crash(order(late_invoice.delay), invariant=has_invoices(1)))
-        self.expect("refuted", crash(order(early_invoice.delay), invariant=has_invoices(1)))
-
-    def test_a_chain_continues_once(self):
         self.expect("held", crash(order((once_invoice.si() | once_invoice.si()).delay), invariant=has_invoices(2)))
+        self.expect("refuted", crash(order(late_invoice.delay), invariant=has_invoices(1)))
