@@ -24,6 +24,9 @@ T = TypeVar("T")
 
 CONNECT_TIMEOUT_S: Final = 5
 """A port holds a new connection during a failover, and the next host is tried after this time."""
+# A machine that is switched off closes no session. Without these, a request that was using it waits for 15 minutes or,
+# if the machine had acknowledged the request, for two hours.
+_SILENCE_OPTIONS: Final = {"tcp_user_timeout": 10_000, "keepalives_idle": 2, "keepalives_interval": 2}
 _STATEMENT_TIMEOUT_S: Final = 120
 _POLL_S: Final = 0.5
 _QUIET_S: Final = 5.0
@@ -155,7 +158,7 @@ def print_settings(info: PostgresqlInfo, name: str, owner: str, password: str, a
         password = "PASSWORD"
     addresses = [parse_address(text, "node") for text in info.ports.values()]
     tls = {"sslmode": "verify-full", "sslrootcert": authority} if authority else {}
-    options = {"connect_timeout": CONNECT_TIMEOUT_S, **tls}
+    options = {"connect_timeout": CONNECT_TIMEOUT_S, **_SILENCE_OPTIONS, **tls}
     django = {
         "ENGINE": "django.db.backends.postgresql",
         "NAME": name,

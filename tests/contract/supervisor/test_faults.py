@@ -1,6 +1,7 @@
 """No fault loses an acknowledged commit, shows a row that vanishes, or gives a stale read. All under heavy writing."""
 
 import contextlib
+import select
 import shutil
 import signal
 import threading
@@ -10,7 +11,8 @@ import psycopg
 import pytest
 
 from tests.contract.supervisor.load import checked_load
-from tests.contract.supervisor.rig import kill, send, wait_until
+from tests.contract.supervisor.network import NOWHERE, host_of
+from tests.contract.supervisor.rig import WAIT_S, kill, send, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -91,6 +93,24 @@ def test_a_primary_that_is_cut_off_sends_its_clients_to_the_other_ports(rig, pri
             sql.execute("SELECT pg_logical_emit_message(true, 'a commit', '')")
 
     wait_until(lambda: primary.count_in_log("has ended sessions, because this node reaches too few members") > count)
+
+
+@pytest.mark.parametrize("was_acknowledged", [False, True], ids=["sent-later", "waiting"])
+def test_with_the_printed_settings_a_session_ends_when_its_machine_falls_silent(rig, primary, was_acknowledged):
+    printed = rig.cli(f"quorate postgresql create silent_{was_acknowledged:d}")
+    exec(printed[printed.index("DATABASES") : printed.index("# SQLAlchemy")], settings := {})
+    options = settings["DATABASES"]["default"]["OPTIONS"]
+    with contextlib.closing(psycopg.connect(primary.url(), **options)) as sql:
+        if was_acknowledged:
+            sql.pgconn.send_query(b"SELECT pg_sleep(600)")
+            time.sleep(0.5)
+        primary.host.run("ip", "neigh", "replace", host_of(100), "lladdr", NOWHERE, "dev", "eth0", "nud", "permanent")
+        if not was_acknowledged:
+            sql.pgconn.send_query(b"SELECT 1")
+
+        assert select.select([sql.fileno()], [], [], WAIT_S)[0]
+        with pytest.raises(psycopg.OperationalError, match="timed out"):
+            sql.pgconn.consume_input()
 
 
 def test_a_new_primary_soon_has_a_checkpoint_of_its_own(rig, primary):
