@@ -43,7 +43,7 @@ def open_(
     if before_us is not None and before_us > now_us + _LAG_US_MAX:
         raise UsageError(f"--before is in the future: it is {to_date(now_us)} now, got {to_date(before_us)}")
     archive = _covering(open_timeline(location, backup_key).repository, before_us)
-    backup, moment = archive.around(now_us if before_us is None else before_us)
+    backup, moment = archive.around(before_us)
     if before_us is not None and moment.commit_us < before_us:
         echo(f"warning: the archive has no commit between {to_date(moment.commit_us)} and that time", err=True)
         before_us = None

@@ -28,6 +28,7 @@ from tests.contract.drill.postgresql_rig import (
     wait_for_archive,
 )
 from tests.contract.drill.rig import Bucket
+from tests.contract.supervisor.conftest import _allow_unanswered_closes  # noqa: F401  (a fixture)
 from tests.contract.supervisor.network import host_of
 from tests.contract.supervisor.rig import new_rig, wait_until
 from tests.contract.test_backup_buckets import SECRET, URL
@@ -94,6 +95,18 @@ class Drill:
     def until(self, is_so, what):
         return wait_until(is_so, what, PATIENCE_S)
 
+    def cli(self, command):
+        return self.rig.cli(command, timeout_s=2 * PATIENCE_S)
+
+    def heal(self):
+        """Clones take longer than usual beside the shop, the backups and their tests."""
+
+        def is_whole():
+            with contextlib.suppress(TimeoutError):
+                return self.rig.heal()
+
+        self.until(is_whole, "all copies")
+
     def keeper(self):
         found = self.until(lambda: re.search(r"taken by node (\d)", self.status().get("backups", "")), "a keeper")
         return self.rig.machines[int(found[1])]
@@ -105,10 +118,10 @@ class Drill:
                 table = f'{key} = "{value}"\n' + re.sub(rf"(?m)^{key} = .*\n", "", table, count=1)
             machine.config.write_text(before + header + table)
         if self.rig.running():
-            self.rig.cli("quorate cluster reload")
+            self.cli("quorate cluster reload")
 
     def backups(self):
-        return re.findall(r"(?m)^backup (\d+) of", self.rig.cli(f"quorate backup list {URL}"))
+        return re.findall(r"(?m)^backup (\d+) of", self.cli(f"quorate backup list {URL}"))
 
     def wait_for_orders(self, count=6):
         goal = len(acknowledged(self.log)) + count
@@ -123,7 +136,7 @@ class Drill:
 
     def restore_and_compare(self, lines, options):
         node = LocalNode(self.rig.directory, self.rig.programs, self._password)
-        output = self.rig.cli(f"quorate backup restore {URL} {options} --config {node.config}")
+        output = self.cli(f"quorate backup restore {URL} {options} --config {node.config}")
         assert "now belong to the new cluster" in output
         with node.running() as site:
             count = compare(site, lines)
@@ -135,14 +148,14 @@ class Drill:
         rig = self.rig
         self.configure(repository=f"{URL}/after-{time.time_ns()}")
         configs = " ".join(f"--config {machine.config}" for machine in rig.machines.values())
-        output = rig.cli(f"quorate backup restore {repository} {configs} --dir {rig.directory}/out")
+        output = self.cli(f"quorate backup restore {repository} {configs} --dir {rig.directory}/out")
         for machine in rig.machines.values():
             shutil.rmtree(machine.data, ignore_errors=True)
             # As `scp` does, this gives all files to root.
             subprocess.run(["cp", "-r", rig.directory / f"out/node-{machine.node}", machine.data], check=True)
         shutil.rmtree(rig.directory / "out")
         vars(rig).pop("superuser_password", None)
-        rig.heal()
+        self.heal()
         return output
 
 
@@ -158,7 +171,7 @@ def new_drill():
             drill.configure(repository=URL, log_every="2s")
             for machine in rig.machines.values():
                 machine.configure({"wal_keep_size": "16MB", "max_wal_size": "32MB", "min_wal_size": "32MB"})
-            rig.heal()
+            drill.heal()
             drill.site.shop("create")
             drill.log.touch()
             drill.until(lambda: "with PostgreSQL; restore tested at" in drill.status().get("backups", ""), "a test")
@@ -227,23 +240,23 @@ def dropped_table(drill):
     script = f". {drill.rig.directory}/env && exec quorate backup open {URL} --database app --before {before_us}"
     path = f"{os.path.dirname(sys.executable)}:{drill.rig.programs.directory}:{os.environ['PATH']}"
     with private_copy(["bash", "-c", script], env=os.environ | {"PATH": path}) as url:
-        drill.rig.cli(f"pg_dump {url} --table reviews | psql '{drill.rig.url()}' -1 -v ON_ERROR_STOP=1")
+        drill.cli(f"pg_dump {url} --table reviews | psql '{drill.rig.url()}' -1 -v ON_ERROR_STOP=1")
 
 
 def rotated_key_and_pruning(drill):
     """Afterwards the old key is deleted, as the manual allows."""
     key = drill.rig.directory / "backup-key"
     former = KeyRing(key).current
-    drill.rig.cli("quorate backup key --rotate")
+    drill.cli("quorate backup key --rotate")
     drill.configure(keep="1s", every="10s")
-    drill.until(lambda: former not in drill.rig.cli(f"quorate backup list {URL} || true"), "the end of the old key")
+    drill.until(lambda: former not in drill.cli(f"quorate backup list {URL} || true"), "the end of the old key")
     drill.configure(keep="7d", every="6h")
     key.write_text(re.sub(rf"quorate-key-{former}.*\n", "", key.read_text()))
 
 
 def backup_by_hand(drill):
     """The keeper must continue a backup that it has not taken."""
-    assert "with PostgreSQL" in drill.rig.cli(f"quorate backup create {URL}")
+    assert "with PostgreSQL" in drill.cli(f"quorate backup create {URL}")
 
 
 ACCIDENTS = (
@@ -261,7 +274,7 @@ ACCIDENTS = (
 def test_s3_restores_every_acknowledged_order_with_its_work(drill, accident, capsys):
     with drill.under_load():
         accident(drill)
-        drill.rig.heal()
+        drill.heal()
         drill.wait_for_orders()
         lines = acknowledged(drill.log)
         # The shop is still working at this moment.
@@ -298,7 +311,7 @@ def test_all_machines_are_lost_and_the_new_ones_continue_above_every_archived_ti
     with drill.under_load():  # it fails over, and backs itself up, like any other cluster
         primary.kill()
         drill.wait_for_orders()
-        drill.rig.heal()
+        drill.heal()
     drill.until(lambda: "with PostgreSQL; restore tested at" in drill.status().get("backups", ""), "a test")
 
 
@@ -310,7 +323,7 @@ def test_the_survivor_of_three_machines_becomes_a_new_cluster_with_its_newest_ro
         drill.wait_for_orders(12)
         for machine in (*rig.others(survivor), survivor):
             machine.kill()
-    output = rig.cli(f"quorate backup create {rig.directory}/rescued --from {survivor.config}")
+    output = drill.cli(f"quorate backup create {rig.directory}/rescued --from {survivor.config}")
     assert re.search(rf"copy of node {survivor.node}\. The nodes .* after its last commit, of 20.*are missing", output)
     assert "are missing" in drill.replace_machines(rig.directory / "rescued")
     compare(drill.site, lines, is_exact=False)

@@ -1,5 +1,6 @@
 """Reads the moments and the WAL of a repository."""
 
+import math
 from collections.abc import Iterator
 from typing import Final
 
@@ -89,8 +90,9 @@ class Archive:
         for name in (*self.names(backup), *(piece for piece in self._pieces if piece.backup == backup.number)):
             self.repository.read(str(name), object)
 
-    def around(self, time_us: int) -> tuple[Backup, Moment]:
+    def around(self, before_us: int | None) -> tuple[Backup, Moment]:
         """Return the first moment whose WAL has all commits before a time, or else the last one before that time."""
+        time_us = math.inf if before_us is None else before_us
         for backup in self.repository.newest_first():
             # A recovery can stop only after the end of its base backup, which is before its first moment.
             if backup.postgresql is not None and backup.postgresql.moment.commit_us <= time_us:
@@ -100,4 +102,5 @@ class Archive:
                     if moment.commit_us >= time_us:
                         break
                 return backup, moment
-        raise UsageError(f"no backup has PostgreSQL as of {to_date(time_us)}; see `quorate backup list`")
+        when = "" if before_us is None else f" as of {to_date(before_us)}"
+        raise UsageError(f"no backup has PostgreSQL{when}; see `quorate backup list`")

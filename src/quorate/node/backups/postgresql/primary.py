@@ -21,7 +21,10 @@ from quorate.postgresql.session import OWN_ROLE, Login, Session, SqlFailed
 from quorate.postgresql.versions import find_versions, why_missing
 from quorate.postgresql.wal_stream import WAL_REMOVED, WalSession
 
-RECOVERY_SETTINGS: Final = ("max_prepared_transactions", "max_locks_per_transaction", "shared_preload_libraries")
+RECOVERY_SETTINGS: Final = (
+    *("max_prepared_transactions", "max_locks_per_transaction", "shared_preload_libraries"),
+    "track_commit_timestamp",  # a server without it deletes the timestamps
+)
 _TIMEOUT_S: Final = 5.0
 # The commit gives a recovery to a time a place to stop. Without the first setting, each restore point is logged.
 _BEFORE_CUT: Final = f"""SET log_min_messages = fatal; SET synchronous_commit = local;

@@ -47,7 +47,9 @@ _SETTINGS: Final = {
     "max_worker_processes": "0",
     "max_logical_replication_workers": "0",
     "autovacuum": "off",
-    # Its lock files are inside the data directory, so a killed server leaves nothing behind.
+    # The units for systemd forbid generated code.
+    "jit": "off",
+    # That memory is then inside the data directory, so a killed server leaves nothing behind.
     "dynamic_shared_memory_type": "mmap",
 }
 
