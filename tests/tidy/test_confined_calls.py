@@ -36,6 +36,10 @@ KINDS |= {ast.Attribute, ast.Call, ast.keyword, ast.Constant}
 LINE_COUNTS = {
     "__init__.py": 1,
     "api/lease_keeper.py": 2,
+    "celery/tasks.py": 2,
+    "celery/transport.py": 1,
+    "celery/waits.py": 1,
+    "celery/worker.py": 1,
     "cli/verdicts.py": 1,
     "client/binding.py": 2,
     "client/tracing.py": 1,

@@ -214,7 +214,7 @@ class Broker:
         note = self.key(f"chord:{outgoing.queue}:{outgoing.message.id}")
 
         def swap(value: str, *condition: str) -> str:
-            command = ("SET", note, value, *condition, "GET", "EX", _KEEP_KEYS_S)
+            command: tuple[str | bytes | int, ...] = ("SET", note, value, *condition, "GET", "EX", _KEEP_KEYS_S)
             return (_patiently(outgoing, lambda: self.db.execute(*command)) or b"").decode()
 
         if is_repetition:

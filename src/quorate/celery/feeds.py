@@ -104,7 +104,7 @@ class Feed:
         while True:
             self._poll = poll = self._loop.create_future()
             self._wake.set()
-            deliveries = await poll
+            deliveries: list[Delivery] = await poll
             if not deliveries:
                 return None
             if deliveries[0].state == DeliveryState.PREFETCHED:
@@ -162,7 +162,9 @@ class Feed:
             try:
                 async with db.lock(messages.worker_tenure(key, worker), lease=self._lease_s) as held:
                     await db.execute("QUORATE.ATEND", held.name, held.fencing_token, "QUORATE.QLEAVE", key, worker)
-                    await self._serve(Tenure(key, worker, held, tickets.ShiftTickets(self._queue, Any, bytes)))
+                    await self._serve(
+                        Tenure(key, worker, held, tickets.ShiftTickets(self._queue, Any, msgspec.json.encode))
+                    )
             except QuorateError as error:
                 log.warning("the consumer of the queue %r starts again: %s", self._queue.name, error)
                 await asyncio.sleep(RETRY_S)

@@ -27,7 +27,7 @@ _CHORD_UNLOCK: Final = "celery.chord_unlock"
 _PREPARED: Final = "_is_prepared_for_quorate"
 
 
-class NotStarted(Reject):
+class NotStarted(Reject):  # type: ignore[misc]
     """The function of a task has not begun, so its message returns to the queue even after an early acknowledgement."""
 
 
@@ -117,7 +117,7 @@ def prepare_task(task: Any) -> bool:
     if vars(task).get(_PREPARED):
         return False
     function = task.run
-    caller = _call_plainly
+    caller: Callable[[Execution, Callable[[], Any]], Any] = _call_plainly
     if handler_calls.is_declared(function):
         caller = receipts.exactly_once_caller(task, function)
         task.acks_late = True

@@ -78,7 +78,7 @@ class Transport(virtual.Transport):  # type: ignore[misc]
     def close_connection(self, connection: object) -> None:
         """Close all channels, which returns their messages to the queues."""
         super().close_connection(connection)
-        if (inbox := vars(self).pop("inbox", None)) is not None:
+        if (inbox := self.__dict__.pop("inbox", None)) is not None:
             if self._hub is not None and self._hub.poller is not None:
                 self._hub.remove(inbox.fileno())
             self._hub = None

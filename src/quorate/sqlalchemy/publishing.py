@@ -135,7 +135,7 @@ class EngineTransactions:
         if rows is not None and isinstance(share, SharedConnection):
             has_written = rows._shared.is_open_for(share) and rows._shared.has_open_changes()
         else:
-            has_written = outbox_on(self._source, connection).waiting or run_on(connection, _HAS_WRITTEN)[0][0]
+            has_written = bool(outbox_on(self._source, connection).waiting or run_on(connection, _HAS_WRITTEN)[0][0])
         return connection if has_written else None
 
     def source_for(self, alias: str | None) -> tickets.TicketSource | None:
