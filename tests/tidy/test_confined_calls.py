@@ -36,7 +36,7 @@ KINDS |= {ast.Attribute, ast.Call, ast.keyword, ast.Constant}
 LINE_COUNTS = {
     "__init__.py": 1,
     "api/lease_keeper.py": 2,
-    "celery/tasks.py": 2,
+    "celery/tasks.py": 1,
     "celery/transport.py": 1,
     "celery/waits.py": 1,
     "celery/worker.py": 1,
