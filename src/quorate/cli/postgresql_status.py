@@ -19,13 +19,13 @@ def summary_of(found: Mapping[int, dict[str, Any]]) -> str:
     """Return a few lines, given what some nodes report."""
     infos = {node: parsed_info(fields) for node, fields in found.items()}
     newest = newest_info(infos.values())
-    lags = [f"node {node} {_lag(newest, node) or 'unknown'}" for node in newest.members if node != newest.primary]
-    disks = [f"node {node} {_size(info.free_bytes)}" for node, info in sorted(infos.items()) if info.free_bytes]
+    lags = [f"node {node}: {_lag(newest, node) or 'unknown'}" for node in newest.members if node != newest.primary]
+    disks = [f"node {node}: {_size(info.free_bytes)}" for node, info in sorted(infos.items()) if info.free_bytes]
     lines = [_roles(newest)]
     if newest.is_serving and lags:
-        lines.append(f"  lag: {', '.join(lags)}")
+        lines.append(f"  lag of {'; '.join(lags)}")
     if disks:
-        lines.append(f"  free disk space: {', '.join(disks)}")
+        lines.append(f"  free disk space of {'; '.join(disks)}")
     if load := _load(newest):
         lines.append(f"  {load}")
     return "\n".join(lines)

@@ -82,7 +82,8 @@ class Machine:
             group.mkdir()
         joining = "".join(f"echo $$ > {group}/cgroup.procs; " for group in self._groups)
         options = ["--boot", "--quiet", "--register=no", "--keep-unit", "--resolv-conf=off", "--link-journal=no"]
-        options += ["--console=pipe", f"--machine=quorate-test-{os.getpid()}-{node}", f"--directory={self.root}"]
+        options += ["--timezone=off", "--console=pipe"]
+        options += [f"--machine=quorate-test-{os.getpid()}-{node}", f"--directory={self.root}"]
         nspawn = [program("systemd-nspawn", package="systemd-container"), *options]
         with (directory / f"{self.name}.log").open("w") as log:
             self._process = subprocess.Popen(

@@ -96,13 +96,18 @@ def test_one_host_with_other_data_stops_the_deployment_before_any_change(operato
 
 
 def test_a_failed_deployment_is_repeated_and_ends_with_a_tested_backup(operator):
+    """The package of PostgreSQL is left unpacked on one host, and pip fails on another."""
+    operator.on(1, "rm -f /etc/localtime; touch /etc/localtime; mount --bind /etc/hostname /etc/localtime")
     operator.on(2, "mv /srv/wheels /srv/away")
-    assert f"{host_of(2)}: " in operator.run(operator.deploy, status=1).partition("installing")[2]
+    printed = operator.run(operator.deploy, status=1)
+    assert "tzdata" in printed
+    assert "check that pip reaches" in printed
+    operator.on(1, "umount /etc/localtime")
     operator.on(2, "mv /srv/away /srv/wheels")
 
     printed = operator.run(operator.deploy)
 
-    assert printed.count("install Quorate") == 1
+    assert (printed.count("install the packages"), printed.count("install Quorate")) == (1, 2)
     assert "with PostgreSQL; restore tested at" in printed
 
 

@@ -182,8 +182,7 @@ def _wait(nodes: list[Wanted], access: Access, timeout_s: float) -> None:
 
         def check_copies() -> None:
             if len((info := current_info(access)).members) < copy_count or not info.is_serving:
-                reasons = "; ".join(problem.text for problem in info.problems if not problem.is_note)
-                raise Refused(reasons or "PostgreSQL is making its copies")
+                raise Refused(next((problem.text for problem in info.problems), "PostgreSQL is making its copies"))
 
         wait_for(check_copies, timeout_s)
         info = wait_for_standbys(access, timeout_s)

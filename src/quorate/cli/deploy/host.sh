@@ -38,7 +38,13 @@ examine() {
   for other in $hosts; do getent ahosts "$other" >/dev/null || echo "unknown-host $other"; done
 
   versions=$(ls -d /usr/lib/postgresql/*/bin/initdb /usr/pgsql-*/bin/initdb 2>/dev/null | tr -cd '0-9.\n')
-  for version in $versions; do echo "installed $version"; done
+  for version in $versions; do
+    # A package whose installation has broken off has its files already.
+    case $(dpkg-query --show --showformat '${db:Status-Status}' "postgresql-$version" 2>/dev/null) in
+      installed | not-installed | config-files | "") echo "installed $version" ;;
+      *) needs_packages=yes ;;
+    esac
+  done
   case $postgresql in
     "") ;;
     any) [ -n "$versions" ] || needs_packages=yes ;;
@@ -74,7 +80,10 @@ install_program() {
     exit 1
   fi
   rm -rf "$program"
-  sh "$here/deploy/install.sh" "$program" "$here"/*.whl "$extras"
+  sh "$here/deploy/install.sh" "$program" "$here"/*.whl "$extras" || {
+    echo "Quorate was not installed; check that pip reaches its index from this host, and that /opt has room" >&2
+    exit 1
+  }
   sync -f "$program"
   touch "$program/.complete"
 }
@@ -96,7 +105,7 @@ install_files() {
 
 # Installs all that is missing. A running node keeps its former program until `start`.
 prepare() {
-  exec 9> /run/quorate-deploy.lock
+  exec 1>&2 9> /run/quorate-deploy.lock  # dpkg prints its errors to standard output
   flock -n 9 || { echo "another deployment is still running on this host" >&2; exit 1; }
   [ -z "$packages" ] || install_packages 9>&-
   if ! id quorate >/dev/null 2>&1; then
