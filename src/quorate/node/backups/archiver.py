@@ -94,6 +94,7 @@ class Archiver:
         self._is_hurried = asyncio.Event()
         self._on_archived: Callable[[], None] | None = None
         self._postgresql = PostgresqlArchiver(files or LocalFiles(), self._source.may_work)
+        self._postgresql_problem = ""
         self._moments = PostgresqlRounds(self._postgresql, self._log_source, clock, self._note_postgresql)
 
     @property
@@ -102,8 +103,9 @@ class Archiver:
         return self._newest.cluster.postgresql_id if self._newest and self._newest.postgresql else 0
 
     def _note_postgresql(self, work: str, cause: str) -> None:
-        if cause:
+        if cause not in ("", self._postgresql_problem):
             self._report(f"warning: PostgreSQL is not archived: {cause}")
+        self._postgresql_problem = cause
         if work == "gap":
             self._since_gap.start()
         self._on_outcome(work, cause)

@@ -12,7 +12,7 @@ from typing import Final
 from quorate.base.env import Address, parse_address
 from quorate.kernel import seconds
 from quorate.kernel.errors import Corrupt
-from quorate.node.server import Node, archived_lsn
+from quorate.node.server import BackupDuty, Node
 from quorate.postgresql.positions import lsn_text
 from quorate.postgresql.session import OWN_ROLE, Login, Session, SqlFailed, password_of
 from quorate.postgresql.supervisor.space import Space, space_level
@@ -39,8 +39,8 @@ def keep_slot(session: Session, *, is_wanted: bool, is_space_tight: bool, lsn: i
 class ArchiveSlot:
     """Looks at the slot regularly, until `close`."""
 
-    def __init__(self, node: Node) -> None:
-        self._node, self._thread = node, threading.Thread()
+    def __init__(self, node: Node, duty: BackupDuty) -> None:
+        self._node, self._duty, self._thread = node, duty, threading.Thread()
         self._session: Session | None = None
         self._timer = node.env.background.every(node.env.clock, _INTERVAL, self._begin, "keep WAL for the archive")
 
@@ -63,7 +63,7 @@ class ArchiveSlot:
         login = Login(address, OWN_ROLE, password_of(OWN_ROLE, record.secret))
         self._session = self._session or Session(login, _TIMEOUT_S)
         self._session.login = login
-        lsn = archived_lsn(self._node.members, record.system_id)
+        lsn = self._duty.archived_lsn(record.system_id)
         # Not in a pool, because a hanging server must not keep the node from stopping.
         self._thread = threading.Thread(target=self._look, args=(self._session, lsn), daemon=True)
         self._thread.start()

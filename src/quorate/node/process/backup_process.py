@@ -63,7 +63,7 @@ async def take_backups(node: Node, duty: BackupDuty) -> None:
     """Take the backups of the cluster whenever that is the duty of this node."""
     if not node.config.audit:
         await _clear(_test_directory(node, node.config.backups))  # after a crash
-        with closing(_Standby(node, duty)), closing(ArchiveSlot(node)):
+        with closing(_Standby(node, duty)), closing(ArchiveSlot(node, duty)):
             await duty.run(partial(_run_child, node, duty))
 
 

@@ -1,7 +1,7 @@
 """A complete member of a cluster: configuration, node, Redis and HTTP ports. Runs on a real or simulated `Env`."""
 
 from quorate.node.server import backup_relay
-from quorate.node.server.backup_duty import BackupDuty, archived_lsn
+from quorate.node.server.backup_duty import BackupDuty
 from quorate.node.server.config import (
     AUDIT_GROUP,
     RELOADABLE,
@@ -34,7 +34,7 @@ from quorate.node.server.config import (
     with_reloadable,
 )
 from quorate.node.server.event_log import EventLog
-from quorate.node.server.founding import FOUNDING_FILE, stored_cluster_id, write_founding
+from quorate.node.server.founding import FOUNDING_FILE, write_founding
 from quorate.node.server.healing import petition
 from quorate.node.server.journals import Logged, parse_label, replayable, written_by
 from quorate.node.server.leaderless.backup_shares import (

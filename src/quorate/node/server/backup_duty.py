@@ -90,6 +90,10 @@ class BackupDuty:
                 return DirectoryLabel(int(node), repository.decode(), name.decode())
         return DirectoryLabel()
 
+    def archived_lsn(self, system_id: int) -> int | None:
+        """Return how far the archive has the WAL of a PostgreSQL; None if it has no base backup of it."""
+        return _archived_lsn(self._members, system_id)
+
     async def note_label(self, repository: str, name: str) -> None:
         """Tell all nodes to which directory this one writes. Repeat the call, because it does not report failures."""
         last = self.label
@@ -245,7 +249,7 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
     facts = [f"restorable up to {_date(info.restorable_ms)}" if info.restorable_ms else "none yet"]
     with suppress(Corrupt):  # the status of PostgreSQL reports it
         if system_id := served_system_id(members):
-            is_included = archived_lsn(members, system_id) is not None
+            is_included = _archived_lsn(members, system_id) is not None
             facts.append("with PostgreSQL" if is_included else "without PostgreSQL so far")
             tested_ms = tested_ms if is_included else 0
     info.is_restore_tested = bool(tested_ms)
@@ -266,8 +270,7 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
     info.backups = "; ".join(facts) if settings.repository or info.restorable_ms else ""
 
 
-def archived_lsn(members: Members, system_id: int) -> int | None:
-    """Return how far the archive has the WAL of a PostgreSQL; None if it has no base backup of it."""
+def _archived_lsn(members: Members, system_id: int) -> int | None:
     text = members.query([b"GET", b"backup:archived"])
     with suppress(ValueError, TypeError, KeyError):
         if isinstance(text, bytes):

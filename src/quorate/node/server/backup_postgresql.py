@@ -19,7 +19,7 @@ from quorate.postgresql.session import OWN_ROLE, password_of
 
 
 class PostgresqlServers(msgspec.Struct, frozen=True):
-    """The servers of one epoch. Whoever may take backups can also read the secret of the password in them."""
+    """The servers of one epoch. A user who may take backups can also read the secret of the password in them."""
 
     system_id: int
     version: int

@@ -8,6 +8,7 @@ links, pruning              our own connections; the removal of receipts and mar
 gates, gate, search         how workers find a ticket or receipt
 jobs, evidence, witnesses   what a worker checks before a job or a step, and after a tick or an event
 duties, interruptions       the transaction of a handler, and whether its failure counts
+restores                    adoption by the restore of a cluster with its PostgreSQL
 summary                     what people see
 """
 
@@ -31,6 +32,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     )
     from quorate.services.tickets.jobs import ShiftTickets
     from quorate.services.tickets.links import ThreadLink, in_read_committed
+    from quorate.services.tickets.restores import Rebinding
     from quorate.services.tickets.sources import (
         Outbox,
         Rows,
@@ -52,6 +54,7 @@ __all__ = [
     "NewTicket",
     "Outbox",
     "PutCall",
+    "Rebinding",
     "Rows",
     "RunStatement",
     "ShiftTickets",

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from quorate.node.process.archive_slot import keep_slot
-from quorate.node.server import archived_lsn
+from quorate.node.server.backup_duty import _archived_lsn
 
 
 @pytest.mark.parametrize(
@@ -19,7 +19,7 @@ from quorate.node.server import archived_lsn
     ],
 )
 def test_the_position_of_another_postgresql_releases_no_wal(stored, lsn):
-    assert archived_lsn(SimpleNamespace(query=lambda _args: stored), 7) == lsn
+    assert _archived_lsn(SimpleNamespace(query=lambda _args: stored), 7) == lsn
 
 
 @pytest.mark.parametrize(

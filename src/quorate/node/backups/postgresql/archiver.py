@@ -111,7 +111,8 @@ class PostgresqlArchiver:
         self, source: Source, repository: Repository, number: int, parent: Backup | None
     ) -> AsyncIterator[PendingBase]:
         """Copy the data directory. During the block, the primary keeps the WAL that the copy needs."""
-        base = PendingBase(repository, number, primary := await self._find_primary(source))
+        primary = await source.on_any(lambda _at: self._find_primary(source))  # this waits for an election
+        base = PendingBase(repository, number, primary)
         is_unwanted = threading.Event()
         with primary.session() as holder:
             slot = f"quorate_backup_{secrets.token_hex(4)}"

@@ -8,7 +8,7 @@ from quorate.postgresql.programs import Account
 
 
 def admit_server(*directories: Path) -> None:
-    """Let that user, and no other, pass through some private directories."""
+    """Open some private directories to that user, and to no other."""
     if (account := Account.needed()) is None:
         return
     for directory in directories:

@@ -3,6 +3,7 @@
 import asyncio
 import secrets
 import shutil
+import stat
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
@@ -17,7 +18,7 @@ from quorate.node.backups.postgresql.archive import Archive
 from quorate.node.backups.postgresql.folders import admit_server
 from quorate.node.backups.postgresql.formats import Moment
 from quorate.node.backups.postgresql.recovery import Recovery
-from quorate.node.backups.postgresql.tickets import Rebinding, databases, unbind_tickets
+from quorate.node.backups.postgresql.tickets import databases, rebind_tickets, unbind_tickets
 from quorate.node.backups.repository import Backup, to_date
 from quorate.node.server import SYSTEM_DB, Config
 from quorate.node.store import KeyValueStore
@@ -27,6 +28,7 @@ from quorate.postgresql.server import run_while
 from quorate.postgresql.session import OPERATOR_ROLE, Login, Session, password_of
 from quorate.postgresql.supervisor.home import Home, Note, sync_directory
 from quorate.postgresql.versions import find_versions, why_missing
+from quorate.services import tickets
 
 _SKIP: Final = """SELECT setval(format('%I.%I', schemaname, sequencename), least(max_value, greatest(min_value,
 coalesce(last_value, start_value) + increment_by::numeric * {count}))::bigint) FROM pg_sequences WHERE NOT cycle"""
@@ -78,7 +80,11 @@ class PostgresqlFounding:
         members = tuple(sorted(self.nodes)[:MEMBER_COUNT_MAX])
         directories = [Path(config.data) for config in staged if config.node in members]
         for directory in directories:
-            admit_server(directory.parent, directory)
+            admit_server(directory)
+            if self.is_test:
+                admit_server(directory.parent)
+            elif self.programs.account is not None:  # a copy to another machine keeps the mode, but not the group
+                directory.parent.chmod(directory.parent.stat().st_mode | stat.S_IXGRP | stat.S_IXOTH)
         recovery = Recovery(self.programs, directories[0] / "postgresql", secret)
         timeline = recovery.recover(self.archive, self.backup, moment)
         # All members have the same copy, so an ordinary election follows.
@@ -96,13 +102,13 @@ class PostgresqlFounding:
                 self.report(f"sequences of PostgreSQL that were moved ahead: {skip_ids(login, skipped_count):,}")
 
             async def amend(member: Member) -> None:
-                rebinding = Rebinding(
+                rebinding = tickets.Rebinding(
                     member,
                     former_id=moment.cluster_id,
                     new_id=member.node.info().cluster_id,
                     reopen_at_us=None if self.is_exact else moment.commit_us,
                 )
-                for line in await asyncio.to_thread(rebinding.run, login):
+                for line in await asyncio.to_thread(rebind_tickets, login, rebinding):
                     self.report(line)
                 await member.node.postgresql.put(encode_record(record), 0)
 

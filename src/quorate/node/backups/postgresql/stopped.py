@@ -14,7 +14,7 @@ from quorate.node.backups.postgresql.formats import BaseBackup, Moment, System
 from quorate.node.backups.postgresql.primary import RECOVERY_SETTINGS
 from quorate.node.backups.repository import Backup, Repository, to_date
 from quorate.node.process.maintenance import owned
-from quorate.node.server import stored_cluster_id
+from quorate.node.server import exports
 from quorate.postgresql.positions import Position
 from quorate.postgresql.record import is_majority
 from quorate.postgresql.supervisor.home import Home
@@ -99,7 +99,7 @@ def save_copy(repository: Repository, backup: Backup, parent: Backup | None, cop
         history = read_history(home.wal, copy.position.timeline)
         assert history is not None, "the position was read with it"
         with closing(RealDisk(copy.directory)) as disk:
-            cluster_id = stored_cluster_id(disk)
+            cluster_id = exports.stored_cluster_id(disk)
     commit_us = _last_commit_us(copy) or backup.cluster.time_us
     moment = Moment(
         system=copy.system,
