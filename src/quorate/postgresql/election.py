@@ -11,9 +11,9 @@ that it does not have. So a standby takes the name that counts only after this m
 A supervisor takes one step at a time, and sees the versions of the record in order, beginning with a current one. So
 it never acts on an older epoch after it has voted in a newer one, although it stores no promise.
 
-In a major upgrade, the primary stops serving and converts a copy of itself, which so has all acknowledged commits. That
-copy is the only candidate of the next epoch. It serves, like any primary, once a majority has its first commit. Until
-then no client has seen it, and no old copy has changed. So any failure may lead back to an election among those.
+In a major upgrade, the primary stops serving and converts its own base backup, which has all acknowledged commits.
+That copy is the only candidate of the next epoch. It serves, like any primary, once a majority has its first commit.
+Until then no client has seen it, and no old copy has changed. So any failure may lead back to an election among those.
 
 Invariants  An epoch has at most one promotion. The primary has every acknowledged commit. A node without a whole copy
             has no vote. A node gives up WAL only to a primary that has won a majority, and foreign data to none.

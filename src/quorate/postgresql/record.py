@@ -81,7 +81,7 @@ class Entry(msgspec.Struct, frozen=True):
 class Stage(Enum):
     """How far an attempt at a major upgrade has come."""
 
-    # The primary converts a base backup of itself while it serves, and deletes the result.
+    # The primary converts its own base backup while it serves, and deletes the result.
     REHEARSING = "rehearsing"
     REHEARSED = "rehearsed"
     # The same while it does not serve, so the result has all acknowledged commits.

@@ -23,7 +23,7 @@ async def run_settings(stored: PostgresqlRecord, args: list[bytes]) -> Reply:
     match args:
         case []:
             record = await stored.update(lambda record: record)
-            tuned = stored.report and stored.report.tuned
+            tuned = None if stored.report is None else stored.report.tuned
             return msgspec.json.encode(SharedSettings(record.settings, record.settings_of_nodes, tuned))
         case [b"ALL", data]:
             await stored.update(partial(_for_all, settings=_checked(data)))
