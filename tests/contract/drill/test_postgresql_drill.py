@@ -294,7 +294,7 @@ def test_an_idle_cluster_makes_at_most_3000_requests_a_day_and_still_archives_a_
     with drill.rig.connect() as sql:
         sql.execute("UPDATE reviews SET text = 'changed' WHERE id = 1")
         changed_ms = time.time() * 1_000
-    wait_until(lambda: drill.status().get("restorable_ms", 0) > changed_ms, "a moment with the commit")
+    assert wait_until(lambda: drill.status().get("restorable_ms", 0) > changed_ms, "a moment with the commit")
 
 
 def test_all_machines_are_lost_and_the_new_ones_continue_above_every_archived_timeline(drill):
@@ -324,6 +324,8 @@ def test_the_survivor_of_three_machines_becomes_a_new_cluster_with_its_newest_ro
         for machine in (*rig.others(survivor), survivor):
             machine.kill()
     output = drill.cli(f"quorate backup create {rig.directory}/rescued --from {survivor.config}")
-    assert re.search(rf"copy of node {survivor.node}\. The nodes .* after its last commit, of 20.*are missing", output)
+    assert re.search(
+        rf"copy of node {survivor.node}, .* The nodes .* after its last commit, of 20.*are missing", output
+    )
     assert "are missing" in drill.replace_machines(rig.directory / "rescued")
     compare(drill.site, lines, is_exact=False)

@@ -163,7 +163,7 @@ def test_barriers_and_beats_alone_add_no_moment_but_the_commit_of_earlier_rows_d
         with sql.transaction():
             sql.execute("UPDATE reviews SET text = 'late' WHERE id = 1")
             names = wait_until(is_quiet, "an archive at rest", PATIENCE_S)
-        wait_until(lambda: original.names("moments") != names, "a moment with the commit")
+        assert wait_until(lambda: original.names("moments") - names, "a moment with the commit")
 
 
 def test_a_later_backup_stores_only_the_changed_blocks(original):

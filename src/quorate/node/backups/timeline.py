@@ -330,9 +330,7 @@ class Timeline:
             if end_us > backup.cluster.time_us:
                 yield f"  log: any time up to {to_date(min(end_us, next_us or end_us))}"
             if backup.postgresql is not None:
-                times = [backup.postgresql.moment.time_us, *(name.time_us for name in self.archive.names(backup))]
-                span = f"{len(times):,} moments from {to_date(times[0])} to {to_date(times[-1])}"
-                yield f"  with PostgreSQL: {span if times[1:] else f'the moment {to_date(times[0])}'}"
+                yield f"  with PostgreSQL: {self.archive.describe(backup)}"
             if self._segments and next_us and end_us < next_us:
                 yield f"  gap: no log from {to_date(end_us)} to {to_date(next_us)}"
         tested_us = self.repository.highest("tested")

@@ -13,9 +13,11 @@ from quorate.node.backups.expiry import remove_expired
 from quorate.node.backups.postgresql.archive import Archive, timeline_of_file
 from quorate.node.backups.postgresql.blocks import BLOCK_BYTES, read_blocks, reusable_blocks, split_tar, store_blocks
 from quorate.node.backups.postgresql.formats import BaseBackup, Moment, MomentName, System, WalPiece
+from quorate.node.backups.postgresql.stopped import StoppedCopy, warning_of
 from quorate.node.backups.repository import Backup, Image, Segment
 from quorate.node.server import exports
 from quorate.postgresql.positions import History, Position
+from quorate.postgresql.supervisor.home import Home, Note
 from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES
 
 pytestmark = pytest.mark.real
@@ -218,3 +220,12 @@ def test_a_restore_test_counts_only_for_the_postgresql_that_it_has_had(repositor
     assert repository.tested_us(DAY_US, SYSTEM.id) == 0
     repository.note_test(DAY_US + 1, SYSTEM.id)
     assert [repository.tested_us(DAY_US, SYSTEM.id + other) for other in (0, 1)] == [DAY_US + 1, 0]
+
+
+def test_a_survivor_that_was_the_primary_is_not_dated_by_its_own_last_commit(tmp_path):
+    """It goes on committing while it is cut off, and the others may have elected a successor long before."""
+    copies = [StoppedCopy(Position(4, 100), 3, tmp_path, SYSTEM)]
+    assert "after its last commit" in warning_of(copies, [1, 2, 3])
+    Home(tmp_path / "postgresql").save_note(Note(promoted_timeline=4))
+    assert "It was the primary. If it was cut off, and the nodes [1, 2]" in warning_of(copies, [1, 2, 3])
+    assert warning_of([*copies, copies[0]._replace(node=1)], [1, 2, 3]) == ""

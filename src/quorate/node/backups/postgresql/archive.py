@@ -43,6 +43,15 @@ class Archive:
         """Return a moment."""
         return self.repository.read(str(name), Moment)
 
+    def describe(self, backup: Backup) -> str:
+        """Return the moments of a backup in words."""
+        assert backup.postgresql is not None, "it has moments"
+        first = backup.postgresql.moment
+        if not (names := self.names(backup)):
+            return f"the moment {to_date(first.time_us)}, on timeline {first.history.timeline}"
+        span = f"from {to_date(first.time_us)} to {to_date(names[-1].time_us)}"
+        return f"{1 + len(names):,} moments {span}, the last on timeline {names[-1].timeline}"
+
     def highest_timeline(self) -> int:
         """Return the highest number that any WAL in the repository has."""
         return max((piece.timeline for piece in self._pieces), default=0)

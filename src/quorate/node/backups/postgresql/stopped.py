@@ -66,14 +66,22 @@ def warning_of(copies: Sequence[StoppedCopy], voters: Sequence[int]) -> str:
     if is_majority([copy.node for copy in copies], voters):
         return ""
     best = max(copies)
-    commit_us = _last_commit_us(best)
-    since = f"its last commit, of {to_date(commit_us)}" if commit_us else "its last commit"
-    others = sorted({*voters} - {copy.node for copy in copies})
+    others, timeline = sorted({*voters} - {copy.node for copy in copies}), best.position.timeline
+    if _home_of(best.directory).note().promoted_timeline == timeline:
+        # A primary that is cut off goes on with commits of its own, so the time of the last one would say nothing.
+        missing = (
+            f"It was the primary. If it was cut off, and the nodes {others} have elected another one, their commits "
+            "are missing"
+        )
+        better = "a later timeline"
+    else:
+        since = f", of {to_date(commit_us)}" if (commit_us := _last_commit_us(best)) else ""
+        missing = f"The nodes {others} may have acknowledged commits after its last commit{since}; those are missing"
+        better = "a later moment"
     return (
-        f"PostgreSQL is the copy of node {best.node}. The nodes {others} may have acknowledged commits after {since}; "
-        "those are missing. It may also have last commits that were never acknowledged. Jobs whose rows are missing "
-        "are cancelled, and such runs pause. If `quorate backup list` shows a later moment in the cluster's own "
-        "repository, restore that instead"
+        f"PostgreSQL is the copy of node {best.node}, on timeline {timeline}. {missing}. It may also have last commits "
+        "that were never acknowledged. Jobs whose rows are missing are cancelled, and such runs pause. If "
+        f"`quorate backup list` shows {better} in the cluster's own repository, restore that instead"
     )
 
 
