@@ -58,7 +58,9 @@ def _show(access: Access) -> None:
     table = Table(*(Column(title, overflow="fold") for title in titles), box=None, pad_edge=False)
     for name in sorted({*shared.of_all, *(name for own in tuned.values() for name in own.values)}):
         origin = "this command" if name in shared.of_all else "default"
-        if any(name in own.of_file for own in tuned.values()):
+        if any(name in own.of_primary for own in tuned.values()):
+            origin = "a higher former value"
+        elif any(name in own.of_file for own in tuned.values()):
             origin = "a node's file"
         table.add_row(name, origin, *(own.values.get(name, "") for own in tuned.values()))
     Console().print(table)

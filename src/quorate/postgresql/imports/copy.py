@@ -196,7 +196,7 @@ class Import:
 
 
 def _size(size_bytes: int) -> str:
-    return f"{size_bytes / (1 << 20):,.1f} MiB"
+    return f"{size_bytes / (1 << 20):,.1f} MiB" if size_bytes >> 17 else f"{size_bytes:,} bytes"
 
 
 def _listed(texts: list[str], separator: str = ", ") -> str:
