@@ -13,13 +13,12 @@ from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 from quorate.api import SyncDatabase, SyncTransaction
-from quorate.client import WrongSettings
-from quorate.client.binding import fork_count
+from quorate.client import WrongSettings, fork_count
 from quorate.django import cache_copies, internals
 from quorate.django.cache_outages import OUTAGE_ERRORS, failing_fast
 from quorate.django.locations import Location, locate_service
 from quorate.kernel.errors import Refused
-from quorate.services.key_copies import Copy, KeyCopies
+from quorate.services import Copy, KeyCopies
 
 log = logging.getLogger("quorate.cache")
 

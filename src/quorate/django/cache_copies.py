@@ -6,8 +6,8 @@ from typing import Any, Final, NamedTuple
 from django.core.exceptions import ImproperlyConfigured
 
 from quorate.api import SyncDatabase
-from quorate.client.binding import fork_count
-from quorate.services.key_copies import KeyCopies
+from quorate.client import fork_count
+from quorate.services import KeyCopies
 
 OPTIONS: Final = ("COPIES", "COPY_STALENESS", "COPY_BYTES_MAX", "NO_COPY_PREFIXES")
 # Both engines for sessions. After a logout, no process may find the session.

@@ -22,6 +22,8 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.flags import FlagRule, Flags
     from quorate.services.idempotency import IdempotencyMiddleware
     from quorate.services.isolation import refuse_in_workflow, running_loop
+    from quorate.services.key_copies import Copy as Copy
+    from quorate.services.key_copies import KeyCopies as KeyCopies
     from quorate.services.once import InDoubt, KeyReused
     from quorate.services.queues.handlers import check_handler, payload_type, result_type
     from quorate.services.queues.job import Job

@@ -57,8 +57,7 @@ from quorate.node.process.postgresql_port import maybe_open_port
 from quorate.node.process.postgresql_supervisor import SupervisorProcess, check_machine
 from quorate.node.process.resources import allow_all_clients, fit_clients, fit_process, share_process
 from quorate.node.process.tracing import open_tracer
-from quorate.node.server import AUDIT_GROUP, Config, Node, Server, is_in_ranges, is_leaderless
-from quorate.node.server.memory import FilterBudget
+from quorate.node.server import AUDIT_GROUP, Config, FilterBudget, Node, Server, is_in_ranges, is_leaderless
 from quorate.node.storage import LMDBBase, note_state, require_states, state_paths
 from quorate.version import __version__
 

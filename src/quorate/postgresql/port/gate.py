@@ -78,7 +78,7 @@ class Gate(Generic[Reply]):
         self.open_until = -math.inf
 
     def pause(self) -> None:
-        """Let no reply pass until `resume`."""
+        """Hold all replies until `resume`."""
         self._pause_count += 1
         self.shut()
 
