@@ -27,7 +27,9 @@ def queue(name="celery"):
 
 
 def drain():
-    """Wait until all that was published has ended."""
+    """Wait until all that was published has ended. Only a sweep sends the tickets of a child that has died."""
+    with connection.cursor() as cursor:
+        calls.wait_until(lambda: not cursor.execute("SELECT FROM quorate_tickets WHERE state = 'new'").fetchall())
     echo.delay(1).get(WAIT_S)
     calls.wait_until(lambda: not any(queue().counts()[:4]))
 
