@@ -4,6 +4,7 @@ import contextlib
 import itertools
 import os
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from msgspec.structs import replace
@@ -15,7 +16,7 @@ from quorate.postgresql.positions import Position
 from quorate.postgresql.record import Copy, Readiness, Stage, Vote
 from quorate.postgresql.steps import Conversion, Fenced
 from quorate.postgresql.supervisor.home import Home, Note
-from quorate.postgresql.supervisor.upgrader import KeptCopies
+from quorate.postgresql.supervisor.upgrader import KeptCopies, Upgrader
 from tests.unit.postgresql.test_election import END, LEADING, SERVING, step_of
 
 OLD = replace(SERVING, version=15)
@@ -79,6 +80,19 @@ def test_a_kept_copy_is_deleted_only_if_the_record_has_discarded_it(tmp_path):
     for record in (SPREADING, replace(SPREADING, is_serving=True), DONE.next_epoch()):
         with pytest.raises(Refused, match="all copies are kept"):
             _without_former_copies(record)
+
+
+@pytest.mark.real
+def test_the_result_of_a_conversion_is_kept_while_the_record_needs_it(tmp_path):
+    (result := tmp_path / "upgrade/new").mkdir(parents=True)
+    upgrader = Upgrader(SimpleNamespace(home=Home(tmp_path)), None, None)
+    upgrader.conversion = Conversion("second", 88)
+
+    for record, is_kept in ((CONVERTING, True), (SPREADING, True), (SPREADING.next_epoch(), False)):
+        upgrader.look(record)
+        if upgrader._thread.ident:
+            upgrader._thread.join()
+        assert (result.exists(), 88 in upgrader.other_system_ids(record)) == (is_kept, is_kept)
 
 
 class Crash(Exception):
