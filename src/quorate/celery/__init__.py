@@ -1,4 +1,4 @@
-"""A transport for Kombu, so that unchanged Celery code commits with its rows; see docs/decisions/0059-celery.md.
+"""A transport for Kombu, so that unchanged Celery code commits with its rows; see docs/decisions/0060-celery.md.
 
 transport, channel, inbox     what Kombu calls
 broker, bindings              names in the cluster, and the requests that need no state
