@@ -125,3 +125,7 @@ def test_a_failover_repeats_no_committed_value_of_a_sequence_and_fakes_no_logica
         assert sql.execute("SELECT * FROM scratch").fetchall() == []
         with pytest.raises(psycopg.errors.UndefinedObject):
             sql.execute("SELECT pg_logical_slot_peek_binary_changes('feed', NULL, NULL)")
+
+    rig.heal()
+    with primary.superuser() as sql:
+        assert wait_until(lambda: not sql.execute("SELECT FROM pg_replication_slots WHERE slot_name = 'feed'").rowcount)

@@ -14,6 +14,10 @@ from quorate.postgresql.supervisor.wal_files import segment_name
 _STATE: Final = """SELECT pg_last_wal_replay_lsn(), (SELECT status FROM pg_stat_wal_receiver),
 pg_get_wal_replay_pause_state()"""
 _OLDEST_SEGMENT: Final = """SELECT min(substr(name, 9) COLLATE "C") FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'"""
+# A former primary's logical slots stand still, and the new primary removes the rows of the catalog that they need.
+# They would hold WAL, and after a later promotion repeat old changes or decode them wrongly.
+_DROP_LOGICAL_SLOTS: Final = """SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
+WHERE slot_type = 'logical' AND NOT active"""
 _IDLE_S: Final = 3.0
 _STUCK_S: Final = 15.0
 
@@ -44,6 +48,7 @@ class Standby:
         self._instance, self._record = instance, record
         self._answered_s = self._moved_s = self._asked_s = instance.clock.now_s
         self._replayed = ""
+        self._may_have_logical_slots = True
         self.error = ""
         instance.home.write_histories(history)
         stream_from(instance, record, record.standby_name(instance.setup.node))
@@ -53,6 +58,9 @@ class Standby:
         clock = self._instance.clock
         try:
             [[replayed, receiver, pause]] = self._instance.sql.rows(_STATE)
+            if self._may_have_logical_slots and receiver == "streaming":
+                self._instance.sql.rows(_DROP_LOGICAL_SLOTS)
+                self._may_have_logical_slots = False
         except SqlFailed as error:
             if not error.state:
                 return Condition.NEEDS_RESTART if clock.since(self._answered_s) > _STUCK_S else Condition.WAITING
