@@ -54,10 +54,11 @@ class EngineRows:
         self._connection = Connection(self._engine, type(self._engine.pool).connect(self._engine.pool))  # no share
         self._shared = SharedTransaction(self._connection)
 
-    def begin(self) -> None:
-        """Check that the next statement opens a transaction."""
+    def begin(self, statement: str) -> None:
+        """Open the transaction with a statement."""
         if is_autocommit(self._connection):
             raise UsageError("exactly_once needs an engine with transactions, but this one has AUTOCOMMIT")
+        self.run(statement)
 
     def prepare(self) -> None:
         """Refuse changes that no session has committed."""
@@ -75,6 +76,11 @@ class EngineRows:
             offer()
         if self.hooks:
             self._attempt.tx._after_commit += tuple(self.hooks)
+
+    def commit_with(self, statement: str, *parameters: object) -> bool | None:
+        """Decline, because the engine's listeners must be able to refuse a commit before it happens."""
+        del statement, parameters
+        return None
 
     def rollback(self) -> None:
         """Undo the transaction."""

@@ -78,6 +78,12 @@ def test_tickets_respect_the_state_of_a_session(site):
     assert site.notes().count("SET TRANSACTION READ ONLY") == 2
 
 
+def test_tickets_and_receipts_travel_with_begin_and_commit(site):
+    site.cluster.start()
+
+    site.shell(f"{MIGRATE}import unittest\nunittest.main('trip_cases', argv=['', '-v'])")
+
+
 @pytest.mark.soak
 def test_a_site_starts_without_its_cluster_and_a_worker_dies_after_a_commit(site):
     site.environment["LEASE"] = "3"

@@ -10,12 +10,13 @@ import logging
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from django.db import InterfaceError, OperationalError, transaction
+from django.db import IntegrityError, InterfaceError, OperationalError, transaction
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from quorate.django import internals
 from quorate.django.tickets.outages import connection_failure
 from quorate.django.tickets.outbox import run_on
+from quorate.django.tickets.round_trips import AND_COMMIT, begin_with, can_join_statements
 from quorate.kernel.errors import UsageError
 from quorate.services import attempts, handler_calls, tickets
 
@@ -25,7 +26,9 @@ _LOCK: Final = "hashtextextended('quorate ' || CAST(%s AS text), 0)"
 _PROMISE_COMMIT: Final = f"SELECT pg_advisory_xact_lock_shared({_LOCK})"
 _AWAIT_COMMITS: Final = f"SELECT set_config('lock_timeout', '5s', true), pg_advisory_xact_lock({_LOCK})"
 _LOCK_TIMEOUT: Final = "55P03"
-_IN_ERROR: Final = 3  # a transaction status of libpq
+# Transaction statuses of libpq.
+_IDLE: Final = 0
+_IN_ERROR: Final = 3
 
 
 class DjangoRows:
@@ -59,8 +62,8 @@ class DjangoRows:
         failure = connection_failure(error)
         return None if failure is None else failure.interruption
 
-    def begin(self) -> None:
-        """Open the transaction."""
+    def begin(self, statement: str) -> None:
+        """Open the transaction with a statement."""
         for module in self._above:
             try:
                 self.run(_AWAIT_COMMITS, module)
@@ -71,6 +74,10 @@ class DjangoRows:
         block.__enter__()
         self._block = block
         self._driver = self._wrapper.connection
+        if can_join_statements(self._wrapper) and self._driver.info.transaction_status == _IDLE:
+            begin_with(self._wrapper, statement)
+        else:
+            self.run(statement)
 
     @property
     def is_broken(self) -> bool:
@@ -95,6 +102,22 @@ class DjangoRows:
         hooks = internals.swap_commit_hooks(self._wrapper, [])
         self._leave(None)
         self._hooks = hooks
+
+    def commit_with(self, statement: str, *parameters: object) -> bool | None:
+        """See `HandlerRows`. If the handler has enqueued tasks last, their tickets travel with COMMIT instead."""
+        wrapper = self._wrapper
+        outbox: tickets.Outbox | None = vars(wrapper).get("_ticket_outbox")
+        if wrapper.savepoint_ids or not can_join_statements(wrapper) or not (outbox is None or outbox.is_settled):
+            return None
+        try:
+            self.run(statement + AND_COMMIT, *parameters)
+        except IntegrityError as error:
+            cause: Any = error.__cause__
+            if cause.diag.table_name != "quorate_receipts":  # a deferred constraint of the handler's rows
+                raise
+            return False
+        self.commit()  # for Django's own state; the driver sends nothing
+        return True
 
     def rollback(self) -> None:
         """Undo the transaction. Django connects again without a word, so ask the former connection."""

@@ -6,6 +6,7 @@ from typing import Any
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from quorate.django import internals
+from quorate.django.tickets.round_trips import AND_COMMIT, can_join_statements
 from quorate.services import tickets
 
 
@@ -69,7 +70,7 @@ class DjangoOutbox(tickets.Outbox):
         return execute(*args)
 
     def _commit(self, commit: Callable[[], None]) -> None:
-        self.flush()
         self.delete_withdrawn(self._run)
+        self.insert(self._run, AND_COMMIT if self.waiting and can_join_statements(self._wrapper) else "")
         commit()
         self.on_commit()

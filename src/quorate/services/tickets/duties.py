@@ -46,14 +46,20 @@ class HandlerRows(Protocol):
     def reconnect(self) -> None:
         """Replace the connection, while the transaction is not open."""
 
-    def begin(self) -> None:
-        """Open the transaction."""
+    def begin(self, statement: str) -> None:
+        """Open the transaction with a statement that has no parameters and no rows."""
 
     def prepare(self) -> None:
         """Raise an error if the handler has left the transaction in a state that must not commit."""
 
     def commit(self) -> None:
         """Commit the transaction."""
+
+    def commit_with(self, statement: str, *parameters: object) -> bool | None:
+        """Insert a receipt and commit, in one round trip. Return False if the table of receipts has refused the row.
+
+        Return None, and do nothing, if this connection cannot do that now.
+        """
 
     def rollback(self) -> None:
         """Undo the transaction if it is open. Raise an error if the connection was lost."""
@@ -155,8 +161,7 @@ class Duty:
             self._read_receipt(rows)
         if self.is_done:
             raise AlreadyDone
-        rows.begin()
-        rows.run(statements.NAME_TRANSACTION.format(name))
+        rows.begin(statements.NAME_TRANSACTION.format(name))
 
     @staticmethod
     def _has_lost_connection(rows: HandlerRows) -> bool:
@@ -298,7 +303,8 @@ class Duty:
 
     def _commit_with_receipt(self, rows: HandlerRows, result: bytes) -> None:
         try:
-            is_inserted = self._insert_receipt(rows, result)
+            is_committed = self._commit_in_one_trip(rows, result)
+            is_inserted = self._insert_receipt(rows, result) if is_committed is None else is_committed
         except Exception as error:
             if sqlstate_of(error) != READ_ONLY:
                 raise
@@ -307,9 +313,16 @@ class Duty:
         if not is_inserted:
             self.interrupt(Interruption.CONFLICT, rows.source)
             raise SourceError("another attempt has committed, or PostgreSQL has lost the cause of this work")
-        rows.commit()
+        if not is_committed:
+            rows.commit()
         self.receipt_source = rows.source
         self.result = result
+
+    def _commit_in_one_trip(self, rows: HandlerRows, result: bytes) -> bool | None:
+        if rows.source is not self.ticket_source:
+            return None
+        statement = statements.qualify(statements.CLOSE_TICKET_OR_FAIL, self.ticket_schema)
+        return rows.commit_with(statement, self.key, result)
 
     def _insert_receipt(self, rows: HandlerRows, result: bytes) -> bool:
         if rows.source is self.ticket_source:

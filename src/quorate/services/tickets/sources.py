@@ -216,7 +216,7 @@ class Outbox:
         return ticket_id in self._withdrawn_ids
 
     def delete_withdrawn(self, run: RunStatement) -> None:
-        """Remove the withdrawn tickets. An adapter that calls `withdraw` calls this last before the commit."""
+        """Remove the withdrawn tickets. An adapter that calls `withdraw` calls this right before the commit."""
         if self._withdrawn_ids:
             run(statements.qualify(statements.WITHDRAW, self.source.require_schema(run)), list(self._withdrawn_ids))
 
@@ -224,8 +224,13 @@ class Outbox:
         """Handle a rollback to a savepoint. All tickets before that savepoint have been inserted."""
         self.waiting = []
 
-    def insert(self, run: RunStatement) -> None:
-        """Write the tickets that wait."""
+    @property
+    def is_settled(self) -> bool:
+        """Whether the commit needs no further statement of this outbox."""
+        return not (self.waiting or self._withdrawn_ids)
+
+    def insert(self, run: RunStatement, ending: str = "") -> None:
+        """Write the tickets that wait. `ending` is added to the text of the last statement."""
         tickets = self.waiting
         self.waiting = []
         self._latest = []
@@ -247,6 +252,8 @@ class Outbox:
             if count == len(tickets) or len(rows) == statements.PAGE_COUNT or size_bytes >= _INSERT_BYTES_MAX:
                 values = ", ".join([row_text] * len(rows))
                 text = statements.qualify(statement, schema) + values + statements.INSERT_END
+                if count == len(tickets):
+                    text += ending
                 run(text, *(value for row in rows for value in row))
                 rows = []
                 size_bytes = 0

@@ -161,6 +161,9 @@ INSERT_RECEIPT: Final = f"""{_RECEIPT} VALUES (%s, %s, %s, {_NOW} + interval '1 
     ON CONFLICT DO NOTHING RETURNING key, {_KEEP_DURABLE}"""
 _CLOSE: Final = f"{_RECEIPT} SELECT id, '', CAST(%s AS bytea), {_NOW} + interval '1 hour' FROM quorate_tickets"
 CLOSE_TICKET: Final = f"{_CLOSE} WHERE id = %s ON CONFLICT DO NOTHING RETURNING key, {_KEEP_DURABLE}"
+# Without the ticket, or after another receipt, this violates a constraint. So COMMIT can follow in the same message.
+CLOSE_TICKET_OR_FAIL: Final = f"""{_RECEIPT} VALUES ((SELECT id FROM quorate_tickets WHERE id = %s), '', %s,
+    {_NOW} + interval '1 hour') RETURNING {_KEEP_DURABLE}"""
 CLOSE_TICKETS: Final = f"{_CLOSE} WHERE id = {_ANY} ON CONFLICT DO NOTHING"
 # Unlike a query, this leaves the handler free to choose an isolation level.
 NAME_TRANSACTION: Final = "SET LOCAL application_name = '{}'"

@@ -56,6 +56,7 @@ def add_places():
     relay._POLL_COUNT_MAX = 10**6  # the role `offer` also waits on a slow machine
     wake = TicketSource.wake
     make = Offer.make
+    commit = Duty._commit_in_one_trip
 
     def held_wake(source, ticket_ids, *more):
         if ticket_ids:
@@ -67,7 +68,13 @@ def add_places():
         reach("after offer")
         return fates
 
+    def held_commit(duty, rows, result):
+        if duty.ticket_source and type(rows).__name__ == "DjangoRows":  # its receipt travels with COMMIT
+            reach("job before commit")
+        return commit(duty, rows, result)
+
     TicketSource.wake = held_wake
+    Duty._commit_in_one_trip = held_commit
     Offer.make = held_make
     Duty._insert_receipt = followed_by(Duty._insert_receipt, "before commit")
     Duty._commit_with_receipt = followed_by(Duty._commit_with_receipt, "after commit")
