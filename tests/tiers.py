@@ -75,8 +75,8 @@ TEST = Tier(
         "tests/unit/sql/",
     ),
 )
-# What `.ci/run` adds: the rules of the source and the manual, tickets, races, a supervised PostgreSQL, the last
-# release, the demo, and the other fast unit tests.
+# What `.ci/run` adds: the rules of the source and the manual, tickets, races, a supervised PostgreSQL and its
+# backups, Celery, copies in the cache, the filter of keys, the last release, the demo, and the other fast unit tests.
 CI = Tier(
     whole=(
         "tests/tidy/",
@@ -94,6 +94,16 @@ CI = Tier(
         "tests/releases/test_upgrade.py::test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills[e9de285-",
         "tests/contract/test_demo.py::test_only_the_planted_bug_makes_the_demo_invalid[quorate-",
         "tests/contract/supervisor/test_wal_files.py",
+        "tests/contract/postgresql_port/test_port_cuts.py",
+        "tests/releases/test_postgresql_repository.py",
+        "tests/unit/postgresql/",
+        "tests/unit/node/backups/test_postgresql_",
+        "tests/sim/celery/",
+        "tests/contract/celery/test_django_celery.py::test_all_claims_hold_with_prefork",
+        "tests/contract/celery/test_formats.py",
+        "tests/contract/test_django_cache_copies.py",
+        "tests/sim/services/test_key_copies.py",
+        "tests/unit/node/storage/test_key_filter.py",
     ),
     fast=("tests/releases/", "tests/unit/"),
 )

@@ -57,8 +57,8 @@ from quorate.node.process.postgresql_port import maybe_open_port
 from quorate.node.process.postgresql_supervisor import SupervisorProcess, check_machine
 from quorate.node.process.resources import allow_all_clients, fit_clients, fit_process, share_process
 from quorate.node.process.tracing import open_tracer
-from quorate.node.server import AUDIT_GROUP, Config, FilterBudget, Node, Server, is_in_ranges, is_leaderless
-from quorate.node.storage import LMDBBase, note_state, require_states, state_paths
+from quorate.node.server import AUDIT_GROUP, Config, Node, Server, is_in_ranges, is_leaderless
+from quorate.node.storage import FilterBudget, LMDBBase, note_state, require_states, state_paths
 from quorate.version import __version__
 
 if TYPE_CHECKING:
@@ -160,7 +160,7 @@ async def _start(config: Config, certificates: Certificates | None, why_not_new:
         _check_group_count(directory, config)
         config = await migrate(config)
         tls = {port: certificates.context(port) for port in ("peer", "dial", *config.tls.ports)} if certificates else {}
-        filters = FilterBudget(config)
+        filters = FilterBudget(config.storage.memory_bytes_max // 16)  # see `node/server/memory.py`
 
         def make_base(group: GroupId) -> LMDBBase:
             kind = "keyspace" if is_leaderless(group) else "ranges" if is_in_ranges(group) else "group"
@@ -171,9 +171,8 @@ async def _start(config: Config, certificates: Certificates | None, why_not_new:
                 STATE_WORKERS.take(),
                 may_raise_format=lambda: node.formats.required >= 3,
                 is_final=lambda: node.formats.required >= 4,
-                filter_room_bytes=filters.room_bytes,
+                filters=filters,
             )
-            filters.add(base)
             note_state(directory, path.name)
             return base
 

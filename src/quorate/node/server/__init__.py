@@ -52,7 +52,6 @@ from quorate.node.server.leaderless.backup_shares import (
 from quorate.node.server.leaderless.layout import decoded, meta_at_rest, records_at_rest
 from quorate.node.server.leaderless.machine_config import load_merges, machine_config
 from quorate.node.server.leaderless.topologies import first_topology
-from quorate.node.server.memory import FilterBudget
 from quorate.node.server.node import Node
 from quorate.node.server.raft_part import Replica
 from quorate.node.server.raft_recovery import SYSTEM_DB, founding_mark, initial_records, mark_of, open_state

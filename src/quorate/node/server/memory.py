@@ -7,7 +7,6 @@ filters of the state files take up to a sixteenth from the cached values.
 """
 
 import math
-import weakref
 from collections.abc import Hashable, Sequence
 from typing import Final
 
@@ -43,23 +42,6 @@ def trailing_bytes_max(config: Config) -> int:
 def cache_bytes_max(config: Config) -> int:
     """Return the size of a group's cache before `divide_cache` adapts it."""
     return config.limits.cache_bytes_max or config.storage.memory_bytes_max // (2 * config.group_count)
-
-
-class FilterBudget:
-    """The memory for the filters of all state files of a node."""
-
-    def __init__(self, config: Config) -> None:
-        self._bytes_max = config.storage.memory_bytes_max // 16
-        # The threads of the files read this while the loop replaces it.
-        self._bases: tuple[weakref.ref[LMDBBase], ...] = ()
-
-    def add(self, base: LMDBBase) -> None:
-        """Count the filter of a file for as long as that is in use."""
-        self._bases = (*(earlier for earlier in self._bases if earlier() is not None), weakref.ref(base))
-
-    def room_bytes(self) -> int:
-        """Return the memory that is left."""
-        return self._bytes_max - sum(base.filter_bytes for reference in self._bases if (base := reference()))
 
 
 class StoredSizes:

@@ -30,6 +30,7 @@ from quorate.node.storage.first_release import FIRST_STATE_FORMAT, first_state, 
 from quorate.node.storage.inventory import note_state, require_states, state_paths
 from quorate.node.storage.lmdbbase import LMDBBase
 from quorate.node.storage.lmdbfile import STATE_FILE_ADDRESS_BYTES, STATE_FILE_DESCRIPTOR_COUNT, can_map
+from quorate.node.storage.lmdbfilter import FilterBudget
 from quorate.node.storage.memorybase import MemoryBase
 from quorate.node.storage.readahead import memory_bytes
 from quorate.node.storage.scan import Cut, Log, Segment, read_all, verify_segment

@@ -35,7 +35,7 @@ from quorate.kernel.errors import Corrupt, DiskFull, QuorateError
 from quorate.node.storage.base import Changes, Erasure, Usage, pairs_of
 from quorate.node.storage.chunks import ChunkReader, chunks_of
 from quorate.node.storage.lmdbfile import FAILURES, LMDBFile
-from quorate.node.storage.lmdbfilter import KeyFilter
+from quorate.node.storage.lmdbfilter import FilterBudget, KeyFilter
 from quorate.node.storage.lmdbrows import Writer, encode_key, orphan_lists, read_pair, scan_keys, scan_pairs, seal
 from quorate.node.storage.lmdbstate import FORMAT
 from quorate.node.storage.lmdbwalks import read_tree
@@ -205,7 +205,7 @@ class LMDBBase:
         *,
         may_raise_format: Callable[[], bool] = bool,
         is_final: Callable[[], bool] = bool,
-        filter_room_bytes: Callable[[], int] = lambda: 16 << 20,
+        filters: FilterBudget | None = None,
     ) -> None:
         """Open the environment, or create it.
 
@@ -214,7 +214,7 @@ class LMDBBase:
             executor: runs all work in one thread; `close` or an error shuts it down.
             may_raise_format: returns whether older versions no longer need to read the file; called in that thread.
             is_final: returns whether versions without checksums of pages can no longer open it; called in any thread.
-            filter_room_bytes: returns how much more memory the filter for new keys may take; called in that thread.
+            filters: limits the memory of the filter for new keys; by default to 16 MiB.
 
         Raises:
             DiskFull, DiskError: the environment cannot be created or read.
@@ -225,7 +225,7 @@ class LMDBBase:
         self._executor = executor
         self._may_raise_format = may_raise_format
         self._lock = asyncio.Lock()
-        self._filter = KeyFilter(filter_room_bytes)
+        self._filter = KeyFilter(filters or FilterBudget(16 << 20))
         self._snapshots: dict[_Snapshot, None] = {}
         # The write transaction of the checkpoint in progress; only the worker thread uses it.
         self._transaction: lmdb.Transaction[bytes] | None = None

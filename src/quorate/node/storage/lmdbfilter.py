@@ -9,7 +9,8 @@ is written from then on, and each slice of a checkpoint continues a scan of the 
 and a node that gets few new keys never scans.
 """
 
-from collections.abc import Callable, Iterable
+import weakref
+from collections.abc import Iterable
 from typing import Final
 
 from quorate.node.storage.lmdbpages import PageTree
@@ -29,20 +30,34 @@ def _add(bits: bytearray, keys: Iterable[bytes]) -> None:
         bits[code % size_bytes] |= _BITS[(code >> 40) % choice_count]
 
 
+class FilterBudget:
+    """The memory that the filters of all state files of a node share."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
+        # The threads of the files read this while the event loop replaces it.
+        self._filters: tuple[weakref.ref[KeyFilter], ...] = ()
+
+    def add(self, key_filter: "KeyFilter") -> None:
+        """Count a filter for as long as it exists."""
+        self._filters = (*(earlier for earlier in self._filters if earlier() is not None), weakref.ref(key_filter))
+
+    def room_bytes(self) -> int:
+        """Return the memory that is left."""
+        return self._bytes_max - sum(found.size_bytes for reference in self._filters if (found := reference()))
+
+
 class KeyFilter:
-    """It takes keys as their rows have them. The event loop asks, and the thread that writes the file does the rest.
+    """It takes keys as their rows have them. The event loop asks, and the thread that writes the file does the rest."""
 
-    Args:
-        room_bytes: returns how much more memory the filters of the node may take.
-    """
-
-    def __init__(self, room_bytes: Callable[[], int]) -> None:
-        self._room_bytes = room_bytes
+    def __init__(self, budget: FilterBudget) -> None:
+        self._budget = budget
         self._bits: bytearray | None = None
         self._vain_count = 0
         # The filter that will replace it, and the first key that its scan has not reached.
         self._next_bits: bytearray | None = None
         self._next_key = b""
+        budget.add(self)
 
     @property
     def size_bytes(self) -> int:
@@ -65,7 +80,7 @@ class KeyFilter:
         if self._next_bits is not None or self._vain_count < max(_VAIN_COUNT_MIN, key_count // _LOOKUP_KEY_COUNT):
             return
         # Half of the room stays for other files, and for the filter after this one.
-        size_bytes = min(self._room_bytes() // 2, _BYTES_PER_KEY * max(key_count, _VAIN_COUNT_MIN))
+        size_bytes = min(self._budget.room_bytes() // 2, _BYTES_PER_KEY * max(key_count, _VAIN_COUNT_MIN))
         # A filter that is no larger only forgets removed keys, so it must have saved more lookups to pay.
         is_better = size_bytes >= 2 * len(self._bits or b"") or self._vain_count >= key_count
         if is_better and key_count < _KEYS_PER_BYTE_MAX * size_bytes:

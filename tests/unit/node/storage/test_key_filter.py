@@ -8,9 +8,7 @@ from contextlib import closing
 import pytest
 
 from quorate.kernel.errors import Corrupt
-from quorate.node.server import Config
-from quorate.node.server.memory import FilterBudget
-from quorate.node.storage import Erasure, LMDBBase, chunks_of, lmdbfilter, restore_chunks
+from quorate.node.storage import Erasure, FilterBudget, LMDBBase, chunks_of, lmdbfilter, restore_chunks
 from quorate.node.storage.lmdbpages import PageFile, PageTree
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -119,13 +117,9 @@ def test_a_scan_that_meets_damage_hides_no_key(tmp_path):
             base.get(min(keys))
 
 
-def test_the_filters_of_a_node_share_their_memory(tmp_path, monkeypatch):
-    budget = FilterBudget(Config(node=1, data="", peers={1: "127.0.0.1:1"}))
-    monkeypatch.setattr(budget, "_bytes_max", 40_000)
-    options, rng = {"filter_room_bytes": budget.room_bytes}, random.Random(1)
+def test_the_filters_of_a_node_share_their_memory(tmp_path):
+    options, rng = {"filters": FilterBudget(40_000)}, random.Random(1)
     with opened(tmp_path / "a", **options) as first, opened(tmp_path / "b", **options) as second:
-        for base in (first, second):
-            budget.add(base)
         for _ in range(10):
             for base in (first, second):
                 load(base, rng, 2_000)
