@@ -29,7 +29,6 @@ def test_every_module_that_the_manual_names_is_supported_and_recorded(current):
     assert {"quorate.django.cache", "quorate.sql.alchemy"} <= modules
     # The examples that build servers of their own use released names of three internal packages.
     internal = {"quorate.node.doors.resp", "quorate.base.env", "quorate.node.store"}
-    internal.add("quorate.base.runtime")  # the page on remote calls takes its two TLS contexts from there
     assert modules | {"quorate"} == SUPPORTED | internal
     assert {name for name in modules - internal if f"python {name}" not in current} == set()
 

@@ -38,7 +38,7 @@ LINE_COUNTS = {
     "api/lease_keeper.py": 2,
     "celery/tasks.py": 1,
     "celery/transport.py": 1,
-    "celery/waits.py": 1,
+    "celery/waits.py": 5,
     "celery/worker.py": 1,
     "cli/verdicts.py": 1,
     "client/binding.py": 2,

@@ -61,6 +61,8 @@ def _guarded(wait: Callable[..., Any]) -> Callable[..., Any]:
 @functools.cache
 def guard_results() -> None:
     """Wrap the methods of Celery's results that wait. Celery has no signal for them."""
-    for kind, names in ((AsyncResult, ("get", "wait")), (ResultSet, ("join", "join_native", "iter_native"))):
-        for name in names:
-            setattr(kind, name, _guarded(getattr(kind, name)))
+    AsyncResult.get = _guarded(AsyncResult.get)
+    AsyncResult.wait = _guarded(AsyncResult.wait)
+    ResultSet.join = _guarded(ResultSet.join)
+    ResultSet.join_native = _guarded(ResultSet.join_native)
+    ResultSet.iter_native = _guarded(ResultSet.iter_native)

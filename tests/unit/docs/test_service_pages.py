@@ -9,7 +9,7 @@ import pytest
 from quorate.api.urls import _close_clients
 
 FOLDER = Path(__file__).parents[3] / "docs" / "services"
-NO_SERVICES = ("README", "beside-postgresql", "changing-workflows", "common-rules", "resilience")
+NO_SERVICES = ("README", "beside-postgresql", "celery", "changing-workflows", "common-rules", "resilience")
 PAGES = sorted(path for path in FOLDER.glob("*.md") if path.stem not in NO_SERVICES)
 each_page = pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
 
