@@ -83,6 +83,15 @@ def test_tickets_and_receipts_travel_with_begin_and_commit(site):
 
     site.shell(f"{MIGRATE}import unittest\nunittest.main('trip_cases', argv=['', '-v'])")
 
+    assert site.notes().count("traced") == 1
+
+
+def test_a_backlog_of_short_tasks_runs_in_batches(site):
+    site.cluster.start()
+    site.shell(f"{MIGRATE}import unittest\nunittest.main('batch_cases', argv=['', '-v'])")
+
+    assert len(site.notes()) == 319
+
 
 @pytest.mark.soak
 def test_a_site_starts_without_its_cluster_and_a_worker_dies_after_a_commit(site):

@@ -6,7 +6,7 @@ import sys
 import pytest
 
 from tests.contract.tickets.generator import verdicts
-from tests.contract.tickets.generator.projects import generate
+from tests.contract.tickets.generator.projects import generate, generate_backlog
 from tests.releases.trees import FIFTH, source_tree
 from tests.searches import search
 
@@ -23,6 +23,15 @@ def test_each_committed_task_runs_and_no_other(tmp_path, seed):
     python = os.environ.get("NEWER_DJANGO_PYTHON") if project.framework == "django" else None
 
     assert verdicts.run(project, tmp_path, python=python or sys.executable) == {}, project.describe()
+
+
+@pytest.mark.soak
+@pytest.mark.parametrize("seed", range(6))
+def test_the_same_holds_for_tasks_that_are_taken_ahead(tmp_path, seed):
+    project = generate_backlog(seed)
+
+    assert verdicts.run(project, tmp_path) == {}, project.describe()
+    assert '"ahead"' in (tmp_path / "journal").read_text()
 
 
 @pytest.mark.soak

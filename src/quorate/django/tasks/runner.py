@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 import copy
 import functools
 import logging
@@ -31,6 +32,7 @@ from quorate.django.tasks.records import (
     decode_result,
     encode_result,
     find_task,
+    path_in,
     progress_key,
     read_progress,
     report_key,
@@ -45,9 +47,9 @@ from quorate.kernel.errors import Conflict, Fenced, QuorateError, UsageError
 from quorate.services import (
     OUTAGES,
     RETRY_S,
+    BatchWorker,
     Drop,
     Job,
-    Worker,
     attempts,
     handler_calls,
     is_final,
@@ -128,7 +130,7 @@ def _own_backend(alias: str) -> QuorateBackend | None:
     return None
 
 
-class _TaskWorker(Worker):
+class _TaskWorker(BatchWorker):
     """Runs the tasks of one queue. Several backends may share it, and each task has the options of its own."""
 
     def __init__(self, queue: AppQueue, backend: QuorateBackend, backends: dict[str, QuorateBackend]) -> None:
@@ -148,6 +150,9 @@ class _TaskWorker(Worker):
 
     async def _run(self, job: Job[Call]) -> None:
         await _Attempt(self._tasks_queue, job, *self._options_of(job.payload), self._queue_policy).run()
+
+    def _kind_of(self, payload: bytes) -> str | None:
+        return path_in(payload)
 
     def _options_of(self, call: Call) -> tuple[QuorateBackend, TaskPolicy]:
         task: AnyTask | None = None
@@ -308,13 +313,21 @@ class _Attempt:
             raise TimeoutError("the task has returned after its timeout or cancellation")
         progress.outcome, progress.finished_at = "SUCCESSFUL", time.time()
         progress.report = self._reporter.latest or progress.report
-        if job._tx is None:
+        if job._tx is None and job._is_ahead:
+            job._ending = functools.partial(self._end_without_thread, contextvars.copy_context())
+        elif job._tx is None:
             self._loop.run(self._save_and_end())
             job._on_failure = None
             self._announce()
         else:
             progress.store_in(job.tx, self._queue, job.payload.id, self._backend.keep_s)
             job.tx._after_commit += (self._announce,)
+
+    async def _end_without_thread(self, context: contextvars.Context) -> Callable[[], None]:
+        """Store the outcome, and return what announces it. Receivers find what others have set at the start."""
+        await self._save_and_end()
+        self._job._on_failure = None
+        return functools.partial(context.run, self._announce)
 
     def _maybe_excuse(self, error: BaseException) -> bool:
         """Return whether PostgreSQL has caused a failure. Such an attempt is not among those of the result either."""

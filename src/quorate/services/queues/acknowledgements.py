@@ -5,14 +5,37 @@ example because one job was cancelled, nothing was applied. Then each job commit
 """
 
 import asyncio
-from typing import Final
+import contextlib
+from typing import Any, Final
 
 from quorate.base.common import queue_messages as messages
 from quorate.client import COMBINED_COUNT_MAX, Database, Held, Transaction
 from quorate.kernel.errors import DefiniteError, TimedOut
-from quorate.services.running import OUTAGES
+from quorate.services.queues.job import Job
+from quorate.services.queues.lookup import StoredQueue, stored_job
+from quorate.services.running import OUTAGES, RETRY_S
+from quorate.services.values import PAYLOAD_BYTES_MAX
 
 _BYTES_MAX: Final = messages.BATCH_BYTES_MAX // COMBINED_COUNT_MAX
+
+
+def keep_result(queue: StoredQueue, tx: Transaction, job_id: int, data: bytes) -> None:
+    """Add the result of a job to the transaction with its acknowledgement."""
+    key = messages.result_key(queue.key, job_id)
+    if len(data) > PAYLOAD_BYTES_MAX:
+        data = queue.payloads.store(tx, data, keep_ms=queue.keep_results_ms)
+    tx.execute("QUORATE.PUT", key, data, "TTL", queue.keep_results_ms)
+
+
+async def has_committed(queue: StoredQueue, job: Job[Any]) -> bool:
+    """Return whether `tx` was applied. While the queue knows this worker, nothing else removes a running job."""
+    while job._is_in_doubt and not job.tx._is_applied:
+        with contextlib.suppress(*OUTAGES):
+            found = await stored_job(queue, job.id)
+            is_known = (await queue.counts()).workers > 0 and job.held.remaining > 0
+            return is_known and (found is None or found.state == "done")
+        await asyncio.sleep(RETRY_S)
+    return job.tx._is_applied
 
 
 class Acknowledgements:

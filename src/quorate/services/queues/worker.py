@@ -23,10 +23,10 @@ from quorate.services.error_reports import ErrorScope
 from quorate.services.executor_calls import ExecutorCalls, run_after_commit
 from quorate.services.objects.payloads import encode_large
 from quorate.services.postponement import Postponed
-from quorate.services.queues.acknowledgements import Acknowledgements
+from quorate.services.queues.acknowledgements import Acknowledgements, has_committed, keep_result
 from quorate.services.queues.handlers import check_handler, payload_type, result_type
 from quorate.services.queues.job import Job
-from quorate.services.queues.lookup import NOT_RETURNED, StoredQueue, stored_job
+from quorate.services.queues.lookup import NOT_RETURNED, StoredQueue
 from quorate.services.queues.time_limits import call_in_time
 from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT, LEAVE_S_MAX, Stoppable, worker_threads
@@ -35,7 +35,7 @@ from quorate.services.tickets.gates import gates_of
 from quorate.services.tickets.jobs import ShiftTickets
 from quorate.services.tickets.marks import read_label
 from quorate.services.tickets.sources import registry
-from quorate.services.values import PAYLOAD_BYTES_MAX, decode
+from quorate.services.values import decode
 
 log = logging.getLogger("quorate.queues")
 
@@ -144,12 +144,15 @@ class Worker(Stoppable):
                     await self._recover()
                 async with db.lock(messages.worker_tenure(key, name), lease=lease_s) as held:
                     await db.execute("QUORATE.ATEND", held.name, held.fencing_token, "QUORATE.QLEAVE", key, name)
-                    self._shift = _Shift(self, name, held)
+                    self._shift = self._new_shift(name, held)
                     await self._shift.run()
             except QuorateError as error:
                 log.warning("%s starts again: %s", self.title, error)
                 has_failed = True
                 await asyncio.sleep(RETRY_S)
+
+    def _new_shift(self, name: bytes, held: Held) -> "_Shift":
+        return _Shift(self, name, held)
 
     async def _recover(self) -> None:
         """Prepare the next shift after an error, which may have been the loss of all data."""
@@ -301,18 +304,15 @@ class _Shift:
         answered = self._answered
         if not worker.concurrency:
             self._give_back(list(self._next))
-        free_count = worker.concurrency - len(self._tasks) + len(self._ending) + len(self._acknowledgements.waiting)
-        if worker.threads.overseer is not None:
-            free_count = min(free_count, worker.threads.overseer.left_count)
         asked_at = self._loop.time()
-        taken = await self._step(max(0, min(free_count, worker.concurrency) - len(self._next)))
+        taken = await self._step(self._count_free(worker.concurrency))
         if taken is None:
             return
         self._follow_notes(taken)
         if (now := asyncio.get_running_loop().time()) - self._collected_at > messages.BLOB_GRACE_MS / 1000:
             self._collected_at = now
             self._queue.payloads.collect_soon()  # also what a producer has left that was killed during its upload
-        if taken.deliveries and not worker.concurrency:
+        if taken.deliveries and not self._accepts(taken):
             self._answered = answered  # the next step gives them back, as if this reply was lost
             return
         self._is_recorded = is_recorded()  # asking for each job would take a tenth of its time
@@ -330,6 +330,19 @@ class _Shift:
         if self._acknowledgements.waiting:
             gather_s = min(max(_GATHER_S_MIN, 2 * (started_at - asked_at)), _GATHER_S_MAX)
             await self._gather([(one.id, self._number) for one in taken.deliveries], started_at + gather_s)
+
+    def _count_free(self, place_count: int) -> int:
+        """Return how many jobs the next step asks for."""
+        free_count = place_count - len(self._tasks) + len(self._ending) + len(self._acknowledgements.waiting)
+        if self._worker.threads.overseer is not None:
+            free_count = min(free_count, self._worker.threads.overseer.left_count)
+        return max(0, min(free_count, place_count) - len(self._next))
+
+    def _accepts(self, _taken: messages.TakenWithFirsts) -> bool:
+        return bool(self._worker.concurrency)
+
+    def _has_room(self) -> bool:
+        return len(self._tasks) < self._worker.concurrency
 
     async def _gather(self, started: list[tuple[int, int]], until: float) -> None:
         """Wait until some jobs have finished, or until a time of the loop."""
@@ -350,7 +363,7 @@ class _Shift:
                 return
             for delivery in deliveries[first : first + _START_COUNT]:
                 is_first = delivery.id in first_ids
-                if len(self._tasks) < self._worker.concurrency:
+                if self._has_room():
                     work = self._run_job(delivery, step, taken_at, is_first=is_first)
                     self._tasks[delivery.id, step] = self._loop.create_task(work, name="run a job")
                 else:
@@ -420,7 +433,7 @@ class _Shift:
             tx = work_transaction(self._db, self._held)
             tx.execute(*acknowledgement)
             if self._queue.keep_results_ms:
-                self._keep_result(tx, delivery.id, NOT_RETURNED)  # remains only if the handler commits
+                keep_result(self._queue, tx, delivery.id, NOT_RETURNED)  # remains only if the handler commits
             return tx
 
         current_work.set(f"queue {self._queue.name}")
@@ -455,7 +468,7 @@ class _Shift:
                         log.warning("job %d in %r was refused", job.id, self._queue.name, exc_info=True)
                         job.rollback()
                         was_refused = True
-            if job._tx and job._tx._after_commit and await self._has_committed(job):
+            if job._tx and job._tx._after_commit and await has_committed(self._queue, job):
                 await run_after_commit(job.tx, self._worker.timeout_s)
         except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001  (it becomes the outcome)
             if self._is_over:
@@ -510,16 +523,6 @@ class _Shift:
                 "attempt %d of job %d in %r failed", delivery.attempt, delivery.id, self._queue.name, exc_info=error
             )
 
-    async def _has_committed(self, job: Job[Any]) -> bool:
-        """Return whether `tx` was applied. While the queue knows this worker, nothing else removes a running job."""
-        while job._is_in_doubt and not job.tx._is_applied:
-            with contextlib.suppress(*OUTAGES):
-                found = await stored_job(self._queue, job.id)
-                is_known = (await self._queue.counts()).workers > 0 and self._held.remaining > 0
-                return is_known and (found is None or found.state == "done")
-            await asyncio.sleep(RETRY_S)
-        return job.tx._is_applied
-
     async def _maybe_end(self, job: Job[Any], outcome: messages.Outcome, contender: Contender) -> bool:
         """Run the handler and apply its transaction; return False if it should run again."""
         try:
@@ -539,7 +542,7 @@ class _Shift:
         if job._ticket and not job._is_acknowledged and await job._ticket.close(result):
             await job._ticket.mark(job.tx)
         if self._queue.keep_results_ms and not job.tx.replies:
-            self._keep_result(job.tx, job.id, self._encode_result(result))
+            keep_result(self._queue, job.tx, job.id, self._encode_result(result))
         return job._tx is None or bool(job.tx.replies) or await self._maybe_commit(job, outcome, contender)
 
     async def _call_handler(self, job: Job[Any]) -> object:
@@ -560,12 +563,6 @@ class _Shift:
         except QuorateError as cause:
             raise Drop(str(cause)) from cause
         return data
-
-    def _keep_result(self, tx: Transaction, job_id: int, data: bytes) -> None:
-        key = messages.result_key(self._key, job_id)
-        if len(data) > PAYLOAD_BYTES_MAX:
-            data = self._queue.payloads.store(tx, data, keep_ms=self._queue.keep_results_ms)
-        tx.execute("QUORATE.PUT", key, data, "TTL", self._queue.keep_results_ms)
 
     async def _maybe_commit(self, job: Job[Any], outcome: messages.Outcome, contender: Contender) -> bool:
         """Apply a job's transaction; return False if the handler should run again.

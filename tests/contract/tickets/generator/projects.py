@@ -60,6 +60,8 @@ class Project:
     has_schedule: bool
     keeps_connections: bool
     steps: list[Step] = field(default_factory=list)
+    # Whether tasks end at once, so that workers take them ahead.
+    has_short_tasks: bool = False
 
     @property
     def orders(self):
@@ -94,6 +96,22 @@ def generate(seed, framework=None):
     # One order for each database, which must commit. So a project that cannot even begin does not pass.
     controls = [Order(f"control-{alias}", alias, tasks=["mail"]) for alias in project.databases]
     project.steps.append(Step(controls, 0, ""))
+    return project
+
+
+def generate_backlog(seed):
+    """Return a project on Django in which each fault meets a backlog of short tasks."""
+    rng = random.Random(seed)
+    project = generate(seed, "django")
+    project.has_short_tasks = project.keeps_connections = True
+    project.steps = project.steps[-1:]
+    for fault in ("kill a worker", rng.choice(FAULTS)):
+        orders = [_order(rng, project, f"{len(project.steps)}-{number}") for number in range(25)]
+        orders += [
+            Order(f"{len(project.steps)}-backlog-{number}", "default", tasks=["mail", "invoice"])
+            for number in range(150)
+        ]
+        project.steps.insert(-1, Step(orders, rng.uniform(0.5, 2), fault))
     return project
 
 

@@ -85,6 +85,15 @@ class Rig:
         described = [dataclasses.asdict(order) for order in orders]
         self.producers.append(self.start("place_all", described, PROJECT_PREVIEW="yes" if is_preview else ""))
 
+    def place_as_backlog(self, orders):
+        """Keep the workers busy until all orders have ended."""
+        (self.folder / "hold").touch()
+        self.place(orders)
+        self.wait_for_producers()
+        (self.folder / "hold").unlink()
+        time.sleep(0.1)
+        (self.folder / "held").unlink(missing_ok=True)
+
     def wait_for_producers(self):
         wait_until(lambda: all(map(has_ended, self.producers)))
 

@@ -40,7 +40,10 @@ def run(project, folder, *, python=sys.executable, tree=ROOT, patience_s=120):
         rig = Rig(stack, folder, project, python=python, environment=environment)
         rig.build()
         for step in project.steps:
-            rig.place(step.orders, is_preview=step.is_preview)
+            if project.has_short_tasks:
+                rig.place_as_backlog(step.orders)
+            else:
+                rig.place(step.orders, is_preview=step.is_preview)
             time.sleep(step.delay_s)
             if step.fault:
                 rig.strike(step.fault)

@@ -34,7 +34,7 @@ def record(what, which):
 
 
 def work_for_a_while():
-    time.sleep(random.uniform(0, 0.2))
+    time.sleep(random.uniform(0, 0.03 if PROJECT["has_short_tasks"] else 0.2))
 
 
 def wait_if_held():
