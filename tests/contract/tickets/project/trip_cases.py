@@ -46,7 +46,7 @@ def break_deferred_constraint():
 @task
 @exactly_once
 def meet(statement):
-    """Let another session change the tables of tickets during the first run."""
+    """Change the tables of tickets in another session during the first run."""
 
     def interfere():
         sql(statement)
