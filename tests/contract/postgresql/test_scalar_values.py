@@ -84,6 +84,10 @@ class Pair:
             ]
         except sqlite3.Error as error:
             return error.sqlstate[:2]
+        except apsw.SQLError as error:  # SQLite's own `unistr` refuses it, and only a driver would translate that
+            if str(error) != "invalid Unicode escape":
+                raise
+            return "42"
 
     def compare(self, text):
         """Return whether PostgreSQL has a result."""
