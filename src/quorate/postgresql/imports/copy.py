@@ -134,11 +134,12 @@ class Import:
         clients.pipe([*restore, sections[1]], source, target, lambda _size_bytes: None)
 
     def _wanted(self, entries: list[str]) -> list[str]:
-        schemas = "".join(f"|SCHEMA - {re.escape(schema)}" for _name, schema in self._extensions)
-        is_created = re.compile(_ENTRY + f"(EXTENSION -|COMMENT - EXTENSION{schemas}) ")
+        schemas = (f"SCHEMA - {schema} " for _name, schema in self._extensions)
+        created = ("EXTENSION - ", "COMMENT - EXTENSION ", *schemas)
         if kinds := sorted({match[2].lower() + "s" for match in map(_LEFT_OUT.match, entries) if match}):
             self._note(f"the {' and '.join(kinds)} of the source are not copied")
-        return [entry for entry in entries if not is_created.match(entry) and not _LEFT_OUT.match(entry)]
+        copied = [entry for entry in entries if not _LEFT_OUT.match(entry)]
+        return [entry for entry in copied if not entry.split(" ", 3)[-1].startswith(created)]
 
     def _count(self, size_bytes: int) -> None:
         self._copied_bytes += size_bytes

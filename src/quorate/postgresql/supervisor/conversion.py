@@ -30,7 +30,7 @@ _DETAIL_LENGTH_MAX: Final = 600
 # The settings without which a server cannot open all databases, or `pg_dump` cannot lock all tables.
 _NEEDED: Final = re.compile(
     r"shared_preload_libraries|dynamic_library_path|dynamic_shared_memory_type|jit|maintenance_work_mem"
-    r"|max_(connections|locks_per_transaction|prepared_transactions|worker_processes)|.*\..*"
+    r"|max_(connections|locks_per_transaction|prepared_transactions|worker_processes)|[^.]*\..*"
 )
 _DATABASES: Final = "SELECT encode(convert_to(datname, 'UTF8'), 'hex') FROM pg_database WHERE datallowconn"
 _USED: Final = (
@@ -49,7 +49,8 @@ UNION ALL SELECT format('ALTER COLLATION %s REFRESH VERSION', oid::regcollation)
 def remove_folder(folder: Path) -> None:
     """Delete the folder of a conversion, after ending the servers that `pg_upgrade` has left there."""
     for pid, line in command_lines().items():
-        if re.match(rf"\S*/postgres -D {re.escape(str(folder))}/", line):
+        program, _, arguments = line.partition(" ")
+        if program.endswith("/postgres") and arguments.startswith(f"-D {folder}/"):
             with contextlib.suppress(ProcessLookupError, PermissionError):
                 os.kill(pid, signal.SIGQUIT)
     shutil.rmtree(folder, ignore_errors=True)
@@ -154,8 +155,8 @@ class Converter:
         lists = [path.read_text("utf-8", "replace") for path in output.glob("*/*.txt")]
         dumps = [path.read_text("utf-8", "replace") for path in output.glob("*/log/pg_upgrade_[dsu]*.log")]
         errors = re.findall(r"(?m)^.*(?:error|FATAL):.*", "".join(dumps))[:2]
-        parts = [re.sub(rf"\S*{output.name}\S*", "", text) for text in (verdict, *lists, *errors)]
-        return " ".join(" ".join(part.split())[:_DETAIL_LENGTH_MAX] for part in parts[:4]).strip()
+        parts = [[word for word in text.split() if output.name not in word] for text in (verdict, *lists, *errors)]
+        return " ".join(" ".join(words)[:_DETAIL_LENGTH_MAX] for words in parts[:4]).strip()
 
     def _finish(self, collations: Mapping[str, str], version: int) -> None:
         """Rebuild what `pg_upgrade` leaves outdated.

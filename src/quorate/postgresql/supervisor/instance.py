@@ -268,7 +268,7 @@ class Instance:
             server.programs.run("postgres", "-D", self.home.data, *self._options(), "-C", "shared_memory_size")
         except (UsageError, OSError) as cause:
             return self._refusal_of_settings(str(cause)), False
-        if re.search("could not (map|create) .*(shared memory|semaphores)", last_words := server.last_words()):
+        if re.search("could not (map|create) .{0,40}(shared memory|semaphores)", last_words := server.last_words()):
             return self._refusal_of_settings(last_words), False
         return last_words, True
 

@@ -33,7 +33,7 @@ _THREAD_COUNT: Final = 2
 # Barriers and beats write a fraction of this in ten minutes.
 _ROUTINE_BYTES_MAX: Final = 2 << 20
 _WATCH_INTERVAL_S: Final = 2.0
-_LABEL: Final = re.compile(rb"START WAL LOCATION: (\S+) .*?START TIMELINE: (\d+)", re.DOTALL)
+_LABEL: Final = re.compile(rb"START WAL LOCATION: (\S{3,17}) .{0,2048}?START TIMELINE: (\d+)", re.DOTALL)
 
 
 def _spans(start_lsn: int, end_lsn: int) -> Iterator[tuple[int, int]]:

@@ -9,7 +9,6 @@ is removed with it. Only WAL that a majority has is archived. Every later primar
 no branches.
 """
 
-import re
 from collections.abc import Iterable
 from typing import NamedTuple
 
@@ -93,5 +92,5 @@ class MomentName(NamedTuple):
 
 def numbers_in(names: Iterable[str], count: int) -> list[list[int]]:
     """Return the fields of the names that consist of this many numbers, in order. Ignore other files."""
-    pattern = re.compile("-".join([r"(\d+)"] * count))
-    return sorted([*map(int, match.groups())] for name in names if (match := pattern.fullmatch(name)))
+    parted = (name.split("-") for name in names)
+    return sorted([*map(int, parts)] for parts in parted if len(parts) == count and all(map(str.isdecimal, parts)))
