@@ -1,4 +1,4 @@
-"""`quorate postgresql import`, from a server on which the login is no superuser, as at a hosting provider."""
+"""`quorate postgresql import`, from a server on which the login is not a superuser, as at a hosting provider."""
 
 import contextlib
 import re

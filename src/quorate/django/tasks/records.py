@@ -64,7 +64,7 @@ _decode_name: Final = msgspec.json.Decoder(_Name).decode
 
 
 def path_in(payload: bytes) -> str | None:
-    """Return the path of the task in the payload of a job; None if that is stored apart, or is no task."""
+    """Return the path of the task in the payload of a job; None if that is stored apart, or is not a task."""
     try:
         return _decode_name(payload).path
     except (msgspec.MsgspecError, ValueError, RecursionError):

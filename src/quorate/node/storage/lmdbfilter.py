@@ -81,7 +81,7 @@ class KeyFilter:
             return
         # Half of the room stays for other files, and for the filter after this one.
         size_bytes = min(self._budget.room_bytes() // 2, _BYTES_PER_KEY * max(key_count, _VAIN_COUNT_MIN))
-        # A filter that is no larger only forgets removed keys, so it must have saved more lookups to pay.
+        # A filter of the same size only forgets removed keys, so its scan pays only after many more lookups.
         is_better = size_bytes >= 2 * len(self._bits or b"") or self._vain_count >= key_count
         if is_better and key_count < _KEYS_PER_BYTE_MAX * size_bytes:
             self._next_bits, self._next_key = bytearray(size_bytes), b""

@@ -34,7 +34,7 @@ log = logging.getLogger("quorate.queues")
 _BATCH_S: Final = 0.1
 # If a job of a batch still waits or runs after this time, those that wait are handed back.
 _OVERDUE_S: Final = 0.25
-# So many jobs in a row must have been short. A queue with mixed work would otherwise hand back much of what it takes.
+# This many jobs in a row must have been short. A queue with mixed work would otherwise hand back much of what it takes.
 _STREAK_COUNT_MIN: Final = 16
 # The weight of the latest job in the mean duration.
 _SMOOTHING: Final = 0.1

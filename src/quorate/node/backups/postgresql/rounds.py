@@ -15,7 +15,7 @@ from quorate.node.backups.repository import Backup, Repository
 from quorate.node.backups.source import Source
 from quorate.node.server import exports
 
-# A failover or a first base backup is no problem for this long.
+# A failover or a first base backup is reported as a problem only after this time.
 _PATIENCE_S: Final = 15
 
 
