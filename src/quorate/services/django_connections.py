@@ -32,6 +32,13 @@ def like_a_request(function: Callable[..., T], *args: object) -> T:
         _close_old([connection for connection in _of_thread() if connection not in of_tests])
 
 
+def close_own() -> None:
+    """Close the connections of a thread that ends. One that a test shares with it stays open."""
+    for connection in _of_thread():
+        if not connection.allow_thread_sharing:
+            connection.close()
+
+
 def is_shared(executor: object) -> bool:
     """Return whether an executor is the one thread of `sync_to_async`."""
     adapter = getattr(sys.modules.get("asgiref.sync"), "SyncToAsync", None)

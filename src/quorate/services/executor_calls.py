@@ -23,6 +23,7 @@ from quorate.services import django_connections
 from quorate.services.attempts import WorkAttempt, latest
 from quorate.services.error_reports import ErrorScope
 from quorate.services.running import _threads, raise_instead_of_exit, run_function
+from quorate.services.shrinking_pool import ShrinkingPool
 from quorate.services.stopping import Threads, worker_threads
 from quorate.shutdown import LastingPool
 
@@ -131,7 +132,7 @@ class ExecutorCalls(WorkAttempt):
             else:
                 call.add_done_callback(lambda _: self.loop.call_soon_threadsafe(self._end, end))
 
-        if executor is None or type(executor) in (concurrent.futures.ThreadPoolExecutor, LastingPool):
+        if executor is None or type(executor) in (concurrent.futures.ThreadPoolExecutor, LastingPool, ShrinkingPool):
             result = run(executor, guarded)
         else:  # it may have to pickle the function
             result = run(SimpleNamespace(submit=submit), function, *args)

@@ -34,8 +34,8 @@ from quorate.kernel.errors import (
 )
 from quorate.services.attempts import latest
 from quorate.services.django_connections import like_a_request
+from quorate.services.shrinking_pool import ShrinkingPool
 from quorate.services.stopping import worker_threads
-from quorate.shutdown import LastingPool
 
 OUTAGES: Final = (IndefiniteError, Unreachable, NotLeader, Overloaded, DiskFull)
 """Errors that end when the cluster recovers. The request may have been applied, so it must be safe to repeat."""
@@ -50,10 +50,6 @@ _UPGRADE_TEXT: Final = "`quorate rollout finalize`"
 _UPGRADE_RETRY_S: Final = 2.0
 
 log = logging.getLogger("quorate.services")
-
-# Services limit their own concurrency. In a small pool such as asyncio's, functions that call each other could
-# deadlock, and long ones would block name lookups. A thread starts only if no other is idle.
-_THREAD_COUNT_MAX: Final = 10_000
 
 _waiting_loop: Final[contextvars.ContextVar[asyncio.AbstractEventLoop | None]] = contextvars.ContextVar(
     "quorate_waiting_loop", default=None
@@ -151,11 +147,11 @@ async def run_function(function: Callable[..., Any], /, *args: object, **options
 
 
 @functools.cache
-def _threads(_process_id: int) -> LastingPool:
+def _threads(_process_id: int) -> ShrinkingPool:
     """Return the pool of a process. The threads of its parent do not exist after fork()."""
     # Before Python 3.12.7, a child of such a thread would wait for itself at its end, and exit with an error.
     os.register_at_fork(after_in_child=getattr(concurrent.futures.thread, "_threads_queues", {}).clear)
-    return LastingPool(_THREAD_COUNT_MAX, "handler")
+    return ShrinkingPool("handler")
 
 
 def _call(enter: Callable[[], None], function: Callable[[], object]) -> object:
