@@ -94,8 +94,12 @@ def _is_node(usage: Usage) -> bool:
 
 
 def _node_file_count(sample: Sample) -> int:
-    """Count them for all nodes together, because each fault moves clients from one to another."""
-    return sum(usage.file_count for usage in sample.processes.values() if _is_node(usage))
+    """Count them for all nodes together, because each fault moves clients from one to another.
+
+    A session of PostgreSQL takes two sockets in each port that it passes, and it passes one or two, depending on where
+    the primary is. Those are left out here; the number of sessions has a limit of its own.
+    """
+    return sum(usage.file_count - 2 * usage.session_count for usage in sample.processes.values() if _is_node(usage))
 
 
 def _snapshot_mb(samples: Sequence[Sample], pid: int) -> float:

@@ -25,6 +25,8 @@ class Usage(msgspec.Struct):
     file_count: int
     thread_count: int
     cpu_s: float
+    # The clients that it serves now, if it is the port of PostgreSQL.
+    session_count: int = 0
 
 
 class Sample(msgspec.Struct):
@@ -78,8 +80,18 @@ def _usages(deployment: Deployment) -> Iterator[tuple[int, Usage]]:
                     file_count=process.num_fds(),
                     thread_count=process.num_threads(),
                     cpu_s=times.user + times.system,
+                    session_count=_session_count(process),
                 )
                 yield process.pid, usage
+
+
+def _session_count(process: psutil.Process) -> int:
+    """Count the open connections that a port has accepted. One that its client has closed is a leak, not a session."""
+    if "quorate.postgresql.port" not in process.cmdline():
+        return 0
+    sockets = process.net_connections("tcp")
+    ports = {socket.laddr.port for socket in sockets if socket.status == psutil.CONN_LISTEN}
+    return sum(1 for socket in sockets if socket.status == psutil.CONN_ESTABLISHED and socket.laddr.port in ports)
 
 
 def _family(pid: int) -> list[psutil.Process]:

@@ -39,6 +39,16 @@ def test_the_memory_of_a_node_may_rise_for_one_snapshot_but_not_for_each(steps, 
     assert grown(samples) == expected
 
 
+@pytest.mark.parametrize(("session_count", "expected"), [(30, []), (25, ["all nodes: open files"])])
+def test_sessions_that_pass_a_second_port_are_not_growth_but_sockets_without_a_session_are(session_count, expected):
+    samples = healthy_samples()
+    for sample in samples[:150]:
+        sample.processes[9] = Usage("node-1", 0, 15, 1, 0)
+    for sample in samples[150:]:
+        sample.processes[9] = Usage("node-1", 0, 75, 1, 0, session_count)
+    assert grown(samples) == expected
+
+
 def test_a_slow_growth_of_each_quantity_is_found():
     samples = healthy_samples()
     for number, sample in enumerate(samples):
