@@ -9,9 +9,9 @@ import contextlib
 from collections.abc import Iterator
 from typing import Final
 
+from quorate.celery import counters
 from quorate.celery.broker import Broker
 from quorate.celery.executions import Assignment
-from quorate.kernel.errors import QuorateError
 
 # The first delivery is not counted, so that most tasks need no request. It may have been one more crash.
 _COUNT_MAX: Final = 4
@@ -27,25 +27,13 @@ def counted_run(broker: Broker, assignment: Assignment) -> Iterator[int]:
     if assignment.is_first or not assignment.is_late:
         yield 0
         return
-    key = broker.key(f"crashes:{assignment.message_key}")
-    tx = broker.db._inner.transaction()
-    tx.execute("INCR", key)
-    tx.execute("EXPIRE", key, _KEEP_S)
+    counter = f"crashes:{assignment.message_key}"
     try:
-        run_count, _ = broker.run(tx.commit())
-    except QuorateError:
-        run_count = 1
-    try:
-        yield run_count - 1
+        yield counters.increment(broker, counter, keep_s=_KEEP_S) - 1
     except Exception:
-        _reset(broker, key)
+        counters.reset(broker, counter)
         raise
-    _reset(broker, key)
-
-
-def _reset(broker: Broker, key: bytes) -> None:
-    with contextlib.suppress(QuorateError):
-        broker.db.delete(key)
+    counters.reset(broker, counter)
 
 
 def require_few_crashes(crash_count: int) -> None:

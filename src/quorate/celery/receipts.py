@@ -12,19 +12,17 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 import msgspec
-from celery.exceptions import Ignore, Reject, SoftTimeLimitExceeded
+from celery.exceptions import Ignore, Reject
 from kombu import serialization
 from kombu.exceptions import EncodeError
 
 from quorate.celery.broker import Outgoing
+from quorate.celery.excuses import Interruption, is_excused, is_over_time
 from quorate.celery.executions import Execution
 from quorate.client import Transaction
 from quorate.services import attempts, handler_calls, tickets
 
 log = logging.getLogger("quorate.celery")
-
-Interruption: Final = tickets.Interruption
-_excuses: Final = tickets.interruptions.Excuses()
 
 
 class _Result(msgspec.Struct, array_like=True):
@@ -52,42 +50,6 @@ class _Work:
     """Stands for a job in a `WorkAttempt`. Its transaction only collects the functions of `on_commit`."""
 
     tx: Transaction
-
-
-def is_excused(key: str, interruption: tickets.Interruption | None, source: tickets.TicketSource | None) -> bool:
-    """Return whether PostgreSQL has caused the failure of a task, so that its message should return to the queue."""
-    if interruption is None:
-        return False
-    if interruption != Interruption.CONFLICT:
-        suspects = [source] if source else [other for other in tickets.registry.sources if not other.is_mirror]
-        if any(_is_down(suspect, needs_writes=suspect is source) for suspect in suspects if suspect.is_postgresql):
-            interruption = Interruption.UNREACHABLE
-        elif interruption in (Interruption.UNREACHABLE, Interruption.READ_ONLY):
-            # It is back, or the task has connected to something else, such as the primary before a failover.
-            interruption = Interruption.DISCONNECTED
-    return _excuses.grant(key, interruption, source)
-
-
-def is_over_time(error: BaseException | None) -> bool:
-    """Return whether an error is or follows the soft time limit. During a query, that also breaks the connection."""
-    while error is not None:
-        if isinstance(error, SoftTimeLimitExceeded):
-            return True
-        error = error.__context__
-    return False
-
-
-def is_excused_outage(key: str) -> bool:
-    """Like `is_excused`, for an outage of the result backend."""
-    return _excuses.grant(key, Interruption.OUTAGE, None)
-
-
-def _is_down(source: tickets.TicketSource, *, needs_writes: bool) -> bool:
-    try:
-        [[is_writable]] = source.run_on_new_connection(tickets.statements.READ_WRITABLE)
-    except Exception:  # noqa: BLE001  (of any driver)
-        return True
-    return needs_writes and not is_writable
 
 
 def _encode_result(task: Any, result: object) -> _Result | None:
@@ -137,7 +99,7 @@ class _Attempt:
             outcome = self._commit(call_with_rows, call)
         except Exception as error:
             interruption = None if is_over_time(error) else self._duty.interruption
-            if is_excused(self._duty.key, interruption, self._duty.interrupted_source):
+            if is_excused(execution, interruption, self._duty.interrupted_source):
                 raise Reject(f"it runs again, because of PostgreSQL: {error!r}", requeue=True) from error
             if not self._successors:
                 execution.origin = self._duty.key
@@ -186,7 +148,7 @@ class _Attempt:
                 return outcome
             [[stored, _]] = run(tickets.statements.qualify(tickets.statements.CONFIRM_RECEIPT, schema), duty.key)
         except Exception as error:
-            if is_excused(duty.key, Interruption.DISCONNECTED, self._source):
+            if is_excused(self._execution, Interruption.DISCONNECTED, self._source):
                 raise Reject(f"it runs again, because its receipt is not written: {error!r}", requeue=True) from error
             raise
         return _decode_outcome(bytes(stored)) if stored else None

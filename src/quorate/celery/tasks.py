@@ -12,7 +12,7 @@ from celery import current_app
 from celery.app import trace
 from celery.exceptions import Reject, TaskPredicate
 
-from quorate.celery import crashes, receipts
+from quorate.celery import crashes, excuses, receipts
 from quorate.celery.bridge import reception_of
 from quorate.celery.broker import Broker, broker_at
 from quorate.celery.deliveries import Ending, StartPermit, record_start
@@ -57,7 +57,7 @@ class TracerCall(NamedTuple):
                 return self.target(task_name, task_id, request, *args, **options)
         except Exception as error:
             # The tracer could not even store a failure. Celery would acknowledge the task, and its chord would hang.
-            if self.assignment.is_late and receipts.is_excused_outage(self.assignment.message_key):
+            if self.assignment.is_late and excuses.is_excused_outage(execution):
                 log.warning("%s[%s] runs again, because its result is not stored: %r", task_name, task_id, error)
                 return _as_rejection(error)
             if (reception := reception_of(request.get("properties"))) is not None:  # only prefork has a callback
@@ -170,12 +170,12 @@ def _call_plainly(execution: Execution, call: Callable[[], Any]) -> Any:
     except TaskPredicate:
         raise
     except Exception as error:
-        if execution.assignment.is_late and not receipts.is_over_time(error):
+        if execution.assignment.is_late and not excuses.is_over_time(error):
             for framework in execution.broker.frameworks:
                 interruption = framework.interruption_of(error)
                 # Only the main database must be writable. Another one may be a replica.
-                source = framework.source_for(None) if interruption == receipts.Interruption.READ_ONLY else None
-                if receipts.is_excused(execution.assignment.message_key, interruption, source):
+                source = framework.source_for(None) if interruption == excuses.Interruption.READ_ONLY else None
+                if excuses.is_excused(execution, interruption, source):
                     raise Reject(f"it runs again, because of PostgreSQL: {error!r}", requeue=True) from error
         raise
     finally:

@@ -63,6 +63,15 @@ def test_a_memory_error_makes_a_dead_letter(shop, pool):
     assert (failed.error, shop.calls()) == ("MemoryError: no room", ["exhausted"])
 
 
+def test_a_task_that_always_breaks_its_connection_fails_although_each_run_has_a_new_process(shop):
+    shop.call("always_lose_connection.delay('broken')")
+    with shop.queue() as queue, shop.worker("--max-tasks-per-child=1"):
+        [failed] = wait_until(lambda: list(queue.failed()))
+
+    assert "terminating connection" in failed.error
+    assert shop.calls() == ["broken"] * 9
+
+
 def test_a_late_task_waits_while_postgresql_is_read_only(shop):
     """A provider does that to a database whose disk is full."""
     shop.call("write_late.delay('written')")

@@ -38,7 +38,7 @@ class Interruption(enum.Enum):
 
 # How often a process repeats one piece of work without counting the attempt. Work waits for the end of an outage
 # before it begins again, so only work that crashes the server reaches the limit for outages.
-_FREE_COUNTS: Final = {
+FREE_COUNTS: Final = {
     Interruption.UNREACHABLE: math.inf,
     Interruption.OUTAGE: 25,
     Interruption.DISCONNECTED: 2,
@@ -98,7 +98,7 @@ class Excuses:
             del self._histories[next(iter(self._histories))]
         history.counts[interruption] = history.counts.get(interruption, 0) + 1
         history.awaited = source if interruption in (Interruption.UNREACHABLE, Interruption.OUTAGE) else None
-        return history.counts[interruption] <= _FREE_COUNTS[interruption]
+        return history.counts[interruption] <= FREE_COUNTS[interruption]
 
     def awaited_by(self, key: str) -> TicketSource | None:
         """Return the database that must be up before some work begins again."""

@@ -96,6 +96,12 @@ def lose_connection(text):
 
 
 @shared_task(acks_late=True)
+def always_lose_connection(text):
+    calls.record(text)
+    connection.cursor().execute("SELECT pg_terminate_backend(pg_backend_pid())")
+
+
+@shared_task(acks_late=True)
 def exhaust(text):
     calls.record(text)
     raise MemoryError("no room")
