@@ -103,7 +103,9 @@ class EngineSource(tickets.TicketSource):
     def __init__(self, engine: Engine) -> None:
         super().__init__()
         self.alias = engine.dialect
-        self.title = f"the database {engine.url.database!r}"
+        # The URL names none if the engine has a `creator`, or leaves it to the environment.
+        name = engine.url.database
+        self.title = f"the database {name!r}" if name else f"the database of the {engine.driver} engine"
         self.is_postgresql = engine.driver in _DRIVERS
         self._engine = engine
         if self.is_postgresql:
