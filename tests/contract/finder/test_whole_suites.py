@@ -34,6 +34,7 @@ FINDINGS = [
     ("LimitInFixtures", {"race POST /claim -> shop_gift"}, "test_b_last"),
     ("Trigger", {"race POST /give -> shop_gift"}, "does not see uncommitted rows"),
     ("Factory", {"race POST shop.bookings.claim -> shop_gift", "race POST shop.views.api -> shop_order"}, "4 of 4"),
+    ("CurrentRequest", {"race POST shop.bookings.claim_as_current -> shop_gift"}, "1 of 1"),
     ("Asynchronous", {"race POST /redeem/<int:shop> -> shop_order"}, "1 of 1"),
 ]
 
@@ -93,7 +94,21 @@ def test_logs_and_questions_do_not_fail_and_do_not_hide_a_token_that_works_twice
         "race POST /reopen/<int:pk> -> shop_change",
         "race POST /reopen/<int:pk> -> mock bank.get_rate",
         "race POST /approve/<key> -> response",
+        "race POST /set_up_otp/<key> -> response",
     }
+
+
+@soak
+def test_a_session_merges_no_routes_and_the_keys_of_one_line_are_one_finding(project):
+    report = project.find_in("SharedLines", status=1)
+
+    assert entries(report) == {
+        "race POST /last_step_of_gift -> shop_gift",
+        "race POST /last_step_of_booking -> shop_booking",
+        "race POST /visit -> cache :#:visits",
+        "race POST /visit -> cache :#:posts",
+    }, report
+    assert "races: 4 of 4 writing requests covered, 3 new findings" in report, report
 
 
 @soak

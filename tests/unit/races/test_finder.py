@@ -132,6 +132,16 @@ def test_routes_with_the_same_lines_need_one_search_unless_one_has_a_lock():
     assert order(results) == "ac"
 
 
+def test_each_write_that_depends_on_a_session_needs_a_search():
+    load = step("SELECT * FROM django_session WHERE session_key = %s", "a")
+    save = step("UPDATE django_session SET session_data = '' WHERE session_key = %s", "a")
+    writes = {"a": LOG, "b": "INSERT INTO gift (seat_id) VALUES (%s)", "c": LOG}
+
+    tests = [recorded((f"POST /{name}", load, step(sql, 1), save), test=name) for name, sql in writes.items()]
+
+    assert order(searched(*tests)) == "ab"
+
+
 def test_only_requests_on_the_same_rows_are_paired_and_the_earlier_one_is_undone():
     test = recorded(("POST /free", step(TAKE, 1)), ("POST /other", step(TAKE, 2)), take(1))
 
@@ -308,6 +318,25 @@ def test_findings_merge_by_their_cause_if_it_is_known():
     assert [len(one.sightings) for one in found] == [2, 1, 1, 1]
     assert found[0].first_new({"race POST /a -> orders"}).entry == "race POST /b -> orders"
     assert found[2].first_new({"race POST /c -> orders"}) is None
+
+
+@pytest.mark.parametrize("module", ["django/contrib/sessions/backends/db.py", "rest_framework/authentication.py"])
+def test_the_read_of_a_login_merges_only_the_findings_of_one_route(module):
+    found = merged([sighting("/a", f"{module}:34"), sighting("/b", f"{module}:34"), sighting("/a", f"{module}:175")])
+
+    assert [len(finding.sightings) for finding in found] == [2, 1]
+
+
+def test_the_entry_of_a_mock_that_only_asks_accepts_the_token_that_it_has_shown():
+    wrong = Failure(None, ())
+    failures = {"response": wrong, "mock ask": wrong._replace(is_harmless=True), "mock pay": wrong}
+    card = SurveyCard("", "race", {}, failures=failures)
+
+    response, _, payment = sightings_of([sighting("/a").result._replace(card=card)])
+
+    assert response.is_accepted({"race POST /a -> mock ask"})
+    assert not response.is_accepted({"race POST /a -> mock pay"})
+    assert not payment.is_accepted({"race POST /a -> mock ask"})
 
 
 def test_a_finding_is_told_by_its_rows_rather_than_by_a_mock_or_a_response():

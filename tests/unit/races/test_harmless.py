@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from quorate.races.finder.harmless import is_harmless
-from quorate.races.finder.secrets import is_about_secret, only_sets_status
+from quorate.races.finder.secrets import is_about_secret, only_sets_status, only_stores_secret
 from quorate.races.outcomes import Record
 from quorate.races.points import Point
 
@@ -48,10 +48,47 @@ def test_a_log_that_the_requests_also_use_is_not_harmless(verb):
 
 
 @pytest.mark.parametrize(
+    ("table", "row", "verbs", "is_left_over"),
+    [
+        ("api_notification", {}, ["delete", "insert", "update"], True),
+        ("api_notification", {}, ["insert"], False),
+        ("api_notification", {}, ["select", "delete", "insert"], False),
+        ("api_notification", {"sent": None}, ["delete", "insert"], False),
+        ("api_token", {}, ["delete", "insert"], False),
+    ],
+)
+def test_a_notification_is_harmless_only_if_the_next_request_clears_it(table, row, verbs, is_left_over):
+    assert has_harmless_row(table, {"id": 1, **row}, *verbs) == is_left_over
+
+
+def test_a_notification_that_is_cleared_too_soon_is_not_harmless():
+    expected = Counter([Record.of("notifications", {"id": 1})])
+
+    assert not is_harmless("notifications", Counter(), expected, [statement("delete", "notifications")])
+
+
+@pytest.mark.parametrize(
+    ("name", "body", "is_refused"),
+    [
+        ("post", {"grant_type": "authorization_code", "code": "a"}, True),
+        ("POST /token", "code=a&grant_type=authorization_code", True),
+        ("post", {"grant_type": "refresh_token"}, False),
+        ("get_receipt", {}, False),
+    ],
+)
+def test_a_mock_without_a_further_answer_is_harmless_only_for_an_oauth_code(name, body, is_refused):
+    found = Counter([Record.of("mock it", {"call": name, "args": {"data": body}})])
+
+    assert is_harmless("mock it", found, Counter(), [Point("outside", "", exhausted_mock="mock it")]) == is_refused
+
+
+@pytest.mark.parametrize(
     ("calls", "url", "only_asks"),
     [
         (["Code", "Code().verify"], "", True),
         (["bank.get_rate"], "", True),
+        (["did_recently_log_in"], "", True),
+        (["bank.cancel"], "", False),
         (["post"], "https://login.example/introspect/?a=b", True),
         (["POST /v1/tokens/validate"], "", True),
         (["post"], "https://bank.example/verify/charges", False),
@@ -91,3 +128,21 @@ def test_a_second_click_that_only_sets_a_status_uses_no_secret(answers, texts, g
 )
 def test_a_403_is_no_sign_of_a_secret_if_an_insert_causes_it(route, verb, is_secret):
     assert is_about_secret(f"POST {route}", statement("select", "member"), {200, 403}, statement(verb)) == is_secret
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "is_setup"),
+    [
+        ({"totp": None, "since": None}, {"totp": "abc", "since": "today"}, True),
+        ({"otp_secret": ""}, {"otp_secret": "abc"}, True),
+        ({"secret": "abc"}, {"secret": ""}, False),
+        ({"totp": "abc", "used_at": None}, {"totp": "abc", "used_at": "today"}, False),
+        ({"totp": None, "invitation": "abc"}, {"totp": "abc", "invitation": None}, False),
+    ],
+)
+def test_to_store_a_secret_is_told_from_its_use(old, new, is_setup):
+    before = Counter([Record.of("profile", old), Record.of("django_session", "old")])
+    after = Counter([Record.of("profile", new), Record.of("django_session", "new"), Record.of("result 1", 302)])
+
+    assert only_stores_secret(before, after) == is_setup
+    assert not only_stores_secret(before + Counter([Record.of("token", "abc")]), after)

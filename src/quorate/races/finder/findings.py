@@ -16,6 +16,12 @@ from quorate.races.finder.prediction import KINDS, Target
 from quorate.races.finder.survey import RESPONSE, Failure
 
 _HEADER: Final = "# Findings that pytest --find-races accepts, format 1"
+# These modules load the session or the user of a request, so unrelated routes share their lines.
+_LOGIN_MODULES: Final = (
+    "django/contrib/sessions/",
+    "django/contrib/auth/backends.py",
+    "/authentication.py",
+)
 
 
 class Sighting(NamedTuple):
@@ -30,19 +36,46 @@ class Sighting(NamedTuple):
     @property
     def entry(self) -> str:
         """Its line in the file."""
-        return self._entry_of(self.result.target.title)
+        return self._entry_of(self.result.target.title, self.subject)
 
-    def _entry_of(self, title: str) -> str:
-        return f"{self.result.target.kind} {title} -> {self.subject}".strip()
+    def _entry_of(self, title: str, subject: str) -> str:
+        return f"{self.result.target.kind} {title} -> {subject}".strip()
+
+    @property
+    def cause(self) -> tuple[str, ...]:
+        """Its kind and its statements, or else its routes.
+
+        A race is cured at its stale read, so that is its cause, whichever write has overtaken it.
+        """
+        target = self.result.target
+        statements = self.failure.cause[:1] if target.kind == "race" else self.failure.cause
+        return target.kind, *(statements or [target.title])
+
+    @property
+    def group(self) -> tuple[str, ...]:
+        """Equal for the sightings of one finding. The read of a login does not tell which code relies on it."""
+        target = self.result.target
+        if target.kind == "race" and any(module in self.cause[1] for module in _LOGIN_MODULES):
+            return target.kind, target.title
+        return self.cause
 
     def is_accepted(self, accepted: Collection[str]) -> bool:
-        """Return whether the file has its entry, or that of an alias."""
-        return self.entry in accepted or any(self._entry_of(alias) in accepted for alias in self.aliases)
+        """Return whether the file has its entry, or that of an alias.
+
+        A token that works twice is listed under a mock until a rule recognizes that this mock only asks. So such an
+        entry accepts the response too.
+        """
+        subjects = [self.subject]
+        if self.subject == RESPONSE and self.result.card is not None:
+            failures = self.result.card.failures
+            subjects += [name for name in failures if name.startswith("mock ") and failures[name].is_harmless]
+        titles = [self.result.target.title, *self.aliases]
+        return any(self._entry_of(title, subject) in accepted for title in titles for subject in subjects)
 
 
 @dataclass
 class Finding:
-    """The sightings that have the same statements as their cause; if those are not known, the same route."""
+    """The sightings of one `Sighting.group`."""
 
     sightings: list[Sighting]
 
@@ -76,16 +109,17 @@ def _aliases_of(target: Target, failure: Failure, targets: Sequence[Target]) -> 
 def merged(sightings: Iterable[Sighting]) -> list[Finding]:
     """Return the findings among some sightings.
 
-    A route may have several. Otherwise one race in a middleware would merge the findings of all routes. A race is
-    cured at its stale read, so that is its cause, whichever write has overtaken it. If a request races there with
-    itself, its races with others add nothing, and need no entries.
+    A route may have several. Otherwise one race in a middleware would merge the findings of all routes. If a request
+    races with itself at a read, its races with others at that read add nothing, and need no entries.
     """
     by_cause = defaultdict(list)
     for sighting in sightings:
-        target = sighting.result.target
-        cause = sighting.failure.cause[:1] if target.kind == "race" else sighting.failure.cause
-        by_cause[target.kind, cause or target.title].append(sighting)
-    return [Finding(_without_implied_pairs(own)) for own in by_cause.values()]
+        by_cause[sighting.cause].append(sighting)
+    by_group = defaultdict(list)
+    for own in by_cause.values():
+        for sighting in _without_implied_pairs(own):
+            by_group[sighting.group].append(sighting)
+    return [Finding(own) for own in by_group.values()]
 
 
 def _without_implied_pairs(sightings: list[Sighting]) -> list[Sighting]:

@@ -1,4 +1,4 @@
-"""Recognizes the differences of a race that do no harm: rows in a log, and calls of a mock that only ask.
+"""Recognizes the differences of a race that do no harm: rows in a log, and calls of a mock without an effect.
 
 An order too many looks just like an entry too many in a log, so these rules go by names. Each is narrow, because a
 hidden bug costs more than a needless finding. They decide whether a failure is shown by default, and nothing else.
@@ -12,14 +12,16 @@ from quorate.races.outcomes import Outcome, Record
 from quorate.races.points import Point
 
 _LOG_NAME: Final = re.compile(r"(?:^|_|audit|access|activity|change|event)logs?$|log_?entr|history$|_historical")
-# A history of amounts is a ledger, and a row that waits to be sent is a job.
+_NOTIFICATIONS: Final = ("notification", "notifications")
 _AMOUNTS: Final = {"amount", "balance", "cents", "cost", "credit", "credits", "points", "price", "quantity", "total"}
 _PROGRESS: Final = {"delivered", "done", "handled", "notified", "processed", "published", "sent"}
 _UNSET: Final = ("None", "False", "0")
 _QUESTIONS: Final = {
-    *("get", "fetch", "find", "lookup", "read", "retrieve", "search", "is", "has", "now"),
+    *("get", "fetch", "find", "lookup", "read", "retrieve", "search", "now"),
+    *("is", "has", "was", "did", "can", "should"),
     *("decode", "parse", "introspect", "introspection", "userinfo", "validate", "verify"),
 }
+_OAUTH_GRANT: Final = "authorization_code"
 _WORD: Final = re.compile(r"[A-Z]?+[a-z]++|[A-Z]++")
 
 
@@ -29,24 +31,52 @@ def is_harmless(subject: str, found: Outcome, expected: Outcome, points: Sequenc
     if not records:
         return False
     if subject.startswith("mock "):
-        return _only_ask(records)
+        if repeats_oauth_code(record for record in found - expected if record.subject == subject):
+            return True
+        # After a mock has run out of answers nothing else is reported, so its call must be.
+        return _only_ask(records) and all(point.exhausted_mock != subject for point in points)
     uses = [point for point in points if point.kind == "statement" and subject.lower() in point.subjects]
-    is_appended = bool(uses) and all(point.verb == "insert" and not point.has_check for point in uses)
-    return is_appended and all(map(_is_log_entry, records))
+    if not uses or any(point.has_check for point in uses) or any(map(_has_value_or_work, records)):
+        return False
+    if uses[0].verb == "delete" and subject.lower().endswith(_NOTIFICATIONS):
+        # Each request clears the old ones and adds its own. One is left over, until the next request clears it.
+        return _row_count(found, subject) > _row_count(expected, subject)
+    return all(point.verb == "insert" for point in uses) and all(map(_is_log_entry, records))
+
+
+def repeats_oauth_code(surplus: Iterable[Record]) -> bool:
+    """Return whether one of the calls too many sends an authorization code to its provider.
+
+    The provider must refuse the second use (RFC 6749, section 4.1.2). A refresh token that is sent twice is a bug.
+    """
+    fields = [field for record in surplus if record.subject.startswith("mock ") for field in record.fields]
+    return any(
+        f"grant_type={_OAUTH_GRANT}" in value or (path.endswith(".grant_type") and value == repr(_OAUTH_GRANT))
+        for path, value in fields
+    )
+
+
+def _row_count(outcome: Outcome, table: str) -> int:
+    return sum(count for row, count in outcome.items() if row.subject == table)
 
 
 def _words_of(name: str) -> list[str]:
     return [word.lower() for word in _WORD.findall(name)]
 
 
+def _has_value_or_work(row: Record) -> bool:
+    """A history of amounts is a ledger, and a row that waits to be sent is a job."""
+    for path, value in row.fields:
+        words = _words_of(path)
+        if _AMOUNTS.intersection(words) or (_PROGRESS.intersection(words) and value in _UNSET):
+            return True
+    return False
+
+
 def _is_log_entry(row: Record) -> bool:
     """A log has such a name, or notes changes in columns such as `old_status` and `new_status`."""
-    values = {path.removeprefix("."): value for path, value in row.fields}
-    for column, value in values.items():
-        words = _words_of(column)
-        if _AMOUNTS.intersection(words) or (_PROGRESS.intersection(words) and value in _UNSET):
-            return False
-    notes_change = any(f"new_{column.removeprefix('old_')}" in values for column in values if column.startswith("old_"))
+    columns = {path.removeprefix(".") for path, _ in row.fields}
+    notes_change = any(f"new_{name.removeprefix('old_')}" in columns for name in columns if name.startswith("old_"))
     return notes_change or _LOG_NAME.search(row.subject.lower()) is not None
 
 

@@ -313,8 +313,11 @@ def _own_candidates(analysis: _Analysis, following: Sequence[_Analysis]) -> set[
         if rival := analysis.rival_of(rows):
             found.add(candidate_of("stale", read.name, rival.name, analysis.guards(index, index)))
             for later_index, later, written in analysis.writes:
-                if later_index > index and {rows.table, written.table}.isdisjoint(_INCIDENTAL):
-                    found.add(candidate_of(read.name, rival.name, later.name, analysis.guards(index, later_index)))
+                if later_index <= index or written.table in _INCIDENTAL or rows.table == CACHE:
+                    continue
+                # All views use a session through the same lines, so only the write tells what depends on it.
+                cause = (SESSIONS,) if rows.table == SESSIONS else (read.name, rival.name)
+                found.add(candidate_of(*cause, later.name, analysis.guards(index, later_index)))
     # Only the last request that a limit lets through can break that limit.
     successor = next((other for other in following if other.recording.name == name), None)
     if found and successor is not None and len(successor.writes) < len(analysis.writes):

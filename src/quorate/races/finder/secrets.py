@@ -8,7 +8,8 @@ import re
 from collections.abc import Collection, Sequence
 from typing import Final
 
-from quorate.races.outcomes import Record, status_of
+from quorate.races.finder.prediction import SESSIONS
+from quorate.races.outcomes import Outcome, Record, status_of
 from quorate.races.points import Point
 from quorate.races.refusals import has_effect
 from quorate.races.statement_texts import assigned_columns
@@ -25,6 +26,8 @@ _FORBIDDEN: Final = 403
 _REDIRECTS: Final = range(300, 400)
 _CHANGES: Final = ("insert", "replace", "update", "delete")
 _STATUS_CHANGES: Final = ({"status"}, {"state"})
+_EMPTY: Final = ("None", "''", "False")
+_SECRET_COLUMNS: Final = ("totp", "secret", "otp_key")
 
 
 def only_sets_status(results: Sequence[Record], points: Sequence[Point]) -> bool:
@@ -39,6 +42,21 @@ def only_sets_status(results: Sequence[Record], points: Sequence[Point]) -> bool
         return False
     effects = [point for point in points if point.verb != "commit" and (has_effect(point) or point.verb in _CHANGES)]
     return all(point.verb == "update" and assigned_columns(point.text) in _STATUS_CHANGES for point in effects)
+
+
+def only_stores_secret(before: Outcome, after: Outcome) -> bool:
+    """Return whether some requests only fill empty columns of one row with a secret, as the setup of TOTP does.
+
+    To use up a secret is the opposite: it removes a value, or changes one.
+    """
+    old_rows = [row for row in before - after if row.subject != SESSIONS]
+    new_rows = [row for row in after - before if row.subject != SESSIONS and " " not in row.subject]
+    if len(old_rows) != 1 or len(new_rows) != 1 or old_rows[0].subject != new_rows[0].subject:
+        return False
+    old_values = dict(old_rows[0].fields)
+    changed = [path for path, value in new_rows[0].fields if value != old_values.get(path)]
+    are_new = all(old_values.get(path) in _EMPTY for path in changed)
+    return are_new and any(path.endswith(_SECRET_COLUMNS) for path in changed)
 
 
 def is_about_secret(

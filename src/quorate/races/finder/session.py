@@ -8,13 +8,13 @@ from quorate.races.finder.agenda import Agenda, add_limits
 from quorate.races.finder.borrowing import borrowed_targets
 from quorate.races.finder.coverage import BEYOND_BUDGET, coverage_of
 from quorate.races.finder.databases import close_idle_connections
-from quorate.races.finder.findings import Finding, add_accepted, merged, read_accepted, sightings_of
+from quorate.races.finder.findings import Finding, Sighting, add_accepted, merged, read_accepted, sightings_of
 from quorate.races.finder.options import Options
 from quorate.races.finder.plans import Command, Ending, RerunFailed, SearchPlan, SearchResult, run_plan
-from quorate.races.finder.prediction import KINDS, RecordedTest, Target
+from quorate.races.finder.prediction import KINDS, SESSIONS, RecordedTest, Target
 from quorate.races.finder.report import Report, Shown, counted
 from quorate.races.finder.report_files import write_html, write_junit
-from quorate.races.finder.survey import real_time_s
+from quorate.races.finder.survey import RESPONSE, real_time_s
 
 _PROGRESS_S: Final = 10
 _INTERRUPTED: Final = "the search was interrupted"
@@ -105,19 +105,23 @@ class Session:
 
     def _add_findings(self, report: Report, targets: list[Target]) -> None:
         sightings = sightings_of(self._results, targets)
-        serious = [sighting for sighting in sightings if not sighting.failure.is_harmless]
+        serious = [sighting for sighting in sightings if self._is_serious(sighting)]
         for finding in merged(serious):
             if new := [sighting for sighting in finding.sightings if not sighting.is_accepted(self._accepted)]:
                 report.new.append(_shown(Finding(new)))
             else:
                 report.accepted.append(_shown(finding))
         # A response that differs because rows are wrong is part of that finding.
-        causes = {sighting.failure.cause[:1] for sighting in serious}
-        harmless = [sighting for sighting in sightings if sighting.failure.is_harmless]
-        apart = [
-            sighting for sighting in harmless if not sighting.failure.cause or sighting.failure.cause[:1] not in causes
-        ]
+        groups = {sighting.group for sighting in serious if sighting.failure.cause}
+        harmless = [sighting for sighting in sightings if not self._is_serious(sighting)]
+        apart = [sighting for sighting in harmless if sighting.group not in groups]
         report.harmless = [_shown(finding) for finding in merged(apart)]
+
+    def _is_serious(self, sighting: Sighting) -> bool:
+        """An accepted finding stays one if a later rule calls it harmless, because it stands for its pairs too."""
+        if not sighting.failure.is_harmless:
+            return True
+        return sighting.subject not in (RESPONSE, SESSIONS) and sighting.is_accepted(self._accepted)
 
     def _conclude(self, report: Report) -> None:
         options = self._options

@@ -11,9 +11,9 @@ from typing import Any, Final, NamedTuple
 from quorate.races.card import Card
 from quorate.races.comparison import Mismatch
 from quorate.races.cures import RacingPair, crash_cure, find_race, title_of
-from quorate.races.finder.harmless import is_harmless
+from quorate.races.finder.harmless import is_harmless, repeats_oauth_code
 from quorate.races.finder.prediction import SESSIONS
-from quorate.races.finder.secrets import is_about_secret, only_sets_status
+from quorate.races.finder.secrets import is_about_secret, only_sets_status, only_stores_secret
 from quorate.races.forks import NoVerdict
 from quorate.races.interleaving import Plan, Trace
 from quorate.races.orders import Order
@@ -190,7 +190,6 @@ class _Survey(_Proof):
         """Return the logs and the mocks whose differences do no harm in a race."""
         if self._card.kind != "race":
             return set()
-        subjects = subjects - {point.exhausted_mock for point in trace.points}  # nothing else is reported then
         return {subject for subject in subjects if is_harmless(subject, trace.outcome, expected, trace.points)}
 
     def _works_twice(self, trace: Trace, expected: Outcome, pair: RacingPair | None) -> bool:
@@ -202,6 +201,8 @@ class _Survey(_Proof):
         if len(set(map(outline_of, found))) > 1 or len(set(map(outline_of, serial))) == 1:
             return False
         if status_of(found[0]) >= CLIENT_ERROR_MIN or only_sets_status(found, trace.points):
+            return False
+        if only_stores_secret(self._stage.before, trace.outcome) or repeats_oauth_code(trace.outcome - expected):
             return False
         read, write = (pair.first.point, pair.second.point) if pair is not None else (None, None)
         statuses = {status_of(result) for result in serial}
@@ -244,7 +245,9 @@ def _without_effects_of_exhausted_mocks(trace: Trace, differences: Mapping[str, 
 
 
 def _cause_of(points: Sequence[Point]) -> tuple[str, ...]:
-    return tuple(dict.fromkeys(f"{point.line} {sorted(point.subjects)}" for point in points))
+    """A line that uses a key has the same race with every key, so only the tables of statements count."""
+    names = (f"{point.line} {sorted(point.subjects) if point.kind == 'statement' else []}" for point in points)
+    return tuple(dict.fromkeys(names))
 
 
 def _results(outcome: Outcome) -> list[Record]:

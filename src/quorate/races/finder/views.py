@@ -6,12 +6,14 @@ the test, a profile function looks for a call that gets it as an argument. The c
 
 import asyncio
 import contextlib
+import contextvars
 import copy
 import functools
 import gc
 import inspect
 import sys
 import unittest
+from collections.abc import Mapping
 from types import FrameType, FunctionType
 from typing import Any
 
@@ -82,7 +84,8 @@ class DirectViews:
         return None
 
     def _begin(self, frame: FrameType, request: Any) -> None:
-        action = Action(request.method, frame.f_code.co_qualname, functools.partial(_duplicate, frame), "call")
+        duplicate = functools.partial(_duplicate, frame, request)
+        action = Action(request.method, frame.f_code.co_qualname, duplicate, "call")
         self._action.enter_context(self._listener.around(action))
         self._frame = frame
         self._is_named = False
@@ -129,7 +132,7 @@ def _function_of(frame: FrameType) -> FunctionType:
     raise NoVerdict(f"the function of the view {code.co_qualname} was not found")
 
 
-def _duplicate(frame: FrameType) -> Send:
+def _duplicate(frame: FrameType, request: object) -> Send:
     from django.core.handlers.base import BaseHandler
 
     view: Any = _function_of(frame)
@@ -138,22 +141,28 @@ def _duplicate(frame: FrameType) -> Send:
     shared = [getattr(argument, "resolver_match", None) for argument in args]
     if frame.f_code.co_varnames[0] == "self" and not hasattr(args[0], "as_view"):
         shared.append(args[0])
+    # A test may publish its request in a context variable, as a middleware would. A run begins with an empty context.
+    variables = [variable for variable, value in contextvars.copy_context().items() if value is request]
     try:
-        args, options = copy.deepcopy((args, options), {id(value): value for value in shared})
+        args, options, request = copy.deepcopy((args, options, request), {id(value): value for value in shared})
     except (TypeError, copy.Error) as cause:
         raise NoVerdict(f"the arguments of the view cannot be copied: {describe(cause)}") from None
     if inspect.iscoroutinefunction(view):
-        return functools.partial(_respond, run_async, view, *args, **options)
-    return functools.partial(_respond, BaseHandler().make_view_atomic(view), *args, **options)
+        call = functools.partial(run_async, view, *args, **options)
+    else:
+        call = functools.partial(BaseHandler().make_view_atomic(view), *args, **options)
+    return functools.partial(_respond, call, dict.fromkeys(variables, request))
 
 
-def _respond(view: Any, /, *args: object, **options: object) -> object:
+def _respond(call: Send, context: Mapping[contextvars.ContextVar[Any], object]) -> object:
     """Call a view, and turn the exceptions that stand for answers into responses, as the handler of Django does."""
     from django.core.exceptions import BadRequest, PermissionDenied, SuspiciousOperation
     from django.http import Http404, HttpResponse
 
+    for variable, value in context.items():
+        variable.set(value)
     try:
-        return view(*args, **options)
+        return call()
     except Http404:
         return HttpResponse(status=404)
     except PermissionDenied:

@@ -117,9 +117,43 @@ class Incidental(Case):
         Token.objects.create(key="sesame")
         assert self.client.post("/approve/sesame").status_code == 302
 
+    def test_a_new_secret(self):
+        Token.objects.create(key="sesame")
+        assert self.client.post("/set_up_otp/sesame").status_code == 200
+
     def test_a_token_beside_a_log_and_a_question(self):
         Token.objects.create(key="sesame")
         assert self.client.post("/sign_in/sesame").status_code == 200
+
+
+@override_settings(MIDDLEWARE=["django.contrib.sessions.middleware.SessionMiddleware"])
+class SharedLines(Case):
+    def finish(self, path):
+        session = self.client.session
+        session["step"] = "last"
+        session.save()
+        return self.client.post(path).status_code
+
+    def test_gift(self):
+        assert self.finish("/last_step_of_gift") == 200
+
+    def test_booking(self):
+        assert self.finish("/last_step_of_booking") == 200
+
+    def test_oauth(self):
+        with self.settings(BANK=Mock(name="bank", **{"post.side_effect": ["token"]})):
+            assert self.finish("/log_in_with_provider") == 200
+
+    def test_two_keys(self):
+        assert self.client.post("/visit").status_code == 200
+
+
+class CurrentRequest(Case):
+    def test_a_context_variable_has_the_request(self):
+        Gift.objects.bulk_create([Gift(), Gift()])
+        request = RequestFactory().post("/")
+        bookings.current_request.set(request)
+        assert bookings.claim_as_current(request).status_code == 200
 
 
 class Stuck(Case):

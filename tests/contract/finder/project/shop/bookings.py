@@ -3,9 +3,11 @@
 import contextlib
 import os
 import sys
+from contextvars import ContextVar
 
 from celery import Celery
 from django.conf import settings
+from django.core.cache import cache
 from django.db import OperationalError, connection, transaction
 from django.db.models import F
 from django.http import HttpResponse, JsonResponse
@@ -15,6 +17,7 @@ from shop.models import Booking, Change, Gift, Token
 
 app = Celery(broker="memory://")
 app.conf.task_always_eager = True
+current_request = ContextVar("request")
 
 
 def edit(request, pk):
@@ -116,6 +119,43 @@ def settle(request, pk):
     return HttpResponse()
 
 
+def set_up_otp(request, key):
+    if Token.objects.get(key=key).secret:
+        return HttpResponse(status=400)
+    Token.objects.filter(key=key).update(secret="abc")
+    return HttpResponse()
+
+
+def log_in_with_provider(request):
+    if request.session.pop("step", None):
+        settings.BANK.post(data={"grant_type": "authorization_code"})
+    return HttpResponse()
+
+
+def last_step_of_gift(request):
+    return give(request) if request.session.pop("step", None) else HttpResponse(status=400)
+
+
+def last_step_of_booking(request):
+    if request.session.pop("step", None):
+        Booking.objects.create()
+    return HttpResponse()
+
+
+def count_visit(name):
+    cache.set(name, cache.get(name, 0) + 1)
+
+
+def visit(request):
+    count_visit("visits")
+    count_visit("posts")
+    return HttpResponse()
+
+
+def claim_as_current(request):
+    return claim(request) if current_request.get() is request else HttpResponse(status=400)
+
+
 def wait(request, pk):
     is_in_search = any(argument.startswith("--races-plan") for argument in sys.argv)
     if os.environ.get("STUCK_IN") == ("search" if is_in_search else "suite"):
@@ -149,7 +189,8 @@ urlpatterns = [
     *(path(f"{view.__name__}/<int:pk>", view) for view in (edit, cancel, pay, close, revise, like, remove, purge)),
     *(path(view.__name__, view) for view in (claim, give, book)),
     *(path(f"{view.__name__}/<int:pk>", view) for view in (reopen, settle, wait)),
-    *(path(f"{view.__name__}/<key>", view) for view in (approve, sign_in)),
+    *(path(f"{view.__name__}/<key>", view) for view in (approve, sign_in, set_up_otp)),
+    *(path(view.__name__, view) for view in (log_in_with_provider, last_step_of_gift, last_step_of_booking, visit)),
     path("enter/<key>", enter),
     path("use/<key>", use),
 ]

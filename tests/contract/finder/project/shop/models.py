@@ -28,4 +28,5 @@ class Change(models.Model):
 class Token(models.Model):
     key = models.TextField()
     status = models.TextField(default="new")
+    secret = models.TextField(default="")
     booking = models.ForeignKey(Booking, models.DO_NOTHING, null=True)
