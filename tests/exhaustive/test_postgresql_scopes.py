@@ -69,6 +69,15 @@ def test_random_runs_find_a_bug(bug):
     assert LOST in walk(explorable.system, explorable.properties, random.Random(1), **options).counterexamples
 
 
+def test_the_runs_with_all_faults_find_a_copy_that_wins_with_wal_written_by_hand():
+    explorable = made("postgresql", bug="trusts-operators", **ALL_FAULTS)
+    options = {"walk_count": 300, "step_count_max": 150}
+
+    assert (
+        LOST in walk_by_priority(explorable.system, explorable.properties, random.Random(1), **options).counterexamples
+    )
+
+
 def is_seen_at_once(state, choice):
     """Nodes read each change of the record before anything else happens."""
     if any(machine.view for machine in state.machines.values()):
@@ -105,6 +114,13 @@ def is_part_of_a_stale_return(state, choice):
     return choice.node in {2: (), 3: (2, 3), 4: (1, 3)}.get(state.record.epoch, ())
 
 
+def is_part_of_a_return_by_hand(state, choice):
+    """The same, and an operator runs the copy of node 1 before it returns."""
+    if choice.kind in ("lose the copy", "be started by hand", "be promoted by hand"):
+        return choice.node == 1 and state.record.epoch == 4 and not state.record.votes
+    return is_part_of_a_stale_return(state, choice)
+
+
 def is_without_replication(state, choice):
     """The new nodes have only their clones, and the primary fails when it has added them."""
     if any(machine.view for machine in state.machines.values()):
@@ -117,6 +133,12 @@ def is_without_replication(state, choice):
     ("bug", "name", "options", "is_allowed"),
     [
         ("rank-by-length", "postgresql", {"campaign_count": 2, "proposal_count": 2}, is_part_of_a_stale_return),
+        (
+            "trusts-former-primaries",
+            "postgresql",
+            {"campaign_count": 2, "proposal_count": 1, "lose_count": 1},
+            is_part_of_a_return_by_hand,
+        ),
         ("no-marker", "postgresql-growing", {"node_count": 3}, is_without_replication),
     ],
 )

@@ -8,7 +8,7 @@ from quorate.check import explore as x
 from quorate.kernel.errors import UsageError
 from quorate.lab.explore.catalogue import explorable
 from quorate.lab.explore.options import Explorable, ExploreOptions
-from quorate.lab.explore.wal_model import Budget, PostgresqlCluster, State, begins_with, is_answering
+from quorate.lab.explore.wal_model import Budget, PostgresqlCluster, State, Traces, begins_with, is_answering
 from quorate.postgresql.election import Election
 from quorate.postgresql.positions import History, Position
 from quorate.postgresql.record import Record, Stage
@@ -19,6 +19,20 @@ class _NoFence(PostgresqlCluster):
     """A standby goes on acknowledging after its vote."""
 
     ENDS_RECEIVER = False
+
+
+class _TrustsOperators(PostgresqlCluster):
+    """A copy that was started or promoted by hand keeps its vote."""
+
+    def _has_own_wal(self, traces: Traces, position: Position) -> bool:
+        return False
+
+
+class _TrustsFormerPrimaries(PostgresqlCluster):
+    """A former primary keeps its vote also if it was promoted again by hand."""
+
+    def _has_own_wal(self, traces: Traces, position: Position) -> bool:
+        return traces.was_writer and traces.note.is_standby
 
 
 class _RankByLength(Election):
@@ -74,6 +88,8 @@ class _LateRecord(Election):
 _BUGS: Final[dict[str, tuple[type[PostgresqlCluster], type[Election]]]] = {
     "": (PostgresqlCluster, Election),
     "no-fence": (_NoFence, Election),
+    "trusts-operators": (_TrustsOperators, Election),
+    "trusts-former-primaries": (_TrustsFormerPrimaries, Election),
     "rank-by-length": (PostgresqlCluster, _RankByLength),
     "no-marker": (PostgresqlCluster, _NoMarker),
     "no-lease": (PostgresqlCluster, _NoLease),
@@ -105,7 +121,10 @@ _SAFETY: Final = (
 def _cluster(
     options: ExploreOptions, *, member_count: int, leaving: tuple[int, ...] = (), upgrade_count: int = 0
 ) -> PostgresqlCluster:
-    """--campaigns are suspicions, --proposals writes, --losses lost copies, and --duplications delayed changes."""
+    """--campaigns are suspicions, --proposals writes, and --duplications delayed changes.
+
+    --losses are copies that are lost, or that an operator runs as primaries.
+    """
     if options.bug not in _BUGS:
         raise UsageError(f"--bug must be one of {', '.join(filter(None, _BUGS))}, got {options.bug!r}")
     system, election = _BUGS[options.bug]
@@ -142,7 +161,7 @@ def growing(options: ExploreOptions) -> Explorable:
 @explorable(
     "postgresql-replacing",
     "the same while its last node replaces node 1",
-    states=10_430,
+    states=10_800,
     node_count=2,
     proposal_count=1,
 )

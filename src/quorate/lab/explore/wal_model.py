@@ -4,7 +4,8 @@ A WAL is a tuple of records, and a record is the number of the timeline on which
 length. The model has the traps of stock PostgreSQL: a standby reports the length of its own WAL also if that has
 diverged, and a promoted server shows all the WAL that it has. A node may act on an outdated record for any time.
 
-A converted copy has the records of its source, and another system identifier.
+A converted copy has the records of its source, and another system identifier. A record that an operator has written
+by hand is the negative number of its timeline. So it differs from the primary's, although its position does not.
 """
 
 from collections.abc import Callable, Hashable, Iterator, Sequence
@@ -19,12 +20,31 @@ from quorate.postgresql.election import Election
 from quorate.postgresql.positions import History, Position
 from quorate.postgresql.record import Copy, Entry, Readiness, Record, Stage, Vote, is_majority
 from quorate.postgresql.steps import Conversion, Fenced, Following, Leading, Role, Signs, Unfenced
+from quorate.postgresql.supervisor.home import Note
 
 _SECRET: Final = "secret"
 _ENTRY: Final = Entry(port="", server="", versions=(18,))
 _LONG_S: Final = 1_000.0
 _SYSTEM_ID: Final = 1
 _CONVERTED_SYSTEM_ID: Final = 100
+
+
+class Traces(msgspec.Struct, frozen=True):
+    """What the files of a copy say besides its WAL."""
+
+    note: Note = Note()
+    # Whether its control file is that of a primary that an operator has run. The next start as a standby erases that.
+    was_writer: bool = False
+
+
+class Kept(msgspec.Struct, frozen=True):
+    """A copy on which no server runs."""
+
+    wal: tuple[int, ...]
+    traces: Traces = Traces()
+
+
+_OF_A_CLONE: Final = Traces(Note(is_standby=True))
 
 
 class Machine(msgspec.Struct, frozen=True):
@@ -47,9 +67,10 @@ class Machine(msgspec.Struct, frozen=True):
     has_lease: bool = False
     has_lease_ended: bool = False
     # The copies besides its own, by their system identifiers. A crash keeps them, except that of `conversion`.
-    kept: dict[int, tuple[int, ...]] = {}
+    kept: dict[int, Kept] = {}
     conversion: Conversion | None = None
     converted: tuple[int, ...] = ()
+    traces: Traces = Traces()
 
 
 class Budget(msgspec.Struct, frozen=True):
@@ -58,6 +79,7 @@ class Budget(msgspec.Struct, frozen=True):
     suspicions: int = 0
     writes: int = 0
     crashes: int = 0
+    # A copy is lost, or an operator runs it as a primary.
     wipes: int = 0
     delayed_changes: int = 0
     upgrades: int = 0
@@ -92,9 +114,13 @@ def begins_with(wal: tuple[int, ...] | None, prefix: tuple[int, ...]) -> bool:
     return wal is not None and wal[: len(prefix)] == prefix
 
 
+def _end_of(wal: tuple[int, ...]) -> Position:
+    return Position(abs(wal[-1]), len(wal))
+
+
 def _history_of(wal: tuple[int, ...]) -> History:
-    forks = (Position(wal[place - 1], place) for place in range(1, len(wal)) if wal[place] != wal[place - 1])
-    return History(wal[-1], tuple(forks))
+    forks = (_end_of(wal[:place]) for place in range(1, len(wal)) if abs(wal[place]) != abs(wal[place - 1]))
+    return History(_end_of(wal).timeline, tuple(forks))
 
 
 def is_answering(state: State, node: int) -> bool:
@@ -139,9 +165,10 @@ class PostgresqlCluster(x.System[State, Choice]):
         if not self._members:
             return [State(record, machines, self._budget)]
         wal = (1, record.epoch)
-        machines |= dict.fromkeys(self._members, Machine(wal, Following(record.epoch), receives=record.epoch))
+        standby = Machine(wal, Following(record.epoch), receives=record.epoch, traces=_OF_A_CLONE)
+        machines |= dict.fromkeys(self._members, standby)
         role = Leading(record.epoch, self._members, is_confirmed=True)
-        machines[1] = Machine(wal, role, inherited_count=len(wal))
+        machines[1] = Machine(wal, role, inherited_count=len(wal), traces=_of_promotion(record.epoch, Position(1, 1)))
         votes = {1: Vote(Position(1, 1), Readiness.READY, _SYSTEM_ID)}
         record = replace(record, system_id=_SYSTEM_ID, has_served=True, members=self._members, votes=votes)
         record = replace(record, primary=1, claim="first", is_serving=True, lease_holder=1)
@@ -197,7 +224,7 @@ class PostgresqlCluster(x.System[State, Choice]):
         if budget.crashes:
             yield "crash"
         if budget.wipes and machine.wal is not None:
-            yield "lose the copy"
+            yield from ("lose the copy", "be started by hand", "be promoted by hand")
 
     def take(self, state: State, choice: Choice) -> State:
         """Return the state after an event."""
@@ -240,6 +267,10 @@ class PostgresqlCluster(x.System[State, Choice]):
                 state = _spent(_restarted(state, node, machine.wal, is_disk_kept=True), crashes=budget.crashes - 1)
             case "lose the copy":
                 state = _spent(_restarted(state, node, None, is_disk_kept=False), wipes=budget.wipes - 1)
+            case "be started by hand":
+                state = _run_by_hand(state, node, is_promoted=False)
+            case "be promoted by hand":
+                state = _run_by_hand(state, node, is_promoted=True)
         return self._with_acknowledgements(state)
 
     # -- servers --------
@@ -278,10 +309,12 @@ class PostgresqlCluster(x.System[State, Choice]):
         machine = state.machines[node]
         view = machine.view or state.record
         primary = state.machines.get(self._primary_of(state, view.epoch))
+        has_no_position = isinstance(role := machine.role, Fenced) and role.copy is not None and not role.copy.position
+        is_down = machine.wal is None or has_no_position or self._has_left(node, view)
         signs = Signs(
             entry=_ENTRY,
             voters=self._nodes,
-            readiness=Readiness.DOWN if machine.wal is None or self._has_left(node, view) else Readiness.READY,
+            readiness=Readiness.DOWN if is_down else Readiness.READY,
             waited_s=_LONG_S,
             history=_history_of(primary.wal) if primary is not None and primary.wal is not None else None,
             streaming=self._streaming(state, view.epoch),
@@ -312,17 +345,20 @@ class PostgresqlCluster(x.System[State, Choice]):
         view = machine.view or state.record
         stopped = Machine(machine.wal, Unfenced(), machine.view, machine.system_id, machine.pending)
         stopped = replace(stopped, kept=machine.kept, conversion=machine.conversion, converted=machine.converted)
+        stopped = replace(stopped, traces=machine.traces)
         match step:
             case steps.Change(record):
                 return _changed(_stored(state, record), node, view=None)
             case steps.Fence():
-                position = machine.wal and Position(machine.wal[-1], len(machine.wal))
-                copy = Copy(_SECRET, machine.system_id, position) if position else None
+                copy = self._copy_of(machine, is_only_member=view.all_members == (node,))
+                if copy is not None and copy.position is not None:  # its server starts
+                    stopped = replace(stopped, traces=Traces(machine.traces.note))
                 role = Fenced(copy, claim=f"{node}.{view.epoch}.{state.budget.crashes}.{state.budget.wipes}")
                 machine = replace(stopped, role=role, receives=0 if self.ENDS_RECEIVER else machine.receives)
             case steps.Create():
-                machine = replace(stopped, wal=(1,), system_id=node)
-            case steps.Promote(_position, members):
+                machine = replace(stopped, wal=(1,), system_id=node, traces=Traces())
+            case steps.Promote(position, members):
+                stopped = replace(stopped, traces=_of_promotion(view.epoch, position))
                 wal = (*(machine.wal or ()), view.epoch)
                 role_now = Leading(view.epoch, members)
                 machine = replace(stopped, wal=wal, role=role_now, inherited_count=len(wal) - 1, marker_count=len(wal))
@@ -336,26 +372,56 @@ class PostgresqlCluster(x.System[State, Choice]):
                 machine, state = stopped, _spent(state, handovers=state.budget.handovers - 1)
             case steps.Follow():
                 machine = replace(machine, role=Following(view.epoch), receives=view.epoch)
-            case steps.Repair():
+            case steps.Repair(_history, may_rewind):
                 primary = state.machines[self._primary_of(state, view.epoch)]
-                machine = replace(stopped, wal=primary.wal, system_id=primary.system_id)
+                traces = machine.traces if may_rewind else _OF_A_CLONE
+                machine = replace(stopped, wal=primary.wal, system_id=primary.system_id, traces=traces)
             case steps.Convert():
                 assert view.upgrade is not None and machine.wal is not None, "it leads"
                 machine = replace(machine, conversion=Conversion(view.upgrade.attempt), converted=machine.wal)
             case steps.Exchange():
-                kept = machine.kept | ({} if machine.wal is None else {machine.system_id: machine.wal})
-                taken = _other_copies(machine).get(view.system_id)
-                kept = {system_id: copy for system_id, copy in kept.items() if system_id != view.system_id}
-                machine = replace(
-                    stopped, wal=taken, system_id=view.system_id, kept=kept, conversion=None, converted=()
-                )
+                machine = _exchanged(stopped, view.system_id)
         return replace(state, machines=state.machines | {node: machine})
 
+    def _copy_of(self, machine: Machine, *, is_only_member: bool) -> Copy | None:
+        """Return what a fence finds."""
+        if machine.wal is None:
+            return None
+        position = _end_of(machine.wal)
+        has_vote = is_only_member or not self._has_own_wal(machine.traces, position)
+        return Copy(_SECRET, machine.system_id, position if has_vote else None)
 
-def _other_copies(machine: Machine) -> dict[int, tuple[int, ...]]:
+    def _has_own_wal(self, traces: Traces, position: Position) -> bool:
+        return traces.was_writer and not traces.note.may_write(position.timeline)
+
+
+def _of_promotion(epoch: int, position: Position) -> Traces:
+    return Traces(Note(promoted_timeline=epoch, promised=position))
+
+
+def _run_by_hand(state: State, node: int, *, is_promoted: bool) -> State:
+    """An operator stops the node, runs its copy as a primary, and starts the node again."""
+    machine = state.machines[node]
+    assert machine.wal is not None, "it was possible"
+    timeline = _end_of(machine.wal).timeline
+    state = _restarted(state, node, (*machine.wal, -(timeline + 1 if is_promoted else timeline)), is_disk_kept=True)
+    state = _changed(state, node, traces=replace(machine.traces, was_writer=True))
+    return _spent(state, wipes=state.budget.wipes - 1)
+
+
+def _exchanged(machine: Machine, system_id: int) -> Machine:
+    """Return a machine that has put its copy aside, and has taken another one if it has that."""
+    kept = machine.kept | ({} if machine.wal is None else {machine.system_id: Kept(machine.wal, machine.traces)})
+    kept.pop(system_id, None)
+    taken = _other_copies(machine).get(system_id)
+    wal, traces = (None, Traces()) if taken is None else (taken.wal, taken.traces)
+    return replace(machine, wal=wal, traces=traces, system_id=system_id, kept=kept, conversion=None, converted=())
+
+
+def _other_copies(machine: Machine) -> dict[int, Kept]:
     if machine.conversion is None or not machine.conversion.system_id:
         return machine.kept
-    return machine.kept | {machine.conversion.system_id: machine.converted}
+    return machine.kept | {machine.conversion.system_id: Kept(machine.converted)}
 
 
 def _safe_count(node: int, primary: Machine, members: tuple[int, ...]) -> int:
@@ -385,5 +451,7 @@ def _stored(state: State, record: Record) -> State:
 def _restarted(state: State, node: int, wal: tuple[int, ...] | None, *, is_disk_kept: bool) -> State:
     """A new supervisor begins with the current record."""
     former = state.machines[node]
-    machine = Machine(wal, Unfenced(), None, former.system_id, former.pending, kept=former.kept if is_disk_kept else {})
+    machine = Machine(wal, Unfenced(), None, former.system_id, former.pending)
+    if is_disk_kept:
+        machine = replace(machine, kept=former.kept, traces=former.traces)
     return replace(state, machines=state.machines | {node: machine})

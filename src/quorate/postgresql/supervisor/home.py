@@ -56,6 +56,10 @@ class Note(msgspec.Struct, frozen=True, kw_only=True):
     # Whether it is a clone or has followed a primary since then, so that no server may have run it as a primary.
     is_standby: bool = False
 
+    def may_write(self, timeline: int) -> bool:
+        """Return whether a server may have run the copy as a primary of a timeline. See `Home.has_own_wal`."""
+        return not self.is_standby and (self.promised is None or timeline == self.promoted_timeline)
+
 
 class _Control(NamedTuple):
     system_id: int
@@ -166,11 +170,9 @@ class Home:
             return False
         if (self.data / "backup_label").exists():  # a clone has the primary's control file until its first start
             return False
-        if note.is_standby:
+        if not note.may_write(position.timeline):
             return True
-        if note.promised is None:
-            return False
-        return position.timeline != note.promoted_timeline or was_reset(self.wal, note.promised.lsn)
+        return note.promised is not None and was_reset(self.wal, note.promised.lsn)
 
     def was_writer(self) -> bool:
         """Return whether the control file is that of a primary, because no recovery has begun since it was one."""
