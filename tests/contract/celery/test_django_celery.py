@@ -66,6 +66,8 @@ def test_a_memory_error_makes_a_dead_letter(shop, pool):
 def test_a_task_that_always_breaks_its_connection_fails_although_each_run_has_a_new_process(shop):
     shop.call("always_lose_connection.delay('broken')")
     with shop.queue() as queue, shop.worker("--max-tasks-per-child=1"):
+        for run_count in range(1, 10):  # Celery takes up to five seconds for each new child
+            shop.wait_for(*["broken"] * run_count)
         [failed] = wait_until(lambda: list(queue.failed()))
 
     assert "terminating connection" in failed.error
