@@ -32,6 +32,8 @@ _TLS_REQUEST: Final = struct.pack("!ii", 8, 80877103)
 _MESSAGE_BYTES_MAX: Final = 64 << 20
 _LOGGED_IN, _SASL, _SASL_CONTINUE, _SASL_FINAL = 0, 10, 11, 12
 _VERSION: Final = re.compile(rb"server_version\0(\d{1,3})")
+# The field of a notice that names the function of the server. Unlike its text, it is never translated.
+_OF_THE_WAIT_FOR_STANDBYS: Final = b"RSyncRepWaitForLSN"
 # These override what an administrator has set for a database, and the read-only mode of a server without space.
 _OPTIONS: Final = (
     f"{NO_TIMEOUTS} -c default_transaction_read_only=off -c search_path=pg_catalog"
@@ -94,6 +96,8 @@ class Session:
 
     def __init__(self, login: Login, timeout_s: float | None) -> None:
         self.login = login
+        # Whether a cancel has ended the wait of a commit of the last statements. The server only warns of that.
+        self.has_skipped_standbys = False
         self._timeout_s = timeout_s
         self._socket: socket.socket | None = None
         self._received = bytearray()
@@ -180,12 +184,14 @@ class Session:
                 raise ValueError("it does not ask for SCRAM-SHA-256, so it is not a server of this cluster")
 
     def _read_rows(self) -> list[list[str]]:
-        rows = []
+        rows, self.has_skipped_standbys = [], False
         while (message := self._next_message())[0] != b"Z":
             if message[0] == b"D":
                 rows.append(_columns_of(message[1]))
             elif message[0] == b"S" and (version := _VERSION.match(message[1])):
                 self._version = int(version[1])
+            elif message[0] == b"N" and _OF_THE_WAIT_FOR_STANDBYS in message[1].split(b"\0"):
+                self.has_skipped_standbys = True
         return rows
 
     def _send(self, kind: bytes, body: bytes) -> None:

@@ -71,6 +71,23 @@ def test_a_cancelled_commit_gives_no_success_and_shows_no_row(pair, make_port, t
         assert [insert.result(PATIENCE_S), count] == expected
 
 
+def test_a_barrier_that_an_operator_cancels_releases_no_reply(pair, make_port, threads):
+    """PostgreSQL reports that commit as a success, with a warning that a setting can hide."""
+    waiting = "FROM pg_stat_activity WHERE usename = 'quorate' AND wait_event = 'SyncRep'"
+    pair.admin.execute("ALTER ROLE quorate SET client_min_messages = error")
+    port = make_port(held_reply_s=3, hold_s=60).route(1)
+    with port.connect() as reader, pair.frozen_standby():
+        time.sleep(LEASE_S)
+        read = threads.submit(outcome, reader, "SELECT 42")
+
+        while not read.done():
+            pair.admin.execute(f"SELECT pg_cancel_backend(pid) {waiting}")
+            time.sleep(0.01)
+
+        assert read.result() == "unknown"
+    pair.admin.execute("ALTER ROLE quorate RESET client_min_messages")
+
+
 def test_a_cancelled_commit_succeeds_when_the_standby_has_it(pair, make_port, threads, table):
     port = make_port(prelude=LONG_LEASE, hold_s=60).route(1)
     with port.connect() as writer:

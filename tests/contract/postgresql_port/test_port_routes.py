@@ -208,6 +208,23 @@ def test_a_forwarded_session_ends_when_the_primary_has_vanished(make_port):
         assert wait_until(lambda: any("has ended sessions" in line.text for line in forwarder.lines))
 
 
+def test_the_sessions_of_a_port_that_has_vanished_release_their_locks(pair, make_port):
+    primary = make_port(has_tls=False, outage_s=3).route(1)
+    forwarder = make_port(has_tls=False).route(1, primary)
+    is_free = "SELECT pg_try_advisory_xact_lock(7)"
+    with primary.connect() as direct, forwarder.connect() as forwarded:
+        forwarded.execute("SELECT pg_advisory_lock(7)")
+        time.sleep(4)
+        assert direct.execute(is_free).fetchone() == (False,)  # an idle session is no silent port
+
+        with forwarder.frozen():
+            assert wait_until(lambda: direct.execute(is_free).fetchone()[0])
+
+        with pytest.raises(psycopg.OperationalError):
+            forwarded.execute("SELECT 1")
+    assert wait_until(lambda: any("has been silent for 3 s" in line.text for line in primary.lines))
+
+
 def test_a_port_that_was_taken_while_it_refused_is_reported_and_taken_back(make_port):
     port = make_port(hold_s=0.5)
     refusal_of(port)

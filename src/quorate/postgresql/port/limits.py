@@ -12,7 +12,8 @@ _NEWCOMER_COUNT_MIN: Final = 16
 class Limits(NamedTuple):
     """The limits that no configuration changes."""
 
-    # Without a usable primary, new connections are held for `hold_s`, and all sessions end after `outage_s`.
+    # Without a usable primary, new connections are held for `hold_s`, and all sessions end after `outage_s`. So do
+    # those of another port that has been silent for that long.
     hold_s: float = 6.0
     outage_s: float = 20.0
     # It replaces both while the node is cut off, because the other ports will then lead to a primary.

@@ -39,6 +39,7 @@ class _Connection:
     def __init__(self, client: Link, gate: Gate[Delivery], hold: Callable[[Delivery], None], bytes_max: int) -> None:
         self.client = client
         self.task = asyncio.current_task()
+        self.is_forwarded = False
         self.key: CancelKey | None = None
         self.login_deadline: asyncio.Timeout | None = None
         self.verdict = Verdict.WAITING
@@ -91,6 +92,8 @@ class Primary:
         self._places: Places[_Connection] = Places(context.limits.protected_login_s)
         self._connections: set[_Connection] = set()
         self._by_pid: dict[int, _Connection] = {}
+        # For each host whose port forwards to this one, the time of its last preamble.
+        self._heard_at: dict[str, float] = {}
         self._tasks = [context.start(self._run_barriers()), context.start(self._enforce_limits())]
 
     @property
@@ -107,9 +110,14 @@ class Primary:
         """Return whether a new connection should be served now. Slow barriers give no lease, but let replies pass."""
         return not self._error and now_s() < self.usable_at + LEASE_S
 
-    async def serve(self, client: Link) -> None:
+    def note_port(self, host: str) -> None:
+        """Handle a sign of life from the port of another node."""
+        self._heard_at[host] = now_s()
+
+    async def serve(self, client: Link, *, is_forwarded: bool = False) -> None:
         """Serve a client until its end. Raise Refusal or OSError."""
         connection = _Connection(client, self._gate, self._hold, self._context.limits.held_bytes_max)
+        connection.is_forwarded = is_forwarded
         self._connections.add(connection)
         try:
             with contextlib.ExitStack() as cleanup:
@@ -231,6 +239,20 @@ class Primary:
                 if pid in self._by_pid:
                     self._by_pid[pid].end()
                     self._context.report_loss(f"their cancels had no effect within {limits.cancel_s:g} s")
+            self._end_sessions_of_silent_ports(now)
+
+    def _end_sessions_of_silent_ports(self, now: float) -> None:
+        """A port probes several times a second. After such a silence it is dead, or has closed these sessions itself.
+
+        Their locks would stop all other clients for a quarter of an hour, in which TCP repeats an unacknowledged reply.
+        """
+        outage_s = self._context.limits.outage_s
+        for host in [host for host, heard_at in self._heard_at.items() if heard_at < now - outage_s]:
+            del self._heard_at[host]
+            for connection in self._connections:
+                if connection.is_forwarded and connection.client.host == host:
+                    connection.end()
+                    self._context.report_loss(f"the port at {host} has been silent for {outage_s:g} s")
 
     # -- cancels --------
 

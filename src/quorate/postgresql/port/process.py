@@ -202,10 +202,11 @@ class _Port:
     async def _serve_forwarded(self, client: Link, preamble: bytes) -> None:
         target = self._target
         if isinstance(target, Primary) and preamble == messages.preamble(self._route.epoch):
+            target.note_port(client.host)
             while self._target is target and not self._refusal:
                 if target.is_ready():
                     client.write(messages.ACCEPTED)
-                    await target.serve(client)
+                    await target.serve(client, is_forwarded=True)
                     return
                 await self._context.wait_for_change()
         client.write(messages.DECLINED)
