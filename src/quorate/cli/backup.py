@@ -242,7 +242,7 @@ def restore(
 
 
 def _with_postgresql(timeline: "backups.Timeline", wanted: "backups.Point") -> "backups.Point":
-    """Return the last moment with rows before a point, and warn if the log goes on for long after it."""
+    """Return the last moment with rows before a point, and warn if there is none or it is much earlier."""
     from quorate.node.backups.repository import to_date
 
     point, end_us = timeline.with_postgresql(wanted), int(min(wanted.before_us, timeline.end_of(wanted.backup)))
@@ -250,6 +250,11 @@ def _with_postgresql(timeline: "backups.Timeline", wanted: "backups.Point") -> "
         echo(
             f"warning: PostgreSQL is archived only up to {to_date(point.moment.time_us)}, so everything returns to "
             f"that time. With --without-postgresql, the other data returns to {to_date(end_us)}"
+        )
+    if point.moment is None and (later := timeline.first_with_postgresql(after=point.backup)):
+        echo(
+            f"warning: this state has no PostgreSQL, so nodes with [postgresql] create an empty one. The first backup "
+            f"with PostgreSQL is number {later.number}, of {to_date(later.cluster.time_us)}"
         )
     return point
 

@@ -27,7 +27,7 @@ from quorate.node.backups.founding import (
     require_equal,
 )
 from quorate.node.backups.objects import Unreadable
-from quorate.node.backups.postgresql.founding import PostgresqlFounding, find_programs
+from quorate.node.backups.postgresql.founding import PostgresqlFounding, find_programs, has_served
 from quorate.node.backups.repository import Backup, Digest, Image, Pair, is_group
 from quorate.node.backups.scratch import DiskMap
 from quorate.node.backups.thawing import is_cold, naming_cold_objects
@@ -87,6 +87,8 @@ async def restore(
         state = await timeline.load_group(point, image, base)
         if postgresql is not None:
             postgresql.keep_settings(state)
+        elif only is None and not backup.cluster.postgresql_id and has_served(state):
+            report("warning: PostgreSQL is not restored. The cluster ran one at that time, but no backup had it yet")
         date = timeline.date_of(point, image)
         report(f"{image.part}: {state.key_count:,} keys as of index {state.applied_index}, {date}")
         return state

@@ -205,6 +205,14 @@ class Timeline:
                     return later
         return self.of_backup(backup.number)._replace(moment=first)
 
+    def first_with_postgresql(self, after: Backup) -> Backup | None:
+        """Return the first later backup that has PostgreSQL and can be read."""
+        for number in self.repository.numbers():
+            with suppress(Corrupt, Unreadable, UsageError):
+                if number > after.number and (backup := self.repository.backup(number)).postgresql is not None:
+                    return backup
+        return None
+
     def _later_moment(self, limit: Point, backup: Backup) -> Point | None:
         """Return the last moment after a backup that is not beyond a point, and whose log is archived."""
         names = list(takewhile(lambda name: name.time_us < limit.before_us, self.archive.names(backup)))

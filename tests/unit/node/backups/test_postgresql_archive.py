@@ -7,6 +7,7 @@ import tarfile
 import pytest
 from msgspec.structs import replace
 
+from quorate.cli.backup import _with_postgresql
 from quorate.kernel.errors import Corrupt, UsageError
 from quorate.node.backups import Repository, Timeline, open_objects
 from quorate.node.backups.expiry import remove_expired
@@ -146,6 +147,21 @@ def test_a_restore_ends_at_the_last_moment_that_is_early_enough_and_has_its_log(
     points.append(timeline.before(DAY_US + 4, ("group.1", 12)))
     assert [timeline.with_postgresql(point).moment for point in points] == [third, second, first, first, second]
     assert timeline.with_postgresql(points[0]).stop_index("group.1") == 13
+
+
+def test_a_restore_of_a_time_before_postgresql_was_added_says_so(repository, capsys):
+    cluster = exports.Description("c", "h", DAY_US, exports.Layout(1, {}, {}, {}, {}), {1: ""})
+    repository.add(Backup(1, cluster, [Image("group.1", 0, 10, 0, DAY_US)], [], key=repository.keys.current))
+
+    def report_of(number):
+        timeline = Timeline(repository)
+        _with_postgresql(timeline, timeline.of_backup(number))
+        return capsys.readouterr().out
+
+    assert report_of(1) == ""
+    add_backup(repository, 2)
+    assert "this state has no PostgreSQL" in report_of(1)
+    assert report_of(2) == ""
 
 
 def test_a_moment_from_the_time_of_the_next_backup_is_not_given_up(repository):

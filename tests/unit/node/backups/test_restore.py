@@ -15,12 +15,33 @@ from quorate.node.backups.founding import _group_digest
 from quorate.node.process.running import serve_real
 from quorate.node.server import SYSTEM_DB, open_state
 from quorate.node.store import MemoryBase, etcd
+from quorate.postgresql.record import Record, encode_record
 
 KEYSPACES = {
     "shop": {"placement": {"by": "range"}, "indexes": {"by-size": {"field": "size"}}},
     "carts": {"replication": {"by": "leaderless"}},
     "notes": {"replication": {"by": "multi-leader"}},
 }
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_a_restore_says_that_the_cluster_ran_a_postgresql_which_no_backup_had_yet(tmp_path):
+    async def report_of_a_restore():
+        repository, lines = backups.Repository(backups.open_objects(str(tmp_path / "backups"))), []
+        options = {"redis": "127.0.0.1:0", "admin_password": "secret", "ready_timeout": 120}
+        async with quorate.join(tmp_path / "old", name="old", node=7, peers={7: "127.0.0.1:0"}, **options) as old:
+            url = f"quorate://{old.server.redis_address}"
+            async with quorate.connect(url, user="admin", password="secret") as db:
+                # Without a system identifier, no backup asks for it. That stands for the log after the last backup.
+                await old.node.postgresql.put(encode_record(Record(secret="s", has_served=True)), 0)
+                backup = await backups.Archiver(db.executor, repository, print).create()
+        timeline = backups.Timeline(repository)
+        with backups.local_configs(backup.cluster, tmp_path / "new", 0) as configs:
+            await backups.restore(timeline, timeline.latest(), configs, lines.append)
+        return "\n".join(lines)
+
+    assert "warning: PostgreSQL is not restored" in asyncio.run(report_of_a_restore())
 
 
 async def round_trip(path: Path) -> None:

@@ -47,6 +47,16 @@ def find_programs(folder: str, moment: Moment) -> Programs:
     raise UsageError(f"the backup needs PostgreSQL on this machine, but {why_missing(folder, version)}")
 
 
+def _record_in(state: KeyValueStore) -> Record | None:
+    data = state.spaces[SYSTEM_DB].value(RECORD_KEY, bytes)
+    return decode_record(data) if data else None
+
+
+def has_served(state: KeyValueStore) -> bool:
+    """Return whether the state of a group has the record of a PostgreSQL that may have had rows."""
+    return (record := _record_in(state)) is not None and record.has_served
+
+
 def skip_ids(login: Login, databases: Sequence[str], count: int) -> int:
     """Move all sequences of the databases ahead, at most to their ends. Return their number."""
     moved_count = 0
@@ -85,8 +95,8 @@ class PostgresqlFounding:
 
     def keep_settings(self, state: KeyValueStore) -> None:
         """Take those of the old record from the state of a group, before a restore removes that record."""
-        if data := state.spaces[SYSTEM_DB].value(RECORD_KEY, bytes):
-            self._settings = decode_record(data).settings
+        if record := _record_in(state):
+            self._settings = record.settings
 
     @contextmanager
     def beside(self, staged: Sequence[Config], *, skipped_count: int) -> Iterator[Amendment]:
