@@ -1,6 +1,7 @@
 """PostgreSQL leaves the node the space that it needs, and an operator can still delete rows."""
 
 import shutil
+import subprocess
 
 import psycopg
 import pytest
@@ -15,6 +16,27 @@ SMALL_WAL = {"wal_keep_size": "16MB"}
 
 def free_bytes(machine):
     return shutil.disk_usage(machine.data).free
+
+
+def test_a_standby_that_an_operator_runs_by_hand_while_its_disk_is_full_loses_its_vote(programs):
+    """The node runs meanwhile, so it has examined the copy before. A start as a standby would erase the evidence."""
+    with new_rig(3, programs) as rig:
+        standby = rig.machines[3]
+        standby.host.run("mount", "-t", "tmpfs", "-o", "size=400m,mode=755", "tmpfs", standby.disk)
+        assert rig.heal()[0] is not standby
+        data, other = standby.disk / "data/postgresql/data", standby.disk / "other"
+        standby.host.run("fallocate", "-l", free_bytes(standby) - FREE_BYTES_MIN - (8 << 20), other)
+        wait_until(lambda: "PostgreSQL is stopped" in standby.problems() and standby.info().activity == "waiting")
+
+        (standby.home / "data/standby.signal").unlink()
+        owner = (standby.home / "data").stat()
+        as_owner = ["setpriv", f"--reuid={owner.st_uid}", f"--regid={owner.st_gid}", "--clear-groups"]
+        command = [*standby.host.prefix, *as_owner, rig.programs.path("postgres"), "--single", "-D", data, "postgres"]
+        subprocess.run(command, input=b"CREATE TABLE by_hand ()\n", cwd="/", check=True)
+        standby.host.run("rm", other)
+
+        wait_until(lambda: standby.count_in_log("promoted, started or reset by hand"))
+        rig.heal()
 
 
 def test_a_primary_hands_over_when_its_disk_fills_and_all_become_read_only_when_theirs_do(programs):

@@ -57,6 +57,24 @@ def test_changes_of_the_superusers_are_undone_so_a_failover_still_works(rig, pri
     assert rig.cli("quorate postgresql shell -At -c 'SELECT current_user'") == "postgres\n"
 
 
+def test_all_nodes_crash_before_a_change_of_the_superusers_is_undone(rig, primary):
+    with checked_load(rig, is_heavy=False):
+        with primary.superuser() as sql:
+            send(primary.processes("postgresql.supervisor"), signal.SIGSTOP)
+            sql.execute("ALTER ROLE quorate PASSWORD 'rotated'; ALTER ROLE postgres PASSWORD 'rotated'")
+        for machine in rig.running():
+            machine.kill()
+        rig.heal()
+
+    assert rig.cli("quorate postgresql shell -At -c 'SELECT current_user'") == "postgres\n"
+
+
+def test_a_server_that_an_operator_has_told_to_stop_does_not_wait_for_its_sessions(rig, primary):
+    """After SIGTERM it refuses all new sessions until the last one has ended, and those of the cluster never end."""
+    with checked_load(rig, is_heavy=False) as load:
+        assert fail_over(rig, load, lambda: send(primary.server()[:1], signal.SIGTERM))
+
+
 def test_all_nodes_start_after_their_files_were_made_writable_for_the_group(rig):
     """Kubernetes does that at each mount of a volume with `fsGroup`."""
     clone_counts = [machine.count_in_log("cloning") for machine in rig.running()]

@@ -139,13 +139,21 @@ def test_a_wrong_setting_is_reported_and_costs_no_copy(rig, primary):
 def test_status_names_the_ways_around_the_guarantees(rig, primary):
     with rig.connect() as sql:
         sql.execute("CREATE UNLOGGED TABLE sessions (id int); ALTER ROLE app SET synchronous_commit = off")
+    with primary.superuser() as sql:
+        for name, option in (("feed", ""), ("safe_feed", ", synchronous_commit = on")):
+            options = f"connect = false, slot_name = NONE{option}"
+            sql.execute(f"CREATE SUBSCRIPTION {name} CONNECTION '' PUBLICATION orders WITH ({options})")
     rig.cli("quorate postgresql switchover")
     status = wait_until(lambda: "unlogged" in (text := rig.cli("quorate status")) and text)
     with rig.connect() as sql:
         sql.execute("DROP TABLE sessions; ALTER ROLE app RESET synchronous_commit")
+    with rig.serving()[0].superuser() as sql:
+        sql.execute("DROP SUBSCRIPTION feed; DROP SUBSCRIPTION safe_feed")
 
     assert "empties the unlogged tables app.public.sessions" in status
     assert "the role app has synchronous_commit=off" in status
+    assert "the subscription feed in the database app has synchronous_commit=off" in status
+    assert "safe_feed" not in status
 
 
 @contextlib.contextmanager

@@ -1,6 +1,5 @@
 """What the supervisor assumes about PostgreSQL, tried on one server without a node or a port."""
 
-import contextlib
 import json
 import shutil
 import tempfile
@@ -10,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.base.runtime import free_address
-from quorate.kernel.errors import Stopped
+from quorate.kernel.errors import Refused, Stopped
 from quorate.postgresql.channel import Setup
 from quorate.postgresql.positions import parse_lsn
 from quorate.postgresql.programs import Programs
@@ -29,6 +28,8 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 SECRET = "secret"
 CLOCK = AwakeClock()
+# A process that only has to sync what another has written opens the file by its name, and ends the server without it.
+NO_UNFLUSHED_WAL = {"wal_writer_flush_after": "0"}
 
 
 class Member:
@@ -188,7 +189,14 @@ def test_a_clone_has_a_vote_before_its_first_start_unless_that_is_by_hand(member
     assert member.position() is None
 
 
+def delete_present_segment(member):
+    lsn = parse_lsn(member.instance.sql.value("SELECT pg_current_wal_flush_lsn()"))
+    (path := member.home.wal / segment_name(member.record.epoch, lsn)).unlink()
+    return path
+
+
 def test_wal_counts_as_deleted_only_if_it_is(member, caplog):
+    member.promote(**NO_UNFLUSHED_WAL)
     member.look()  # in the first segment of its timeline
     for _ in range(3):
         member.rows("SELECT pg_switch_wal()")
@@ -197,12 +205,27 @@ def test_wal_counts_as_deleted_only_if_it_is(member, caplog):
         member.look()
     assert "was deleted" not in caplog.text
 
-    lsn = parse_lsn(member.instance.sql.value("SELECT pg_current_wal_flush_lsn()"))
-    (member.home.wal / segment_name(member.record.epoch, lsn)).unlink()
-    with contextlib.suppress(SqlFailed):  # a process that has not opened the file yet ends the server
-        member.look()
-    assert "was deleted" in caplog.text or wait_until(lambda: not member.instance.is_running)
+    delete_present_segment(member)
+    member.look()
+    assert "was deleted" in caplog.text
     assert not member.primary.has_lost_wal  # no standby could take over
+
+
+@pytest.mark.parametrize("was_seen", [True, False], ids=["on its first page", "before the first look"])
+def test_wal_counts_as_deleted_also_if_a_new_session_has_created_the_file_again(member, caplog, was_seen):
+    member.promote(**NO_UNFLUSHED_WAL)
+    member.rows("SELECT pg_switch_wal()")
+    if was_seen:
+        member.look()
+    else:
+        member.rows("CREATE TABLE public.beyond_the_first_page AS SELECT generate_series(1, 1000)")
+    path = delete_present_segment(member)
+
+    member.rows("SELECT pg_logical_emit_message(true, 'a commit', '')")
+
+    assert path.exists()
+    member.look()
+    assert "was deleted" in caplog.text
 
 
 def test_both_superusers_get_back_what_they_lose(member):
@@ -219,6 +242,25 @@ def test_both_superusers_get_back_what_they_lose(member):
         member.look()
         for role in (OWN_ROLE, OPERATOR_ROLE):
             assert member.rows("SHOW is_superuser", role) == [["on"]], change
+
+
+@pytest.mark.parametrize(
+    "change",
+    ["ALTER ROLE quorate PASSWORD 'rotated'", "ALTER ROLE quorate NOSUPERUSER", "DROP ROLE quorate"],
+    ids=["password", "rights", "role"],
+)
+def test_a_change_of_the_superusers_is_undone_also_after_a_crash(member, change):
+    member.rows("CREATE TABLE public.acknowledged AS SELECT 1 AS n", OPERATOR_ROLE)
+    member.rows(f"{change}; ALTER ROLE postgres PASSWORD 'rotated'", OPERATOR_ROLE)
+
+    with pytest.raises(Refused, match="a change of the role quorate"):
+        member.promote()
+
+    assert member.position().timeline == member.record.epoch
+    member.promote()
+    member.look()
+    for role in (OWN_ROLE, OPERATOR_ROLE):
+        assert member.rows("TABLE public.acknowledged", role) == [["1"]]
 
 
 def test_a_timeout_for_transactions_spares_the_own_sessions(member):

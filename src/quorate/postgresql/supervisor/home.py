@@ -61,7 +61,9 @@ class Note(msgspec.Struct, frozen=True, kw_only=True):
         return not self.is_standby and (self.promised is None or timeline == self.promoted_timeline)
 
 
-class _Control(NamedTuple):
+class Control(NamedTuple):
+    """Some fields of pg_control."""
+
     system_id: int
     state: int
     checkpoint_lsn: int
@@ -144,7 +146,7 @@ class Home:
         """Return the copy; None if there is none. No server may write its WAL meanwhile."""
         if not self.data.exists() or not any(self.data.iterdir()):
             return None
-        note, control = self.note(), self._control()
+        note, control = self.note(), self.control()
         if control is None:
             return Copy(note.secret, note.served_system_id, None, has_served=note.served_system_id != 0)
         if note.served_system_id not in (0, control.system_id):  # an operator has put other data here
@@ -165,7 +167,7 @@ class Home:
         in single-user mode, continues its own timeline, of which it has every commit. That is harmless. It must neither
         write another timeline nor drop its WAL with `pg_resetwal`.
         """
-        note, control = self.note(), self._control()
+        note, control = self.note(), self.control()
         if control is None or note.served_system_id not in (0, control.system_id) or not self.was_writer():
             return False
         if (self.data / "backup_label").exists():  # a clone has the primary's control file until its first start
@@ -176,7 +178,7 @@ class Home:
 
     def was_writer(self) -> bool:
         """Return whether the control file is that of a primary, because no recovery has begun since it was one."""
-        control = self._control()
+        control = self.control()
         return control is not None and control.state in _STATES_OF_A_WRITER
 
     def keeps_promise(self, timeline: int) -> bool:
@@ -199,10 +201,11 @@ class Home:
 
     def checkpoint_timeline(self) -> int:
         """Return the timeline of the last checkpoint; 0 if it is not known."""
-        control = self._control()
+        control = self.control()
         return 0 if control is None else control.checkpoint_timeline
 
-    def _control(self) -> _Control | None:
+    def control(self) -> Control | None:
+        """Return None if the control file is missing or damaged."""
         for _ in range(3):  # a running server may be writing it
             try:
                 content = (self.data / "global" / "pg_control").read_bytes()[:_CONTROL_BYTES_MAX]
@@ -211,7 +214,7 @@ class Home:
             # The checksum follows the fields, whose length depends on the version.
             for end in range(_CONTROL.size, len(content) - 3, 4):
                 if struct.pack("=I", google_crc32c.value(content[:end])) == content[end : end + 4]:
-                    return _Control(*_CONTROL.unpack_from(content))
+                    return Control(*_CONTROL.unpack_from(content))
         return None
 
     def identity(self) -> tuple[int, ...]:

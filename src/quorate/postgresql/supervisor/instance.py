@@ -36,7 +36,7 @@ from quorate.postgresql.settings import (
     why_refused,
 )
 from quorate.postgresql.supervisor.clock import AwakeClock
-from quorate.postgresql.supervisor.home import Home
+from quorate.postgresql.supervisor.home import Control, Home
 
 log = logging.getLogger("quorate.postgresql")
 
@@ -73,6 +73,7 @@ class Instance:
         self._of_start: dict[str, str] = {}
         self._of_role: dict[str, str] = {}
         self._identity: tuple[int, ...] = ()
+        self._fenced_control: Control | None = None
         self._tls: ssl.SSLContext | None = None
 
     # -- observations --------
@@ -86,6 +87,15 @@ class Instance:
     def was_started(self) -> bool:
         """Whether it should run, because it has not been stopped since its start."""
         return self.server is not None
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether a shutdown has begun, so that it accepts no further session."""
+        return self.server is not None and self.server.status() == "stopping"
+
+    def is_as_fenced(self) -> bool:
+        """Return False if someone has run or reset the copy since the last fence."""
+        return self.home.control() == self._fenced_control
 
     def has_foreign_settings(self) -> bool:
         """Return whether a superuser has run ALTER SYSTEM."""
@@ -269,6 +279,14 @@ class Instance:
     def _options(self) -> list[str]:
         return ["-c", f"config_file={self.home.path / 'postgresql.conf'}"]
 
+    def run_single_user(self, script: bytes) -> None:
+        """Stop a primary, and run some statements on its timeline without a login."""
+        assert self.server is not None and self.may_be_primary, "a standby would get WAL of its own"
+        programs = self.server.programs
+        self.stop(_KILL_S)
+        options = [*self._options(), "-c", "synchronous_commit=local", "-c", "default_transaction_read_only=off"]
+        programs.run("postgres", "--single", "-D", self.home.data, *options, "postgres", given=script)
+
     def why_ended(self) -> tuple[str, bool]:
         """Return why the server has ended by itself, and whether the cause may be in its copy."""
         assert self.server is not None, "it was started"
@@ -339,6 +357,7 @@ class Instance:
             passfile.unlink()
         if stops_server or self.may_be_primary or not self.is_running or not self._has_ended_receiver():
             self.kill()
+        self._fenced_control = self.home.control()
         copy = self.home.examine(self._replayed_lsn())
         if copy is not None and copy.position and not is_only_member and self.home.has_own_wal(copy.position):
             # The files stay whole until a clone replaces them, so a backup of a last survivor can still save them.

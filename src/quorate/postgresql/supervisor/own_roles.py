@@ -2,7 +2,8 @@
 
 No rule trusts a login. So with another password no standby could connect again, and after the next failover no
 supervisor could use its own server. A session that is open stays logged in, but loses the rights that its role loses.
-So the primary's supervisor has one with each role, and each repairs the other role.
+So the primary's supervisor has one with each role, and each repairs the other role. If all sessions end
+before that, the next primary repairs its own role in single-user mode, which needs no login.
 """
 
 import logging
@@ -21,6 +22,13 @@ _REPAIR: Final = "SET synchronous_commit = local; {} ROLE {} SUPERUSER LOGIN VAL
 _END_FORMER_SESSIONS: Final = f"""SELECT pg_terminate_backend(pid) FROM pg_stat_activity
 WHERE usesysid = (SELECT usesysid FROM pg_stat_activity WHERE pid = pg_backend_pid())
   AND usename IS DISTINCT FROM '{OWN_ROLE}' AND pid <> pg_backend_pid()"""
+# No such role, no such password, and no right.
+_LOCKED_OUT: Final = ("28000", "28P01", "42501")
+
+
+def is_lockout(error: SqlFailed) -> bool:
+    """Return whether an error says that the cluster's own role has been changed."""
+    return error.state in _LOCKED_OUT
 
 
 class OwnRoles:
@@ -38,6 +46,19 @@ class OwnRoles:
         self._sql, self._operator_sql, self._secret = sql, operator_sql, secret
         # The stored form that has last matched, by role. A check takes thousands of hashes.
         self._checked: dict[str, str] = {}
+
+    def is_locked_out(self) -> bool:
+        """Return whether the own role has no session left in which it could undo a change."""
+        try:
+            self._sql.rows(_ROLE.format(OWN_ROLE))
+        except SqlFailed as error:
+            return is_lockout(error)
+        return False
+
+    def script_against_lockout(self) -> bytes:
+        """Return the lines for single-user mode. The first one fails if the role exists."""
+        password = quoted_text(stored_password(password_of(OWN_ROLE, self._secret)))
+        return f"CREATE ROLE {OWN_ROLE}\n{_REPAIR.format('ALTER', OWN_ROLE, password)}\n".encode()
 
     def undo_changes(self) -> None:
         """Give each role its password and its rights back, if it has lost them."""

@@ -10,15 +10,15 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.kernel.errors import Corrupt, Stopped, TimedOut
+from quorate.kernel.errors import Corrupt, Refused, Stopped, TimedOut
 from quorate.postgresql.damage_report import DAMAGE_SLOT
 from quorate.postgresql.positions import Position, parse_lsn
 from quorate.postgresql.record import Record, is_majority
-from quorate.postgresql.session import Session, SqlFailed, quoted_text
+from quorate.postgresql.session import OWN_ROLE, Session, SqlFailed, quoted_text
 from quorate.postgresql.supervisor.home import SLOT_PREFIX
 from quorate.postgresql.supervisor.instance import Instance
-from quorate.postgresql.supervisor.own_roles import OwnRoles
-from quorate.postgresql.supervisor.wal_files import read_history, segment_name
+from quorate.postgresql.supervisor.own_roles import OwnRoles, is_lockout
+from quorate.postgresql.supervisor.wal_files import has_first_page, read_history, segment_name
 
 log = logging.getLogger("quorate.postgresql")
 
@@ -60,6 +60,8 @@ class Primary:
         self._marker = ""
         self._may_skip_standbys = False
         self._needs_checkpoint = True
+        # The name and the inode of the file of WAL at the last look.
+        self._segment = ("", 0)
 
     @property
     def streaming(self) -> tuple[int, ...]:
@@ -103,6 +105,9 @@ class Primary:
         if not home.keeps_promise(epoch):
             home.mark_defect(f"its recovery has ended before {position}")
             raise Corrupt(f"the WAL is damaged: the promotion to timeline {epoch} has not reached {position}")
+        if self.own_roles.is_locked_out():
+            instance.run_single_user(self.own_roles.script_against_lockout())
+            raise Refused(f"a change of the role {OWN_ROLE} is undone, so another election follows")
 
     def _wait_in_recovery(
         self, is_so: Callable[[], bool], is_wanted: Callable[[], bool], beat: Callable[[], None]
@@ -122,6 +127,8 @@ class Primary:
         try:
             return bool(self._instance.sql.value("SELECT 1"))
         except SqlFailed as error:
+            if is_lockout(error):
+                return True
             if not error.is_passing:
                 raise
             return "not yet accepting connections" in str(error)  # before, the message is "is starting up"
@@ -130,6 +137,8 @@ class Primary:
         try:
             return self._instance.sql.value("SELECT pg_is_in_recovery()") == "f"
         except SqlFailed as error:
+            if is_lockout(error):
+                return self._instance.home.was_writer()
             if not error.is_passing:
                 raise
             return False
@@ -209,17 +218,21 @@ class Primary:
     def _notice_deleted_wal(self, record: Record) -> None:
         """The server goes on writing to a deleted file, which no sender can open. Its commits would soon wait forever.
 
+        A process that has not opened the file yet creates it again, full of zeros. Each process then writes to one of
+        the two, and the standbys acknowledge WAL with holes, which they can never replay.
+
         Standbys that are a majority have every acknowledged commit. Otherwise this copy is needed, and a checkpoint in
         a new file makes it whole again.
         """
         instance = self._instance
 
-        def current_segment() -> str:
-            lsn = parse_lsn(instance.sql.value("SELECT pg_current_wal_flush_lsn()"))
-            return segment_name(self._record.epoch, lsn - 1)
+        def last_lsn() -> int:
+            return parse_lsn(instance.sql.value("SELECT pg_current_wal_flush_lsn()")) - 1
 
-        name = current_segment()
-        if (instance.home.wal / name).exists() or name != current_segment():  # a former one may be gone
+        name = segment_name(self._record.epoch, lsn := last_lsn())
+        if self._is_whole(name, lsn) or name != segment_name(
+            self._record.epoch, last_lsn()
+        ):  # a former one may be gone
             return
         log.warning("the file %s was deleted while PostgreSQL wrote to it", instance.home.wal / name)
         if record.is_quorum(self.streaming):
@@ -228,6 +241,16 @@ class Primary:
         else:
             instance.sql.rows(f"SELECT pg_switch_wal(); {_LOCAL_COMMIT}")
             self._needs_checkpoint = True
+
+    def _is_whole(self, name: str, lsn: int) -> bool:
+        """Return whether a segment still has the file in which it was begun."""
+        path, (former_name, former_inode) = self._instance.home.wal / name, self._segment
+        try:
+            inode = path.stat().st_ino
+        except FileNotFoundError:
+            return False
+        self._segment = (name, inode)
+        return (name != former_name or inode == former_inode) and has_first_page(path, lsn)
 
     def _hasten_first_checkpoint(self) -> None:
         """PostgreSQL spreads the first checkpoint after a promotion over minutes, during which three things go wrong.

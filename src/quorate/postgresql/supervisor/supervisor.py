@@ -168,6 +168,9 @@ class Supervisor:
             reason, may_be_in_copy = instance.why_ended()
             self._upgrader.note_failure(self._link.seen.record, f"the server has ended: {reason}")
             self._failures.note_end_of_server(reason, may_be_in_copy=may_be_in_copy and self._space.level < Space.SHORT)
+        elif instance.is_stopping:  # after SIGTERM it would wait for the cluster's own sessions, which never end
+            log.warning("PostgreSQL is shutting down, so it is restarted; to stop it for longer, stop its node")
+            self._stop_in_order()
         elif self._inventory.has_lost_shared_memory:
             log.warning("the shared memory of PostgreSQL was deleted, so it is restarted; see RemoveIPC in logind.conf")
             self._stop_in_order()
@@ -280,6 +283,8 @@ class Supervisor:
                 is_only_member = record.all_members == (self._setup.node,)
                 copy = self._instance.fence(stops_server=stops_server, is_only_member=is_only_member)
                 self._become(Fenced(copy, secrets.token_hex(8)))
+            case steps.Start() if not self._instance.is_as_fenced():  # the start would erase what a fence must see
+                self._become(Unfenced())
             case steps.Start():
                 self._instance.start(self._inventory.versions[self._version(record)])
             case steps.Create(major):

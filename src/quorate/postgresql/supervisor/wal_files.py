@@ -90,6 +90,11 @@ def was_reset(wal: Path, after_lsn: int) -> bool:
     return False
 
 
+def has_first_page(path: Path, lsn: int) -> bool:
+    """Return whether the file of the segment with a position exists, and its beginning has been written."""
+    return bool(_first_page(path, lsn - lsn % SEGMENT_BYTES))
+
+
 def _segments(wal: Path) -> Iterator[tuple[Path, int]]:
     """Yield the files in order, each with the position that its name has."""
     for path in sorted(wal.iterdir()):
