@@ -251,10 +251,10 @@ def _with_postgresql(timeline: "backups.Timeline", wanted: "backups.Point") -> "
             f"warning: PostgreSQL is archived only up to {to_date(point.moment.time_us)}, so everything returns to "
             f"that time. With --without-postgresql, the other data returns to {to_date(end_us)}"
         )
-    if point.moment is None and (later := timeline.first_with_postgresql(after=point.backup)):
+    if point.moment is None and (other := timeline.nearest_with_postgresql(point.backup)):
         echo(
-            f"warning: this state has no PostgreSQL, so nodes with [postgresql] create an empty one. The first backup "
-            f"with PostgreSQL is number {later.number}, of {to_date(later.cluster.time_us)}"
+            f"warning: this state has no PostgreSQL, so nodes with [postgresql] create an empty one. The nearest "
+            f"backup with PostgreSQL is number {other.number}, of {to_date(other.cluster.time_us)}"
         )
     return point
 

@@ -205,11 +205,11 @@ class Timeline:
                     return later
         return self.of_backup(backup.number)._replace(moment=first)
 
-    def first_with_postgresql(self, after: Backup) -> Backup | None:
-        """Return the first later backup that has PostgreSQL and can be read."""
-        for number in self.repository.numbers():
+    def nearest_with_postgresql(self, other: Backup) -> Backup | None:
+        """Return the backup closest to another one that has PostgreSQL and can be read."""
+        for number in sorted(self.repository.numbers(), key=lambda number: abs(number - other.number)):
             with suppress(Corrupt, Unreadable, UsageError):
-                if number > after.number and (backup := self.repository.backup(number)).postgresql is not None:
+                if (backup := self.repository.backup(number)).postgresql is not None:
                     return backup
         return None
 

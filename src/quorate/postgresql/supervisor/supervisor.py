@@ -550,13 +550,14 @@ class Supervisor:
 
 def _wait_for_record(link: NodeLink) -> Record | None:
     """Return the record, and write an empty one if there is none. Return None if the node stops first."""
-    while (record := link.seen.record) is None and not link.is_stopping:
+    # One view for both: with the version of a later one, the empty record would replace that of a running cluster.
+    while (seen := link.seen).record is None and not link.is_stopping:
         link.send(Waiting())
-        if link.seen.version >= 0:
-            link.put(Record(secret=secrets.token_hex(16)), link.seen.version)
+        if seen.version >= 0:
+            link.put(Record(secret=secrets.token_hex(16)), seen.version)
         link.has_news.wait(_PUT_S)
         link.has_news.clear()
-    return record
+    return seen.record
 
 
 def _crash(failure: threading.ExceptHookArgs) -> None:

@@ -162,6 +162,8 @@ def test_a_restore_of_a_time_before_postgresql_was_added_says_so(repository, cap
     add_backup(repository, 2)
     assert "this state has no PostgreSQL" in report_of(1)
     assert report_of(2) == ""
+    repository.add(Backup(3, cluster, [Image("group.1", 0, 30, 0, DAY_US)], [], key=repository.keys.current))
+    assert "The nearest backup with PostgreSQL is number 2" in report_of(3)  # the cluster has lost its record
 
 
 def test_a_moment_from_the_time_of_the_next_backup_is_not_given_up(repository):
