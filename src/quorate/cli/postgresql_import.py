@@ -28,6 +28,9 @@ def import_(
     bypass_row_security: Annotated[
         bool, typer.Option("--bypass-row-security", help="Accept that policies do not apply to the new owner.")
     ] = False,
+    stale_search: Annotated[
+        bool, typer.Option("--stale-search", help="Accept that you must compute columns of text search again.")
+    ] = False,
 ) -> None:
     """Copy a database from another PostgreSQL, compare the copy, and print the settings for an application."""
     if not url.startswith(("postgresql://", "postgres://")):
@@ -60,5 +63,6 @@ def import_(
         excluded_schemas=exclude_schema or (),
         excluded_extensions=exclude_extension or (),
         may_bypass_row_security=bypass_row_security,
+        may_have_stale_search=stale_search,
     ).run(status["cluster_id"])
     print_settings(info, name, owner, password, authority)

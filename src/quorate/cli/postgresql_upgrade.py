@@ -14,6 +14,7 @@ from quorate.cli.access import Access, for_admin
 from quorate.cli.output import echo
 from quorate.cli.postgresql_access import (
     ask_all,
+    ask_info,
     parsed_info,
     superuser_session,
     wait_for,
@@ -21,6 +22,7 @@ from quorate.cli.postgresql_access import (
     wait_for_tested_backup,
 )
 from quorate.kernel.errors import Refused, UsageError
+from quorate.postgresql import search_columns
 from quorate.postgresql.channel import UpgradeState
 from quorate.postgresql.record import Stage, Upgrade
 from quorate.postgresql.versions import SUPPORTED_VERSIONS
@@ -51,6 +53,9 @@ def upgrade(
     delete_old: Annotated[
         bool, typer.Option("--delete-old", help="Delete the copies that the nodes have kept of former versions.")
     ] = False,
+    stale_search: Annotated[
+        bool, typer.Option("--stale-search", help="Accept that you must compute columns of text search again.")
+    ] = False,
     timeout: Annotated[
         float, typer.Option(help="Seconds to wait for the nodes, and for the new backup.", min=1, max=86_400)
     ] = 3_600,
@@ -62,7 +67,9 @@ def upgrade(
         echo(f"the upgrade is cancelled; PostgreSQL {_ask(access, b'CANCEL').version} goes on")
     elif version is None:
         _delete_old(access)
-    elif _has_upgraded(access, version, timeout, only_rehearses=rehearse, asks=not yes):
+    elif _has_upgraded(
+        access, version, timeout, only_rehearses=rehearse, asks=not yes, may_have_stale_search=stale_search
+    ):
         wait_for_standbys(access, timeout)
         echo(f"all members have PostgreSQL {version}")
         if any(status["backups"] for status in ask_all(access).values()):
@@ -86,7 +93,9 @@ def _delete_old(access: Access) -> None:
     echo("the nodes now delete the files of the former versions")
 
 
-def _has_upgraded(access: Access, version: int, timeout_s: float, *, only_rehearses: bool, asks: bool) -> bool:
+def _has_upgraded(
+    access: Access, version: int, timeout_s: float, *, only_rehearses: bool, asks: bool, may_have_stale_search: bool
+) -> bool:
     """Continue from the stage that the cluster has. Return False after a mere rehearsal."""
     state = _ask(access)
     running = state.upgrade if state.upgrade is not None and state.upgrade.is_running else None
@@ -98,6 +107,11 @@ def _has_upgraded(access: Access, version: int, timeout_s: float, *, only_rehear
         if state.version > version:
             raise Refused(f"the cluster runs PostgreSQL {state.version}, and cannot go back to {version}")
         _check(access, version)
+    if (
+        running is None or running.stage is Stage.REHEARSING
+    ) and state.version < search_columns.FIRST_VERSION <= version:
+        _check_search_columns(access, is_accepted=may_have_stale_search or only_rehearses)
+    if running is None:
         running = _ask(access, b"REHEARSE", b"%d" % version).upgrade
     result = _follow(access, running, timeout_s)
     if result.stage is Stage.DONE:
@@ -132,6 +146,23 @@ def _check(access: Access, version: int) -> None:
                 f"node {node} has {free_bytes >> 20:,} MiB free, but needs {needed_bytes >> 20:,} MiB, because "
                 "it keeps the old copy beside the new one"
             )
+
+
+def _check_search_columns(access: Access, *, is_accepted: bool) -> None:
+    """Name the columns of text search that the upgrade leaves outdated. Raise Refused unless that is accepted."""
+    _status, info = ask_info(access)
+    with superuser_session(access, info, "postgres") as session:
+        databases = search_columns.affected_databases(session)
+    names = []
+    for database in databases:
+        with superuser_session(access, info, database) as session:
+            names += [f"{database}.{column.name}" for column in search_columns.affected_columns(session)]
+    if not names:
+        return
+    finding = search_columns.describe(names)
+    if not is_accepted:
+        raise Refused(f"{finding}. Nothing was changed. Repeat the command with --stale-search, and then do that")
+    echo(f"note: {finding}", err=True)
 
 
 def _follow(access: Access, begun: Upgrade | None, timeout_s: float) -> Upgrade:

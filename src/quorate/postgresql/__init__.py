@@ -6,6 +6,6 @@ election     decides each step of a node, without I/O; from record, steps and po
 supervisor   the child of a node that takes those steps, with settings for the server
 port         the child of the supervisor that leads clients to the primary
 channel      the messages between these processes
-imports      copies a database from another PostgreSQL
+imports      copies a database from another PostgreSQL; search_columns finds what it or an upgrade leaves outdated
 session      our own client, with scram for its login
 """

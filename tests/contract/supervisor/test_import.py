@@ -165,6 +165,32 @@ def test_the_role_that_the_manual_gives_an_application_keeps_its_restrictions(ri
         assert sql.execute("TABLE notes").fetchall() == [(1,)]
 
 
+def test_an_import_names_the_columns_in_which_a_search_would_miss_words(rig, primary, provider):
+    """Version 18 gives a final sigma another lower case with ICU. A generated column must not fail the comparison."""
+    tables = """CREATE DOMAIN words AS tsvector; CREATE TABLE streets (name text, stored words,
+        derived tsvector GENERATED ALWAYS AS (to_tsvector('simple', name)) STORED);
+        INSERT INTO streets VALUES ('ΟΔΟΣ', to_tsvector('simple', 'ΟΔΟΣ'))"""
+    url = new_source(
+        provider, "city", tables, options="ENCODING UTF8 LOCALE 'C.UTF-8' LOCALE_PROVIDER icu ICU_LOCALE 'el'"
+    )
+    command, is_affected = f"quorate postgresql import '{url}'", primary.info().version >= 18
+    with psycopg.connect(url) as sql:
+        is_affected = is_affected and sql.info.server_version < 180_000
+    if is_affected:
+        assert "searches in public.streets.stored miss some words" in rig.cli(command, status=1)
+        assert "city" not in names_in(primary, "SELECT datname FROM pg_database")
+        command += " --stale-search"
+
+    printed = rig.cli(command)
+
+    assert ("miss some words" in printed) == is_affected
+    with primary.superuser("city") as sql:
+        found = sql.execute(
+            "SELECT stored @@ query, derived @@ query FROM streets, to_tsquery('simple', 'ΟΔΟΣ') AS query"
+        )
+        assert found.fetchone() == (not is_affected, True)
+
+
 def test_a_prepared_transaction_of_the_source_fails_the_import(rig, provider):
     url = new_source(provider, "prepared", "CREATE TABLE notes (n int)")
     with psycopg.connect(url, autocommit=True) as sql:

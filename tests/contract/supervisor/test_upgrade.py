@@ -80,6 +80,33 @@ def test_a_rehearsal_names_what_the_new_version_refuses_and_ends_no_session(rig)
     assert "public.calls.name" in printed
 
 
+def test_an_upgrade_stops_at_the_columns_in_which_a_search_would_miss_words(rig):
+    """Only the database with ICU is affected. With the option, the command goes on to a rehearsal, which fails here."""
+    if not rig.old < 18 <= rig.new:
+        pytest.skip("only version 18 changes the lower case of text search")
+    tables = """CREATE TABLE streets (id int, name regproc, words tsvector) PARTITION BY HASH (id);
+        CREATE TABLE first PARTITION OF streets FOR VALUES WITH (MODULUS 1, REMAINDER 0);
+        CREATE MATERIALIZED VIEW alerts AS SELECT ARRAY['a'::tsquery] AS queries"""
+    primary, command = rig.serving()[0], f"quorate postgresql upgrade {rig.new}"
+    with primary.superuser() as server:
+        server.execute("CREATE DATABASE city TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'el'")
+        server.execute("CREATE DATABASE village")
+        for database in ("city", "village"):
+            with primary.superuser(database) as sql:
+                sql.execute(tables)
+        before = ask(rig)["upgrade"]
+
+        refused = rig.cli(command, status=1)
+        assert ask(rig)["upgrade"] == before
+        accepted = rig.cli(f"{command} --stale-search", status=1, timeout_s=CONVERSION_S)
+
+        for database in ("city", "village"):
+            server.execute(f"DROP DATABASE {database} WITH (FORCE)")
+    for printed in (refused, accepted):
+        assert "searches in city.public.alerts.queries, city.public.streets.words miss some words" in printed
+    assert "the rehearsal has failed" in accepted
+
+
 def test_the_old_version_goes_on_if_the_primary_dies_during_pg_upgrade(rig):
     begin_conversion(rig).kill()
 

@@ -9,7 +9,8 @@ from quorate.postgresql.session import quoted_text
 
 # The first query writes one query for each table and sequence, and `\gexec` runs them. The settings give a row the
 # same text on any server. Columns are sorted by name, because a dump may move the inherited ones. Of the tables of an
-# extension, a dump has only the rows that the extension has marked as the user's.
+# extension, a dump has only the rows that the extension has marked as the user's. A generated `tsvector` is left out:
+# the copy computes it again, with the stemmers and the lower case that its own queries use.
 _SCRIPT: Final = r"""SET search_path = pg_catalog; SET row_security = off; SET statement_timeout = 0;
 SET TimeZone = 'UTC'; SET DateStyle = 'ISO, YMD'; SET IntervalStyle = 'postgres'; SET bytea_output = 'hex';
 SET lc_monetary = 'C'; SET extra_float_digits = {digit_count};
@@ -18,8 +19,9 @@ SELECT CASE relkind
     'ELSE '' unused'' END) FROM %s', 'the sequence ' || c.oid::regclass, c.oid::regclass)
   ELSE format('SELECT json_build_array(%L, count(*) || '' rows'', '
     'sum((''x'' || left(md5(ROW(%s)::text), 15))::bit(60)::bigint)) FROM ONLY %s %s', 'the table ' || c.oid::regclass,
-    (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attname::text COLLATE "C") FROM pg_attribute
-     WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped),
+    (SELECT string_agg(quote_ident(attname), ', ' ORDER BY attname::text COLLATE "C") FROM pg_attribute a
+     WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped
+       AND (atttypid <> 'tsvector'::regtype OR coalesce(to_json(a) ->> 'attgenerated', '') = '')),
     c.oid::regclass, extcondition[array_position(extconfig, c.oid)]) END
 FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
   LEFT JOIN pg_depend ON classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e'

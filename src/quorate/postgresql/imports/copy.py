@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from quorate.kernel.errors import Refused, UsageError
+from quorate.postgresql import search_columns
 from quorate.postgresql.imports import comparison
 from quorate.postgresql.imports.clients import Clients, Place
 from quorate.postgresql.imports.source import Facts, locale_options
@@ -45,6 +46,7 @@ class Import:
     Args:
         report: gets a line for each step, and the notes.
         may_bypass_row_security: whether the user accepts that policies do not apply to the new owner.
+        may_have_stale_search: whether the user accepts that columns of text search must be computed again.
     """
 
     def __init__(
@@ -58,11 +60,13 @@ class Import:
         excluded_schemas: Sequence[str] = (),
         excluded_extensions: Sequence[str] = (),
         may_bypass_row_security: bool = False,
+        may_have_stale_search: bool = False,
     ) -> None:
         self._clients, self._source, self._facts, self._staging, self._report = clients, source, facts, staging, report
         self._excluded_schemas, self._excluded_extensions = excluded_schemas, excluded_extensions
         self._extensions = [(name, schema) for name, schema in facts.extensions if name not in excluded_extensions]
         self._may_bypass_row_security = may_bypass_row_security
+        self._may_have_stale_search = may_have_stale_search
         self._copied_bytes, self._reported_s = 0, 0.0
 
     def run(self, cluster_id: str) -> str:
@@ -101,6 +105,21 @@ class Import:
                 "relies on these policies, then give it a role of its own, and not the printed login of the owner"
             )
         self._note(f"{finding}. An application that relies on them needs a role of its own")
+
+    def _check_search_columns(self) -> None:
+        """Look at the empty tables of the copy, which has its final locale and lacks what was excluded."""
+        if self._facts.version >= search_columns.FIRST_VERSION and self._facts.database.datlocprovider != "c":
+            return  # the copy has the locale by which the source has computed them
+        with self._staging.owner_session() as session:
+            if int(session.value("SHOW server_version_num")) // 10_000 < search_columns.FIRST_VERSION:
+                return
+            names = [column.name for column in search_columns.affected_columns(session) if not column.is_derived]
+        if not names:
+            return
+        finding = search_columns.describe(names)
+        if not self._may_have_stale_search:
+            raise Refused(f"{finding}. Nothing was imported. Repeat the command with --stale-search, and then do that")
+        self._note(finding)
 
     def _refuse_prepared_transactions(self) -> None:
         """No dump has their rows, and their locks could stop it forever."""
@@ -155,6 +174,7 @@ class Import:
         listing.write_text("".join(f"{entry}\n" for entry in self._wanted(clients.contents_of(archive))), "utf-8")
         restore = ["pg_restore", "--file=-", f"--use-list={listing}", *_WITHOUT_ROLES, str(archive)]
         clients.pipe([*restore, sections[0]], source, target, lambda _size_bytes: None)
+        self._check_search_columns()
 
         self._report("copying the rows")
         self._reported_s = time.monotonic()
