@@ -54,8 +54,8 @@ def _key_name(text: str) -> str:
 
 def find_race(trace: Trace, subjects: Collection[str]) -> RacingPair | None:
     """Return the most likely cause of a failure. `subjects` are those in which the outcome is wrong."""
-    passed = [one for one in trace.events if not one.remark]
-    if pair := _deadlock(trace.events) or _failed_reread(passed, subjects):
+    passed = [one for one in trace.told_events if not one.remark]
+    if pair := _deadlock(trace.told_events) or _failed_reread(passed, subjects):
         return pair
     ranked = list(_pairs(passed, subjects))
     if not ranked:
@@ -166,6 +166,8 @@ def _common(point: Point, write: Point) -> str:
             for row in filter(wanted.matches, rows):
                 values = both(row.values, wanted.values)
                 columns = [one for one in row.key if one in values and one != row.drawn] or wanted.values
+                if write.verb == "insert" and wanted.values:  # a random key of the new row tells nothing
+                    columns = wanted.values
                 parts = [f"{one}={' or '.join(sorted(map(repr, values[one]))[:3])}" for one in columns]
                 names.append((table not in write.subjects, not parts, f"{table} {', '.join(parts)}".strip()))
     return min(names)[2] if names else ""

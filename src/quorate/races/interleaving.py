@@ -7,6 +7,7 @@ simulation runs until everything is at rest again. An actor that is still inside
 
 import asyncio
 import contextlib
+import functools
 import inspect
 import os
 import sys
@@ -107,6 +108,18 @@ class Trace:
     def order(self) -> Order:
         """The actor of each step."""
         return tuple(move.actor for move in self.moves)
+
+    @functools.cached_property
+    def told_events(self) -> list[Event]:
+        """The events of an ended run, as a card tells them.
+
+        FastAPI runs a plain view in another thread. If one thread does all the work of a request, it gets its name.
+        """
+        workers = {event.actor for event in self.events if event.point.kind not in ("start", "end")}
+        units = {actor: actor.partition(".")[0] for actor in workers}
+        counts = Counter(units.values())
+        names = {actor: unit for actor, unit in units.items() if unit.isdecimal() and counts[unit] == 1}
+        return [event._replace(actor=names.get(event.actor, event.actor)) for event in self.events]
 
 
 @dataclass
@@ -249,8 +262,8 @@ class Interleaving:
             end = Point("end", text, has_raised=isinstance(result, BaseException), status=status_of(record))
             self._stage.points.visit(end, bool)
             self.results[index] = result
-            # Flask turns the exception into a response.
-            errors = [event.point.error for event in self.trace.events if event.actor == actor.name]
+            # A framework may turn the exception into a response, also if it comes from another thread.
+            errors = [event.point.error for event in self.trace.events if event.actor.partition(".")[0] == actor.name]
             if _is_conflict(result) or (end.status == SERVER_ERROR and "SerializationFailure" in errors):
                 self.trace.conflicts.add(actor.name)
             self.trace.outcome[record] += 1

@@ -287,8 +287,8 @@ class _Proof:
             return
         card._finding = race_sentences(trace, wrong)
         if pair := find_race(trace, wrong.differences):
-            card._remarks += explain(pair, trace.events)
-            card._marks = marks_of(pair, [one for one in trace.events if one.point.text or one.remark])
+            card._remarks += explain(pair, trace.told_events)
+            card._marks = marks_of(pair, [one for one in trace.told_events if one.point.text or one.remark])
 
     def _reference(self, beginning: Order, sleepers: Sleepers, absent: _Absent = ()) -> Trace:
         """Add a serial order to the references."""
@@ -499,7 +499,7 @@ def _effects(outcome: Outcome) -> Outcome:
 
 
 def _story(trace: Trace) -> Iterator[tuple[float, str, str, str]]:
-    for actor, point, remark in trace.events:
+    for actor, point, remark in trace.told_events:
         text = shown(point) + (f": {point.error}" if point.error else "")
         if remark:
             text = f"waits: {shown(point)}" if remark == "waits" else f"FAULT: {FAULTS[remark]}"

@@ -34,6 +34,7 @@ FINDINGS = [
     ("LimitInFixtures", {"race POST /claim -> shop_gift"}, "test_b_last"),
     ("Trigger", {"race POST /give -> shop_gift"}, "does not see uncommitted rows"),
     ("Factory", {"race POST shop.bookings.claim -> shop_gift", "race POST shop.views.api -> shop_order"}, "4 of 4"),
+    ("OwnSave", {"race POST /spend -> shop_wallet"}, "2 by 2 searches"),
     ("CurrentRequest", {"race POST shop.bookings.claim_as_current -> shop_gift"}, "1 of 1"),
     ("Asynchronous", {"race POST /redeem/<int:shop> -> shop_order"}, "1 of 1"),
 ]

@@ -1,5 +1,7 @@
 """The card blames the right statements, and names the values that its verdict does not cover."""
 
+import uuid
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
 import httpx
@@ -41,6 +43,26 @@ def test_a_row_that_vanishes_is_blamed_on_the_query_that_misses_it(url, sql, wri
             connection.execute(write)
 
     assert blamed(race(show, close)) == [f"request 1): {reread}", f"request 2): {write}"]
+
+
+def test_the_thread_that_does_the_work_of_a_request_is_told_as_that_request(url, sql):
+    """FastAPI runs a plain view in this way."""
+    sql("CREATE TABLE member (id uuid PRIMARY KEY, email text UNIQUE)")
+
+    def sign_up():
+        with psycopg.connect(url) as connection:
+            if not connection.execute("SELECT FROM member WHERE email = 'ann'").rowcount:
+                connection.execute("INSERT INTO member VALUES (%s, 'ann')", [uuid.uuid4()])
+
+    def request():
+        with ThreadPoolExecutor(1) as pool:
+            pool.submit(sign_up).result()
+
+    card = race(request, request)
+
+    assert "request 1.2" not in str(card)
+    assert dict(card._remarks)["row"] == "member email='ann'"
+    assert dict(card._remarks)["cure"].startswith("catch IntegrityError")
 
 
 def test_only_the_headers_and_messages_that_vary_are_left_out(url, sql):

@@ -52,8 +52,8 @@ def coverage_of(
             settled |= result.target.candidates
             coverage.search_count += 1
         else:
-            reasons |= dict.fromkeys(result.target.candidates, _reason_of(result))
-            own_reasons[result.target.test, result.target.name] = _reason_of(result)
+            reasons |= dict.fromkeys(result.target.candidates, reason_of(result))
+            own_reasons[result.target.test, result.target.name] = reason_of(result)
     reasons = _obstacles(kind, tests, failed_tests) | reasons
     covered: list[SeenRequest] = []
     requests = [(test.test, request) for test in tests for request in test.requests]
@@ -90,7 +90,8 @@ def _obstacles(kind: Kind, tests: Sequence[RecordedTest], failed_tests: Collecti
     return {candidate: obstacle for candidate, obstacle in found.items() if candidate not in reachable}
 
 
-def _reason_of(result: SearchResult) -> str:
+def reason_of(result: SearchResult) -> str:
+    """Return why a search has no verdict, in the words of `--find-races`."""
     if result.ending is Ending.OUT_OF_TIME:
         return BEYOND_BUDGET
     if result.ending is Ending.ERROR:

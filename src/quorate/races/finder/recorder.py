@@ -3,6 +3,7 @@
 import contextlib
 import functools
 import sys
+import traceback
 from collections import Counter
 from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
@@ -251,6 +252,8 @@ class Recorder(Listener):
         if shape.is_local:
             return None
         step = shape.step(calling_line(), None if is_many else parameters)
+        if step.verb == "update":
+            step.saved_by = _caller_of_save()
         if _is_of_psycopg(cursor):
             _look_at_result(step, cursor)
             if database not in self._hidden_code:
@@ -297,6 +300,21 @@ class Recorder(Listener):
 
         for name in names:
             wrap(kind, name, call)
+
+
+def _caller_of_save() -> str:
+    """Return the line that calls the innermost method `save`, or "".
+
+    If a model overrides that method, as Django's user does, all views update it through one line and with all its
+    columns. If they also load it through one line, only their calls of `save` tell them apart.
+    """
+    has_save = False
+    for frame, line in traceback.walk_stack(sys._getframe()):
+        if frame.f_code.co_name == "save":
+            has_save = True
+        elif has_save and frame.f_globals.get("__name__") != "contextlib":  # `atomic` may decorate the method
+            return f"{frame.f_code.co_filename}:{line}"
+    return ""
 
 
 def _is_of_psycopg(cursor: Any) -> bool:

@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from quorate.races.columns import side_by_side
-from quorate.races.finder.coverage import Coverage
+from quorate.races.finder.coverage import Coverage, reason_of
 from quorate.races.finder.findings import Finding, Sighting, sightings_of
 from quorate.races.finder.options import Options
 from quorate.races.finder.plans import Ending, SearchResult
@@ -131,7 +131,7 @@ def _search(result: SearchResult) -> Iterator[str]:
     target = result.target
     yield f"{target.kind} {target.title} in {target.test}: {result.ending.value}"
     if result.ending is Ending.UNKNOWN:
-        yield f"  because {result.reason}"
+        yield f"  because {reason_of(result)}"
     for what in result.card._left_out if result.card else ():
         yield f"  left out: {what}"
 

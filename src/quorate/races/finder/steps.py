@@ -58,13 +58,15 @@ class Step:
     numbers: tuple[int, ...] = ()
     # For an insert: the id of its first row, as text.
     new_id: str = ""
+    # For an update: the line that calls `save`, if a model has such a method.
+    saved_by: str = ""
 
     @functools.cached_property
     def name(self) -> str:
         """What stays the same when the same code runs for other rows."""
         reads = [f"{rows.table}{sorted(rows.equal)}" for rows in self.reads]
         write = self.write and f"{self.write.table}{sorted(self.write.columns or ())}"
-        return f"{self.line} {self.verb} {reads} {write}"
+        return f"{self.line} {self.verb} {reads} {write} {self.saved_by}"
 
 
 class _Pattern(NamedTuple):

@@ -6,7 +6,7 @@ from django.db import connection
 from django.test import AsyncRequestFactory, RequestFactory, TestCase, override_settings
 from rest_framework.test import APIRequestFactory, force_authenticate
 from shop import bookings, views
-from shop.models import Booking, Coupon, Gift, Token
+from shop.models import Booking, Coupon, Gift, Token, Wallet
 
 
 class Case(TestCase):
@@ -146,6 +146,16 @@ class SharedLines(Case):
 
     def test_two_keys(self):
         assert self.client.post("/visit").status_code == 200
+
+
+class OwnSave(Case):
+    def test_a_harmless_view(self):
+        Wallet.objects.create()
+        assert self.client.post("/rename").status_code == 200
+
+    def test_b_view_with_the_same_statements(self):
+        Wallet.objects.create()
+        assert self.client.post("/spend").status_code == 200
 
 
 class CurrentRequest(Case):

@@ -13,7 +13,7 @@ from django.db.models import F
 from django.http import HttpResponse, JsonResponse
 from django.shortcuts import get_object_or_404
 from django.urls import path
-from shop.models import Booking, Change, Gift, Token
+from shop.models import Booking, Change, Gift, Token, Wallet
 
 app = Celery(broker="memory://")
 app.conf.task_always_eager = True
@@ -142,6 +142,20 @@ def last_step_of_booking(request):
     return HttpResponse()
 
 
+def rename(request):
+    wallet = Wallet.current()
+    wallet.name = "mine"
+    wallet.save()
+    return HttpResponse()
+
+
+def spend(request):
+    wallet = Wallet.current()
+    wallet.balance -= 1
+    wallet.save()
+    return HttpResponse()
+
+
 def count_visit(name):
     cache.set(name, cache.get(name, 0) + 1)
 
@@ -187,7 +201,7 @@ def book(request):
 
 urlpatterns = [
     *(path(f"{view.__name__}/<int:pk>", view) for view in (edit, cancel, pay, close, revise, like, remove, purge)),
-    *(path(view.__name__, view) for view in (claim, give, book)),
+    *(path(view.__name__, view) for view in (claim, give, book, rename, spend)),
     *(path(f"{view.__name__}/<int:pk>", view) for view in (reopen, settle, wait)),
     *(path(f"{view.__name__}/<key>", view) for view in (approve, sign_in, set_up_otp)),
     *(path(view.__name__, view) for view in (log_in_with_provider, last_step_of_gift, last_step_of_booking, visit)),

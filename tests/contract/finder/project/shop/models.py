@@ -20,6 +20,18 @@ class Booking(models.Model):
     version = models.IntegerField(default=0)
 
 
+class Wallet(models.Model):
+    name = models.TextField(default="")
+    balance = models.IntegerField(default=5)
+
+    def save(self, **options):
+        super().save(**options)
+
+    @classmethod
+    def current(cls):
+        return cls.objects.get()
+
+
 class Change(models.Model):
     old_state = models.TextField(default="")
     new_state = models.TextField(default="")
