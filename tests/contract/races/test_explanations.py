@@ -1,6 +1,5 @@
 """The card blames the right statements, and names the values that its verdict does not cover."""
 
-import uuid
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
@@ -47,18 +46,18 @@ def test_a_row_that_vanishes_is_blamed_on_the_query_that_misses_it(url, sql, wri
 
 def test_the_thread_that_does_the_work_of_a_request_is_told_as_that_request(url, sql):
     """FastAPI runs a plain view in this way."""
-    sql("CREATE TABLE member (id uuid PRIMARY KEY, email text UNIQUE)")
+    sql("CREATE TABLE member (id text PRIMARY KEY, email text UNIQUE)")
 
-    def sign_up():
+    def sign_up(name):
         with psycopg.connect(url) as connection:
-            if not connection.execute("SELECT FROM member WHERE email = 'ann'").rowcount:
-                connection.execute("INSERT INTO member VALUES (%s, 'ann')", [uuid.uuid4()])
+            if not connection.execute("SELECT id FROM member WHERE email = 'ann'").rowcount:
+                connection.execute("INSERT INTO member VALUES (%s, 'ann')", [name])
 
-    def request():
+    def request(name):
         with ThreadPoolExecutor(1) as pool:
-            pool.submit(sign_up).result()
+            pool.submit(sign_up, name).result()
 
-    card = race(request, request)
+    card = race(partial(request, "a"), partial(request, "b"))
 
     assert "request 1.2" not in str(card)
     assert dict(card._remarks)["row"] == "member email='ann'"
