@@ -304,7 +304,9 @@ def test_rows_come_from_a_repository_and_a_restore_can_skip_ids(shop, tmp_path):
         assert far.execute("SELECT count(*) FROM orders").fetchall() == [(3,)]
     for skipped, warning in ((0, "numbers may repeat"), (100_000, "few have no room")):
         directory = tmp_path / str(skipped)
-        assert warning in shop.backup(f"restore {tmp_path}/backups --embedded --dir {directory} --skip-ids {skipped}")
+        shown = shop.backup(f"restore {tmp_path}/backups --embedded --dir {directory} --skip-ids {skipped}")
+        assert warning in shown
+        assert "may never call its callback" in shown
         with quorate.sync.open(directory, keyspaces={"wide": {"placement": {"by": "range"}}}) as db:
             for place in ((db, shop.name), (db.ranges("wide"), "far")):
                 with closing(sql.open(*place, dialect="postgresql")) as restored:

@@ -27,11 +27,10 @@ def steps_against_old_nodes(old: Mapping[int, str], new: Mapping[int, str], *, h
         "writes that this cluster never gets. It cannot stop them. Before you start your applications:"
     )
     yield "  1. Give the applications only the addresses of the new nodes, also in DNS and load balancers."
+    yield "  2. Give each login of an application a new password, which the old nodes refuse:"
     if has_postgresql:
-        yield "  2. Give each role of an application a new password, which the old nodes refuse:"
         yield "       quorate postgresql shell -c '\\password ROLE'"
-    else:
-        yield "  2. Give each user of an application a new password, which the old nodes refuse:"
-        yield "       quorate security users set USER --new-password"
+    yield "       quorate security users set USER resetpass --new-password"
+    yield "     An application that logs in as `default` needs a new user instead."
     yield "  3. Keep each old machine away from the applications until you have run there:"
     yield "       sudo systemctl disable --now quorate-node@ID && sudo mv /var/lib/quorate /var/lib/quorate.old"

@@ -24,6 +24,15 @@ def test_the_nodes_that_could_form_a_majority_are_named(old, new, names):
     assert "\\password ROLE" in "".join(steps)
 
 
+@pytest.mark.parametrize("has_postgresql", [True, False])
+def test_the_login_of_the_workers_is_replaced_with_and_without_postgresql(has_postgresql):
+    """Without `resetpass`, the old password stays valid, so nothing reveals a worker that can still use old nodes."""
+    steps = "\n".join(steps_against_old_nodes(RUNNING, {3: "db3:6380"}, has_postgresql=has_postgresql))
+
+    assert "users set USER resetpass --new-password" in steps
+    assert ("\\password ROLE" in steps) == has_postgresql
+
+
 @pytest.mark.parametrize("new", [RUNNING, {1: "db1:6380", 2: "db2:6380"}, RUNNING | {3: "db4:6380"}])
 def test_a_minority_that_is_left_needs_no_step(new):
     assert list(steps_against_old_nodes(RUNNING, new, has_postgresql=True)) == []
