@@ -229,10 +229,9 @@ class Primary:
         def last_lsn() -> int:
             return parse_lsn(instance.sql.value("SELECT pg_current_wal_flush_lsn()")) - 1
 
-        name = segment_name(self._record.epoch, lsn := last_lsn())
-        if self._is_whole(name, lsn) or name != segment_name(
-            self._record.epoch, last_lsn()
-        ):  # a former one may be gone
+        timeline, lsn = self._record.epoch, last_lsn()
+        name = segment_name(timeline, lsn)
+        if self._is_whole(name, lsn) or name != segment_name(timeline, last_lsn()):  # a former one may be gone
             return
         log.warning("the file %s was deleted while PostgreSQL wrote to it", instance.home.wal / name)
         if record.is_quorum(self.streaming):
