@@ -38,7 +38,7 @@ class ShrinkingPool(concurrent.futures.Executor):
     def __init__(self, thread_name: str) -> None:
         self._thread_name = thread_name
         self._numbers = itertools.count()
-        # The oldest first. Whoever removes an entry owns its thread, and a deque needs no lock for that.
+        # Ordered from the oldest to the newest. A deque removes an entry atomically, so two calls never get one thread.
         self._idle: collections.deque[_Idle] = collections.deque()
 
     def submit(self, work: Callable[P, T], /, *args: P.args, **options: P.kwargs) -> concurrent.futures.Future[T]:

@@ -215,7 +215,7 @@ def test_the_sessions_of_a_port_that_has_vanished_release_their_locks(pair, make
     with primary.connect() as direct, forwarder.connect() as forwarded:
         forwarded.execute("SELECT pg_advisory_lock(7)")
         time.sleep(4)
-        assert direct.execute(is_free).fetchone() == (False,)  # an idle session is no silent port
+        assert direct.execute(is_free).fetchone() == (False,)  # the idle session keeps its lock
 
         with forwarder.frozen():
             assert wait_until(lambda: direct.execute(is_free).fetchone()[0])
