@@ -34,6 +34,7 @@ FINDINGS = [
     ("LimitInFixtures", {"race POST /claim -> shop_gift"}, "test_b_last"),
     ("Trigger", {"race POST /give -> shop_gift"}, "does not see uncommitted rows"),
     ("Factory", {"race POST shop.bookings.claim -> shop_gift", "race POST shop.views.api -> shop_order"}, "4 of 4"),
+    ("Login", {"race POST /new_key -> shop_token"}, "the second request gets 401"),
     ("OwnSave", {"race POST /spend -> shop_wallet"}, "2 by 2 searches"),
     ("CurrentRequest", {"race POST shop.bookings.claim_as_current -> shop_gift"}, "1 of 1"),
     ("Asynchronous", {"race POST /redeem/<int:shop> -> shop_order"}, "1 of 1"),
@@ -89,11 +90,13 @@ def test_logs_and_questions_do_not_fail_and_do_not_hide_a_token_that_works_twice
 
     # The mock that has run out of answers is reported, and its StopIteration is not.
     expected = {"race POST /sign_in/<key> -> response", "race POST /settle/<int:pk> -> mock bank.get_receipt"}
-    assert entries(serious) == expected, serious
+    assert entries(serious) == {*expected, "race POST /remind/<int:pk> -> mail"}, serious
     assert "Race: a token or code works twice: both requests get 200. One after" in serious
     assert entries(harmless) == {
         "race POST /reopen/<int:pk> -> shop_change",
         "race POST /reopen/<int:pk> -> mock bank.get_rate",
+        "race POST /withdraw/<int:pk> -> mail",
+        "race POST /withdraw/<int:pk> -> response",
         "race POST /approve/<key> -> response",
         "race POST /set_up_otp/<key> -> response",
     }
@@ -106,10 +109,16 @@ def test_a_session_merges_no_routes_and_the_keys_of_one_line_are_one_finding(pro
     assert entries(report) == {
         "race POST /last_step_of_gift -> shop_gift",
         "race POST /last_step_of_booking -> shop_booking",
+        "race POST /resend -> mail",
         "race POST /visit -> cache :#:visits",
         "race POST /visit -> cache :#:posts",
     }, report
-    assert "races: 4 of 4 writing requests covered, 3 new findings" in report, report
+    assert "races: 5 of 5 writing requests covered, 4 new findings" in report, report
+
+
+@soak
+def test_a_second_session_of_a_user_who_was_signed_in_is_harmless(project):
+    assert "race POST /new_key -> shop_token" in entries(project.find_in("RenewedLogin", "-vv", status=0))
 
 
 @soak

@@ -142,6 +142,16 @@ def test_each_write_that_depends_on_a_session_needs_a_search():
     assert order(searched(*tests)) == "ab"
 
 
+@pytest.mark.parametrize(("has_sent", "expected"), [(True, "ab"), (False, "a")])
+def test_each_route_that_only_changes_its_session_needs_a_search_if_it_sends_something(has_sent, expected):
+    load = step("SELECT * FROM django_session WHERE session_key = %s", "a")
+    save = step("UPDATE django_session SET session_data = '' WHERE session_key = %s", "a")
+
+    tests = [recorded((f"POST /{name}", load, save), test=name, has_sent=has_sent) for name in "ab"]
+
+    assert order(searched(*tests)) == expected
+
+
 def test_only_requests_on_the_same_rows_are_paired_and_the_earlier_one_is_undone():
     test = recorded(("POST /free", step(TAKE, 1)), ("POST /other", step(TAKE, 2)), take(1))
 
@@ -339,11 +349,19 @@ def test_the_entry_of_a_mock_that_only_asks_accepts_the_token_that_it_has_shown(
     assert not payment.is_accepted({"race POST /a -> mock ask"})
 
 
-def test_a_finding_is_told_by_its_rows_rather_than_by_a_mock_or_a_response():
-    [finding] = merged([sighting("/a", "x")._replace(subject=name) for name in ("response", "mock bank", "orders")])
+def test_a_finding_is_told_by_its_rows_rather_than_by_a_side_effect():
+    subjects = ["orders", "cache hits", "mail", "mock bank", "response"]
+    [finding] = merged([sighting("/a", "x")._replace(subject=name) for name in reversed(subjects)])
 
-    assert finding.first_new(()).subject == "orders"
-    assert finding.first_new({"race POST /a -> orders"}).subject == "mock bank"
+    for count, subject in enumerate(subjects):
+        assert finding.first_new({f"race POST /a -> {name}" for name in subjects[:count]}).subject == subject
+
+
+def test_a_double_click_at_the_read_of_a_login_does_not_stand_for_the_pairs_of_its_route():
+    read = "django/contrib/auth/backends.py:232"
+    pair = sighting("/b", read, "z", earlier=Position(1), earlier_name="POST /a")
+
+    assert [finding.sightings for finding in merged([pair, sighting("/a", read, "y")])][0] == [pair]
 
 
 @pytest.mark.parametrize(
@@ -378,6 +396,20 @@ def test_a_pair_of_other_routes_is_new_although_it_shares_the_read_of_an_accepte
     [finding] = merged([pair, sighting("/a", "x", "y")])
 
     assert finding.first_new({"race POST /a -> orders"}) == pair
+
+
+def test_the_write_of_a_session_does_not_accept_a_finding_through_another_route():
+    save = "sessions/db.py:127 ['django_session']"
+
+    def target(route, write):
+        return Target("race", "test", Position(1), f"POST {route}", {"session", route}, writes={write, save})
+
+    card = SurveyCard("", "race", {}, failures={"error": Failure(None, ("read", save))})
+    result = SearchResult(0, target("/a", "write"), Ending.FOUND, card=card)
+
+    [found] = sightings_of([result], [target("/b", "write"), target("/c", "another write")])
+
+    assert found.aliases == {"POST /b"}
 
 
 def test_a_finding_is_accepted_through_another_route_only_if_that_has_its_write():

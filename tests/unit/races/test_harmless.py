@@ -4,12 +4,13 @@ from collections import Counter
 
 import pytest
 
-from quorate.races.finder.harmless import is_harmless
+from quorate.races.finder.harmless import is_harmless, lists_further_session, renews_login, repeats_oauth_code
 from quorate.races.finder.secrets import is_about_secret, only_sets_status, only_stores_secret
 from quorate.races.outcomes import Record
 from quorate.races.points import Point
 
 APPROVE = "UPDATE request SET status = 'approved' WHERE id = 1"
+CODE = {"grant_type": "authorization_code", "code": "a"}
 
 
 def statement(text, table=""):
@@ -67,19 +68,94 @@ def test_a_notification_that_is_cleared_too_soon_is_not_harmless():
     assert not is_harmless("notifications", Counter(), expected, [statement("delete", "notifications")])
 
 
+def calls_of(*bodies, mock="mock it"):
+    return Counter(Record.of(mock, {"call": "post", "args": {"data": body}}) for body in bodies)
+
+
 @pytest.mark.parametrize(
-    ("name", "body", "is_refused"),
+    ("found", "expected", "is_refused"),
     [
-        ("post", {"grant_type": "authorization_code", "code": "a"}, True),
-        ("POST /token", "code=a&grant_type=authorization_code", True),
-        ("post", {"grant_type": "refresh_token"}, False),
-        ("get_receipt", {}, False),
+        ([CODE, CODE], [CODE], True),
+        (["code=a&grant_type=authorization_code"], [], True),
+        ([{"grantType": "authorization_code"}] * 2, [{"grantType": "authorization_code"}], True),
+        (["configuration", CODE, "configuration"], ["configuration", CODE], True),
+        ([CODE, CODE, "charge"], [CODE, CODE], False),
+        ([CODE], [CODE], False),
+        ([{"grant_type": "refresh_token"}], [], False),
     ],
 )
-def test_a_mock_without_a_further_answer_is_harmless_only_for_an_oauth_code(name, body, is_refused):
-    found = Counter([Record.of("mock it", {"call": name, "args": {"data": body}})])
+def test_a_provider_refuses_only_a_second_use_of_an_oauth_code(found, expected, is_refused):
+    assert repeats_oauth_code(calls_of(*found), calls_of(*expected)) == is_refused
 
-    assert is_harmless("mock it", found, Counter(), [Point("outside", "", exhausted_mock="mock it")]) == is_refused
+
+def test_an_oauth_code_does_not_excuse_the_calls_of_another_mock():
+    assert not repeats_oauth_code(calls_of(CODE) + calls_of("charge", mock="mock bank"), calls_of(CODE))
+
+
+def test_a_mock_that_only_asks_is_reported_if_it_has_no_further_answer():
+    found = Counter([Record.of("mock it", {"call": "get_receipt"})])
+
+    assert not is_harmless("mock it", found, Counter(), [Point("outside", "", exhausted_mock="mock it")])
+
+
+@pytest.mark.parametrize(
+    ("steps", "is_notice"),
+    [
+        ("delete mail void mail", True),
+        ("delete void mail mail", True),
+        ("mail delete mail void", False),
+        ("delete mail mail void", False),
+        ("delete mail other mail", False),
+        ("mail mail", False),
+    ],
+)
+def test_a_mail_too_many_is_harmless_only_as_the_notice_of_a_repeated_delete(steps, is_notice):
+    kinds = {
+        "mail": Point("outside", "", verb="mail"),
+        "delete": Point("statement", "", verb="delete", bound_text="row 1"),
+        "void": Point("statement", "", verb="delete", bound_text="row 1", is_void=True),
+        "other": Point("statement", "", verb="delete", bound_text="row 2", is_void=True),
+    }
+    points = [kinds[name] for name in steps.split()]
+    once, twice = (Counter({Record.of("mail", "gone"): count}) for count in (1, 2))
+
+    assert is_harmless("mail", twice, once, points) == is_notice
+    assert not is_harmless("mail", once, twice, points)
+
+
+@pytest.mark.parametrize(
+    ("lost", "is_stamp"),
+    [
+        (["last_login"], True),
+        (["last_seen_at", "updated_at"], True),
+        (["last_login", "is_active"], False),
+        (["last_used_at"], False),
+        (["last_login_attempts"], False),
+    ],
+)
+def test_a_lost_update_is_harmless_only_for_the_time_of_the_last_visit_or_change(lost, is_stamp):
+    found, expected = (Counter([Record.of("user", {"id": 1} | dict.fromkeys(lost, value))]) for value in (None, 1))
+
+    assert is_harmless("user", found, expected, [statement("update", "user")]) == is_stamp
+
+
+def sessions(*keys, user=1):
+    data = {"_auth_user_id": user} if user else {"step": 2}
+    return Counter(Record.of("django_session", {"session_key": key, "session_data": data}) for key in keys)
+
+
+def test_a_login_is_renewed_only_if_the_user_was_signed_in_and_the_key_changes():
+    assert renews_login(sessions("old", "other"), sessions("a", "b", "other"))
+    assert not renews_login(sessions("old", user=None) + sessions("other"), sessions("a", "b", "other"))
+    assert not renews_login(sessions("old"), sessions("old", user=2))
+
+
+@pytest.mark.parametrize(("values", "is_list"), [("ab", True), ("ac", False), ("", False)])
+def test_a_list_of_sessions_is_told_from_other_rows_too_many(values, is_list):
+    found = sessions("a", "b") + Counter(Record.of("device", {"key": value}) for value in values)
+    expected = sessions("a") + Counter([Record.of("device", {"key": "a"})])
+
+    assert lists_further_session("device", found, expected) == is_list
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from quorate.kernel.errors import UsageError
 from quorate.races.finder.plans import SearchResult
-from quorate.races.finder.prediction import KINDS, Target
+from quorate.races.finder.prediction import CACHE, KINDS, SESSIONS, Target
 from quorate.races.finder.survey import RESPONSE, Failure
 
 _HEADER: Final = "# Findings that pytest --find-races accepts, format 1"
@@ -22,6 +22,8 @@ _LOGIN_MODULES: Final = (
     "django/contrib/auth/backends.py",
     "/authentication.py",
 )
+# Wrong rows and errors tell more than these, and each of these more than the next.
+_SIDE_EFFECTS: Final = ("cache", "mail", "mock", RESPONSE)
 
 
 class Sighting(NamedTuple):
@@ -80,11 +82,14 @@ class Finding:
     sightings: list[Sighting]
 
     def first_new(self, accepted: Collection[str]) -> Sighting | None:
-        """Return a sighting that is not accepted. Wrong rows and errors tell the most, and a response the least."""
+        """Return the sighting that tells the most among those that are not accepted."""
         new = [sighting for sighting in self.sightings if not sighting.is_accepted(accepted)]
-        return min(
-            new, key=lambda sighting: (sighting.subject == RESPONSE, sighting.subject.startswith("mock ")), default=None
-        )
+        return min(new, key=_rank_of, default=None)
+
+
+def _rank_of(sighting: Sighting) -> int:
+    kind = sighting.subject.partition(" ")[0]
+    return _SIDE_EFFECTS.index(kind) if kind in _SIDE_EFFECTS else -1
 
 
 def sightings_of(results: Iterable[SearchResult], targets: Sequence[Target] = ()) -> list[Sighting]:
@@ -97,13 +102,20 @@ def sightings_of(results: Iterable[SearchResult], targets: Sequence[Target] = ()
 
 
 def _aliases_of(target: Target, failure: Failure, targets: Sequence[Target]) -> frozenset[str]:
+    writes = set(failure.cause[-1:])
+    if any(map(_is_of_session, writes)):  # all views write it through the same lines
+        writes = {write for write in target.writes if not _is_of_session(write) and not write.endswith(str([CACHE]))}
     found = set()
     for other in targets:
         if other.kind != target.kind or other.candidates.isdisjoint(target.candidates):
             continue
-        if other.candidates == target.candidates or (failure.cause and failure.cause[-1] in other.writes):
+        if other.candidates == target.candidates or not writes.isdisjoint(other.writes):
             found.add(other.title)
     return frozenset(found - {target.title})
+
+
+def _is_of_session(write: str) -> bool:
+    return write.endswith(str([SESSIONS]))
 
 
 def merged(sightings: Iterable[Sighting]) -> list[Finding]:
@@ -112,14 +124,10 @@ def merged(sightings: Iterable[Sighting]) -> list[Finding]:
     A route may have several. Otherwise one race in a middleware would merge the findings of all routes. If a request
     races with itself at a read, its races with others at that read add nothing, and need no entries.
     """
-    by_cause = defaultdict(list)
-    for sighting in sightings:
-        by_cause[sighting.cause].append(sighting)
     by_group = defaultdict(list)
-    for own in by_cause.values():
-        for sighting in _without_implied_pairs(own):
-            by_group[sighting.group].append(sighting)
-    return [Finding(own) for own in by_group.values()]
+    for sighting in sightings:
+        by_group[sighting.group].append(sighting)
+    return [Finding(_without_implied_pairs(own)) for own in by_group.values()]
 
 
 def _without_implied_pairs(sightings: list[Sighting]) -> list[Sighting]:

@@ -1,13 +1,15 @@
-"""Recognizes the differences of a race that do no harm: rows in a log, and calls of a mock without an effect.
+"""Recognizes the differences of a race that do no harm, such as rows in a log and calls of a mock that only ask.
 
 An order too many looks just like an entry too many in a log, so these rules go by names. Each is narrow, because a
 hidden bug costs more than a needless finding. They decide whether a failure is shown by default, and nothing else.
 """
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from quorate.races.finder.prediction import SESSIONS
 from quorate.races.outcomes import Outcome, Record
 from quorate.races.points import Point
 
@@ -21,7 +23,9 @@ _QUESTIONS: Final = {
     *("is", "has", "was", "did", "can", "should"),
     *("decode", "parse", "introspect", "introspection", "userinfo", "validate", "verify"),
 }
-_OAUTH_GRANT: Final = "authorization_code"
+_OAUTH_GRANT: Final = re.compile(r"grant_?type\W{1,6}authorization_code", re.IGNORECASE)
+# "last_used" is missing on purpose: it keeps a one-time password from working again.
+_STAMP: Final = re.compile(r"\.(last_(login|seen|active|activity|accessed|visit)|updated|modified)(_at|_on)?")
 _WORD: Final = re.compile(r"[A-Z]?+[a-z]++|[A-Z]++")
 
 
@@ -31,33 +35,86 @@ def is_harmless(subject: str, found: Outcome, expected: Outcome, points: Sequenc
     if not records:
         return False
     if subject.startswith("mock "):
-        if repeats_oauth_code(record for record in found - expected if record.subject == subject):
-            return True
         # After a mock has run out of answers nothing else is reported, so its call must be.
         return _only_ask(records) and all(point.exhausted_mock != subject for point in points)
+    if subject == "mail":
+        return _excess(found, expected, subject) > 0 and _announces_removal_again(points)
+    if _without_stamps(found, subject) == _without_stamps(expected, subject):
+        return True
     uses = [point for point in points if point.kind == "statement" and subject.lower() in point.subjects]
     if not uses or any(point.has_check for point in uses) or any(map(_has_value_or_work, records)):
         return False
     if uses[0].verb == "delete" and subject.lower().endswith(_NOTIFICATIONS):
         # Each request clears the old ones and adds its own. One is left over, until the next request clears it.
-        return _row_count(found, subject) > _row_count(expected, subject)
+        return _excess(found, expected, subject) > 0
     return all(point.verb == "insert" for point in uses) and all(map(_is_log_entry, records))
 
 
-def repeats_oauth_code(surplus: Iterable[Record]) -> bool:
-    """Return whether one of the calls too many sends an authorization code to its provider.
+def repeats_oauth_code(found: Outcome, expected: Outcome) -> bool:
+    """Return whether a second request goes to an OAuth provider with an authorization code that only one should send.
 
-    The provider must refuse the second use (RFC 6749, section 4.1.2). A refresh token that is sent twice is a bug.
+    The provider must refuse the second use (RFC 6749, section 4.1.2), but its mock does not. So the rest of such a run
+    cannot happen. The call too many may be an earlier one of that exchange, after which the mock has no fitting answer.
+    A refresh token that is sent twice is a bug.
     """
-    fields = [field for record in surplus if record.subject.startswith("mock ") for field in record.fields]
-    return any(
-        f"grant_type={_OAUTH_GRANT}" in value or (path.endswith(".grant_type") and value == repr(_OAUTH_GRANT))
-        for path, value in fields
-    )
+    if sum(map(_sends_oauth_code, expected.elements())) > 1:
+        return False
+    providers = {call.subject for call in found if _sends_oauth_code(call)}
+    return any(_excess(found, expected, provider) > 0 for provider in providers)
 
 
-def _row_count(outcome: Outcome, table: str) -> int:
-    return sum(count for row, count in outcome.items() if row.subject == table)
+def renews_login(before: Outcome, found: Outcome) -> bool:
+    """Return whether a user who was signed in has got a new session key, as after a change of the password."""
+    keys = _session_keys(found)
+    ended = [dict(row.fields) for row in before if row.subject == SESSIONS and keys.isdisjoint(_session_keys([row]))]
+    return bool(ended) and all(".session_data._auth_user_id" in session for session in ended)
+
+
+def lists_further_session(table: str, found: Outcome, expected: Outcome) -> bool:
+    """Return whether a table has rows too many, and each has the key of a session, as in a list of a user's devices."""
+    keys = _session_keys(found)
+    surplus = [row for row in found - expected if row.subject == table]
+    are_listed = all(not keys.isdisjoint(value for _, value in row.fields) for row in surplus)
+    return are_listed and 0 < _excess(found, expected, table) <= _excess(found, expected, SESSIONS)
+
+
+def _session_keys(rows: Iterable[Record]) -> set[str]:
+    return {value for row in rows if row.subject == SESSIONS for path, value in row.fields if path == ".session_key"}
+
+
+def _sends_oauth_code(call: Record) -> bool:
+    return call.subject.startswith("mock ") and any(_OAUTH_GRANT.search("=".join(field)) for field in call.fields)
+
+
+def _announces_removal_again(points: Sequence[Point]) -> bool:
+    """Return whether two requests delete the same row, and send mail only afterwards.
+
+    A mail before the delete may be that of an outbox, which must not go out twice.
+    """
+    removals: set[str] = set()
+    is_repeated = False
+    has_second_notice = False
+    for point in points:
+        if point.verb == "mail":
+            if not removals:
+                return False
+            has_second_notice = is_repeated
+        elif point.verb == "delete" and SESSIONS not in point.subjects:
+            if not point.is_void:
+                removals.add(point.bound_text)
+            elif point.bound_text in removals:
+                is_repeated = True
+    return has_second_notice
+
+
+def _without_stamps(outcome: Outcome, table: str) -> Counter[object]:
+    """Return the rows of a table without the columns that only tell when they were last used or changed."""
+    rows = (row for row in outcome.elements() if row.subject == table)
+    return Counter(tuple(field for field in row.fields if not _STAMP.fullmatch(field[0])) for row in rows)
+
+
+def _excess(found: Outcome, expected: Outcome, subject: str) -> int:
+    return sum(found[record] - expected[record] for record in found | expected if record.subject == subject)
 
 
 def _words_of(name: str) -> list[str]:

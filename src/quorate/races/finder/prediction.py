@@ -54,6 +54,8 @@ class Recording:
     # See `Action`.
     message: Message | None = None
     has_cookies: bool = False
+    # Whether it has sent a mail or called a mock.
+    has_sent: bool = False
 
     @property
     def name(self) -> str:
@@ -318,6 +320,9 @@ def _own_candidates(analysis: _Analysis, following: Sequence[_Analysis]) -> set[
                 # All views use a session through the same lines, so only the write tells what depends on it.
                 cause = (SESSIONS,) if rows.table == SESSIONS else (read.name, rival.name)
                 found.add(candidate_of(*cause, later.name, analysis.guards(index, later_index)))
+    changes_only_session = analysis.has_written and not analysis.tables
+    if found and changes_only_session and analysis.recording.has_sent:  # no write tells what depends on the session
+        found.add(candidate_of(SESSIONS, name))
     # Only the last request that a limit lets through can break that limit.
     successor = next((other for other in following if other.recording.name == name), None)
     if found and successor is not None and len(successor.writes) < len(analysis.writes):

@@ -82,6 +82,8 @@ class Recorder(Listener):
         sys.addaudithook(self._on_audit)
         installers = {
             "httpx": self._watch_httpx,
+            "unittest.mock": lambda module: self._watch_sending(module.CallableMixin, "__call__"),
+            "django.core.mail.message": lambda module: self._watch_sending(module.EmailMessage, "send"),
             "django.db.backends.utils": self._watch_django,
             "django.db.transaction": self._watch_atomic,
             "sqlalchemy": self._watch_sqlalchemy,
@@ -175,6 +177,14 @@ class Recorder(Listener):
 
         wrap(httpx.HTTPTransport, "handle_request", send)
         wrap(httpx.AsyncHTTPTransport, "handle_async_request", send)
+
+    def _watch_sending(self, kind: type, name: str) -> None:
+        def send(real: Any, /, *args: object, **options: object) -> Any:
+            if self._current is not None:
+                self._current.has_sent = True
+            return real(*args, **options)
+
+        wrap(kind, name, send)
 
     # -- statements --------
 

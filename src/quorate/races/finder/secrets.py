@@ -21,7 +21,7 @@ _REMOVAL: Final = re.compile(r"delete|remove|revoke|destroy|unsub|log.?out|sign.
 _PARAMETER: Final = re.compile(r"<[^<>]*+>|\{[^{}]*+\}")
 _UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _LOGIN_CHECK: Final = "authentication"
-_UNAUTHENTICATED: Final = 401
+UNAUTHENTICATED: Final = 401
 _FORBIDDEN: Final = 403
 _REDIRECTS: Final = range(300, 400)
 _CHANGES: Final = ("insert", "replace", "update", "delete")
@@ -75,7 +75,7 @@ def is_about_secret(
     tables = " ".join(read.subjects) if read else ""
     filters = [rows for own in read.own_access.filters.values() for rows in own] if read else []
     conditions = [condition for rows in filters for condition in rows.values.items()]
-    if _UNAUTHENTICATED in serial_statuses or _SECRET.search(" ".join([routes, tables, *dict(conditions)])):
+    if UNAUTHENTICATED in serial_statuses or _SECRET.search(" ".join([routes, tables, *dict(conditions)])):
         return True
     # Many projects call the public id of a row its code, and answer 403 to a user who has just lost a right. So these
     # two signs count only if the row is found by a text, and not by an id.

@@ -11,9 +11,9 @@ from typing import Any, Final, NamedTuple
 from quorate.races.card import Card
 from quorate.races.comparison import Mismatch
 from quorate.races.cures import RacingPair, crash_cure, find_race, title_of
-from quorate.races.finder.harmless import is_harmless, repeats_oauth_code
+from quorate.races.finder.harmless import is_harmless, lists_further_session, renews_login, repeats_oauth_code
 from quorate.races.finder.prediction import SESSIONS
-from quorate.races.finder.secrets import is_about_secret, only_sets_status, only_stores_secret
+from quorate.races.finder.secrets import UNAUTHENTICATED, is_about_secret, only_sets_status, only_stores_secret
 from quorate.races.forks import NoVerdict
 from quorate.races.interleaving import Plan, Trace
 from quorate.races.orders import Order
@@ -108,7 +108,8 @@ class _Survey(_Proof):
         if real_time_s() >= self._extent.deadline_s:
             self._whole.is_out_of_time = True
             raise NoVerdict("the budget has ended")
-        if self._extent.needs_one_failure and self._whole.failures.keys() - {RESPONSE}:
+        serious = {subject for subject, failure in self._whole.failures.items() if not failure.is_harmless}
+        if self._extent.needs_one_failure and serious - {RESPONSE}:
             raise NoVerdict("the search has ended at its first failure")
         trace = super()._run(plan)
         if not self._has_effect and not trace.errors:
@@ -187,10 +188,16 @@ class _Survey(_Proof):
         failures.update({subject: failure._replace(is_harmless=subject in harmless) for subject in new})
 
     def _incidental(self, subjects: set[str], trace: Trace, expected: Outcome) -> set[str]:
-        """Return the logs and the mocks whose differences do no harm in a race."""
+        """Return the subjects whose differences do no harm in a race."""
+        found = trace.outcome
         if self._card.kind != "race":
             return set()
-        return {subject for subject in subjects if is_harmless(subject, trace.outcome, expected, trace.points)}
+        if repeats_oauth_code(found, expected):
+            return subjects
+        incidental = {subject for subject in subjects if is_harmless(subject, found, expected, trace.points)}
+        if renews_login(self._stage.before, found):
+            incidental.update(subject for subject in subjects if lists_further_session(subject, found, expected))
+        return incidental
 
     def _works_twice(self, trace: Trace, expected: Outcome, pair: RacingPair | None) -> bool:
         """Return whether both requests succeed with a secret that is meant for one.
@@ -202,10 +209,12 @@ class _Survey(_Proof):
             return False
         if status_of(found[0]) >= CLIENT_ERROR_MIN or only_sets_status(found, trace.points):
             return False
-        if only_stores_secret(self._stage.before, trace.outcome) or repeats_oauth_code(trace.outcome - expected):
+        if only_stores_secret(self._stage.before, trace.outcome):
             return False
         read, write = (pair.first.point, pair.second.point) if pair is not None else (None, None)
         statuses = {status_of(result) for result in serial}
+        if renews_login(self._stage.before, trace.outcome):  # the later request only has the old session key
+            statuses.discard(UNAUTHENTICATED)
         return is_about_secret(" ".join(self._names.values()), read, statuses, write)
 
     def _failure(self, trace: Trace, wrong: Mismatch, schedule: str) -> Failure:

@@ -113,6 +113,12 @@ class Incidental(Case):
         with self.settings(BANK=Mock(name="bank", **{"get_receipt.side_effect": ["paid"]})):
             assert self.post("settle") == [200]
 
+    def test_a_mail_after_a_delete(self):
+        assert self.post("withdraw") == [200]
+
+    def test_a_mail_before_a_delete(self):
+        assert self.post("remind") == [200]
+
     def test_a_status(self):
         Token.objects.create(key="sesame")
         assert self.client.post("/approve/sesame").status_code == 302
@@ -127,12 +133,27 @@ class Incidental(Case):
 
 
 @override_settings(MIDDLEWARE=["django.contrib.sessions.middleware.SessionMiddleware"])
-class SharedLines(Case):
-    def finish(self, path):
+class WithSession(Case):
+    def finish(self, path, **values):
         session = self.client.session
-        session["step"] = "last"
+        session.update({"step": "last", **values})
         session.save()
         return self.client.post(path).status_code
+
+
+class Login(WithSession):
+    def test_a_last_step(self):
+        assert self.finish("/new_key") == 200
+
+
+class RenewedLogin(WithSession):
+    def test_a_user_who_is_signed_in(self):
+        assert self.finish("/new_key", _auth_user_id="1") == 200
+
+
+class SharedLines(WithSession):
+    def test_mail(self):
+        assert self.finish("/resend") == 200
 
     def test_gift(self):
         assert self.finish("/last_step_of_gift") == 200

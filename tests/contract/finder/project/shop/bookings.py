@@ -8,6 +8,7 @@ from contextvars import ContextVar
 from celery import Celery
 from django.conf import settings
 from django.core.cache import cache
+from django.core.mail import send_mail
 from django.db import OperationalError, connection, transaction
 from django.db.models import F
 from django.http import HttpResponse, JsonResponse
@@ -132,6 +133,33 @@ def log_in_with_provider(request):
     return HttpResponse()
 
 
+def withdraw(request, pk):
+    get_object_or_404(Booking, pk=pk).delete()
+    send_mail("Withdrawn", "", None, ["ida@example.com"])
+    return HttpResponse()
+
+
+def remind(request, pk):
+    booking = get_object_or_404(Booking, pk=pk)
+    send_mail("Reminder", "", None, ["ida@example.com"])
+    booking.delete()
+    return HttpResponse()
+
+
+def resend(request):
+    if request.session.pop("step", None):
+        send_mail("Your code", "", None, ["ida@example.com"])
+    return HttpResponse()
+
+
+def new_key(request):
+    if not request.session.get("step"):
+        return HttpResponse(status=401)
+    request.session.cycle_key()
+    Token.objects.create(key=request.session.session_key)
+    return HttpResponse()
+
+
 def last_step_of_gift(request):
     return give(request) if request.session.pop("step", None) else HttpResponse(status=400)
 
@@ -202,7 +230,8 @@ def book(request):
 urlpatterns = [
     *(path(f"{view.__name__}/<int:pk>", view) for view in (edit, cancel, pay, close, revise, like, remove, purge)),
     *(path(view.__name__, view) for view in (claim, give, book, rename, spend)),
-    *(path(f"{view.__name__}/<int:pk>", view) for view in (reopen, settle, wait)),
+    *(path(f"{view.__name__}/<int:pk>", view) for view in (reopen, settle, wait, withdraw, remind)),
+    *(path(view.__name__, view) for view in (resend, new_key)),
     *(path(f"{view.__name__}/<key>", view) for view in (approve, sign_in, set_up_otp)),
     *(path(view.__name__, view) for view in (log_in_with_provider, last_step_of_gift, last_step_of_booking, visit)),
     path("enter/<key>", enter),
