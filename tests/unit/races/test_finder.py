@@ -360,8 +360,9 @@ def test_a_finding_is_told_by_its_rows_rather_than_by_a_side_effect():
 def test_a_double_click_at_the_read_of_a_login_does_not_stand_for_the_pairs_of_its_route():
     read = "django/contrib/auth/backends.py:232"
     pair = sighting("/b", read, "z", earlier=Position(1), earlier_name="POST /a")
+    double_click = sighting("/a", read, "y")
 
-    assert [finding.sightings for finding in merged([pair, sighting("/a", read, "y")])][0] == [pair]
+    assert [finding.sightings for finding in merged([pair, double_click])] == [[pair], [double_click]]
 
 
 @pytest.mark.parametrize(
