@@ -6,12 +6,13 @@ import contextvars
 import functools
 import inspect
 import logging
+import weakref
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeVar, cast
 
 from sqlalchemy import Connection, Engine, event
-from sqlalchemy.orm import Session
+from sqlalchemy.orm import Session, sessionmaker
 from sqlalchemy.util import greenlet_spawn
 
 from quorate.kernel.errors import UsageError
@@ -33,6 +34,13 @@ class _Opened:
 
 # By the dialect of each engine that the running function has named.
 _joined: Final[contextvars.ContextVar[dict[object, _Opened] | None]] = contextvars.ContextVar("engines", default=None)
+# By sessionmaker; see `note_engine`.
+_noted_engines: Final[weakref.WeakKeyDictionary[object, set[Engine]]] = weakref.WeakKeyDictionary()
+
+
+def note_engine(factory: object, engine: Engine) -> None:
+    """Remember the engine of a sessionmaker without a bind, whose sessions can find it only in some contexts."""
+    _noted_engines.setdefault(factory, set()).add(engine)
 
 
 def _opened_with(dialect: object) -> _Opened | None:
@@ -40,13 +48,16 @@ def _opened_with(dialect: object) -> _Opened | None:
 
 
 def _engines_of(source: Any) -> list[Engine]:
-    options = getattr(getattr(source, "session_factory", source), "kw", {"bind": source})
+    factory = getattr(source, "session_factory", source)
+    options = getattr(factory, "kw", {"bind": source})
     binds = filter(None, [options.get("bind"), *(options.get("binds") or {}).values()])
     engines = [getattr(bind, "sync_engine", bind) for bind in binds]
+    if not engines and isinstance(factory, sessionmaker):
+        engines = list(_noted_engines.get(factory, ()))
     if not engines or not all(isinstance(one, Engine) and (_is_ours(one) or _source_of(one)) for one in engines):
         raise UsageError(
             f"expected an engine for postgresql+quorate://, or a sessionmaker that is bound to one, got {source!r}; "
-            "an engine for PostgreSQL needs use_tickets()"
+            "an engine for PostgreSQL needs use_tickets(), or with Celery use_sqlalchemy()"
         )
     return engines
 

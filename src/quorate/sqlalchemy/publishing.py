@@ -23,6 +23,7 @@ from quorate.client import Database
 from quorate.kernel.errors import UsageError
 from quorate.services import tickets
 from quorate.sqlalchemy import internals
+from quorate.sqlalchemy.handlers import note_engine
 from quorate.sqlalchemy.ticket_handlers import interruption_of, running_rows
 from quorate.sqlalchemy.ticket_outbox import is_autocommit, outbox_on, run_on
 from quorate.sqlalchemy.ticket_shares import SharedConnection
@@ -173,7 +174,9 @@ def _engines_of(source: object) -> list[Any]:
     if binds:
         return list(dict.fromkeys(binds))
     with source() as session:  # that of Flask-SQLAlchemy finds its engine in the context of the app
-        return [session.get_bind()]
+        bind = session.get_bind()
+    note_engine(source, bind.engine)
+    return [bind]
 
 
 def transactions_of(source: object, find_client: Callable[[], SyncDatabase]) -> list[EngineTransactions]:

@@ -3,11 +3,11 @@
 import celery
 import pytest
 from sqlalchemy import MetaData, create_engine, text
-from sqlalchemy.orm import sessionmaker
+from sqlalchemy.orm import Session, scoped_session, sessionmaker
 
 from quorate.celery import use_sqlalchemy
 from quorate.races import crash, race
-from quorate.services import tickets
+from quorate.services import handler_calls, tickets
 from quorate.sqlalchemy import exactly_once, ticket_tables
 from tests.contract.races.conftest import sql, url
 from tests.contract.races.test_drivers import ADD, READ, expect
@@ -55,3 +55,25 @@ def test_a_task_follows_a_session_of_sqlalchemy(url, sql, make_cluster, monkeypa
     for prove in (race, crash):
         expect("held", prove(order, invariant=is_even))
     engine.dispose()
+
+
+def test_exactly_once_takes_a_session_that_finds_its_engine_only_in_a_context(url, monkeypatch):
+    """That of Flask-SQLAlchemy does. A worker has no context of the app when it checks its tasks."""
+    monkeypatch.setattr(tickets.registry, "sources", [])
+    engine = create_engine(url.replace("postgresql", "postgresql+psycopg", 1))
+    context = {"engine": engine}
+
+    class ContextSession(Session):
+        def get_bind(self, *_args, **_options):
+            return context["engine"]
+
+    session = scoped_session(sessionmaker(class_=ContextSession))
+    invoice = exactly_once(session)(lambda: "done")
+    app = celery.Celery(broker="quorate://127.0.0.1:1/shop", set_as_current=False, fixups=[])
+    app.conf.broker_transport = "quorate.celery:Transport"
+    for _app_of_a_factory in range(2):
+        use_sqlalchemy(app, session)
+    context.clear()
+
+    assert handler_calls.declared_source(invoice).alias is engine.dialect
+    assert invoice() == "done"
