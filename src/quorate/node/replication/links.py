@@ -71,6 +71,8 @@ class Links:
         self._server_tls = server_tls
         self._client_tls = client_tls
         self._addresses: dict[NodeId, Address] = {}
+        # A starting node listens before it sets its peers. Until then it cannot tell a member from a stranger.
+        self._knows_peers = False
         self._connections: dict[NodeId, _Connection] = {}
         # Accepted connections without a greeting, oldest first.
         self._strangers: dict[_Connection, None] = {}
@@ -144,6 +146,7 @@ class Links:
 
     def set_peers(self, addresses: dict[NodeId, Address]) -> None:
         """Set the peers and their addresses; close the links to all other nodes."""
+        self._knows_peers = True
         wanted = {node: address for node, address in addresses.items() if node != self.env.node}
         for node in sorted(set(self._addresses) - set(wanted)):
             self._forget(node)
@@ -366,7 +369,7 @@ class Links:
             )
         reason = self.check_origin(hello)
         if hello.node not in self._addresses and reason != NOT_YET:
-            return f"node {hello.node} is not a member"
+            return f"node {hello.node} is not a member" if self._knows_peers else NOT_YET
         if hello.directory is None:
             return (
                 f"node {hello.node} runs the first release, which gives some commands another meaning than node "

@@ -169,6 +169,26 @@ def test_a_removed_node_is_refused_and_logs_the_reason(net: Net, caplog: pytest.
     assert net.parties[2].links.refused_count < 60
 
 
+def test_a_node_that_does_not_know_its_peers_yet_calls_none_a_stranger(
+    caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def start_slowly(party: Party) -> None:
+        await party.links.start(party._listen)
+        await asyncio.sleep(5 if party.links.env.node == 3 else 0)
+        party.links.set_peers(party._addresses)
+        await asyncio.get_running_loop().create_future()
+
+    monkeypatch.setattr(Party, "run", start_slowly)
+    with World(4) as world:
+        net = Net(world)
+        net.run(4)
+        assert [net.up(node) for node in (1, 2, 3)] == [[2], [1], []]
+        net.run(5)
+        assert net.up(3) == [1, 2]
+        assert net.parties[3].links.refused_count == 0
+        assert "refused" not in caplog.text
+
+
 def test_connections_without_a_greeting_time_out_and_are_limited() -> None:
     class Silent(asyncio.Protocol):
         def __init__(self) -> None:
