@@ -44,6 +44,9 @@ _CHECK_INTERVAL: Final = seconds(5)
 _CHECK_COUNT: Final = 4
 _PROBE_INTERVAL_S: Final = 2 * 3_600
 _PROBE_RETRY_S: Final = 120
+# The probe of a bucket is a new process. A busy machine may need this many intervals for it.
+_PROBE_INTERVAL_COUNT: Final = 24
+_UNENDING: Final = "its check of {} does not end, so that or this machine is too slow"
 
 
 def send_message(writer: asyncio.StreamWriter, *fields: object) -> None:
@@ -113,7 +116,7 @@ class _Readiness:
                     check=False,
                 )
             except subprocess.TimeoutExpired:
-                raise OSError(f"{settings.repository} does not answer") from None
+                raise OSError(_UNENDING.format(settings.repository)) from None
             self._probed = (settings, own_key)
             self._due_at = time.monotonic() + (_PROBE_RETRY_S if self._result.returncode else _PROBE_INTERVAL_S)
         if self._result.returncode:
@@ -128,6 +131,8 @@ class _Standby:
         self._node, self._duty, self._thread = node, duty, threading.Thread()
         # The last result, and how often in a row it was found. A new keeper needs a moment to write its mark.
         self._problem, self._count = "", 0
+        # For how many intervals the present check has run.
+        self._interval_count = 0
         self._readiness = _Readiness(node.config.node)
         self._timer = node.env.background.every(node.env.clock, _CHECK_INTERVAL, self._begin, "check the repository")
         node.on_info.append(self._describe)
@@ -140,8 +145,11 @@ class _Standby:
         if not (settings := self._node.config.backups).repository:
             self._note("")
         elif self._thread.is_alive():
-            self._note(f"{settings.repository} does not answer")
+            self._interval_count += 1
+            if "://" not in settings.repository or self._interval_count > _PROBE_INTERVAL_COUNT:
+                self._note(_UNENDING.format(settings.repository))
         else:  # not in a pool, because a hanging file system must not keep the node from stopping
+            self._interval_count = 0
             keeper = self._duty.keeper
             last = self._duty.label
             label = last.name if last.node == keeper else ""  # a keeper of 0.3.0 reports none
