@@ -56,6 +56,10 @@ class History(msgspec.Struct, frozen=True):
             return True
         return any(fork.timeline == position.timeline and position.lsn <= fork.lsn for fork in self.forks)
 
+    def position_of(self, lsn: int) -> Position:
+        """Return the position of the record that ends at a place in this timeline's WAL."""
+        return Position(next((fork.timeline for fork in self.forks if lsn <= fork.lsn), self.timeline), lsn)
+
     def of_ancestor(self, timeline: int) -> "History | None":
         """Return the history of this timeline or of an ancestor; None for any other number."""
         if timeline not in (self.timeline, *(fork.timeline for fork in self.forks)):

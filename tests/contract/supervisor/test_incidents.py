@@ -1,6 +1,7 @@
 """Incidents that users of other managers of PostgreSQL have reported. None of them may stop the cluster."""
 
 import json
+import shutil
 import signal
 import ssl
 import subprocess
@@ -143,6 +144,40 @@ def test_a_standby_that_has_written_wal_of_its_own_does_not_win_the_next_electio
         rig.heal()
 
     assert standby.count_in_log("cloning") > clone_count
+
+
+@pytest.mark.parametrize("end", ["stop", "kill"])
+def test_an_older_copy_that_is_put_back_elects_no_member_that_lacks_commits(rig, primary, end):
+    """Only the primary and this standby have the last commits. After the mistake, only the primary has."""
+    standby, absent = rig.others(primary)
+    saved, mark = standby.disk / "saved", standby.data / "postgresql-mark.json"
+    clone_counts = {machine: machine.count_in_log("cloning") for machine in rig.running()}
+    finding_count = standby.count_in_log(finding := "is older than one that this node has had")
+    with checked_load(rig, is_heavy=False) as load:
+        absent.kill()
+        send(processes := standby.processes(), signal.SIGSTOP)  # as a snapshot of the file system
+        subprocess.run(["cp", "-Rp", standby.home / "data", saved], check=True)
+        send(processes, signal.SIGCONT)
+        load.more()
+        noted = mark.read_text()
+        wait_until(lambda: mark.read_text() != noted)
+        epoch = primary.info().epoch
+        primary.kill()
+        getattr(standby, end)()
+        shutil.rmtree(standby.home / "data")
+        subprocess.run(["mv", saved, standby.home / "data"], check=True)
+
+        standby.start()
+        absent.start()
+
+        wait_until(lambda: absent.info().epoch > epoch, "an election")
+        wait_until(lambda: standby.count_in_log(finding) > finding_count or absent.info().is_serving)
+        if not absent.info().is_serving:  # otherwise the check of the load names the rows that are lost
+            missing = sorted([primary.node, standby.node])
+            wait_until(lambda: f"the members {missing} have not voted" in absent.problems())
+        rig.heal()
+
+    assert [machine for machine, count in clone_counts.items() if machine.count_in_log("cloning") > count] == [standby]
 
 
 def test_a_primary_whose_shared_memory_is_deleted_is_restarted(rig, primary):

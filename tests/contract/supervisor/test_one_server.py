@@ -2,6 +2,7 @@
 
 import json
 import shutil
+import subprocess
 import tempfile
 from pathlib import Path
 
@@ -9,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.base.runtime import free_address
-from quorate.kernel.errors import Refused, Stopped
+from quorate.kernel.errors import ForeignData, Refused, Stopped
 from quorate.postgresql.channel import Setup
 from quorate.postgresql.positions import parse_lsn
 from quorate.postgresql.programs import Programs
@@ -187,6 +188,76 @@ def test_a_clone_has_a_vote_before_its_first_start_unless_that_is_by_hand(member
     member.run_single_user()
 
     assert member.position() is None
+
+
+def copy_over(source, target):
+    """Keep the owners, as `tar` and `rsync` do under root."""
+    subprocess.run(["cp", "-Rp", f"{source}/.", target], check=True)
+
+
+@pytest.mark.parametrize("name", ["data", "."], ids=["data", "folder"])
+@pytest.mark.parametrize("is_running", [False, True], ids=["stopped", "running"])
+def test_an_older_copy_that_is_put_back_votes_only_as_the_only_member(member, name, is_running):
+    folder, saved = member.home.path / name, member.home.path.with_name("saved")
+    member.rows("CHECKPOINT")
+    if not is_running:
+        member.instance.stop(WAIT_S)
+    copy_over(folder, saved)
+    if not is_running:
+        member.promote()
+    member.rows("CREATE TABLE public.acknowledged ()")
+    member.look()
+    member.instance.kill()  # no fence follows, as after a power cut
+
+    shutil.rmtree(folder)
+    saved.rename(folder)
+
+    assert [member.position(), member.position()] == [None, None]
+    assert member.position(is_only_member=True) is not None
+    member.promote()
+    member.look()
+    assert member.position() is not None
+
+
+def test_a_fence_notes_the_last_commit_and_a_copy_that_has_it_keeps_its_vote(member):
+    older, whole = (member.home.path.with_name(name) for name in ("older", "whole"))
+    member.rows("CHECKPOINT")
+    member.look()
+    copy_over(member.home.data, older)
+    member.rows("CREATE TABLE public.acknowledged ()")
+    last = member.position()
+    copy_over(member.home.data, whole)
+
+    for saved, position in ((older, None), (whole, last)):
+        shutil.rmtree(member.home.data)
+        saved.rename(member.home.data)
+        assert member.position() == position
+
+
+def test_older_files_beside_the_newest_wal_have_no_vote(member):
+    """That happens if `pg_wal` is on another disk, or if an archive is unpacked over the present copy."""
+    saved = member.home.path.with_name("saved")
+    member.rows("CHECKPOINT")
+    copy_over(member.home.data / "global", saved)
+    member.rows("CHECKPOINT")
+    member.look()
+    assert member.position() is not None
+
+    copy_over(saved, member.home.data / "global")
+
+    assert member.position() is None
+
+
+def test_a_mark_of_format_1_is_read_a_damaged_one_is_ignored_and_a_later_one_is_refused(member):
+    path, system_id = member.home.path.with_name("postgresql-mark.json"), member.home.control().system_id
+    stored = f'{{"format":1,"marks":{{"{system_id}":{{"position":{{"timeline":9,"lsn":1}},"checkpoint_lsn":0}}}}}}'
+    path.write_text(stored)
+    assert member.position() is None
+    path.write_text(stored[:-5])
+    assert member.position() is not None
+    path.write_text(stored.replace('"format":1', '"format":2'))
+    with pytest.raises(ForeignData, match="format 2"):
+        member.position()
 
 
 def delete_present_segment(member):

@@ -22,7 +22,7 @@ from quorate.node.backups.postgresql.stopped import (
     save_copy,
     trusted,
     warning_of,
-    warning_of_own_wal,
+    warning_of_untrusted,
 )
 from quorate.node.backups.repository import Backup, Image, Pair, Repository, overlay
 from quorate.node.process.config_file import load_config
@@ -193,7 +193,7 @@ def _postgresql_of(stopped: SavedNodes, directories: list[Path], voters: list[in
             )
         return None
     best = max(trusted(copies))
-    stopped.warnings.extend(warning_of_own_wal(copy, best) for copy in copies if copy.has_own_wal)
+    stopped.warnings.extend(warning_of_untrusted(copy, best) for copy in copies if not copy.has_vote)
     if warning := warning_of(trusted(copies), voters):
         stopped.warnings.append(warning)
     return best

@@ -36,6 +36,7 @@ from quorate.postgresql.settings import (
     why_refused,
 )
 from quorate.postgresql.supervisor.clock import AwakeClock
+from quorate.postgresql.supervisor.high_water import HighWater
 from quorate.postgresql.supervisor.home import Control, Home
 
 log = logging.getLogger("quorate.postgresql")
@@ -54,6 +55,7 @@ class Instance:
 
     def __init__(self, setup: Setup, home: Home, secret: str, clock: AwakeClock) -> None:
         self.setup, self.home, self.clock = setup, home, clock
+        self.high_water = HighWater(home)
         listen = parse_address(setup.server, "postgresql.server")
         own = Address({"0.0.0.0": "127.0.0.1", "::": "::1"}.get(listen.host, listen.host), listen.port)
         self.login = Login(own, OWN_ROLE, password_of(OWN_ROLE, secret))
@@ -350,7 +352,8 @@ class Instance:
     def fence(self, *, stops_server: bool, is_only_member: bool) -> Copy | None:
         """Return the copy, once no process will acknowledge or write its WAL. A standby may keep running.
 
-        The only member can outrank no other copy, and none could replace its own, so it may be repaired by hand.
+        The only member can outrank no other copy, and none could replace its own, so it may be repaired by hand, also
+        with an older copy.
         """
         self.home.prepare()
         for passfile in self.home.path.glob("passfile-*"):
@@ -359,10 +362,15 @@ class Instance:
             self.kill()
         self._fenced_control = self.home.control()
         copy = self.home.examine(self._replayed_lsn())
-        if copy is not None and copy.position and not is_only_member and self.home.has_own_wal(copy.position):
-            # The files stay whole until a clone replaces them, so a backup of a last survivor can still save them.
-            log.warning("this copy was promoted, started or reset by hand, so it has no vote until it is cloned")
-            copy = msgspec.structs.replace(copy, position=None)
+        if copy is not None and (finding := self._why_untrusted(copy)):
+            if is_only_member:
+                log.warning("this copy %s; it is used all the same, because there is no other", finding)
+                self.high_water.reset(copy.system_id)
+            else:
+                # The files stay whole until a clone replaces them, so a backup of a last survivor can still save them.
+                log.warning("this copy %s, so it has no vote until it is cloned", finding)
+                copy = msgspec.structs.replace(copy, position=None)
+        self.high_water.follow_files(copy)
         if copy is None or copy.position is None:
             self.kill()
         elif later := self.home.histories_after(copy.position.timeline):
@@ -372,6 +380,12 @@ class Instance:
             for path in later:
                 path.unlink()
         return copy
+
+    def _why_untrusted(self, copy: Copy) -> str:
+        """Return why the position of a whole copy may not cover the commits that this node has acknowledged."""
+        if copy.position is not None and self.home.has_own_wal(copy.position):
+            return "was promoted, started or reset by hand"
+        return "is older than one that this node has had" if self.high_water.is_above(copy) else ""
 
     def _has_ended_receiver(self) -> bool:
         """A reload is not enough: the server ends the receiver only when it has no WAL left to replay."""

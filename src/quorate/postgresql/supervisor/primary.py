@@ -207,13 +207,14 @@ class Primary:
         self._keep_slots(standbys, is_space_tight=is_space_tight)
         self._look_at_standbys()
         try:
-            self._instance.sql.rows(_LOCAL_COMMIT)
+            flushed_lsn = parse_lsn(self._instance.sql.value(_LOCAL_COMMIT))
         except SqlFailed as error:
             # Any other primary would fail too, and each failover would interrupt the VACUUM that ends this state.
             if error.state == _NO_TRANSACTION_ID:
                 self._instance.sql.rows(_WITHOUT_COMMIT)
             raise
         self._notice_deleted_wal(record)
+        self._instance.high_water.follow_server(Position(self._record.epoch, flushed_lsn))
 
     def _notice_deleted_wal(self, record: Record) -> None:
         """The server goes on writing to a deleted file, which no sender can open. Its commits would soon wait forever.

@@ -102,6 +102,7 @@ class Repairer:
                 raise
             log.warning("the copy cannot be rewound, so it is cloned: %s", cause)
             return False
+        instance.high_water.reset(self._record.system_id)
         home.mark_defect("")
         return True
 
@@ -121,6 +122,7 @@ class Repairer:
             if system_id_in(home.new_data) != self._record.system_id:  # an upgrade has begun or ended meanwhile
                 raise Stopped("the primary's node has another copy now")
             home.install(Note(secret=self._record.secret, is_standby=True))
+            instance.high_water.reset(self._record.system_id)
         except UsageError as cause:
             maybe_report_damage(instance.login_at(self._record), str(cause))
             raise

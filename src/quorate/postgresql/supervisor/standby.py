@@ -4,7 +4,7 @@ import contextlib
 from enum import Enum, auto
 from typing import Final
 
-from quorate.postgresql.positions import History
+from quorate.postgresql.positions import History, parse_lsn
 from quorate.postgresql.record import Record
 from quorate.postgresql.session import Session, SqlFailed
 from quorate.postgresql.supervisor.home import SLOT_PREFIX
@@ -45,7 +45,7 @@ class Standby:
     """One epoch of this node as a standby that counts. Its WAL must be a prefix of the primary's."""
 
     def __init__(self, instance: Instance, record: Record, history: History) -> None:
-        self._instance, self._record = instance, record
+        self._instance, self._record, self._history = instance, record, history
         self._answered_s = self._moved_s = self._asked_s = instance.clock.now_s
         self._replayed = ""
         self._may_have_logical_slots = True
@@ -73,6 +73,8 @@ class Standby:
             return Condition.NEEDS_RESTART
         has_moved = replayed != self._replayed
         self._replayed = replayed
+        if has_moved and replayed:
+            self._instance.high_water.follow_server(self._history.position_of(parse_lsn(replayed)))
         if has_moved or not is_primary_up:
             self._moved_s = clock.now_s
             return Condition.STREAMING if has_moved and receiver == "streaming" else Condition.WAITING

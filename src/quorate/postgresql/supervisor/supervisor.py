@@ -122,6 +122,7 @@ class Supervisor:
             self._primary.checkpoint(_SHUTDOWN_S)
         with contextlib.suppress(QuorateError, OSError):
             self._stop_in_order()
+            self._instance.high_water.follow_files(self._home.examine())
         began_s = self._clock.now_s
         while was_primary and self._clock.since(began_s) < _LAST_VOTE_S and self._take_next_step():
             record = self._link.seen.record

@@ -14,7 +14,7 @@ from quorate.node.backups.expiry import remove_expired
 from quorate.node.backups.postgresql.archive import Archive, timeline_of_file
 from quorate.node.backups.postgresql.blocks import BLOCK_BYTES, read_blocks, reusable_blocks, split_tar, store_blocks
 from quorate.node.backups.postgresql.formats import BaseBackup, Moment, MomentName, System, WalPiece
-from quorate.node.backups.postgresql.stopped import StoppedCopy, trusted, warning_of, warning_of_own_wal
+from quorate.node.backups.postgresql.stopped import StoppedCopy, trusted, warning_of, warning_of_untrusted
 from quorate.node.backups.repository import Backup, Image, Segment
 from quorate.node.server import exports
 from quorate.postgresql.positions import History, Position
@@ -253,5 +253,13 @@ def test_a_copy_that_was_promoted_by_hand_is_saved_only_if_there_is_no_other(tmp
     honest = StoppedCopy(Position(4, 100), 1, tmp_path, SYSTEM)
     promoted = StoppedCopy(Position(5, 90), 2, tmp_path, SYSTEM, has_own_wal=True)
     assert (trusted([honest, promoted]), trusted([promoted])) == ([honest], [promoted])
-    assert "that copy is not used" in warning_of_own_wal(promoted, honest)
-    assert "it may lack commits" in warning_of_own_wal(promoted, promoted)
+    assert "that copy is not used" in warning_of_untrusted(promoted, honest)
+    assert "it may lack commits" in warning_of_untrusted(promoted, promoted)
+
+
+def test_a_copy_that_was_put_back_makes_no_majority(tmp_path):
+    behind = StoppedCopy(Position(4, 100), 1, tmp_path, SYSTEM)
+    put_back = StoppedCopy(Position(4, 90), 2, tmp_path, SYSTEM, is_put_back=True)
+    assert "The nodes [2, 3] may have acknowledged commits" in warning_of(trusted([behind, put_back]), [1, 2, 3])
+    assert "so it is not used" in warning_of_untrusted(put_back, behind)
+    assert "so it may lack acknowledged commits" in warning_of_untrusted(put_back, put_back)

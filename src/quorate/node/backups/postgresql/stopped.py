@@ -17,6 +17,7 @@ from quorate.node.process.maintenance import owned
 from quorate.node.server import exports
 from quorate.postgresql.positions import Position
 from quorate.postgresql.record import is_majority
+from quorate.postgresql.supervisor.high_water import HighWater
 from quorate.postgresql.supervisor.home import Home
 from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES, read_history, segment_name
 from quorate.postgresql.wal_records import last_commit_us
@@ -31,6 +32,13 @@ class StoppedCopy(NamedTuple):
     system: System
     # Whether an operator has promoted, started or reset it, so that its position says nothing about its commits.
     has_own_wal: bool = False
+    # Whether its node has had a newer one.
+    is_put_back: bool = False
+
+    @property
+    def has_vote(self) -> bool:
+        """Whether it has all commits that its node has acknowledged."""
+        return not self.has_own_wal and not self.is_put_back
 
 
 def _home_of(directory: Path) -> Home:
@@ -46,7 +54,8 @@ def find_copies(directories: Sequence[Path]) -> list[StoppedCopy]:
             copy = home.examine()
             if copy is not None and copy.position is not None and copy.has_served:
                 system = System(copy.system_id, copy.version)
-                copies.append(StoppedCopy(copy.position, node, directory, system, home.has_own_wal(copy.position)))
+                has_own_wal, is_put_back = home.has_own_wal(copy.position), HighWater(home).is_above(copy)
+                copies.append(StoppedCopy(copy.position, node, directory, system, has_own_wal, is_put_back))
     # An upgrade resets the timeline, so positions compare only within a version.
     newest = max((copy.system.version for copy in copies), default=0)
     return [copy for copy in copies if copy.system.version == newest]
@@ -54,7 +63,7 @@ def find_copies(directories: Sequence[Path]) -> list[StoppedCopy]:
 
 def trusted(copies: Sequence[StoppedCopy]) -> list[StoppedCopy]:
     """Return those that could vote in an election, or else all."""
-    return [copy for copy in copies if not copy.has_own_wal] or list(copies)
+    return [copy for copy in copies if copy.has_vote] or list(copies)
 
 
 def _last_commit_us(copy: StoppedCopy) -> int:
@@ -69,8 +78,11 @@ def _last_commit_us(copy: StoppedCopy) -> int:
     return 0
 
 
-def warning_of_own_wal(copy: StoppedCopy, best: StoppedCopy) -> str:
-    """Return what a backup of the best copy lacks, given a copy with WAL of its own."""
+def warning_of_untrusted(copy: StoppedCopy, best: StoppedCopy) -> str:
+    """Return what a backup of the best copy lacks, given a copy without a vote."""
+    if not copy.has_own_wal:
+        finding = f"PostgreSQL of node {copy.node} is older than a copy that this node has had"
+        return f"{finding}, so it may lack acknowledged commits" if copy == best else f"{finding}, so it is not used"
     finding = f"PostgreSQL of node {copy.node} was promoted, started or reset by hand"
     if copy == best:
         return f"{finding}, so it may lack commits that were acknowledged before its last one"
