@@ -140,19 +140,25 @@ def test_status_names_the_ways_around_the_guarantees(rig, primary):
     with rig.connect() as sql:
         sql.execute("CREATE UNLOGGED TABLE sessions (id int); ALTER ROLE app SET synchronous_commit = off")
     with primary.superuser() as sql:
-        for name, option in (("feed", ""), ("safe_feed", ", synchronous_commit = on")):
-            options = f"connect = false, slot_name = NONE{option}"
-            sql.execute(f"CREATE SUBSCRIPTION {name} CONNECTION '' PUBLICATION orders WITH ({options})")
+        sql.execute("CREATE DATABASE closed")
+        with primary.superuser("closed") as inside:
+            sql.execute("ALTER DATABASE closed ALLOW_CONNECTIONS false")  # so the supervisor cannot change it
+            for name, option in (("feed", ""), ("safe_feed", ", synchronous_commit = on")):
+                options = f"connect = false, slot_name = NONE{option}"
+                inside.execute(f"CREATE SUBSCRIPTION {name} CONNECTION '' PUBLICATION orders WITH ({options})")
     rig.cli("quorate postgresql switchover")
     status = wait_until(lambda: "unlogged" in (text := rig.cli("quorate status")) and text)
     with rig.connect() as sql:
         sql.execute("DROP TABLE sessions; ALTER ROLE app RESET synchronous_commit")
-    with rig.serving()[0].superuser() as sql:
-        sql.execute("DROP SUBSCRIPTION feed; DROP SUBSCRIPTION safe_feed")
+    with (primary := rig.serving()[0]).superuser() as sql:
+        sql.execute("ALTER DATABASE closed ALLOW_CONNECTIONS true")
+        with primary.superuser("closed") as inside:
+            inside.execute("DROP SUBSCRIPTION feed; DROP SUBSCRIPTION safe_feed")
+        sql.execute("DROP DATABASE closed WITH (FORCE)")
 
     assert "empties the unlogged tables app.public.sessions" in status
     assert "the role app has synchronous_commit=off" in status
-    assert "the subscription feed in the database app has synchronous_commit=off" in status
+    assert "the subscription feed in the database closed has synchronous_commit=off" in status
     assert "safe_feed" not in status
 
 

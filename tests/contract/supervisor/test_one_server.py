@@ -1,5 +1,6 @@
 """What the supervisor assumes about PostgreSQL, tried on one server without a node or a port."""
 
+import dataclasses
 import json
 import shutil
 import subprocess
@@ -351,6 +352,38 @@ def test_a_logical_slot_survives_a_restart_unless_the_server_would_refuse_it(mem
     member.promote()
 
     assert member.rows(slots) == [["tool"]]
+
+
+def test_a_subscription_confirms_no_row_to_its_publisher_before_a_standby_has_it(member):
+    """The publisher is another database of the same server, and its commits wait for no standby."""
+    member.promote(wal_level="logical")
+    member.rows("CREATE DATABASE publisher")
+    login = member.instance.login
+    source = f"host={login.address.host} port={login.address.port} user={login.user} password={login.password}"
+    with Session(dataclasses.replace(login, database="publisher"), WAIT_S) as publisher:
+        publisher.rows("CREATE TABLE public.orders AS SELECT 1 AS n; CREATE PUBLICATION orders FOR ALL TABLES")
+        publisher.rows("SELECT pg_create_logical_replication_slot('feed', 'pgoutput')")
+        member.rows("CREATE TABLE public.orders (n int)")
+        options = "create_slot = false, slot_name = feed, copy_data = false"
+        member.rows(f"""CREATE SUBSCRIPTION "A feed" CONNECTION '{source} dbname=publisher' PUBLICATION orders
+            WITH ({options})""")
+        publisher.rows("INSERT INTO public.orders VALUES (2)")
+        wait_until(lambda: member.rows("TABLE public.orders") == [["2"]])
+
+        member.look()
+
+        member.primary.require((1, 2))  # which never streams
+        inserted = publisher.value(
+            "SET synchronous_commit = local; INSERT INTO public.orders VALUES (3) RETURNING pg_current_wal_insert_lsn()"
+        )
+    is_confirmed = f"SELECT confirmed_flush_lsn > '{inserted}' FROM pg_replication_slots WHERE slot_name = 'feed'"
+    waiting = "SELECT FROM pg_stat_activity WHERE backend_type ^@ 'logical replication' AND wait_event = 'SyncRep'"
+    wait_until(lambda: member.rows(waiting) or member.rows(is_confirmed) == [["t"]])
+    assert member.rows(is_confirmed) == [["f"]]
+
+    member.primary.require((1,))
+    wait_until(lambda: member.rows(is_confirmed) == [["t"]])
+    assert member.rows("TABLE public.orders") == [["2"], ["3"]]
 
 
 def test_a_primary_without_transaction_ids_shows_progress_so_no_failover_interrupts_its_vacuum(member):

@@ -8,6 +8,7 @@ instance       the server with its settings, and the fence
 home           the files: the copy, its note, and the histories; wal_files reads the position
 high_water     how far the copy has once come, which an older copy cannot hide
 primary        promotion, the list of standbys, and their slots
+subscriptions  their commits wait for the standbys too
 standby        following, and noticing that it is stuck
 repair         initdb, rewind and clone; wal_fetch gets the WAL of a member that cannot run
 tuning         new settings for a running server

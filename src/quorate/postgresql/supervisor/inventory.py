@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.session import Login, Session, SqlFailed
+from quorate.postgresql.supervisor.subscriptions import WEAK_COMMIT
 from quorate.postgresql.versions import find_versions
 
 _INTERVAL_S: Final = 5.0
@@ -49,16 +50,14 @@ UNION ALL SELECT CASE datcollversion WHEN pg_database_collation_actual_version(o
 UNION ALL SELECT 'extension', extname::text, '' FROM pg_extension
 UNION ALL SELECT DISTINCT 'library', probin, '' FROM pg_proc WHERE probin IS NOT NULL
 UNION ALL SELECT 'unlogged', oid::regclass::text, '' FROM pg_class WHERE relpersistence = 'u' AND relkind = 'r'"""
-_WEAK: Final = "(off|false|no|0|local|remote_write)"
-# A subscription has `off` by default. It then confirms rows to its publisher that no standby has, and never gets them
-# again after a failover.
+# A subscription is among them only until the primary's supervisor can change it.
 _WEAK_COMMITS: Final = f"""SELECT concat_ws(' in ', 'the role ' || rolname, 'the database ' || datname), setting
 FROM pg_db_role_setting LEFT JOIN pg_roles ON pg_roles.oid = setrole LEFT JOIN pg_database d ON d.oid = setdatabase,
   unnest(setconfig) AS setting
-WHERE lower(setting) ~ '^synchronous_commit={_WEAK}$'
+WHERE lower(setting) ~ '^synchronous_commit={WEAK_COMMIT}$'
 UNION ALL SELECT format('the subscription %s in the database %s', subname, datname),
   'synchronous_commit=' || subsynccommit
-FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE lower(subsynccommit) ~ '^{_WEAK}$' ORDER BY 1"""
+FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE lower(subsynccommit) ~ '^{WEAK_COMMIT}$' ORDER BY 1"""
 
 
 class Findings(NamedTuple):

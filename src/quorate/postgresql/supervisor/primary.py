@@ -18,6 +18,7 @@ from quorate.postgresql.session import OWN_ROLE, Session, SqlFailed, quoted_text
 from quorate.postgresql.supervisor.home import SLOT_PREFIX
 from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.own_roles import OwnRoles, is_lockout
+from quorate.postgresql.supervisor.subscriptions import make_subscriptions_synchronous
 from quorate.postgresql.supervisor.wal_files import has_first_page, read_history, segment_name
 
 log = logging.getLogger("quorate.postgresql")
@@ -215,6 +216,7 @@ class Primary:
             raise
         self._notice_deleted_wal(record)
         self._instance.high_water.follow_server(Position(self._record.epoch, flushed_lsn))
+        make_subscriptions_synchronous(self._instance.sql)
 
     def _notice_deleted_wal(self, record: Record) -> None:
         """The server goes on writing to a deleted file, which no sender can open. Its commits would soon wait forever.
