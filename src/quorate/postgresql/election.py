@@ -143,6 +143,9 @@ class Election:
             return Repair(history, may_rewind=False)
         if position is not None and signs.readiness is Readiness.DOWN and signs.may_start:
             return Start()
+        if not record.primary and position is not None and position.timeline == record.epoch:
+            # The only member keeps its vote after a promotion by hand. Its next one would skip the number of the epoch.
+            return Change(record.next_epoch(), "a promotion by hand has taken the timeline of the epoch")
         if not record.primary and record.stage is Stage.SPREADING:
             return self._claim_converted(role, position, record, signs)
         if not record.primary:

@@ -75,6 +75,25 @@ def test_a_running_cluster_adds_it_and_survives_crashes_of_the_founder(programs)
         assert rig.cli('psql "$QUORATE_POSTGRESQL_URL" -At -c "SELECT current_user"') == "app\n"
 
 
+def test_the_only_member_writes_the_timeline_of_its_epoch_also_after_a_promotion_by_hand(programs):
+    with new_rig(1, programs) as rig:
+        machine, _info = rig.heal()
+        machine.stop()
+        data = machine.disk / "data/postgresql/data"
+        (data / "standby.signal").touch()
+        options = f"-c listen_addresses= -c unix_socket_directories={data} -c hot_standby=off"
+        rig.programs.run("pg_ctl", "start", "-D", data, "-l", data / "by-hand.log", "-o", options)
+        try:
+            rig.programs.run("pg_ctl", "promote", "-D", data)
+        finally:
+            rig.programs.run("pg_ctl", "stop", "-D", data)
+
+        _machine, info = rig.heal()
+
+        with machine.superuser() as sql:
+            assert int(sql.execute("SELECT pg_walfile_name(pg_current_wal_lsn())").fetchone()[0][:8], 16) == info.epoch
+
+
 def test_a_lost_record_founds_nothing_over_the_data_which_an_operator_can_adopt(programs):
     with new_rig(3, programs) as rig:
         rig.heal()

@@ -82,6 +82,22 @@ def test_a_running_standby_goes_before_a_primary_in_crash_recovery():
     )
 
 
+def test_no_epoch_is_claimed_whose_timeline_a_promotion_by_hand_has_taken():
+    record = replace(electing(), members=(1,))
+    role = Fenced(replace(FENCED.copy, position=Position(record.epoch, 950)), "mine")
+
+    later = step_of(1, role, record, voters=(1,)).record
+
+    assert (later.epoch, later.votes) == (record.epoch + 1, {})
+    assert step_of(1, role, later, voters=(1,)).record.votes[1].position == role.copy.position
+
+
+def test_a_record_that_ends_at_a_fork_belongs_to_the_earlier_timeline():
+    history = History(7, (Position(1, 100), Position(4, 200)))
+
+    assert [history.position_of(lsn).timeline for lsn in (100, 101, 200, 201)] == [1, 4, 4, 7]
+
+
 def test_the_wal_of_a_member_that_cannot_run_is_fetched():
     newest = Vote(Position(4, 950), Readiness.DOWN, 77)
     record = electing(n2=newest, n3=Vote(END, Readiness.READY, 77))
