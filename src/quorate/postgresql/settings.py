@@ -27,7 +27,7 @@ _FIXED: Final = {
     # A primary that restarted by itself would show commits that no standby has.
     "restart_after_crash": "off",
     "hot_standby": "on",
-    # Each of four standbys streams or clones, and watches the primary.
+    # Each of four standbys streams or clones, and watches the primary. The port gives ten to its clients.
     "max_wal_senders": "32",
     "max_replication_slots": "32",
     "wal_retrieve_retry_interval": "50ms",

@@ -197,8 +197,9 @@ class Port:
         return connection
 
 
-def startup_packet(user="app"):
-    body = struct.pack("!I", 3 << 16) + f"user\0{user}\0database\0postgres\0\0".encode()
+def startup_packet(user="app", **parameters):
+    pairs = "".join(f"{name}\0{value}\0" for name, value in parameters.items())
+    body = struct.pack("!I", 3 << 16) + f"user\0{user}\0database\0postgres\0{pairs}\0".encode()
     return struct.pack("!I", len(body) + 4) + body
 
 

@@ -83,6 +83,30 @@ def test_unfinished_logins_keep_out_neither_clients_nor_the_operator(pair, make_
     assert len([line for line in primary.lines if "drops connections" in line.text]) <= 2
 
 
+def test_unfinished_logins_for_replication_leave_wal_senders_for_the_standbys(pair, make_port, stack):
+    """The server has 10 of them, and gives one to a connection before it asks for the password."""
+    port = make_port(has_tls=False, sender_count_max=3, protected_login_s=60, login_s=60).route(1)
+    logins = [stack.enter_context(port.open_socket(startup_packet(replication="database"))) for _ in range(12)]
+    wait_until(lambda: len(select.select(logins, [], [], 0)[0]) >= 3)
+
+    assert stack.enter_context(port.connect()).execute("SELECT 42").fetchone() == (42,)
+    with psycopg.connect(**port.options(port=pair.port, user="quorate", replication="true")):
+        assert len(select.select(logins, [], [], 0)[0]) == 3
+
+
+def test_sessions_for_replication_are_limited_and_take_the_place_of_an_unfinished_login(make_port, stack):
+    port = make_port(has_tls=False, sender_count_max=1, protected_login_s=0.5).route(1)
+    receive_message(unfinished := port.open_socket(startup_packet(replication="database")))
+
+    with port.connect(user="postgres", replication="database"):
+        assert b"C53300\0" in read_to_end(unfinished)
+        assert b"of which 1 may be for replication" in read_to_end(port.open_socket(startup_packet(replication="ON")))
+        stack.enter_context(port.connect(replication="off"))
+
+    wait_until(lambda: port.next_report().session_count == 1)
+    stack.enter_context(port.connect(user="postgres", replication="database"))
+
+
 def test_a_login_has_a_deadline(make_port):
     port = make_port(has_tls=False, login_s=0.5).route(1)
 

@@ -28,6 +28,9 @@ class Limits(NamedTuple):
     cancel_s: float = 5.0
     # Connections that are neither logged in nor forwarded.
     newcomer_count_max: int = 1_024
+    # Connections for replication. Each takes a WAL sender before the server checks its password, and the standbys and
+    # backups need the rest of `max_wal_senders`.
+    sender_count_max: int = 10
 
 
 class Capacity(NamedTuple):

@@ -57,6 +57,8 @@ class Startup(NamedTuple):
 
     packet: bytes
     user: bytes
+    # Whether it may ask for a WAL sender instead of an ordinary backend.
+    is_replication: bool
 
 
 class CancelKey(NamedTuple):
@@ -109,7 +111,9 @@ def parse_packet(packet: bytes) -> Startup | CancelKey:
     if words[-2:] != [b"", b""] or len(names) != len(values) or not all(names):
         raise Refusal(PROTOCOL_VIOLATION, "invalid startup packet layout")
     # As in the server, the last value of a name counts.
-    return Startup(packet, dict(zip(names, values, strict=True)).get(b"user", b""))
+    parameters = dict(zip(names, values, strict=True))
+    is_replication = parameters.get(b"replication", b"off").lower() not in (b"off", b"false", b"no", b"0")
+    return Startup(packet, parameters.get(b"user", b""), is_replication)
 
 
 def message_size(header: bytes) -> int:

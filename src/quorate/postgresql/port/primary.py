@@ -40,6 +40,7 @@ class _Connection:
         self.client = client
         self.task = asyncio.current_task()
         self.is_forwarded = False
+        self.is_replication = False
         self.key: CancelKey | None = None
         self.login_deadline: asyncio.Timeout | None = None
         self.verdict = Verdict.WAITING
@@ -90,6 +91,8 @@ class Primary:
         self._error = ""
         self._needs_barrier = asyncio.Event()
         self._places: Places[_Connection] = Places(context.limits.protected_login_s)
+        # A connection for replication needs one of these first.
+        self._senders: Places[_Connection] = Places(context.limits.protected_login_s)
         self._connections: set[_Connection] = set()
         self._by_pid: dict[int, _Connection] = {}
         # For each host whose port forwards to this one, the time of its last preamble.
@@ -125,7 +128,7 @@ class Primary:
                     await self._run_session(connection)
         finally:
             self._connections.discard(connection)
-            self._places.leave(connection)
+            self._leave_places(connection)
             if connection.key is not None and self._by_pid.get(connection.key.pid) is connection:
                 del self._by_pid[connection.key.pid]
 
@@ -133,7 +136,7 @@ class Primary:
         """Close all connections."""
         for connection in self._connections:
             connection.end()
-            self._places.leave(connection)
+            self._leave_places(connection)
 
     def close(self) -> None:
         """End the sessions and the barriers, and drop the held replies."""
@@ -157,7 +160,7 @@ class Primary:
                 if isinstance(request, CancelKey):
                     await self._cancel(request)
                     return False
-                await self._take_place(connection, request)
+                await self._take_places(connection, request)
                 connection.server = await self._connect()
                 cleanup.callback(connection.server.close)
                 connection.server.write(request.packet)
@@ -168,29 +171,43 @@ class Primary:
                         return False
         except TimeoutError:
             if connection.verdict is Verdict.EVICTED:
-                raise self._too_many() from None
+                raise self._too_many(connection) from None
             raise Refusal(messages.CANNOT_CONNECT_NOW, f"the login did not finish within {login_s:g} s") from None
         finally:
             connection.login_deadline = None
         if connection.verdict is Verdict.EVICTED:  # in the same turn of the event loop
-            raise self._too_many()
+            raise self._too_many(connection)
         self._places.confirm(connection)
+        self._senders.confirm(connection)
         self._context.newcomers.discard(connection.client)
         return True
 
-    async def _take_place(self, connection: _Connection, startup: Startup) -> None:
+    async def _take_places(self, connection: _Connection, startup: Startup) -> None:
+        connection.is_replication = startup.is_replication
+        if startup.is_replication:
+            await self._take_place(connection, self._senders, self._context.limits.sender_count_max)
         count_max = self._context.capacity.session_count
         if startup.user == OPERATOR_ROLE.encode():
             count_max += OPERATOR_SESSION_COUNT
-        connection.verdict = self._places.request(connection, connection.client.host, count_max, now_s())
+        await self._take_place(connection, self._places, count_max)
+
+    async def _take_place(self, connection: _Connection, places: Places[_Connection], count_max: int) -> None:
+        connection.verdict = places.request(connection, connection.client.host, count_max, now_s())
         if connection.verdict is Verdict.WAITING:
+            connection.has_verdict.clear()
             await connection.has_verdict.wait()
         if connection.verdict is not Verdict.ADMITTED:
-            raise self._too_many()
+            raise self._too_many(connection)
 
-    def _too_many(self) -> Refusal:
-        count = self._context.capacity.session_count
-        return Refusal(messages.TOO_MANY_CONNECTIONS, f"sorry, too many clients already: the limit is {count}")
+    def _leave_places(self, connection: _Connection) -> None:
+        self._places.leave(connection)
+        self._senders.leave(connection)
+
+    def _too_many(self, connection: _Connection) -> Refusal:
+        text = f"sorry, too many clients already: the limit is {self._context.capacity.session_count}"
+        if connection.is_replication:
+            text += f", of which {self._context.limits.sender_count_max} may be for replication"
+        return Refusal(messages.TOO_MANY_CONNECTIONS, text)
 
     async def _connect(self) -> Link:
         try:
@@ -226,7 +243,8 @@ class Primary:
         while True:
             await asyncio.sleep(_REVIEW_INTERVAL_S)
             now = now_s()
-            for connection, verdict in self._places.review(now):
+            # In this order, the loss of a sender prevails over a place for which the same connection has waited.
+            for connection, verdict in (*self._places.review(now), *self._senders.review(now)):
                 connection.verdict = verdict
                 connection.has_verdict.set()
                 if verdict is Verdict.EVICTED and connection.login_deadline is not None:
