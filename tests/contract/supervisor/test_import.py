@@ -7,6 +7,7 @@ from pathlib import Path
 
 import psycopg
 import pytest
+from msgspec.structs import replace
 
 from quorate.cli.postgresql_access import ask_info, superuser_session
 from quorate.kernel.errors import Refused
@@ -189,6 +190,24 @@ def test_an_import_names_the_columns_in_which_a_search_would_miss_words(rig, pri
             "SELECT stored @@ query, derived @@ query FROM streets, to_tsquery('simple', 'ΟΔΟΣ') AS query"
         )
         assert found.fetchone() == (not is_affected, True)
+
+
+def test_a_generated_column_with_another_lower_case_is_named_and_fails_no_import(rig, primary, provider):
+    """A locale of the C library becomes one of ICU, which has a final sigma."""
+    tables = """CREATE TABLE streets (name text, "Key" text GENERATED ALWAYS AS (lower(name)) STORED,
+        letters int GENERATED ALWAYS AS (length(name)) STORED); INSERT INTO streets VALUES ('ΟΔΟΣ'), (NULL);
+        CREATE TABLE empty (n int GENERATED ALWAYS AS (1) STORED)"""
+    source = source_at(new_source(provider, "town", tables, options="ENCODING UTF8 LOCALE 'C.UTF-8'"))
+    clients, lines = installed_clients()[-1], []
+    facts = read_facts(clients, source)
+    # It has the lower case of C.UTF-8, but few machines have it installed.
+    facts = replace(facts, database=replace(facts.database, datcollate="en_US.UTF-8"))
+
+    Import(clients, source, facts, staging_for(rig, "town"), lines.append).run("")
+
+    assert 'note: the generated columns public.streets."Key" are computed again' in "\n".join(lines)
+    with primary.superuser("town") as sql:
+        assert sql.execute("""SELECT letters FROM streets WHERE "Key" = lower('ΟΔΟΣ')""").fetchall() == [(4,)]
 
 
 def test_a_prepared_transaction_of_the_source_fails_the_import(rig, provider):

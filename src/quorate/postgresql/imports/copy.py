@@ -216,6 +216,11 @@ class Import:
         table_count = len([name for name in of_copy if name.startswith("the table ")])
         sequence_count = len([name for name in of_copy if name.startswith("the sequence ")])
         self._report(f"equal to the source: {table_count:,} tables and {sequence_count:,} sequences")
+        if columns := comparison.other_generated_values(of_source, of_copy):
+            self._note(
+                f"the generated columns {', '.join(columns)} are computed again, and some of their values differ from "
+                "those in the source. The usual cause is another lower case of a few letters, such as a final sigma"
+            )
 
     def _report_tickets(self, cluster_id: str) -> None:
         lines = self._clients.query(self._staging.place(as_owner=False), _TICKETS).splitlines()
