@@ -116,9 +116,18 @@ def is_part_of_a_stale_return(state, choice):
 
 def is_part_of_a_return_by_hand(state, choice):
     """The same, and an operator runs the copy of node 1 before it returns."""
-    if choice.kind in ("lose the copy", "be started by hand", "be promoted by hand"):
+    if choice.kind in ("lose the copy", "be started by hand", "be promoted by hand", "get an older copy back"):
         return choice.node == 1 and state.record.epoch == 4 and not state.record.votes
     return is_part_of_a_stale_return(state, choice)
+
+
+def is_part_of_a_return_with_less(state, choice):
+    """Node 2 gets an older copy back, and the primary is away during the next epoch."""
+    if choice.kind in ("lose the copy", "be started by hand", "be promoted by hand"):
+        return False
+    if choice.kind == "get an older copy back":
+        return choice.node == 2
+    return is_seen_at_once(state, choice) and (choice.node != 1 or choice.kind != "step")
 
 
 def is_without_replication(state, choice):
@@ -139,6 +148,7 @@ def is_without_replication(state, choice):
             {"campaign_count": 2, "proposal_count": 1, "lose_count": 1},
             is_part_of_a_return_by_hand,
         ),
+        ("trusts-older-copies", "postgresql", {"proposal_count": 1, "lose_count": 1}, is_part_of_a_return_with_less),
         ("no-marker", "postgresql-growing", {"node_count": 3}, is_without_replication),
     ],
 )

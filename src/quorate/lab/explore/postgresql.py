@@ -35,6 +35,13 @@ class _TrustsFormerPrimaries(PostgresqlCluster):
         return traces.was_writer and traces.note.is_standby
 
 
+class _TrustsOlderCopies(PostgresqlCluster):
+    """An older copy that was put back keeps its vote."""
+
+    def _is_put_back(self, traces: Traces, position: Position) -> bool:
+        return False
+
+
 class _RankByLength(Election):
     """Votes are compared by their LSN alone."""
 
@@ -90,6 +97,7 @@ _BUGS: Final[dict[str, tuple[type[PostgresqlCluster], type[Election]]]] = {
     "no-fence": (_NoFence, Election),
     "trusts-operators": (_TrustsOperators, Election),
     "trusts-former-primaries": (_TrustsFormerPrimaries, Election),
+    "trusts-older-copies": (_TrustsOlderCopies, Election),
     "rank-by-length": (PostgresqlCluster, _RankByLength),
     "no-marker": (PostgresqlCluster, _NoMarker),
     "no-lease": (PostgresqlCluster, _NoLease),
@@ -123,7 +131,7 @@ def _cluster(
 ) -> PostgresqlCluster:
     """--campaigns are suspicions, --proposals writes, and --duplications delayed changes.
 
-    --losses are copies that are lost, or that an operator runs as primaries.
+    --losses are copies that are lost, or that an operator runs as primaries or replaces by older ones.
     """
     if options.bug not in _BUGS:
         raise UsageError(f"--bug must be one of {', '.join(filter(None, _BUGS))}, got {options.bug!r}")

@@ -35,6 +35,8 @@ class Traces(msgspec.Struct, frozen=True):
     note: Note = Note()
     # Whether its control file is that of a primary that an operator has run. The next start as a standby erases that.
     was_writer: bool = False
+    # The node's high-water mark, if an older copy has been put back. Otherwise the mark is the end of the WAL.
+    mark: Position | None = None
 
 
 class Kept(msgspec.Struct, frozen=True):
@@ -79,7 +81,7 @@ class Budget(msgspec.Struct, frozen=True):
     suspicions: int = 0
     writes: int = 0
     crashes: int = 0
-    # A copy is lost, or an operator runs it as a primary.
+    # A copy is lost, or an operator runs it as a primary, or puts an older one back.
     wipes: int = 0
     delayed_changes: int = 0
     upgrades: int = 0
@@ -224,7 +226,11 @@ class PostgresqlCluster(x.System[State, Choice]):
         if budget.crashes:
             yield "crash"
         if budget.wipes and machine.wal is not None:
-            yield from ("lose the copy", "be started by hand", "be promoted by hand")
+            yield "lose the copy"
+            if machine.traces.mark is None:  # a limit: what is written by hand may take an older copy past the mark
+                yield from ("be started by hand", "be promoted by hand")
+            if len(machine.wal) > 1 and (node,) not in state.record.member_lists:  # the only member may go back
+                yield "get an older copy back"
 
     def take(self, state: State, choice: Choice) -> State:
         """Return the state after an event."""
@@ -271,6 +277,8 @@ class PostgresqlCluster(x.System[State, Choice]):
                 state = _run_by_hand(state, node, is_promoted=False)
             case "be promoted by hand":
                 state = _run_by_hand(state, node, is_promoted=True)
+            case "get an older copy back":
+                state = _put_back(state, node)
         return self._with_acknowledgements(state)
 
     # -- servers --------
@@ -388,11 +396,15 @@ class PostgresqlCluster(x.System[State, Choice]):
         if machine.wal is None:
             return None
         position = _end_of(machine.wal)
-        has_vote = is_only_member or not self._has_own_wal(machine.traces, position)
+        is_untrusted = self._has_own_wal(machine.traces, position) or self._is_put_back(machine.traces, position)
+        has_vote = is_only_member or not is_untrusted
         return Copy(_SECRET, machine.system_id, position if has_vote else None)
 
     def _has_own_wal(self, traces: Traces, position: Position) -> bool:
         return traces.was_writer and not traces.note.may_write(position.timeline)
+
+    def _is_put_back(self, traces: Traces, position: Position) -> bool:
+        return traces.mark is not None and position < traces.mark
 
 
 def _of_promotion(epoch: int, position: Position) -> Traces:
@@ -406,6 +418,15 @@ def _run_by_hand(state: State, node: int, *, is_promoted: bool) -> State:
     timeline = _end_of(machine.wal).timeline
     state = _restarted(state, node, (*machine.wal, -(timeline + 1 if is_promoted else timeline)), is_disk_kept=True)
     state = _changed(state, node, traces=replace(machine.traces, was_writer=True))
+    return _spent(state, wipes=state.budget.wipes - 1)
+
+
+def _put_back(state: State, node: int) -> State:
+    """An operator stops the node, replaces its copy by one without the last record, and starts the node again."""
+    machine = state.machines[node]
+    assert machine.wal is not None, "it was possible"
+    traces = replace(machine.traces, mark=machine.traces.mark or _end_of(machine.wal))
+    state = _changed(_restarted(state, node, machine.wal[:-1], is_disk_kept=True), node, traces=traces)
     return _spent(state, wipes=state.budget.wipes - 1)
 
 
