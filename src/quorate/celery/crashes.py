@@ -9,9 +9,10 @@ import contextlib
 from collections.abc import Iterator
 from typing import Final
 
-from quorate.celery import counters
 from quorate.celery.broker import Broker
 from quorate.celery.executions import Assignment
+from quorate.kernel.errors import QuorateError
+from quorate.services import tickets
 
 # The first delivery is not counted, so that most tasks need no request. It may have been one more crash.
 _COUNT_MAX: Final = 4
@@ -27,13 +28,19 @@ def counted_run(broker: Broker, assignment: Assignment) -> Iterator[int]:
     if assignment.is_first or not assignment.is_late:
         yield 0
         return
-    counter = f"crashes:{assignment.message_key}"
+    counter = broker.key(f"crashes:{assignment.message_key}")
     try:
-        yield counters.increment(broker, counter, keep_s=_KEEP_S) - 1
+        yield broker.run(tickets.counters.increment(broker.db._inner, counter, keep_s=_KEEP_S)) - 1
     except Exception:
-        counters.reset(broker, counter)
+        _reset(broker, counter)
         raise
-    counters.reset(broker, counter)
+    _reset(broker, counter)
+
+
+def _reset(broker: Broker, counter: bytes) -> None:
+    """Remove a counter. While the cluster is down, it is left to expire."""
+    with contextlib.suppress(QuorateError):
+        broker.db.delete(counter)
 
 
 def require_few_crashes(crash_count: int) -> None:

@@ -1,22 +1,13 @@
-"""Decides whether PostgreSQL has caused the failure of a task, so that its message should return to the queue.
+"""Decides whether PostgreSQL has caused the failure of a task, so that its message should return to the queue."""
 
-Each process limits how often it repeats a message. That limit alone would never be reached in a pool that replaces its
-children, as with `max_tasks_per_child`. So the cluster counts too, for all processes together.
-"""
-
-import math
 from typing import Final
 
 from celery.exceptions import SoftTimeLimitExceeded
 
-from quorate.celery import counters
 from quorate.celery.executions import Execution
 from quorate.services import tickets
 
 Interruption: Final = tickets.Interruption
-# All processes together repeat a message as often as this many would alone.
-_PROCESS_COUNT: Final = 4
-_KEEP_S: Final = 86_400
 _of_process: Final = tickets.interruptions.Excuses()
 
 
@@ -51,14 +42,9 @@ def is_over_time(error: BaseException | None) -> bool:
 
 
 def _grant(execution: Execution, interruption: tickets.Interruption, source: tickets.TicketSource | None) -> bool:
-    message_key = execution.assignment.message_key
-    if not _of_process.grant(message_key, interruption, source):
-        return False
-    free_count = tickets.interruptions.FREE_COUNTS[interruption]
-    if free_count == math.inf:
-        return True
-    counter = f"excuses:{interruption.name.lower()}:{message_key}"
-    return counters.increment(execution.broker, counter, keep_s=_KEEP_S) <= _PROCESS_COUNT * free_count
+    broker = execution.broker
+    key = execution.assignment.message_key
+    return broker.run(_of_process.grant(broker.db._inner, broker.key(""), key, interruption, source))
 
 
 def _is_down(source: tickets.TicketSource, *, needs_writes: bool) -> bool:

@@ -8,6 +8,7 @@ links, pruning              our own connections; the removal of receipts and mar
 gates, gate, search         how workers find a ticket or receipt
 jobs, evidence, witnesses   what a worker checks before a job or a step, and after a tick or an event
 duties, interruptions       the transaction of a handler, and whether its failure counts
+counters                    counts that outlive a process
 restores                    adoption by the restore of a cluster with its PostgreSQL
 summary                     what people see
 """
@@ -17,7 +18,7 @@ from typing import TYPE_CHECKING
 from quorate.kernel import maybe_defer_imports
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
-    from quorate.services.tickets import calls, duties, interruptions, links, marks, sources, statements
+    from quorate.services.tickets import calls, counters, duties, interruptions, links, marks, sources, statements
     from quorate.services.tickets.binding import bind
     from quorate.services.tickets.calls import NewTicket, PutCall, line_of
     from quorate.services.tickets.duties import Duty, current_duty, warn_once
@@ -63,6 +64,7 @@ __all__ = [
     "bind",
     "calls",
     "count_tickets",
+    "counters",
     "current_duty",
     "duties",
     "grant_for",

@@ -70,15 +70,18 @@ class TicketGates:
             log.warning("work waits for its ticket or receipt: %s", reason)
         return min(max(RETRY_S, _WAIT_SHARE * (now - self._problem_began_at)), _WAIT_S_MAX)
 
-    async def excuse(self, key: str, duty: Duty, error: object) -> float | None:
-        """Judge a failed attempt. Return None if it counts, or else the seconds to wait before the next one."""
+    async def excuse(self, prefix: bytes, key: str, duty: Duty, error: object) -> float | None:
+        """Judge a failed attempt. Return None if it counts, or else the seconds to wait before the next one.
+
+        The prefix is that of the keys of its queue or workflow.
+        """
         interruption = duty.interruption
         source = duty.interrupted_source
         if interruption is None:
             return None
         if source is not None and interruption in (Interruption.DISCONNECTED, Interruption.READ_ONLY):
             interruption = await self._examine(source, interruption, since=duty.begun_at)
-        if not self._excuses.grant(key, interruption, source):
+        if not await self._excuses.grant(self._db, prefix, key, interruption, source):
             return None
         return 0.0 if interruption == Interruption.CONFLICT else self.note_problem(error)
 

@@ -9,6 +9,8 @@ import math
 from dataclasses import dataclass, field
 from typing import Final
 
+from quorate.client import Database
+from quorate.services.tickets import counters
 from quorate.services.tickets.sources import TicketSource
 
 READ_ONLY: Final = "25006"
@@ -19,6 +21,9 @@ _OWN_TIMEOUTS: Final = ("25P03", "25P04")
 # A broken connection, a shutdown, a crash, a start, a database that takes no connections, and too many of them.
 _SERVER_GONE: Final = ("08", "57P01", "57P02", "57P03", "55000", "53300", READ_ONLY)
 _KEY_COUNT_MAX: Final = 10_000
+# All processes together repeat a piece of work as often as this many would alone.
+_PROCESS_COUNT: Final = 4
+_COUNTER_KEEP_S: Final = 86_400
 
 
 class Interruption(enum.Enum):
@@ -85,20 +90,31 @@ class _History:
 
 
 class Excuses:
-    """What a process remembers of the interrupted attempts of each piece of work. It forgets the oldest work first."""
+    """What a process remembers of the interrupted attempts of each piece of work. It forgets the oldest work first.
+
+    A process that is replaced after each piece of work would never reach its limit. So the cluster counts too.
+    """
 
     def __init__(self) -> None:
         self._histories: dict[str, _History] = {}
 
-    def grant(self, key: str, interruption: Interruption, source: TicketSource | None) -> bool:
-        """Record an interruption, and return whether the attempt is free."""
+    async def grant(
+        self, db: Database, prefix: bytes, key: str, interruption: Interruption, source: TicketSource | None
+    ) -> bool:
+        """Record an interruption, and return whether the attempt is free. The worker may write keys with the prefix."""
         history = self._histories.pop(key, None) or _History()
         self._histories[key] = history
         if len(self._histories) > _KEY_COUNT_MAX:
             del self._histories[next(iter(self._histories))]
         history.counts[interruption] = history.counts.get(interruption, 0) + 1
         history.awaited = source if interruption in (Interruption.UNREACHABLE, Interruption.OUTAGE) else None
-        return history.counts[interruption] <= FREE_COUNTS[interruption]
+        free_count = FREE_COUNTS[interruption]
+        if free_count == math.inf:
+            return True
+        if history.counts[interruption] > free_count:
+            return False
+        counter = prefix + f"excuses:{interruption.name.lower()}:{key}".encode()
+        return await counters.increment(db, counter, keep_s=_COUNTER_KEEP_S) <= _PROCESS_COUNT * free_count
 
     def awaited_by(self, key: str) -> TicketSource | None:
         """Return the database that must be up before some work begins again."""

@@ -235,6 +235,6 @@ class JobTicket:
         """After a failure: set `is_excused` and `wait_s`."""
         if not self._is_judged:
             self._is_judged = True
-            wait_s = await self._gates.excuse(self.name, self.duty, error)
+            wait_s = await self._gates.excuse(self._prefix, self.name, self.duty, error)
             self.is_excused = wait_s is not None
             self.wait_s = wait_s or self.wait_s

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, nullcontext
 from typing import Any
 
+from quorate.base.common.queue_messages import parts_prefix
 from quorate.client import Database, Held, Transaction
 from quorate.services.handler_calls import has_django_block
 from quorate.services.tickets import duties
@@ -38,9 +39,9 @@ async def forget_rows(db: Database, info: RunInfo) -> None:
             await db.execute("HDEL", key, *fields)
 
 
-async def _is_excused(evidence: RunEvidence, duty: duties.Duty, failure: Event) -> bool:
+async def _is_excused(evidence: RunEvidence, records: Records, duty: duties.Duty, failure: Event) -> bool:
     """Return whether PostgreSQL has caused a failure. If so, wait until the step may begin again."""
-    wait_s = await evidence.gates.excuse(duty.key, duty, failure.error)
+    wait_s = await evidence.gates.excuse(parts_prefix(records.queue.key), duty.key, duty, failure.error)
     if wait_s is None:
         return False
     await asyncio.sleep(wait_s)
@@ -110,7 +111,8 @@ class StepReceipts:
         duties.latest.set(duty)
         event = await run_attempt(run, path, call, tx, pulse, self._db)
         if event.type != "succeeded":
-            return not_counted if await _is_excused(evidence, duty, event) else event
+            records = Records(self._db, self._info.address.workflow)
+            return not_counted if await _is_excused(evidence, records, duty, event) else event
         if duty.receipt_source is None:
             return event
         title = f"the step {call.name!r} ({path})"

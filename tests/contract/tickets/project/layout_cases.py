@@ -298,6 +298,20 @@ class Layouts(unittest.TestCase):
             assert (result.status, result.attempts) == ("FAILED", 1)
             assert len(calls) in run_counts
 
+    def test_a_task_that_always_loses_its_connection_fails_although_each_run_has_a_new_process(self):
+        """As with `--max-jobs 1`, the worker remembers nothing of the last run."""
+        excuse = gates.TicketGates.excuse
+
+        def excuse_in_new_process(own_gates, *args):
+            if len(calls) < 20:
+                own_gates._excuses = tickets.interruptions.Excuses()
+            return excuse(own_gates, *args)
+
+        noted = mock.patch.object(gates.TicketGates, "note_problem", return_value=0.05)
+        with noted, mock.patch.object(gates.TicketGates, "excuse", excuse_in_new_process):
+            result = finished(lose_connection.enqueue("SELECT pg_terminate_backend(pg_backend_pid())"))
+        assert (result.status, result.attempts, len(calls)) == ("FAILED", 1, 9)
+
     def test_an_error_of_the_task_counts_although_a_replica_is_down(self):
         assert (finished(time_out_beside_the_replica.enqueue()).status, calls) == ("FAILED", [1])
 
