@@ -39,7 +39,7 @@ def test_the_cases_pass_and_leave_real_work_alone(project, tmp_path):
         db.start(trip, "real", id="1")
         before = stored(db)
 
-    assert "Ran 5 tests" in project.run("test", "probe.worker_cases")
+    assert "Ran 7 tests" in project.run("test", "probe.worker_cases")
 
     with quorate.sync.open(tmp_path / "data") as db:
         assert stored(db) == before

@@ -50,6 +50,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.registry.traffic import ReleaseState
     from quorate.services.rpc import RemoteError
     from quorate.services.running import OUTAGES, RETRY_S, is_final, run_function
+    from quorate.services.running import HandlerThreads as HandlerThreads
     from quorate.services.sigterm import leaving_on_sigterm
     from quorate.services.stopping import stop_on_sigterm
     from quorate.services.streams.consumer import Consumer

@@ -9,7 +9,7 @@ import logging
 import os
 import threading
 from collections.abc import Awaitable, Callable
-from typing import Any, Final, cast
+from typing import Any, Final, ParamSpec, TypeVar, cast
 
 from quorate.client import (
     ClosedError,
@@ -36,6 +36,9 @@ from quorate.services.attempts import latest
 from quorate.services.django_connections import like_a_request
 from quorate.services.shrinking_pool import ShrinkingPool
 from quorate.services.stopping import worker_threads
+
+P = ParamSpec("P")
+T = TypeVar("T")
 
 OUTAGES: Final = (IndefiniteError, Unreachable, NotLeader, Overloaded, DiskFull)
 """Errors that end when the cluster recovers. The request may have been applied, so it must be safe to repeat."""
@@ -152,6 +155,14 @@ def _threads(_process_id: int) -> ShrinkingPool:
     # Before Python 3.12.7, a child of such a thread would wait for itself at its end, and exit with an error.
     os.register_at_fork(after_in_child=getattr(concurrent.futures.thread, "_threads_queues", {}).clear)
     return ShrinkingPool("handler")
+
+
+class HandlerThreads(concurrent.futures.ThreadPoolExecutor):
+    """A default executor that borrows the threads of handlers. It has this base class only because asyncio asks."""
+
+    def submit(self, work: Callable[P, T], /, *args: P.args, **options: P.kwargs) -> concurrent.futures.Future[T]:
+        """Run a function in a thread, whose database connections are renewed around it."""
+        return _threads(os.getpid()).submit(like_a_request, functools.partial(work, *args, **options))
 
 
 def _call(enter: Callable[[], None], function: Callable[[], object]) -> object:

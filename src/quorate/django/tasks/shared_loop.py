@@ -13,10 +13,8 @@ from typing import Final
 
 from asgiref.sync import SyncToAsync
 
-from quorate.shutdown import LastingPool
+from quorate.services import HandlerThreads
 
-# In asyncio's small pool, the calls of `to_thread` would wait for those of other tasks.
-_THREAD_COUNT_MAX: Final = 10_000
 _loops_by_process: Final[dict[int, asyncio.AbstractEventLoop]] = {}
 
 
@@ -35,7 +33,8 @@ def _shared_loop() -> asyncio.AbstractEventLoop:
     process_id = os.getpid()
     if process_id not in _loops_by_process:
         loop = asyncio.new_event_loop()
-        loop.set_default_executor(LastingPool(_THREAD_COUNT_MAX, "task"))
+        # In asyncio's small pool, the calls of `to_thread` would wait for those of other tasks.
+        loop.set_default_executor(HandlerThreads(thread_name_prefix="task"))
         if _loops_by_process.setdefault(process_id, loop) is loop:
             threading.Thread(target=_run, args=(loop,), name="async tasks", daemon=True).start()
         else:  # another thread was first

@@ -7,7 +7,7 @@ import sys
 import threading
 import time
 from http import HTTPStatus
-from unittest import skipUnless
+from unittest import mock, skipUnless
 
 import msgspec
 from asgiref.sync import sync_to_async
@@ -23,6 +23,7 @@ from probe.models import Row
 from quorate.django import client
 from quorate.django.tasks.framework import base, normalize_json, task_backends
 from quorate.django.tasks.records import Progress
+from quorate.services import shrinking_pool
 
 BACKEND = task_backends["default"]
 MAILS = client().queue("mails")
@@ -71,6 +72,22 @@ def backend_id():
         return cursor.execute("SELECT pg_backend_pid()").fetchone()[0]
 
 
+@base.task
+async def backend_id_of_thread():
+    return await asyncio.to_thread(backend_id)
+
+
+@base.task
+async def use_threads(count):
+    meeting = threading.Barrier(count)
+
+    def meet_in_thread():
+        meeting.wait(60)
+        return threading.current_thread().name
+
+    return await asyncio.gather(*(asyncio.to_thread(meet_in_thread) for _ in range(count)))
+
+
 class Tasks(TransactionTestCase):
     def test_values_are_those_of_djangos_backends(self):
         values = [SafeString("<b>"), {SafeString("k"): (Size.SMALL, HTTPStatus.OK, Meters(1.5), True)}, b"text"]
@@ -87,6 +104,22 @@ class Tasks(TransactionTestCase):
         with working():
             loops, threads, _ = zip(*(finished(one).return_value for one in results), strict=True)
         assert (len(set(loops)), len(set(threads))) == (1, 3)
+
+    def test_the_threads_of_a_burst_of_async_calls_end(self):
+        with working():
+            names = set(finished(use_threads.enqueue(20)).return_value)
+            with mock.patch.object(shrinking_pool, "_IDLE_S_MAX", 0):
+                finished(use_threads.enqueue(1))
+            assert len(names) == 20
+            wait_until(lambda: len(names & {thread.name for thread in threading.enumerate()}) <= 2)
+
+    @skipUnless("PROBE_POSTGRESQL" in os.environ, "it ends sessions of PostgreSQL")
+    def test_the_threads_of_async_tasks_replace_dead_connections(self):
+        with working():
+            for _ in range(3):
+                result = finished(backend_id_of_thread.enqueue())
+                assert (result.status, result.attempts) == ("SUCCESSFUL", 1)
+                connection.cursor().execute("SELECT pg_terminate_backend(%s, 60000)", [result.return_value])
 
     def test_an_unknown_task_waits_for_a_newer_worker_and_delays_no_other(self):
         def put(**changes):
