@@ -1,6 +1,7 @@
 """The optimistic transaction of `Database`, which jobs, steps and consumers use too."""
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -24,6 +25,8 @@ from quorate.client.values import Key, Value, check_limit, to_bytes, to_names
 from quorate.kernel import TimeSpan
 from quorate.kernel.errors import Conflict, Refused, TooLarge, UsageError, WrongType
 
+log = logging.getLogger("quorate.client")
+
 TRANSACTION_BYTES_MAX = 22_000_000
 """Maximum size of a transaction. It is sent as one argument, which nodes accept up to 21 MiB."""
 _READS_AT_ONCE_COUNT = 256
@@ -38,7 +41,14 @@ def to_command(args: tuple[Key | float, ...]) -> list[bytes]:
         raise UsageError("execute() needs a command")
     # Not `repr`, which a subclass such as that of NumPy changes.
     name, *rest = [float.__repr__(arg).encode() if isinstance(arg, float) else to_bytes(arg) for arg in args]
-    return [name.upper(), *rest]
+    command = [name.upper(), *rest]
+    if command[0] == b"FLUSHDB" and command[-1].upper() != b"KEEPSERVICES":
+        # The Redis port adds that option. Here it would break a promise, because every release has erased them.
+        log.warning(
+            "FLUSHDB from this client also erases all jobs, workflows and other data of services. To clear only your "
+            'own keys, as a Redis client does, use execute("FLUSHDB", "KEEPSERVICES")'
+        )
+    return command
 
 
 async def read_each(executor: Executor, keys: list[bytes], consistency: Consistency) -> list[Any]:

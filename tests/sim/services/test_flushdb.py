@@ -58,6 +58,25 @@ def test_flushdb_of_the_python_client_removes_all_keys():
         assert Fleet(world).run(main) == 0
 
 
+@pytest.mark.parametrize(
+    ("line", "job_count", "warning_count"),
+    [("FLUSHDB", 0, 2), ("flushdb async", 0, 2), ("FLUSHDB SYNC keepservices", 1, 0), ("FLUSHALL", 0, 0)],
+)
+def test_the_python_client_warns_of_a_flushdb_that_erases_jobs(line, job_count, warning_count, caplog):
+    """The node logs what it has removed, but the author of the program does not read that log."""
+
+    async def main(db):
+        await db.queue("mail").put("ann")
+        await db.execute(*line.split())
+        async with db.transaction() as tx:
+            tx.execute(*line.split())
+        return (await db.queue("mail").counts()).ready
+
+    with World(1) as world:
+        assert Fleet(world).run(main) == job_count
+    assert caplog.text.count('execute("FLUSHDB", "KEEPSERVICES")') == warning_count
+
+
 def test_an_existing_cluster_stays_as_it_is_and_logs_what_was_removed(monkeypatch, caplog):
     def make_node(env, config, **rest):
         node = Node(env, config, **rest)
