@@ -16,10 +16,12 @@ from quorate.services.workflows import (
     first,
     logger,
     signal,
+    signal_keys,
     sleep,
     step,
     workflow,
 )
+from quorate.services.workflows.history import Event
 from quorate.sim import World
 
 pytestmark = pytest.mark.slow
@@ -102,6 +104,61 @@ def test_a_run_that_continues_as_new_loses_no_signal_under_faults(seed):
         assert fleet.run(main, timeout_s=300) == 0
 
 
+def test_a_signal_is_ignored_if_an_earlier_history_has_used_its_key(fleet):
+    """The keys of unread signals are not used yet, so those signals arrive in the next history."""
+
+    @workflow
+    async def collect(items: list[str]) -> list[str]:
+        answer("items", lambda: "".join(items))
+        for _ in range(3):
+            items += [await signal("add", str)]
+        if len(items) == 6:
+            await sleep(10)
+        if len(items) < 9:
+            continue_as_new(items)
+        return items
+
+    async def send(run, items):
+        for item in items:
+            await run.signal("add", item, key=item)
+
+    async def main(db):
+        run = await db.start(collect, [])
+        await send(run, "abcdab")
+        assert await run.query("items") == "abcd"
+        worker = db.workflow_worker(collect)
+        await asyncio.sleep(3)
+        await worker.stop()
+        await send(run, "cdea")
+        assert await run.query("items") == "abcde"
+        db.workflow_worker(collect)
+        await send(run, "fgh")
+        await asyncio.sleep(15)
+        await send(run, "afgi")
+        assert await run == list("abcdefghi")
+        collect.replay(await run.export())
+
+    fleet.run(main)
+
+
+def test_a_run_keeps_the_latest_keys_of_signals_for_a_limited_time(fleet, monkeypatch):
+    monkeypatch.setattr(signal_keys, "KEY_COUNT_MAX", 4)
+    monkeypatch.setattr(signal_keys, "_KEEP_S", 30)
+
+    async def main(db):
+        db.workflow_worker(cart)
+        run = await db.start(cart, [])
+        for item in "abcdefcb":
+            await run.signal("add", item, key=item)
+            await asyncio.sleep(1)
+        await asyncio.sleep(60)
+        await run.signal("add", "f", key="f")
+        await run.signal("add", "checkout")
+        return await run
+
+    assert fleet.run(main, timeout_s=120) == list("abcdefbf")
+
+
 def test_a_cancellation_reaches_a_run_while_it_continues_as_new(fleet):
     @workflow
     async def endless() -> None:
@@ -156,3 +213,15 @@ def test_a_run_fails_and_is_undone_at_its_time_limit_also_as_a_child(fleet):
         return sorted(await db.execute("LRANGE", "undone", 0, -1))
 
     assert fleet.run(main) == [b"70", b"80"]
+
+
+def test_a_history_with_more_keys_than_are_kept_continues(fleet):
+    """All of them go into one command."""
+    events = [Event("started"), *(Event("signalled", key=f"key {number}") for number in range(12_000))]
+
+    async def main(db):
+        async with db.transaction() as tx:
+            signal_keys.remember(tx, b"keys", events, [])
+        return await db.execute("ZCARD", "keys")
+
+    assert fleet.run(main) == 10_000

@@ -28,6 +28,7 @@ from quorate.services.queues.job import Job
 from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT
 from quorate.services.tickets.evidence import LostCommit
+from quorate.services.workflows import signal_keys
 from quorate.services.workflows.event_jobs import put_jobs
 from quorate.services.workflows.history import INTERRUPTED, NULL, STOPPED, VALUE_BYTES_MAX, Error, Event, RunInfo
 from quorate.services.workflows.live import LiveRun
@@ -94,6 +95,7 @@ class Activation:
         self._progress = records.key(info.address.id, "progress")
         self._history = records.key(info.address.id, "history")
         self._inbox = records.key(info.address.id, "inbox")
+        self._signal_keys = records.signal_keys_key(info.address)
         self._inbox_head: bytes | None = None
         self._attempts: dict[Call[Any], _Running] = {}
         # What to call when the attempt of a step that had lost a worker is recorded; see `suspects`.
@@ -186,6 +188,7 @@ class Activation:
         """Replace the history. Inputs that it has not used go back to the head of the inbox."""
         tx = self._transaction()
         tx.execute("DEL", self._history, self._progress)
+        signal_keys.remember(tx, self._signal_keys, self._interpreter.history, unused)
         self._records.append(tx, self._info.address.id, first)
         for event in reversed(unused):
             tx.execute("LPUSH", self._inbox, self._records.to_row(tx, self._info.address.id, event))
@@ -198,7 +201,7 @@ class Activation:
             return True
         tx = self._transaction()
         tx.execute("LPOP", self._inbox)
-        if self._interpreter.accepts(event):
+        if await signal_keys.accepts(self._read, self._signal_keys, self._interpreter, event):
             if (operation := self._interpreter.pending.get(event.path)) and operation._sent:
                 event = msgspec.structs.replace(event, name=operation.name)  # the child has given only its workflow
             if event.type == "retried" and isinstance(call := self._interpreter.pending[event.path], Call):

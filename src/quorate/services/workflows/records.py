@@ -106,6 +106,10 @@ class Records:
         """Return the key with the error of an attempt that has frozen its worker."""
         return messages.hang_key(self.queue.key, _digest(run, f"{path} {attempt}"))
 
+    def signal_keys_key(self, run: Address) -> bytes:
+        """Return the key of the sorted set of `signal_keys.py`."""
+        return self.key(run.id, "inbox") + _digest(run, "signals")
+
     def _heartbeat_key(self, run: Address, name: str) -> bytes:
         return self.key(run.id, "progress") + _digest(run, name)
 

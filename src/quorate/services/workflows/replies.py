@@ -1,7 +1,7 @@
 """The caller's side of an update: a signal whose outcome the worker stores, atomically with its event.
 
 The sender creates the key of the reply together with the signal, and sends nothing if that key exists. So a request
-can be repeated, also after the run has continued as new and has forgotten the keys of its signals.
+can be repeated, also after the run has continued as new.
 """
 
 import asyncio

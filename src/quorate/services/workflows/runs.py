@@ -19,7 +19,7 @@ from quorate.services.tickets.calls import NewTicket, RunCall, line_of
 from quorate.services.tickets.evidence import LostCommit
 from quorate.services.tickets.sources import outbox_of, wait_for_own_offers
 from quorate.services.values import Span, check_name, check_type, decode, to_seconds
-from quorate.services.workflows import arguments, eager, replies
+from quorate.services.workflows import arguments, eager, replies, signal_keys
 from quorate.services.workflows.definitions import AnyWorkflow, BoundWorkflow, Workflow
 from quorate.services.workflows.history import (
     Address,
@@ -156,17 +156,21 @@ class Run(Generic[T]):
         """
         if self._definition is None:
             raise UsageError("a query needs the code; pass the workflow, not its name, to db.workflow_run")
-        await self._read(None)
+        stored_keys = self._records.signal_keys_key((await self._read(None)).address)
         history, inbox = await self._snapshot()
         while history:
             interpreter = Interpreter(self._definition, history, is_silent=True, is_deferred=True)
             with contextlib.closing(interpreter):
                 await replay(interpreter)
                 while inbox and not interpreter.defect and not interpreter.continuation():
-                    if interpreter.accepts(event := inbox.popleft()):
+                    event = inbox.popleft()
+                    if await signal_keys.accepts(self._records.read, stored_keys, interpreter, event):
                         interpreter.apply(event)
                 if continuation := interpreter.continuation():
-                    history, inbox = [continuation[0]], deque([*continuation[1], *inbox])
+                    first, unused = continuation
+                    used = set(signal_keys.used_keys(interpreter.history, unused))  # no worker has stored them yet
+                    history = [first]
+                    inbox = deque(new for new in (*unused, *inbox) if new.kind == "update" or new.key not in used)
                 elif interpreter.defect and not interpreter.is_defect_new:
                     raise Paused(f"this code does not fit {self}: {interpreter.defect}")
                 elif name not in interpreter.queries:
@@ -186,7 +190,8 @@ class Run(Generic[T]):
         Args:
             name: What the workflow passes to `signal`.
             value: A value that JSON can hold, or an exception, which the workflow gets as Failed.
-            key: Signals with a key that the run has seen are ignored. Use it to retry after an IndefiniteError.
+            key: Signals with a key that the run has seen are ignored. Use it to retry after an IndefiniteError. After
+                `continue_as_new`, that holds for a week and for the last 10,000 keys.
 
         Raises:
             Refused: The run has ended.

@@ -43,8 +43,8 @@ async def _send(workflow: str, run_id: str, name: str, value: object) -> None:
 def send_signal(workflow: AnyWorkflow | str, run_id: str, name: str, value: object = True) -> Operation[None]:  # noqa: FBT002
     """Send a signal to another run. `await` raises Failed if that run has ended or does not exist.
 
-    If the worker dies, the signal is sent again with the same key, so the other run ignores the copy unless it has
-    continued as new. If it has ended meanwhile, `await` raises Failed although the signal has arrived.
+    If the worker dies, the signal is sent again with the same key, so the other run ignores the copy. If that run has
+    ended meanwhile, `await` raises Failed although the signal has arrived.
     """
     return _send(
         name_of(workflow), check_name(run_id, "the id of a run"), check_name(name, "the name of a signal"), value
