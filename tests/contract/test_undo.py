@@ -306,7 +306,7 @@ def test_rows_come_from_a_repository_and_a_restore_can_skip_ids(shop, tmp_path):
         directory = tmp_path / str(skipped)
         shown = shop.backup(f"restore {tmp_path}/backups --embedded --dir {directory} --skip-ids {skipped}")
         assert warning in shown
-        assert "may never call its callback" in shown
+        assert "look for dead letters with ChordError" in shown
         with quorate.sync.open(directory, keyspaces={"wide": {"placement": {"by": "range"}}}) as db:
             for place in ((db, shop.name), (db.ranges("wide"), "far")):
                 with closing(sql.open(*place, dialect="postgresql")) as restored:

@@ -18,7 +18,7 @@ import msgspec
 
 from quorate.api import SyncDatabase, parse_url, shared_client
 from quorate.base.common import queue_messages as messages
-from quorate.base.common.celery_messages import CeleryMessage
+from quorate.base.common.celery_messages import QUEUE_INFIX, CeleryMessage
 from quorate.client import fork_count
 from quorate.kernel.errors import TooLarge, UsageError
 from quorate.kernel.processes import per_process
@@ -152,7 +152,7 @@ class Broker:
     def queue(self, name: str, *, keep_failed: Span | None = None) -> Queue:
         """Return the queue for a name of Celery. Only consumers apply `keep_failed`."""
         db, project = self.locate()
-        full_name = f"{project}:celery:{name}"
+        full_name = project + QUEUE_INFIX + name
         options: dict[str, Any] = {"attempts": None, "backoff": _BACKOFF, "keep_keys": _KEEP_KEYS_S}
         if keep_failed is not None:
             return Queue(db._inner, full_name, keep_failed=keep_failed, **options)

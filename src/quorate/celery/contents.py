@@ -10,6 +10,8 @@ from quorate.base.common.celery_messages import CeleryMessage
 from quorate.celery.broker import Outgoing
 from quorate.celery.deliveries import Delivery
 
+PUBLISHED_AT: Final = "quorate_published_at"
+"""A property of each task, in seconds since 1970."""
 _ARGUMENTS_LENGTH_MAX: Final = 200
 # The clocks of a producer and a worker may differ by this much before a worker stops waiting for an `eta` itself.
 _EARLY_S_MAX: Final = 1.0
@@ -35,9 +37,9 @@ def _due_at(headers: dict[str, Any]) -> float:
 
 def to_outgoing(message: dict[str, Any], priority: int) -> Outgoing:
     """Return a message without its destination and key. As on Redis, Celery's priority 0 is the highest."""
-    content = json.dumps(message)
     if not is_task(message):
-        return Outgoing("", CeleryMessage("", "", "", "", content), -priority)
+        return Outgoing("", CeleryMessage("", "", "", "", json.dumps(message)), -priority)
+    content = json.dumps(message | {"properties": message["properties"] | {PUBLISHED_AT: time.time()}})
     headers = message["headers"]
     arguments = _printable(f"{headers.get('argsrepr') or ''} {headers.get('kwargsrepr') or ''}".removesuffix("{}"))
     task = CeleryMessage(

@@ -60,6 +60,8 @@ class Tenure:
     held: Held
     # Its `ShiftTickets`.
     tickets: Any
+    # In seconds since 1970; 0 if the queue was never restored. A restore ends each tenure.
+    restored_at: float
     step_number: int = 0
     answered_number: int = 0
     # The jobs that the queue counts as running here, by id.

@@ -29,6 +29,8 @@ class Assignment(NamedTuple):
     # The place in `registry.sources` of the database with its ticket, and the schema there.
     source_index: int | None = None
     schema: str = ""
+    # See `Tenure`.
+    restored_at: float = 0
 
 
 class Phase(enum.Enum):
@@ -55,6 +57,8 @@ class Execution:
     phase: Phase = Phase.BEFORE
     # How many runs of its message in a row have ended with the death of their process.
     crash_count: int = 0
+    # Why a chord cannot continue after this task; see `chords`.
+    chord_error: str = ""
     # A list if the successors must wait for the receipt.
     held_successors: list[Outgoing] | None = None
     # The transactions that the function has left open. They may never commit, so no follow-up joins them.

@@ -14,7 +14,7 @@ from typing import Any, Final
 import msgspec
 
 from quorate.base.common import queue_messages as messages
-from quorate.base.common.celery_messages import decode_celery_message
+from quorate.base.common.celery_messages import decode_celery_message, restore_time_key
 from quorate.base.env import restarted
 from quorate.celery.deliveries import FINISHED, STARTED, Delivery, DeliveryState, Ending, Tenure
 from quorate.client import Transaction
@@ -162,9 +162,9 @@ class Feed:
             try:
                 async with db.lock(messages.worker_tenure(key, worker), lease=self._lease_s) as held:
                     await db.execute("QUORATE.ATEND", held.name, held.fencing_token, "QUORATE.QLEAVE", key, worker)
-                    await self._serve(
-                        Tenure(key, worker, held, tickets.ShiftTickets(self._queue, Any, msgspec.json.encode))
-                    )
+                    restored_at = float(await db.get(restore_time_key(key)) or 0)
+                    shift_tickets = tickets.ShiftTickets(self._queue, Any, msgspec.json.encode)
+                    await self._serve(Tenure(key, worker, held, shift_tickets, restored_at))
             except QuorateError as error:
                 log.warning("the consumer of the queue %r starts again: %s", self._queue.name, error)
                 await asyncio.sleep(RETRY_S)

@@ -10,9 +10,9 @@ from typing import Any, Final, NamedTuple
 from billiard.einfo import ExceptionInfo
 from celery import current_app
 from celery.app import trace
-from celery.exceptions import Reject, TaskPredicate
+from celery.exceptions import ChordError, Ignore, Reject, Retry, TaskPredicate
 
-from quorate.celery import crashes, excuses, receipts
+from quorate.celery import chords, crashes, excuses, receipts
 from quorate.celery.bridge import reception_of
 from quorate.celery.broker import Broker, broker_at
 from quorate.celery.deliveries import Ending, StartPermit, record_start
@@ -54,15 +54,19 @@ class TracerCall(NamedTuple):
         try:
             with crashes.counted_run(broker, self.assignment) as crash_count, executing(execution):
                 execution.crash_count = crash_count
-                return self.target(task_name, task_id, request, *args, **options)
+                outcome = self.target(task_name, task_id, request, *args, **options)
         except Exception as error:
             # The tracer could not even store a failure. Celery would acknowledge the task, and its chord would hang.
             if self.assignment.is_late and excuses.is_excused_outage(execution):
                 log.warning("%s[%s] runs again, because its result is not stored: %r", task_name, task_id, error)
-                return _as_rejection(error)
+                return _as_failure_with(Reject(repr(error), requeue=True))
             if (reception := reception_of(request.get("properties"))) is not None:  # only prefork has a callback
                 reception.end(Ending.DEAD_LETTER, f"{type(error).__name__}: {error}")
             raise
+        if not execution.chord_error:
+            return outcome
+        log.error("%s[%s] becomes a dead letter: %s", task_name, task_id, execution.chord_error)
+        return _as_failure_with(ChordError(execution.chord_error))
 
     def _require_start(self, broker: Broker) -> None:
         if not self.is_current:
@@ -86,10 +90,10 @@ def _as_failure() -> tuple[int, Any, float]:
     return 1, ExceptionInfo(internal=True), 0.0
 
 
-def _as_rejection(cause: Exception) -> tuple[int, Any, float]:
+def _as_failure_with(error: Exception) -> tuple[int, Any, float]:
     try:
-        raise Reject(repr(cause), requeue=True)
-    except Reject:
+        raise error
+    except type(error):
         return _as_failure()
 
 
@@ -137,7 +141,12 @@ def prepare_task(task: Any) -> bool:
         try:
             crashes.require_few_crashes(execution.crash_count)
             result = caller(execution, functools.partial(function, *args, **options))
+        except (Retry, Ignore):  # its successor is a new message, which is not checked
+            execution.chord_error = chords.describe_lost_chord(execution, task)
+            raise
+        else:
             ending = Phase.RETURNED
+            execution.chord_error = chords.describe_lost_chord(execution, task)
             return result
         finally:
             execution.phase = ending

@@ -80,7 +80,10 @@ class WorkerStep(bootsteps.StartStopStep):  # type: ignore[misc]
     def _assignment_of(self, reception: Reception, *, is_late: bool) -> Assignment:
         delivery = reception.delivery
         queue = self._broker.queue(delivery.queue).name
-        assignment = Assignment(delivery.message.key, queue, delivery.job_id, delivery.is_first, is_late)
+        restored_at = delivery.tenure.restored_at
+        assignment = Assignment(
+            delivery.message.key, queue, delivery.job_id, delivery.is_first, is_late, restored_at=restored_at
+        )
         if delivery.ticket is None or (source := delivery.ticket.duty.ticket_source) is None:
             return assignment
         index = tickets.registry.sources.index(source)

@@ -276,7 +276,7 @@ def _restore(
         echo("warning: SQL ids and sequences continue from that time, so numbers may repeat; --skip-ids avoids that")
     echo(
         "warning: a cache or a result backend outside the cluster has not gone back. Clear such a cache. With such a "
-        "backend, a chord of Celery that was running at that time may never call its callback; start it again"
+        "backend, look for dead letters with ChordError: their chords of Celery cannot call their callbacks"
     )
 
 

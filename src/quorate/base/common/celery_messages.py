@@ -4,6 +4,11 @@ from typing import Final
 
 import msgspec
 
+from quorate.base.common.queue_messages import parts_prefix
+
+QUEUE_INFIX: Final = ":celery:"
+"""In the name of a queue, between the project and the name that Celery uses."""
+
 
 class CeleryMessage(msgspec.Struct, tag_field="celery", tag=1, frozen=True):
     """A message for one queue. The tag is the number of the format."""
@@ -21,3 +26,8 @@ class CeleryMessage(msgspec.Struct, tag_field="celery", tag=1, frozen=True):
 
 decode_celery_message: Final = msgspec.json.Decoder(CeleryMessage).decode
 """Raises `msgspec.DecodeError` for any other payload."""
+
+
+def restore_time_key(queue: bytes) -> bytes:
+    """Return the key that has the time of the last restore of a queue, in seconds since 1970."""
+    return parts_prefix(queue) + b"restored"

@@ -18,6 +18,7 @@ from quorate.base.common.keys import GARBAGE_ROWS, PAGES, is_page_row
 from quorate.base.runtime import free_address, lock_directory, sync_directory, worker
 from quorate.client import RangeKeyspace
 from quorate.kernel.errors import ConfigError, Corrupt, HistoryCollected, Unreachable, UsageError
+from quorate.node.backups.celery_queues import store_restore_time
 from quorate.node.backups.progress import Progress
 from quorate.node.backups.range_backup import BLOCK_ROW_COUNT, MARKER, Row, write_rows
 from quorate.node.backups.repository import Digest, Pair
@@ -113,6 +114,7 @@ async def _run(contents: Contents, configs: list[Config], bind: Amendment | None
         for replica, digest in zip(member.node.replicas.values(), digests, strict=True):
             await replica.checkpoint()
             require_equal(f"group.{replica.group_id}", _group_digest(replica.base, contents.progress), digest)
+        await store_restore_time(member)
         for amend in filter(None, (bind, contents.amend)):
             await amend(member)
     return counts

@@ -54,6 +54,12 @@ def record_after(result, text):
     return result
 
 
+@shared_task(bind=True)
+def retry_once(self):
+    if not self.request.retries:
+        raise self.retry(countdown=0)
+
+
 @shared_task
 def fail_until(text):
     with transaction.atomic():
