@@ -54,6 +54,8 @@ class Copy(msgspec.Struct, frozen=True):
     # Whether its cluster has served, so that it may hold acknowledged commits.
     has_served: bool = False
     version: int = 0
+    # The shared settings with which it has last run; None if they are not known.
+    settings: dict[str, str] | None = None
 
 
 class Entry(msgspec.Struct, frozen=True):

@@ -55,6 +55,8 @@ class Note(msgspec.Struct, frozen=True, kw_only=True):
     promised: Position | None = None
     # Whether it is a clone or has followed a primary since then, so that no server may have run it as a primary.
     is_standby: bool = False
+    # The shared settings, in case the cluster loses its record; None until the copy has served or followed.
+    settings: dict[str, str] | None = None
 
     def may_write(self, timeline: int) -> bool:
         """Return whether a server may have run the copy as a primary of a timeline. See `Home.has_own_wal`."""
@@ -158,7 +160,7 @@ class Home:
             position.lsn <= control.checkpoint_lsn or not self.keeps_promise(position.timeline)
         ):
             position = None
-        return Copy(note.secret, control.system_id, position, note.served_system_id != 0, self.version())
+        return Copy(note.secret, control.system_id, position, note.served_system_id != 0, self.version(), note.settings)
 
     def has_own_wal(self, position: Position) -> bool:
         """Return whether an operator has given the copy a position that may outrank members with newer commits.

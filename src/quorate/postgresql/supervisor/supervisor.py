@@ -430,9 +430,8 @@ class Supervisor:
             elif self._standby is not None:
                 self._look_as_standby(self._standby, record, signs)
             if record.has_served and isinstance(self._role, Leading | Following):
-                self._home.save_note(
-                    replace(self._home.note(), secret=record.secret, served_system_id=record.system_id)
-                )
+                note = replace(self._home.note(), secret=record.secret, served_system_id=record.system_id)
+                self._home.save_note(replace(note, settings=record.settings))
         if self._clock.since(self._chores_s) > _CHORES_S:
             self._chores_s = self._clock.now_s
             self._instance.limit_log()

@@ -1,6 +1,6 @@
 """What administrators ask of the real PostgreSQL: QUORATE.POSTGRESQL, and the removal of one of its members."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
@@ -14,7 +14,7 @@ from quorate.node.server.postgresql.setting_commands import run_settings
 from quorate.node.server.postgresql.stored_record import PostgresqlRecord
 from quorate.node.server.postgresql.upgrade_commands import run_upgrade
 from quorate.node.store import OK, Reply
-from quorate.postgresql.record import MEMBER_COUNT_MAX, Record, is_majority
+from quorate.postgresql.record import MEMBER_COUNT_MAX, Copy, Record, is_majority
 from quorate.postgresql.session import OPERATOR_ROLE, password_of
 
 _SWITCHOVER_S: Final = 80.0
@@ -130,5 +130,11 @@ def _adopted(record: Record, *, voters: tuple[NodeId, ...]) -> Record:
         members=members,
         epoch=max(record.epoch, *timelines, 0) + _EPOCH_JUMP,
         lease_holder=_UNKNOWN_NODE,
-        settings=record.settings,
+        settings=_newest_settings(copies.values(), default=record.settings),
     )
+
+
+def _newest_settings(copies: Iterable[Copy], *, default: dict[str, str]) -> dict[str, str]:
+    """A node that was down during a change has the earlier settings, and also less WAL than the others."""
+    known = {copy.position: copy.settings for copy in copies if copy.position is not None and copy.settings is not None}
+    return known[max(known)] if known else default
