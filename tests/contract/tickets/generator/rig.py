@@ -178,6 +178,18 @@ class Rig:
             "run out of memory": lambda: self._run_alone("exhaust"),
             "crash each worker": lambda: self._run_alone("crash"),
         }[fault]()
+        if self.project.has_pool:
+            wait_until(self._pool_answers)
+
+    def _pool_answers(self):
+        """PgBouncer still refuses for a moment after the server is back."""
+        try:
+            for alias in self.project.databases:
+                with psycopg.connect(self.address(alias, "site"), port=6432) as connection:
+                    connection.execute("SELECT 1")
+        except psycopg.OperationalError:
+            return False
+        return True
 
     def _add_order(self, tasks):
         order = Order(f"extra-{len(self.extra_orders)}", "default", tasks=tasks)

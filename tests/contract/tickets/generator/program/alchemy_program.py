@@ -1,7 +1,6 @@
 """A generated project on SQLAlchemy. It also runs on release e9de2851. Every job has one attempt."""
 
 import asyncio
-import contextlib
 import os
 import secrets
 
@@ -135,8 +134,10 @@ def write_order(connection, order):
 
 
 def place(order):
-    with contextlib.suppress(Exception):  # of any driver; the table of orders says whether it has committed
+    try:
         request(order["database"], write_order, order)
+    except Exception as error:  # of any driver; the table of orders says whether it has committed
+        print(f"the order {order['id']} has raised {error!r:.200}", flush=True)
     if order["ending"] == "die":
         os._exit(0)
 
