@@ -218,6 +218,8 @@ def test_all_machines_die(rig):
     with checked_load(rig) as load:
         assert fail_over(rig, load, lambda: kill_all(rig))
 
+    assert not any(machine.count_in_log("is older than") for machine in rig.running())
+
 
 def test_all_machines_die_during_a_transaction_with_many_savepoints(rig, primary):
     """Afterwards no server accepts a connection as a standby."""

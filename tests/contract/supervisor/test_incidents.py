@@ -10,6 +10,7 @@ import psycopg
 import pytest
 
 from quorate.base.env import Address
+from quorate.node.backups.postgresql.stopped import find_copies
 from quorate.postgresql.session import OWN_ROLE, Login, Session
 from tests.contract.supervisor.load import checked_load
 from tests.contract.supervisor.rig import WAIT_S, send, wait_until
@@ -166,6 +167,8 @@ def test_an_older_copy_that_is_put_back_elects_no_member_that_lacks_commits(rig,
         getattr(standby, end)()
         shutil.rmtree(standby.home / "data")
         subprocess.run(["mv", saved, standby.home / "data"], check=True)
+        copies = find_copies([primary.disk / "data", standby.disk / "data"])
+        assert [copy.is_put_back for copy in copies] == [False, True]
 
         standby.start()
         absent.start()
