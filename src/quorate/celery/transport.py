@@ -3,6 +3,7 @@
 import functools
 from typing import Any, Final
 
+from celery import signals
 from celery.exceptions import ImproperlyConfigured
 from kombu.transport import TRANSPORT_ALIASES, virtual
 
@@ -101,7 +102,10 @@ def use_sqlalchemy(app: Any, source: Any) -> None:
     if not isinstance(transport, Transport):
         raise ImproperlyConfigured(f'use_sqlalchemy needs an app whose broker_transport is "{_PATH}"')
     broker = transport.broker
-    broker.engines += publishing.transactions_of(source, lambda: broker.db)
+    for transactions in publishing.transactions_of(source, lambda: broker.db):
+        broker.engines.append(transactions)
+        # Without an id, older versions of Celery take the methods of two objects for one receiver.
+        signals.worker_process_init.connect(transactions.leave_parent, weak=False, dispatch_uid=id(transactions))
 
 
 # Celery makes a connection from the URL alone to hide its password, as in `celery report`.

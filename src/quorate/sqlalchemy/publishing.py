@@ -91,6 +91,10 @@ class EngineTransactions:
             if not event.contains(engine, name, _note_use):
                 event.listen(engine, name, _note_use)
 
+    def leave_parent(self, **_signal: object) -> None:
+        """Forget the pooled connections after a fork. On a shared one, a sibling could end a task's transaction."""
+        self._engine.dispose(close=False)
+
     def open_transactions(self) -> list[object]:
         """See `Framework`."""
         return [user.get_transaction() for user in _open_users()]

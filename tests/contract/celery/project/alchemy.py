@@ -17,6 +17,9 @@ from quorate.sqlalchemy import exactly_once, ticket_tables
 engine = sa.create_engine(os.environ["ROWS"].replace("postgresql:", "postgresql+psycopg:"))
 Session = orm.scoped_session(orm.sessionmaker(engine))
 use_sqlalchemy(app, Session)
+# As an application that reads its settings from the database, before the worker forks.
+with engine.connect() as first:
+    first.info["made by"] = os.getpid()
 
 
 class Base(orm.DeclarativeBase):
@@ -51,6 +54,12 @@ def leave_open():
     Session.execute(sa.insert(Note).values(text="never committed"))
 
 
+@app.task(name="has_inherited")
+def has_inherited():
+    with engine.connect() as connection:
+        return connection.info.get("made by", os.getpid()) != os.getpid()
+
+
 @signals.task_postrun.connect
 def remove_session(**_):
     Session.remove()
@@ -70,6 +79,9 @@ class Cases(unittest.TestCase):
         for text, count in counts.items():
             calls.wait_for(text, count)
         self.assertEqual({text: calls.count(text) for text in counts}, counts)
+
+    def test_a_child_does_not_use_a_connection_of_its_parent(self):
+        self.assertFalse(has_inherited.delay().get(40))
 
     def test_a_task_follows_a_session_with_changes(self):
         for end, text in ((Session.rollback, "undone"), (Session.commit, "kept")):
