@@ -99,9 +99,8 @@ def test_a_lost_record_founds_nothing_over_the_data_which_an_operator_can_adopt(
         rig.heal()
         with rig.connect() as sql:
             sql.execute("CREATE TABLE orders AS SELECT 7 AS id")
-        wait_until(
-            lambda: all('"served_system_id":0' not in (one.home / "copy.json").read_text() for one in rig.running())
-        )
+        rig.cli("quorate postgresql settings work_mem=9MB")
+        wait_until(lambda: all("9MB" in (one.home / "copy.json").read_text() for one in rig.running()))
         for machine in rig.running():
             machine.kill()
         for machine in rig.machines.values():
@@ -117,3 +116,4 @@ def test_a_lost_record_founds_nothing_over_the_data_which_an_operator_can_adopt(
         rig.heal()
         with rig.connect() as sql:
             assert sql.execute("SELECT id FROM orders").fetchall() == [(7,)]
+            assert sql.execute("SHOW work_mem").fetchone() == ("9MB",)
