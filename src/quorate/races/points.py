@@ -84,6 +84,8 @@ class Point:
     committed: set[tuple[str, str] | bytes] = field(default_factory=set)
     # Whether it writes in the transaction of a job or step.
     is_joined: bool = False
+    # For a call of a mock: whether a `side_effect` gives the answer.
+    is_scripted: bool = False
     # For a call of a mock that has no answer left: its subject.
     exhausted_mock: str = ""
     error: str = ""

@@ -105,7 +105,7 @@ class StandIns:
             parts["args"] = self._plain(subject, {**dict(enumerate(args)), **call.keywords}, _DEPTH_MAX)
         record = Record.of(subject, parts)
         access = Access(writes={"mocks"} if mock.side_effect or mock._mock_wraps else set())
-        point = Point("outside", f"calls the mock {name}", access)
+        point = Point("outside", f"calls the mock {name}", access, is_scripted=mock.side_effect is not None)
         try:
             return self._count(point, record, call)
         except _NO_ANSWER as error:

@@ -4,8 +4,15 @@ from collections import Counter
 
 import pytest
 
-from quorate.races.finder.harmless import is_harmless, lists_further_session, renews_login, repeats_oauth_code
+from quorate.races.finder.harmless import (
+    is_harmless,
+    lists_further_session,
+    mixes_up_answers,
+    renews_login,
+    repeats_oauth_code,
+)
 from quorate.races.finder.secrets import is_about_secret, only_sets_status, only_stores_secret
+from quorate.races.interleaving import Event
 from quorate.races.outcomes import Record
 from quorate.races.points import Point
 
@@ -90,6 +97,23 @@ def test_a_provider_refuses_only_a_second_use_of_an_oauth_code(found, expected, 
 
 def test_an_oauth_code_does_not_excuse_the_calls_of_another_mock():
     assert not repeats_oauth_code(calls_of(CODE) + calls_of("charge", mock="mock bank"), calls_of(CODE))
+
+
+@pytest.mark.parametrize(
+    ("steps", "error", "is_mixed_up"),
+    [
+        ("1:mock 2:mock 2:end 1:mock", "KeyError: 'token'", True),
+        ("1:mock 2:mock 2:end 1:mock", "AlreadyCharged", False),
+        ("1:mock 2:mock 2:query 2:end 1:mock", "KeyError: 'token'", False),
+        ("1:mock 1:mock 2:mock 2:end", "KeyError: 'token'", False),
+        ("2:mock 2:end 1:mock", "KeyError: 'token'", False),
+    ],
+)
+def test_an_error_is_due_to_a_mock_only_right_after_an_answer_that_was_meant_for_the_other(steps, error, is_mixed_up):
+    kinds = {"mock": Point("outside", "", is_scripted=True), "query": statement("select"), "end": Point("end", "")}
+    events = [Event(step[0], kinds[step[2:]], "") for step in steps.split()]
+
+    assert mixes_up_answers(events, {"2": error}) == is_mixed_up
 
 
 def test_a_mock_that_only_asks_is_reported_if_it_has_no_further_answer():

@@ -6,10 +6,11 @@ hidden bug costs more than a needless finding. They decide whether a failure is 
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from quorate.races.finder.prediction import SESSIONS
+from quorate.races.interleaving import Event
 from quorate.races.outcomes import Outcome, Record
 from quorate.races.points import Point
 
@@ -26,6 +27,7 @@ _QUESTIONS: Final = {
 _OAUTH_GRANT: Final = re.compile(r"grant_?type\W{1,6}authorization_code", re.IGNORECASE)
 # "last_used" is missing on purpose: it keeps a one-time password from working again.
 _STAMP: Final = re.compile(r"\.(last_(login|seen|active|activity|accessed|visit)|updated|modified)(_at|_on)?")
+_MISREADINGS: Final = ("AttributeError", "IndexError", "JSONDecodeError", "KeyError", "TypeError")
 _WORD: Final = re.compile(r"[A-Z]?+[a-z]++|[A-Z]++")
 
 
@@ -61,6 +63,23 @@ def repeats_oauth_code(found: Outcome, expected: Outcome) -> bool:
         return False
     providers = {call.subject for call in found if _sends_oauth_code(call)}
     return any(_excess(found, expected, provider) > 0 for provider in providers)
+
+
+def mixes_up_answers(events: Sequence[Event], errors: Mapping[str, str]) -> bool:
+    """Return whether a request fails to read an answer of a mock that was meant for the other request.
+
+    A test lists such answers in the order in which one request needs them. A real service would answer each call.
+    """
+    calls = [event for event in events if event.point.is_scripted]
+    for index, call in enumerate(calls):
+        if not errors.get(call.actor, "").startswith(_MISREADINGS):
+            continue
+        steps = [event for event in events if event.actor == call.actor and event.point.kind != "end"]
+        callers_before = {event.actor for event in calls[:index]}
+        callers_after = {event.actor for event in calls[index + 1 :]}
+        if steps[-1] is call and callers_before & callers_after:
+            return True
+    return False
 
 
 def renews_login(before: Outcome, found: Outcome) -> bool:

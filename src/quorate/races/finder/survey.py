@@ -11,7 +11,13 @@ from typing import Any, Final, NamedTuple
 from quorate.races.card import Card
 from quorate.races.comparison import Mismatch
 from quorate.races.cures import RacingPair, crash_cure, find_race, title_of
-from quorate.races.finder.harmless import is_harmless, lists_further_session, renews_login, repeats_oauth_code
+from quorate.races.finder.harmless import (
+    is_harmless,
+    lists_further_session,
+    mixes_up_answers,
+    renews_login,
+    repeats_oauth_code,
+)
 from quorate.races.finder.prediction import SESSIONS
 from quorate.races.finder.secrets import UNAUTHENTICATED, is_about_secret, only_sets_status, only_stores_secret
 from quorate.races.forks import NoVerdict
@@ -192,7 +198,7 @@ class _Survey(_Proof):
         found = trace.outcome
         if self._card.kind != "race":
             return set()
-        if repeats_oauth_code(found, expected):
+        if repeats_oauth_code(found, expected) or mixes_up_answers(trace.events, trace.errors):
             return subjects
         incidental = {subject for subject in subjects if is_harmless(subject, found, expected, trace.points)}
         if renews_login(self._stage.before, found):
