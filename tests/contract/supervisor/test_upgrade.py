@@ -156,6 +156,9 @@ def test_an_upgrade_under_load_keeps_every_commit_and_is_backed_up_again(rig):
 
 def test_afterwards_an_old_copy_never_starts_and_is_kept_until_the_operator_deletes_it(rig, primary):
     """The standby comes back as if it had been down during the whole upgrade."""
+    if version_in(primary) != rig.new:  # the previous test has not run in this process
+        rig.cli(f"quorate postgresql upgrade {rig.new}", timeout_s=2 * CONVERSION_S)
+        primary, _ = rig.heal()
     late, epoch = rig.others(primary)[0], primary.info().epoch
     late.kill()
     [kept] = late.home.glob("kept/*")
