@@ -16,8 +16,7 @@ from typing import Final
 
 import msgspec
 
-from quorate.base.runtime import replace_file
-from quorate.kernel.errors import ForeignData, StorageError
+from quorate.kernel.errors import ForeignData
 from quorate.operating_system import sync_file
 from quorate.postgresql.positions import Position
 from quorate.postgresql.record import Copy
@@ -72,7 +71,7 @@ class HighWater:
             return
         mark = self._marks().get(copy.system_id, _Mark())
         if position > mark.position:
-            with contextlib.suppress(OSError, StorageError):
+            with contextlib.suppress(OSError):
                 # A server that was killed may not have flushed all that it has written.
                 _sync(self._home.wal / segment_name(position.timeline, position.lsn - 1))
                 self._store(copy.system_id, _Mark(position, mark.checkpoint_lsn))
@@ -95,7 +94,8 @@ class HighWater:
 
     def _store(self, system_id: int, mark: _Mark) -> None:
         if (marks := self._marks()).get(system_id) != mark:
-            replace_file(self._path, msgspec.json.encode(_Stored(marks=marks | {system_id: mark})))
+            stored = _Stored(marks=marks | {system_id: mark})
+            self._home.write(self._path, msgspec.json.encode(stored), is_durable=True)
 
 
 def _sync(path: Path) -> None:

@@ -100,7 +100,8 @@ class Home:
 
     def write(self, path: Path, content: str | bytes, *, is_durable: bool = False) -> None:
         """Replace a file atomically. Only the user of the server can read it."""
-        partial = self.path / "partial"
+        # This folder may be on a disk of its own, and a file cannot be renamed to another disk.
+        partial = self.path / "partial" if path.is_relative_to(self.path) else path.with_suffix(".new")
         with open(os.open(partial, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
             file.write(content.encode() if isinstance(content, str) else content)
             file.flush()
