@@ -137,7 +137,7 @@ def test_a_node_without_a_quorum_is_started_and_live_but_not_ready(tmp_path):
         # A frozen program has no source, and imports eagerly.
         (
             (
-                "import quorate; type(quorate.__loader__).get_source = lambda *_: None; import quorate.sync; "
+                "import quorate.kernel.exports as own; own._source_of = lambda _: None; import quorate.sync; "
                 "vars(quorate.sync)['connect']"
             ),
             "quorate.lab",
