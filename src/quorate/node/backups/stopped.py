@@ -164,7 +164,10 @@ def back_up_stopped(
                 report(f"{path}: {line}")
         stopped = stack.enter_context(open_saved(files, repository.keys, is_partial=is_partial))
         cluster = _describe(stopped, next(iter(configs.values()), None))
-        if copy := _postgresql_of(stopped, [path for path in paths if path.is_dir()], list(cluster.members)):
+        voters = set(cluster.members)
+        if not stopped.groups[0].voters:  # only a snapshot has them, so the sources would count as the whole cluster
+            voters.update(int(peer) for config in configs.values() for peer in config.peers)
+        if copy := _postgresql_of(stopped, [path for path in paths if path.is_dir()], sorted(voters)):
             cluster = replace(cluster, postgresql_id=copy.system.id)
         parts = list(_parts(stopped, cluster))
         repository.claim(cluster)
