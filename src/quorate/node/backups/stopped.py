@@ -169,6 +169,11 @@ def back_up_stopped(
             voters.update(int(peer) for config in configs.values() for peer in config.peers)
         if copy := _postgresql_of(stopped, [path for path in paths if path.is_dir()], sorted(voters)):
             cluster = replace(cluster, postgresql_id=copy.system.id)
+            if not stopped.groups[0].voters and not configs:
+                stopped.warnings.append(
+                    "these directories do not record the members of their cluster. If it had further nodes, commits "
+                    "of PostgreSQL may be missing; give a node's TOML file instead to find out"
+                )
         parts = list(_parts(stopped, cluster))
         repository.claim(cluster)
         number = repository.highest("backups") + 1
