@@ -364,7 +364,7 @@ class Instance:
         copy = self.home.examine(self._replayed_lsn())
         if copy is not None and (finding := self._why_untrusted(copy)):
             if is_only_member:
-                log.warning("this copy %s; it is used all the same, because there is no other", finding)
+                log.warning("this copy %s, but it is used, because there is no other", finding)
                 self.high_water.reset(copy.system_id)
             else:
                 # The files stay whole until a clone replaces them, so a backup of a last survivor can still save them.
