@@ -141,6 +141,65 @@ def test_a_signal_is_ignored_if_an_earlier_history_has_used_its_key(fleet):
     fleet.run(main)
 
 
+@workflow
+async def subscription(paid: str) -> None:
+    answer("paid", lambda: paid)
+    month = await signal("pay", str)
+    continue_as_new(paid + month, forget_signal_keys=month == "z")
+
+
+def test_keys_of_signals_can_be_forgotten_and_a_dropped_signal_is_logged(fleet, caplog):
+    async def main(db):
+        run = await db.start(subscription, "")
+        for months, paid in [("ab", "ab"), ("azaba", "abzab"), ("zz", "abzabzz")]:
+            for month in months:
+                await run.signal("pay", month, key=month)
+            assert await run.query("paid") == paid
+            worker = db.workflow_worker(subscription)
+            await asyncio.sleep(3)
+            await worker.stop()
+            assert await run.query("paid") == paid
+
+    fleet.run(main)
+    assert ["the key 'a'" in line for line in caplog.messages if "forget_signal_keys=True" in line] == [True, True]
+
+
+def test_a_query_is_right_although_a_worker_forgets_the_keys_meanwhile(fleet, monkeypatch):
+    remembered_among = signal_keys.remembered_among
+
+    async def main(db):
+        async def work():
+            worker = db.workflow_worker(subscription)
+            await asyncio.sleep(3)
+            await worker.stop()
+
+        async def overtaken(*args):
+            await work()
+            return await remembered_among(*args)
+
+        run = await db.start(subscription, "")
+        await run.signal("pay", "a", key="a")
+        await work()
+        for month in "az":
+            await run.signal("pay", month, key=month)
+        monkeypatch.setattr(signal_keys, "remembered_among", overtaken)
+        return await run.query("paid")
+
+    assert fleet.run(main) == "az"
+
+
+def test_a_workflow_keeps_a_parameter_with_the_name_of_that_option(fleet):
+    @workflow
+    async def own(forget_signal_keys: str) -> str:
+        return forget_signal_keys or continue_as_new(forget_signal_keys="passed on")
+
+    async def main(db):
+        db.workflow_worker(own)
+        return await (await db.start(own, ""))
+
+    assert fleet.run(main) == "passed on"
+
+
 def test_a_run_keeps_the_latest_keys_of_signals_for_a_limited_time(fleet, monkeypatch):
     monkeypatch.setattr(signal_keys, "KEY_COUNT_MAX", 4)
     monkeypatch.setattr(signal_keys, "_KEEP_S", 30)

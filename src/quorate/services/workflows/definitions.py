@@ -24,6 +24,7 @@ from typing import (
 
 import msgspec
 
+from quorate.kernel.annotations import signature_of
 from quorate.kernel.errors import UsageError
 from quorate.services.values import Span, check_integer, check_name, check_type, decode, to_seconds
 from quorate.services.workflows import arguments
@@ -358,8 +359,16 @@ def answer(name: str, function: Callable[..., object]) -> None:
 
 
 def continue_as_new(*args: object, **kwargs: object) -> NoReturn:
-    """Begin this run again with other arguments and an empty history. Its earlier steps are never undone."""
-    raise Continued(typing.cast("AnyWorkflow", current().workflow)._encode_in_run(args, kwargs))
+    """Begin this run again with other arguments and an empty history. Its earlier steps are never undone.
+
+    With `forget_signal_keys=True`, the key of an earlier signal can be used again. If the workflow has a parameter of
+    that name, it is an argument like any other.
+    """
+    definition = typing.cast("AnyWorkflow", current().workflow)
+    forgets = False
+    if "forget_signal_keys" not in signature_of(definition.function).parameters:
+        forgets = bool(kwargs.pop("forget_signal_keys", False))
+    raise Continued(definition._encode_in_run(args, kwargs), forgets_signal_keys=forgets)
 
 
 def branch(function: Callable[[*Args], Awaitable[T]], *args: *Args, name: str = "branch") -> Operation[T]:

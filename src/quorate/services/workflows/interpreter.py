@@ -98,6 +98,7 @@ class Interpreter:
         # The arguments with which the run begins again, and the inputs that arrived too late for this history.
         self._next_arguments: msgspec.Raw | None = None
         self._late_inputs: list[Event] = []
+        self.forgets_signal_keys = False
         # Paths differ between the histories of one run, so its old timers and keys match no new operation.
         self._path_prefix = f"{history[0].attempt}/" if history[0].attempt > 1 else ""
         # The same for the operations that start after a restart.
@@ -463,6 +464,7 @@ class Interpreter:
             self._end_branch(branch, stop.value, None)
         except Continued as continued:
             self._next_arguments = continued.arguments
+            self.forgets_signal_keys = continued.forgets_signal_keys
             self._end_branch(self._main, None, None)
         except (asyncio.CancelledError, SystemExit) as error:
             if isinstance(error, SystemExit) and threading.current_thread() is threading.main_thread():

@@ -44,8 +44,9 @@ def is_replaying() -> bool:
 class Continued(BaseException):
     """Ends the code of a workflow, which then begins again with these arguments. `except Exception` misses it."""
 
-    def __init__(self, arguments: msgspec.Raw) -> None:
+    def __init__(self, arguments: msgspec.Raw, *, forgets_signal_keys: bool = False) -> None:
         self.arguments = arguments
+        self.forgets_signal_keys = forgets_signal_keys
 
 
 class Operation(Generic[T_co]):

@@ -156,21 +156,22 @@ class Run(Generic[T]):
         """
         if self._definition is None:
             raise UsageError("a query needs the code; pass the workflow, not its name, to db.workflow_run")
-        stored_keys = self._records.signal_keys_key((await self._read(None)).address)
-        history, inbox = await self._snapshot()
+        history, inbox, used_keys = await self._snapshot()
         while history:
             interpreter = Interpreter(self._definition, history, is_silent=True, is_deferred=True)
             with contextlib.closing(interpreter):
                 await replay(interpreter)
                 while inbox and not interpreter.defect and not interpreter.continuation():
                     event = inbox.popleft()
-                    if await signal_keys.accepts(self._records.read, stored_keys, interpreter, event):
+                    if (event.kind == "update" or event.key not in used_keys) and interpreter.accepts(event):
                         interpreter.apply(event)
                 if continuation := interpreter.continuation():
                     first, unused = continuation
-                    used = set(signal_keys.used_keys(interpreter.history, unused))  # no worker has stored them yet
+                    used_keys.update(signal_keys.used_keys(interpreter.history, unused))
+                    if interpreter.forgets_signal_keys:
+                        used_keys.clear()
                     history = [first]
-                    inbox = deque(new for new in (*unused, *inbox) if new.kind == "update" or new.key not in used)
+                    inbox.extendleft(reversed(unused))
                 elif interpreter.defect and not interpreter.is_defect_new:
                     raise Paused(f"this code does not fit {self}: {interpreter.defect}")
                 elif name not in interpreter.queries:
@@ -179,10 +180,14 @@ class Run(Generic[T]):
                     return copy.deepcopy(interpreter.queries[name](*args, **kwargs))
         raise Refused(f"the retention of {self} has ended")
 
-    async def _snapshot(self) -> tuple[list[Event], deque[Event]]:
-        """Return the history and the inbox as they were at one moment."""
-        history, inbox = await self._records.snapshot(self.id)
-        return await self._records.load(to_events(history)), deque(await self._records.load(to_events(inbox)))
+    async def _snapshot(self) -> tuple[list[Event], deque[Event], set[str]]:
+        """Return the history, the inbox and its keys that earlier histories have used, as they were at one moment."""
+        address = (await self._read(None)).address
+        while True:
+            history, inbox = map(to_events, await self._records.snapshot(self.id))
+            used_keys = await signal_keys.remembered_among(self._records, address, history, inbox) if history else set()
+            if used_keys is not None:
+                return await self._records.load(history), deque(await self._records.load(inbox)), used_keys
 
     async def signal(self, name: str, value: object = True, *, key: str | None = None) -> None:  # noqa: FBT002
         """Send a value to the workflow. It is kept until the workflow asks for it.
@@ -191,7 +196,7 @@ class Run(Generic[T]):
             name: What the workflow passes to `signal`.
             value: A value that JSON can hold, or an exception, which the workflow gets as Failed.
             key: Signals with a key that the run has seen are ignored. Use it to retry after an IndefiniteError. After
-                `continue_as_new`, that holds for a week and for the last 10,000 keys.
+                `continue_as_new`, that holds for a week and for the last 10,000 keys, unless it forgets them.
 
         Raises:
             Refused: The run has ended.

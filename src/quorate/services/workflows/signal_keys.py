@@ -7,12 +7,12 @@ The whole part of a score is the number of the history that has used the key. Th
 """
 
 import hashlib
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, Final
 
 from quorate.client import Transaction
-from quorate.services.workflows.history import Event
-from quorate.services.workflows.interpreter import Interpreter
+from quorate.services.workflows.history import Address, Event
+from quorate.services.workflows.records import Records, to_events
 
 KEY_COUNT_MAX: Final = 10_000
 # Counted from the last time that keys were added.
@@ -37,14 +37,35 @@ def remember(tx: Transaction, stored: bytes, history: Sequence[Event], unused: S
     tx.execute("EXPIRE", stored, _KEEP_S)
 
 
-async def accepts(read: Callable[..., Awaitable[Any]], stored: bytes, interpreter: Interpreter, event: Event) -> bool:
-    """Like `Interpreter.accepts`, but also refuse a signal whose key an earlier history has used."""
-    history_number = interpreter.history[0].attempt
-    if history_number > 1 and _is_keyed_signal(event):
-        score = await read(b"ZSCORE", stored, _member_of(event.key))
-        if score is not None and float(score) < history_number:  # a query may be behind the workers
-            return False
-    return interpreter.accepts(event)
+async def is_remembered(
+    read: Callable[..., Awaitable[Any]], stored: bytes, history: Sequence[Event], event: Event
+) -> bool:
+    """Return whether an event is a signal whose key an earlier history has used. The caller holds the run."""
+    if history[0].attempt == 1 or not _is_keyed_signal(event):
+        return False
+    return await read(b"ZSCORE", stored, _member_of(event.key)) is not None
+
+
+async def remembered_among(
+    records: Records, run: Address, history: Sequence[Event], inbox: Iterable[Event]
+) -> set[str] | None:
+    """Return the keys in an inbox that an earlier history has used; None if the caller must read the run again.
+
+    A query may be behind the workers. They may then have added later keys, which the scores show. They may also have
+    forgotten all keys, unless the history is still the same or an earlier key is still there.
+    """
+    keys = [event.key for event in inbox if _is_keyed_signal(event)]
+    history_number = history[0].attempt
+    if history_number == 1 or not keys:
+        return set()
+    async with records.db.transaction() as tx:
+        tx.execute("LRANGE", records.key(run.id, "history"), 0, 0)
+        tx.execute("ZRANGEBYSCORE", records.signal_keys_key(run), "-inf", f"({history_number}")
+    head, members = tx.replies
+    if not members and [first.attempt for first in to_events(head)] != [history_number]:
+        return None
+    remembered = set(members)
+    return {key for key in keys if _member_of(key) in remembered}
 
 
 def _is_keyed_signal(event: Event) -> bool:
