@@ -14,7 +14,6 @@ from pathlib import Path
 from benchmarks.tasks import _Project, start_postgres
 from quorate.kernel import NodeId
 from quorate.lab.bench.comparison import start_cluster
-from quorate.lab.systems.redis_client import RedisClient
 from quorate.services.tickets.statements import GRACE_S
 
 _TICKETS = "with tickets"
@@ -29,8 +28,6 @@ _COSTS = {
     "ms of processor time for a row, an atomic task and its row": ("row", _TASK_COUNT, 1, 0),
     "the same with 40 ms between commits": ("row", 200, 1, 0.04),
 }
-_ENTRIES = "log entries for a short task of a backlog"
-_BACKLOG = ("row", 2_000, 50, 0)
 # After this time, the sweep has removed the last ticket.
 _SWEPT_S = GRACE_S + 1.5
 
@@ -52,14 +49,6 @@ async def _cost_ms(
     await asyncio.sleep(_SWEPT_S)
     spent_s = project.cpu_s() + servers_cpu_s() - before_s
     return 1000 * (spent_s - idle_share * (time.monotonic() - began)) / case[1]
-
-
-async def _entries(project: _Project, node: RedisClient) -> float:
-    """Return all entries of the cluster's log for each task, including those of its offer and its sweep."""
-    before = int((await node.info("quorate"))["quorate_commit_index"])
-    await project.measure(_BACKLOG)
-    await asyncio.sleep(_SWEPT_S)
-    return (int((await node.info("quorate"))["quorate_commit_index"]) - before) / _BACKLOG[1]
 
 
 def _row(title: str, rounds: list[dict[str, float]], digit_count: int) -> str:
@@ -99,9 +88,6 @@ async def compare_tickets(
                 for _ in range(round_count)
             ]
             show(_row(title, costs, 2))
-        node = RedisClient(lambda: cluster.door(NodeId(1)), timeout_s=10)
-        stack.push_async_callback(node.close)
-        show(_row(_ENTRIES, [{_TICKETS: await _entries(projects[_TICKETS], node)} for _ in range(round_count)], 3))
         if peers is not None:
             broker = f"redis://{(await start_cluster('redis', stack, node_count=1)).door(NodeId(1))}"
             for name in _PEERS:

@@ -25,7 +25,6 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.key_copies import Copy as Copy
     from quorate.services.key_copies import KeyCopies as KeyCopies
     from quorate.services.once import InDoubt, KeyReused
-    from quorate.services.queues.batches import BatchWorker as BatchWorker
     from quorate.services.queues.handlers import check_handler, payload_type, result_type
     from quorate.services.queues.job import Job
     from quorate.services.queues.lookup import (

@@ -178,15 +178,10 @@ async def run_after_commit(tx: Transaction, timeout_s: float | None) -> None:
     """Call what has waited for the commit of a handler. The work is done, so an error is only logged."""
     functions, tx._after_commit = tx._after_commit, ()
     for function in functions:
-        await call_after_commit(function, timeout_s)
-
-
-async def call_after_commit(function: Callable[[], object], timeout_s: float | None) -> None:
-    """Call one such function."""
-    calls = ExecutorCalls(timeout_s=timeout_s)
-    try:
-        async with asyncio.timeout(timeout_s), calls:
-            await run_function(function)
-    except Exception as error:
-        calls.scope.report(error, "on_commit")
-        log.exception("%r has failed after the commit", function)
+        calls = ExecutorCalls(timeout_s=timeout_s)
+        try:
+            async with asyncio.timeout(timeout_s), calls:
+                await run_function(function)
+        except Exception as error:
+            calls.scope.report(error, "on_commit")
+            log.exception("%r has failed after the commit", function)

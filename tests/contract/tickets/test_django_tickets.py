@@ -86,9 +86,9 @@ def test_tickets_and_receipts_travel_with_begin_and_commit(site):
     assert site.notes().count("traced") == 1
 
 
-def test_a_backlog_of_short_tasks_runs_in_batches(site):
+def test_a_worker_takes_no_task_of_a_backlog_ahead(site):
     site.cluster.start()
-    site.shell(f"{MIGRATE}import unittest\nunittest.main('batch_cases', argv=['', '-v'])")
+    site.shell(f"{MIGRATE}import unittest\nunittest.main('backlog_cases', argv=['', '-v'])")
 
     assert len(site.notes()) == 319
 

@@ -63,14 +63,6 @@ class _Name(msgspec.Struct):
 _decode_name: Final = msgspec.json.Decoder(_Name).decode
 
 
-def path_in(payload: bytes) -> str | None:
-    """Return the path of the task in the payload of a job; None if that is stored apart, or is not a task."""
-    try:
-        return _decode_name(payload).path
-    except (msgspec.MsgspecError, ValueError, RecursionError):
-        return None
-
-
 class Progress(msgspec.Struct, kw_only=True):
     """The attempts of a call. The call and the value are encoded separately, so each may have the size of a payload."""
 

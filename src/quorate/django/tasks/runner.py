@@ -2,7 +2,6 @@
 
 import asyncio
 import contextlib
-import contextvars
 import copy
 import functools
 import logging
@@ -32,7 +31,6 @@ from quorate.django.tasks.records import (
     decode_result,
     encode_result,
     find_task,
-    path_in,
     progress_key,
     read_progress,
     report_key,
@@ -47,9 +45,9 @@ from quorate.kernel.errors import Conflict, Fenced, QuorateError, UsageError
 from quorate.services import (
     OUTAGES,
     RETRY_S,
-    BatchWorker,
     Drop,
     Job,
+    Worker,
     attempts,
     handler_calls,
     is_final,
@@ -130,7 +128,7 @@ def _own_backend(alias: str) -> QuorateBackend | None:
     return None
 
 
-class _TaskWorker(BatchWorker):
+class _TaskWorker(Worker):
     """Runs the tasks of one queue. Several backends may share it, and each task has the options of its own."""
 
     def __init__(self, queue: AppQueue, backend: QuorateBackend, backends: dict[str, QuorateBackend]) -> None:
@@ -150,9 +148,6 @@ class _TaskWorker(BatchWorker):
 
     async def _run(self, job: Job[Call]) -> None:
         await _Attempt(self._tasks_queue, job, *self._options_of(job.payload), self._queue_policy).run()
-
-    def _kind_of(self, payload: bytes) -> str | None:
-        return path_in(payload)
 
     def _options_of(self, call: Call) -> tuple[QuorateBackend, TaskPolicy]:
         task: AnyTask | None = None
@@ -182,9 +177,14 @@ class _TaskWorker(BatchWorker):
             if len(tickets.registry.sources) > job._ticket.source_count:
                 raise _postponed(job)
         databases = policy.databases
-        if databases is None:  # a ticket makes any other task wait for the database in which it was enqueued
-            databases = (DEFAULT_DB_ALIAS,) if call.is_scheduled else ()
-        if databases and job._ticket is not None and await job._ticket.waits_for(databases):
+        advice = ""
+        if databases is None and call.is_scheduled:  # any other task waits for the database that has its ticket
+            databases = (DEFAULT_DB_ALIAS,)
+            advice = (
+                f"the scheduled task {call.path} waits until DATABASES[{DEFAULT_DB_ALIAS!r}] is back; "
+                "to run it during an outage, give it @task_options(databases=[])"
+            )
+        if databases and job._ticket is not None and await job._ticket.waits_for(databases, advice=advice):
             raise _postponed(job)
         return policy.timeout_s
 
@@ -313,21 +313,13 @@ class _Attempt:
             raise TimeoutError("the task has returned after its timeout or cancellation")
         progress.outcome, progress.finished_at = "SUCCESSFUL", time.time()
         progress.report = self._reporter.latest or progress.report
-        if job._tx is None and job._is_ahead:
-            job._ending = functools.partial(self._end_without_thread, contextvars.copy_context())
-        elif job._tx is None:
+        if job._tx is None:
             self._loop.run(self._save_and_end())
             job._on_failure = None
             self._announce()
         else:
             progress.store_in(job.tx, self._queue, job.payload.id, self._backend.keep_s)
             job.tx._after_commit += (self._announce,)
-
-    async def _end_without_thread(self, context: contextvars.Context) -> Callable[[], None]:
-        """Store the outcome, and return what announces it. Receivers find what others have set at the start."""
-        await self._save_and_end()
-        self._job._on_failure = None
-        return functools.partial(context.run, self._announce)
 
     def _maybe_excuse(self, error: BaseException) -> bool:
         """Return whether PostgreSQL has caused a failure. Such an attempt is not among those of the result either."""

@@ -5,10 +5,11 @@ import functools
 from collections.abc import Iterator, Sequence
 from typing import Any
 
+from django.apps import apps
 from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections
+from django.db import connections, router
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.migrations.recorder import MigrationRecorder
 
@@ -16,7 +17,7 @@ from quorate.django.locations import is_url, locate_service, project_url
 from quorate.django.tickets import obstacles
 from quorate.django.tickets.obstacles import Obstacle
 from quorate.django.tickets.outbox import run_on
-from quorate.django.tickets.source import DjangoSource
+from quorate.django.tickets.source import DjangoSource, is_routed_away
 from quorate.services import tickets
 
 
@@ -48,6 +49,17 @@ def _primaries() -> Iterator[BaseDatabaseWrapper]:
                 yield wrapper
 
 
+def _is_only_read(alias: str) -> bool:
+    """Return whether the routers allow a database neither writes nor migrations, as they do for a replica."""
+    try:
+        return is_routed_away(alias) and not any(
+            router.allow_migrate_model(alias, model) or router.db_for_write(model) == alias
+            for model in apps.get_models()
+        )
+    except Exception:  # noqa: BLE001  (a router may need a request or an instance, and may then choose any database)
+        return False
+
+
 def check_settings(**_options: object) -> list[checks.CheckMessage]:
     """Report the databases and the backends whose tasks get no tickets."""
     if not _backend_options():
@@ -56,7 +68,10 @@ def check_settings(**_options: object) -> list[checks.CheckMessage]:
     for wrapper in _primaries():
         if obstacle := obstacles.obstacle_in_settings(wrapper):
             remedy = f'{obstacle.remedy}. If it is a replica, name its primary in its setting TEST["MIRROR"]'
-            found.append(_message(wrapper.alias, obstacle._replace(remedy=remedy), 101, is_error=_are_required()))
+            if _is_only_read(wrapper.alias):  # with the id of the warning, which a project may have silenced
+                found.append(checks.Info(obstacle.describe(wrapper.alias), hint=remedy, id="quorate.W101"))
+            else:
+                found.append(_message(wrapper.alias, obstacle._replace(remedy=remedy), 101, is_error=_are_required()))
             continue
         for options in _backend_options():
             url = options.get("LOCATION", "")

@@ -52,10 +52,6 @@ class Job(Generic[T]):
     _is_repeated: bool = field(default=False, init=False, repr=False)
     # Whether the queue has said that no handler has had this job before.
     _is_first: bool = field(default=False, init=False, repr=False)
-    # Whether it was taken ahead. Its handler should then return at once, and leave the acknowledgement to `_ending`,
-    # which returns a plain function to call after it; see `batches.py`.
-    _is_ahead: bool = field(default=False, init=False, repr=False)
-    _ending: Callable[[], Awaitable[Callable[[], object]]] | None = field(default=None, init=False, repr=False)
     # Whether a service has logged the error of this attempt in its own way.
     _is_failure_logged: bool = field(default=False, init=False, repr=False)
     # None unless the process has a database with tickets.

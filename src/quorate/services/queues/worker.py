@@ -144,15 +144,12 @@ class Worker(Stoppable):
                     await self._recover()
                 async with db.lock(messages.worker_tenure(key, name), lease=lease_s) as held:
                     await db.execute("QUORATE.ATEND", held.name, held.fencing_token, "QUORATE.QLEAVE", key, name)
-                    self._shift = self._new_shift(name, held)
+                    self._shift = _Shift(self, name, held)
                     await self._shift.run()
             except QuorateError as error:
                 log.warning("%s starts again: %s", self.title, error)
                 has_failed = True
                 await asyncio.sleep(RETRY_S)
-
-    def _new_shift(self, name: bytes, held: Held) -> "_Shift":
-        return _Shift(self, name, held)
 
     async def _recover(self) -> None:
         """Prepare the next shift after an error, which may have been the loss of all data."""
@@ -312,7 +309,7 @@ class _Shift:
         if (now := asyncio.get_running_loop().time()) - self._collected_at > messages.BLOB_GRACE_MS / 1000:
             self._collected_at = now
             self._queue.payloads.collect_soon()  # also what a producer has left that was killed during its upload
-        if taken.deliveries and not self._accepts(taken):
+        if taken.deliveries and not worker.concurrency:
             self._answered = answered  # the next step gives them back, as if this reply was lost
             return
         self._is_recorded = is_recorded()  # asking for each job would take a tenth of its time
@@ -338,12 +335,6 @@ class _Shift:
             free_count = min(free_count, self._worker.threads.overseer.left_count)
         return max(0, min(free_count, place_count) - len(self._next))
 
-    def _accepts(self, _taken: messages.TakenWithFirsts) -> bool:
-        return bool(self._worker.concurrency)
-
-    def _has_room(self) -> bool:
-        return len(self._tasks) < self._worker.concurrency
-
     async def _gather(self, started: list[tuple[int, int]], until: float) -> None:
         """Wait until some jobs have finished, or until a time of the loop."""
         waiting = self._acknowledgements.waiting
@@ -363,7 +354,7 @@ class _Shift:
                 return
             for delivery in deliveries[first : first + _START_COUNT]:
                 is_first = delivery.id in first_ids
-                if self._has_room():
+                if len(self._tasks) < self._worker.concurrency:
                     work = self._run_job(delivery, step, taken_at, is_first=is_first)
                     self._tasks[delivery.id, step] = self._loop.create_task(work, name="run a job")
                 else:

@@ -65,10 +65,14 @@ class TicketGates:
             self._problem_began_at = now
             self._reported.clear()
         self._problem_met_at = now
-        if str(reason) not in self._reported:
-            self._reported.add(str(reason))
-            log.warning("work waits for its ticket or receipt: %s", reason)
+        self.warn_once(f"work waits for its ticket or receipt: {reason}")
         return min(max(RETRY_S, _WAIT_SHARE * (now - self._problem_began_at)), _WAIT_S_MAX)
+
+    def warn_once(self, message: str) -> None:
+        """Log a message once in the outage that `note_problem` has just met."""
+        if message not in self._reported:
+            self._reported.add(message)
+            log.warning("%s", message)
 
     async def excuse(self, prefix: bytes, key: str, duty: Duty, error: object) -> float | None:
         """Judge a failed attempt. Return None if it counts, or else the seconds to wait before the next one.

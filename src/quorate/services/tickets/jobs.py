@@ -180,14 +180,16 @@ class JobTicket:
             tx.delete(self._mark)
             tx.put(marks.orphan_key(self._prefix, self._job_id), b"1", ttl=marks.RELEASED_KEEP_S)
 
-    async def waits_for(self, aliases: tuple[object, ...]) -> bool:
-        """Return whether one of some databases is down, and then set `wait_s`."""
+    async def waits_for(self, aliases: tuple[object, ...], *, advice: str = "") -> bool:
+        """Return whether one of some databases is down. Then set `wait_s`, and log the advice once in the outage."""
         try:
             for source in registry.sources:
                 if source.is_postgresql and source.alias in aliases and source is not self.duty.ticket_source:
                     await self._gates.gate_of(source).require_up()
         except (SourceError, *OUTAGES) as error:
             self.wait_s = self._gates.note_problem(error)
+            if advice and isinstance(error, SourceError):
+                self._gates.warn_once(advice)
             return True
         return False
 

@@ -68,7 +68,7 @@ class Project:
     has_schedule: bool
     keeps_connections: bool
     steps: list[Step] = field(default_factory=list)
-    # Whether tasks end at once, so that workers take them ahead.
+    # Whether tasks end at once, so that workers acknowledge several together.
     has_short_tasks: bool = False
     # Whether each task gets a new process, as with `--max-jobs 1` or `max_tasks_per_child=1`.
     replaces_processes: bool = False

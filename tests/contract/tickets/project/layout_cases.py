@@ -10,7 +10,7 @@ import msgspec
 from cases import calls, finished, notes, setUpModule, swept, tasks, unoffered, until  # noqa: F401  (workers)
 from django.core import checks
 from django.core.management import call_command
-from django.db import OperationalError, connection, connections, transaction
+from django.db import OperationalError, connection, connections, router, transaction
 from django.utils import timezone
 from shop import note, plain, sql, task, write
 
@@ -69,6 +69,17 @@ def time_out_beside_the_replica():
 
 
 @task
+def report():
+    calls.append("report")
+
+
+@task
+@task_options(databases=[])
+def watchdog():
+    calls.append("watchdog")
+
+
+@task
 def read_routed():
     return sql("SELECT pg_sleep(0.05)", using="routed")
 
@@ -101,6 +112,10 @@ def outage_of_other():
 def command(*arguments):
     call_command("quorate_tickets", *arguments, stdout=(output := io.StringIO()))
     return output.getvalue()
+
+
+def own_checks():
+    return [found for found in checks.run_checks() if found.id.startswith("quorate.")]
 
 
 class Layouts(unittest.TestCase):
@@ -169,7 +184,8 @@ class Layouts(unittest.TestCase):
     # Warnings.
 
     def test_a_router_is_named_by_check_and_by_the_first_enqueue(self):
-        [message] = [found for found in checks.run_checks() if found.id.startswith("quorate.")]
+        with mock.patch.object(router, "db_for_write", return_value="routed"):
+            [message] = own_checks()
         assert (message.id, "'routed'" in message.msg, "allow_migrate" in message.hint) == ("quorate.E101", True, True)
         with self.assertLogs("quorate.tickets") as logs, transaction.atomic("routed"):
             results = [plain.enqueue("routed") for _ in range(2)]
@@ -177,6 +193,13 @@ class Layouts(unittest.TestCase):
         assert ["'routed'" in line and "a router" in line for line in logs.output if "no tickets" in line] == [True]
         list(map(finished, results))
         assert notes() == ["routed"] * 2
+
+    def test_a_database_without_writes_and_migrations_fails_no_check(self):
+        assert [(found.id, found.level) for found in own_checks()] == [("quorate.W101", checks.INFO)]
+        with mock.patch.object(router, "allow_migrate_model", return_value=True):
+            assert [found.id for found in own_checks()] == ["quorate.E101"]
+        with mock.patch.object(router, "db_for_write", side_effect=LookupError("no tenant is active")):
+            assert [found.id for found in own_checks()] == ["quorate.E101"]
 
     def test_a_database_that_is_added_at_run_time_has_tickets_once_it_is_declared(self):
         connections.settings["late"] = dict(connections.settings["other"])
@@ -288,15 +311,14 @@ class Layouts(unittest.TestCase):
     # Outages.
 
     def test_a_connection_that_the_task_itself_loses_each_time_uses_its_attempt(self):
-        for statement, run_counts in [
-            # The driver may see only the closed socket, and not the server's reason. That is like the second case.
-            ("SET LOCAL idle_in_transaction_session_timeout = 1", (1, 2, 3)),
-            ("SELECT pg_terminate_backend(pg_backend_pid())", (3,)),
+        for statement, run_count in [
+            # With a few milliseconds, the error can arrive with the last result. libpq then makes it a notice.
+            ("SET LOCAL idle_in_transaction_session_timeout = '1s'", 1),
+            ("SELECT pg_terminate_backend(pg_backend_pid())", 3),
         ]:
             calls.clear()
             result = finished(lose_connection.enqueue(statement))
-            assert (result.status, result.attempts) == ("FAILED", 1)
-            assert len(calls) in run_counts
+            assert (result.status, result.attempts, len(calls)) == ("FAILED", 1, run_count)
 
     def test_a_task_that_always_loses_its_connection_fails_although_each_run_has_a_new_process(self):
         """As with `--max-jobs 1`, the worker remembers nothing of the last run."""
@@ -329,6 +351,20 @@ class Layouts(unittest.TestCase):
             assert calls == []
         assert {(finished(result).status, result.attempts) for result in waiting} == {("SUCCESSFUL", 1)}
         assert (len(notes()), notes("other")) == (41, ["written"])
+
+    def test_a_scheduled_task_says_once_that_it_waits_and_the_remedy_works(self):
+        def tick(scheduled):
+            call = msgspec.structs.replace(scheduled.get_backend()._call_of(scheduled, [], {}), is_scheduled=True)
+            tasks.put(call, key=call.id)
+
+        outage = mock.patch.object(gates.SourceGate, "require_up", side_effect=tickets.SourceError("it is down"))
+        with outage as require_up, self.assertLogs("quorate.tickets") as logs:
+            for scheduled in (report, report, watchdog):
+                tick(scheduled)
+            until(lambda: calls and require_up.call_count > 4)
+            assert calls == ["watchdog"]
+        assert ["layout_cases.report" in line for line in logs.output if "databases=[]" in line] == [True]
+        until(lambda: calls == ["watchdog", "report", "report"])
 
     def test_a_task_gets_no_connection_that_the_server_has_closed(self):
         name = connections["routed"].settings_dict["NAME"]

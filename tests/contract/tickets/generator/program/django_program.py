@@ -13,7 +13,6 @@ import quorate.django
 from quorate.django import exactly_once
 from quorate.django.tasks.framework import base, signals
 from quorate.django.tasks.runner import create_app
-from quorate.services import attempts
 
 django.setup()
 for late_alias, origin in PROJECT["databases"].items():
@@ -41,8 +40,6 @@ def invoice(order, alias, tenant):
 @base.task
 def mail(order, _alias, _tenant):
     record("mail", order)
-    if PROJECT["has_short_tasks"] and attempts.latest.get().work._is_ahead:
-        record("ahead", order)
     wait_if_held()
     work_for_a_while()
 

@@ -1,10 +1,8 @@
-"""A backlog of short tasks is taken ahead, and each of them still has its rows, result and signals once."""
+"""Each short task of a backlog has its rows, result and signals once, and stays in the queue until a thread is free."""
 
-import collections
 import contextvars
 import threading
 import unittest
-from unittest import mock
 
 from cases import notes, setUpModule, tasks, until  # noqa: F401  (it starts the workers)
 from django.db import transaction
@@ -12,17 +10,17 @@ from shop import note, task
 
 from quorate.django import exactly_once
 from quorate.django.tasks.framework import signals
-from quorate.services import attempts
-from quorate.services.queues import batches
 
 started_id = contextvars.ContextVar("started_id")
-ahead = collections.Counter()
+request = threading.local()
+inherited = []
+taken_counts = []
 finished = []
 threads = set()
 
 
 def work(kind, number):
-    ahead[kind] += attempts.latest.get().work._is_ahead
+    taken_counts.append(tasks.counts().running)
     threads.add(threading.get_ident())
     note(f"{kind} {number}")
     if number == 150:
@@ -43,15 +41,17 @@ def strict(number):
 
 def on_start(task_result, **_):
     started_id.set(task_result.id)
+    inherited.extend(vars(request).values())
+    request.user = task_result.id
 
 
 def on_finish(task_result, **_):
+    del request.user
     stored = task_result.task.get_result(task_result.id)
     finished.append((task_result.id, started_id.get(task_result.id), stored.status))
 
 
-class Batches(unittest.TestCase):
-    @mock.patch.multiple(batches, _BATCH_S=2, _OVERDUE_S=5)  # so that the tasks are short on a busy machine too
+class Backlog(unittest.TestCase):
     def test_a_backlog(self):
         signals.task_started.connect(on_start)
         signals.task_finished.connect(on_finish)
@@ -68,5 +68,6 @@ class Batches(unittest.TestCase):
             result.refresh()
             assert result.attempts == 1
             assert number == 150 or result.return_value == number
-        assert min(ahead["loose"], ahead["strict"]) > 0
+        assert inherited == []
+        assert max(taken_counts) <= 8, "a taken task cannot be cancelled or overtaken, and a crash repeats it"
         assert len(threads) < 24, "each thread has a connection"
