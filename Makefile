@@ -10,7 +10,7 @@ unexport PYTHONDONTWRITEBYTECODE
 PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile
 INSTALL_QUORATE := $(PIP_INSTALL) --no-deps --no-build-isolation -e .
 
-.PHONY: demo test test-all test-ci test-rest acceptance check soak sim bench bench-parts docs fast slow quick lint types layers floors setup test-setup docs-setup audit release
+.PHONY: demo test test-all test-ci test-rest test-steps acceptance check soak sim bench bench-parts docs fast slow quick lint types layers floors setup test-setup docs-setup audit release
 
 setup: $(STAMP)
 test-setup: $(TEST_STAMP)
@@ -60,6 +60,7 @@ demo: $(DEMO_STAMP)
 	@option=$$($(BIN)/python tools/demo_option.py) && $(BIN)/quorate demo $$option $(if $(filter-out 0,$(BUG)),--bug)
 
 PYTEST := $(BIN)/python -m pytest -n auto -q --dist worksteal --repeat-real $(PYTEST_OPTIONS)
+LONG := --long -o faulthandler_timeout=3600
 
 # Races, tickets, a real cluster under faults, and the fast tests of the packages. tests/tiers.py selects them.
 test: $(TEST_STAMP)
@@ -71,10 +72,14 @@ test-ci: $(STAMP)
 
 # What `make test` leaves out.
 test-rest: $(STAMP)
-	@$(PYTEST) --tier rest
+	@$(PYTEST) $(LONG) --tier rest
+
+# Every feature of the three steps: races, tasks, and the PostgreSQL that the cluster runs.
+test-steps: $(STAMP)
+	@$(PYTEST) $(LONG) --tier steps
 
 test-all: $(STAMP)
-	@$(PYTEST)
+	@$(PYTEST) $(LONG)
 
 # `make acceptance` and `make soak` continue where they stopped: [ONLY="tests/sim tests/unit"] [MINUTES=30] [FRESH=1] [STATUS=1]
 PIECES = $(if $(ONLY),--only $(ONLY)) $(if $(MINUTES),--minutes $(MINUTES)) \

@@ -44,6 +44,8 @@ _HAS_BEGUN = pytest.StashKey[bool]()
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--rewrite", action="store_true", help="rewrite golden transcripts and the cards of quorate prove")
+    parser.addoption("--long", action="store_true", help="add the tests marked long, with one seed and size of each")
+    parser.addoption("--soak", action="store_true", help="add the tests marked long, with all seeds and sizes")
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -56,7 +58,7 @@ def pytest_configure(config: pytest.Config) -> None:
         del os.environ[name]
     os.environ["QUORATE_PAGE_CACHE"] = "off"
     forks.install()
-    searches.is_soaking = "soak" in (config.getoption("-m") or "")
+    searches.is_soaking = config.getoption("--soak")
     hypothesis.settings.load_profile("ci")  # the same examples in every run, and no limits on real time
     os.environ["PATH"] = os.pathsep.join([os.environ.get("PATH", os.defpath), str(Path(sys.executable).parent)])
 
@@ -82,10 +84,12 @@ def pytest_xdist_auto_num_workers() -> Generator[None, int, int]:
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out tests that take minutes, unless the mark expression selects them. Put the others in order."""
+    """Leave out the long tests, unless an option adds them. Put the others in order."""
     if not searches.is_soaking:
-        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("soak") is not None])
-        items[:] = [item for item in items if item.get_closest_marker("soak") is None]
+        is_long_run = config.getoption("--long")
+        left_out = set(searches.further_cases(items) if is_long_run else filter(searches.is_long, items))
+        config.hook.pytest_deselected(items=list(left_out))
+        items[:] = [item for item in items if item not in left_out]
     # A module's cluster also uses the processor while it is idle, so it starts after the tests that do not need it.
     places = {path: place for place, path in enumerate(dict.fromkeys(item.path for item in items))}
     items.sort(key=lambda item: (_rank(item), places[item.path], not SHARED_CLUSTERS.isdisjoint(item.fixturenames)))

@@ -25,6 +25,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.commits import current_commit
+
 # The pieces that try new seeds, and their commands. They share the hours equally.
 CAMPAIGNS = {
     "campaign": ("quorate", "sim", "--level=all", "--turns"),
@@ -134,19 +136,17 @@ def names_of(suite: str) -> list[str]:
     if suite == "acceptance":
         return sorted(map(str, acceptance))
     others = set(Path("tests").rglob("test_*.py")) - acceptance
-    return [*CAMPAIGNS, *sorted(str(path) for path in others if re.search(rb"soak|\bsearches\b", path.read_bytes()))]
-
-
-def current_commit() -> str:
-    command = ["git", "describe", "--always", "--dirty", "--exclude=*"]
-    return subprocess.run(command, capture_output=True, text=True, check=False).stdout.strip() or "unknown"
+    return [
+        *CAMPAIGNS,
+        *sorted(str(path) for path in others if re.search(rb"soak|mark\.long|\bsearches\b", path.read_bytes())),
+    ]
 
 
 def run_tests(piece: Piece, path: str, deadline: float) -> None:
     commit, began = current_commit(), time.monotonic()
     piece.record(Result("begun", commit))
     plugin = ["-p", "tests.pieces", f"--piece={json.dumps([str(piece.directory), commit, deadline])}"]
-    options = ["-q", "-m", "soak or not soak", "--repeat-real", "-o", f"faulthandler_timeout={TEST_S_MAX}"]
+    options = ["-q", "--soak", "--repeat-real", "-o", f"faulthandler_timeout={TEST_S_MAX}"]
     status = piece.execute("pytest", *plugin, *options, path)
     outcomes = {0: "passed", pytest.ExitCode.NO_TESTS_COLLECTED: "passed", OUT_OF_TIME: "begun"}
     piece.record(Result(outcomes.get(status, "failed"), commit, time.monotonic() - began))
@@ -193,6 +193,10 @@ def describe(name: str, piece: Piece) -> str:
 def summarize(pieces: dict[str, Piece]) -> int:
     """Print the state of each piece, and return the exit status."""
     print("", *(describe(name, piece) for name, piece in pieces.items()), sep="\n")
+    for piece in pieces.values():
+        failed = {result.test for result in piece.results() if result.outcome == "failed"}
+        for test in sorted(failed & {result.test for result in piece.tests() if result.outcome == "passed"}):
+            print(f"FAILED BEFORE IT PASSED {test}")
     counts = Counter(piece.outcome() for piece in pieces.values())
     left_count = counts["waiting"] + counts["begun"]
     if skipped_count := sum(piece.skipped_count() for piece in pieces.values()):
@@ -205,8 +209,11 @@ def run(pieces: dict[str, Piece], *, hours: float, deadline: float, is_fresh: bo
     if all(piece.outcome() == "passed" for piece in pieces.values()):
         print("These pieces have all passed, so a new run begins.", flush=True)
         is_fresh = True
-    for piece in pieces.values():
-        if is_fresh and piece.directory.exists():
+    commit = current_commit()
+    for name, piece in pieces.items():
+        is_outdated = any(result.commit != commit for result in piece.results()[-1:])
+        keeps_seeds = name in CAMPAIGNS and piece.outcome() != "passed"
+        if piece.directory.exists() and (is_fresh or (is_outdated and not keeps_seeds)):
             shutil.rmtree(piece.directory)
     # Failed pieces come last, or runs with a time limit might never get past them.
     for name, piece in sorted(pieces.items(), key=lambda item: item[1].outcome() == "failed"):

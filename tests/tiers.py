@@ -1,4 +1,4 @@
-"""A pytest plugin that selects the tests of `make test`, `make test-ci` and `make test-rest`, with `--tier`.
+"""A pytest plugin that selects the tests of `make test`, `test-ci`, `test-steps` and `test-rest`, with `--tier`.
 
 A tier lists the beginnings of test ids. Files outside it are not even imported, so `make test` needs neither their
 packages nor the time to collect them. A new `slow` test makes a tier longer only in the places that it has as a whole.
@@ -15,6 +15,10 @@ class Tier(NamedTuple):
     left_out: tuple[str, ...] = ()
 
     def has(self, item):
+        """Return whether a run without `--long` has a test."""
+        return item.get_closest_marker("long") is None and self.lists(item)
+
+    def lists(self, item):
         if item.nodeid.startswith(self.whole):
             return True
         is_fast = item.get_closest_marker("slow") is None
@@ -48,9 +52,6 @@ TEST = Tier(
         "tests/contract/test_own_backups.py::test_a_delete_is_found_",
         "tests/broken/test_museum.py::test_one_exhibit_",
         "tests/sim/test_problems.py",
-        # The embedded tables, and their port.
-        "tests/contract/port/test_messages.py",
-        "tests/unit/sql/test_databases.py",
     ),
     fast=(
         "tests/attacks/",
@@ -76,7 +77,7 @@ TEST = Tier(
     ),
 )
 # What `.ci/run` adds: the rules of the source and the manual, tickets, races, a supervised PostgreSQL and its
-# backups, Celery, copies in the cache, the filter of keys, the last release, the demo, and the other fast unit tests.
+# backups, Celery, copies in the cache, the filter of keys, the last release, the journey, and the other fast unit tests.
 CI = Tier(
     whole=(
         "tests/tidy/",
@@ -91,8 +92,8 @@ CI = Tier(
         "tests/exhaustive/test_postgresql_scopes.py::test_random_runs_",
         "tests/releases/test_stored.py::test_all_data_of_the_fifth_release_",
         "tests/releases/test_surface.py",
-        "tests/releases/test_upgrade.py::test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills[e9de285-",
-        "tests/contract/test_demo.py::test_only_the_planted_bug_makes_the_demo_invalid[quorate-",
+        "tests/releases/test_upgrade.py::test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills[3bf97a1-",
+        "tests/contract/journey/",
         "tests/contract/supervisor/test_waiting.py",
         "tests/contract/supervisor/test_wal_files.py",
         "tests/contract/test_abandoned_connections.py",
@@ -113,7 +114,44 @@ CI = Tier(
     ),
     fast=("tests/releases/", "tests/unit/"),
 )
-_TIERS = {"test": TEST, "ci": CI}
+# All tests of the three steps, for `.ci/full steps`.
+STEPS = Tier(
+    whole=(
+        "tests/acceptance/test_tutorials.py",
+        "tests/contract/journey/",
+        "tests/contract/test_demo.py",
+        "tests/releases/test_stored.py::test_all_data_of_the_fifth_release_",
+        "tests/releases/test_stored.py::test_all_data_of_the_sixth_release_",
+        "tests/releases/test_surface.py",
+        # Races.
+        "tests/contract/finder/",
+        "tests/contract/races/",
+        "tests/contract/reduction/",
+        "tests/sim/races/",
+        "tests/unit/races/",
+        # Tasks.
+        "tests/contract/celery/",
+        "tests/contract/test_django",
+        "tests/contract/test_work",
+        "tests/contract/tickets/",
+        "tests/releases/test_tickets.py",
+        "tests/sim/celery/",
+        "tests/sim/services/",
+        "tests/unit/services/",
+        # PostgreSQL.
+        "tests/acceptance/deploy/",
+        "tests/contract/drill/test_postgresql_",
+        "tests/contract/postgresql_port/",
+        "tests/contract/supervisor/",
+        "tests/contract/test_backup_buckets.py",
+        "tests/contract/test_trial_postgresql.py",
+        "tests/exhaustive/test_postgresql_",
+        "tests/releases/test_postgresql_",
+        "tests/unit/node/backups/",
+        "tests/unit/postgresql/",
+    ),
+)
+_TIERS = {"test": TEST, "ci": CI, "steps": STEPS}
 
 
 def pytest_addoption(parser):
@@ -131,6 +169,8 @@ def pytest_ignore_collect(collection_path, config):
 def _is_in(name, item):
     if name == "test":
         return TEST.has(item)
+    if name == "steps":
+        return STEPS.lists(item)
     return not TEST.has(item) and (name == "rest" or CI.has(item))
 
 

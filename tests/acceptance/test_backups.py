@@ -19,7 +19,7 @@ from quorate.node.process.config_file import load_config
 from quorate.node.process.local_configs import write_local_configs
 from tests.sim.test_backups import Bed, simulated
 
-pytestmark = [pytest.mark.soak, pytest.mark.real]
+pytestmark = [pytest.mark.long, pytest.mark.real]
 
 QUORATE = (sys.executable, "-m", "quorate")
 URL = "s3://backups/shop"

@@ -12,7 +12,7 @@ from hatchling.builders.wheel import WheelBuilder
 
 from quorate.lab.processes import program
 
-pytestmark = [pytest.mark.soak, pytest.mark.real]
+pytestmark = [pytest.mark.long, pytest.mark.real]
 ROOT = Path(__file__).parents[2]
 PYTHONS = {"oldest": "python=3.11", "newest": "python"}
 EMBEDDED = """

@@ -58,7 +58,7 @@ async def run_harness(db, directory: Path) -> str:
     return done.stderr.decode()
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.real
 def test_the_harness_passes(monkeypatch):
     if not (directory := os.environ.get("W3C_TRACE_CONTEXT")):

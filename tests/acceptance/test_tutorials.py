@@ -51,18 +51,18 @@ def test_a_shop_takes_the_three_steps(three_steps, open_directory):
     assert follow("".join(three_steps[:3]), open_directory) == 17
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_quorate_runs_the_postgresql_without_the_other_steps(three_steps, open_directory):
     shop = three_steps[0].partition("## Search for races")[0]
     assert follow(shop + three_steps[2], open_directory) == 8
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_the_tables_move_after_the_second_step(three_steps, tmp_path):
     assert follow("".join([*three_steps[:2], three_steps[3]]), tmp_path) == 14
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_the_tables_move_without_the_other_steps(three_steps, tmp_path):
     shop = three_steps[0].partition("## Search for races")[0]
     assert follow(shop + three_steps[3], tmp_path) == 5
@@ -78,7 +78,7 @@ def test_the_example_of_keys_runs(capsys):
     assert capsys.readouterr().out.splitlines() == re.findall(r"print\(.*\)  # (.*)", code)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_the_shop_moves_to_three_secured_nodes_and_into_ranges(tmp_path):
     program("curl", package="curl")
     program("redis-server", package="redis-server")
@@ -102,7 +102,7 @@ until redis-cli -p {redis} set shop:old imported; do sleep 0.1; done
     assert follow(before + text, tmp_path) == 8
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_every_step_of_the_first_cluster_works(tmp_path):
     program("redis-cli", package="redis-tools")
     program("curl", package="curl")

@@ -51,11 +51,11 @@ def test_the_bug_is_caught_and_its_absence_is_not(bug: Bug) -> None:
     _check(bug, is_replayed=bug in _REPLAYED.values())
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.slow
 @pytest.mark.parametrize("bug", BUGS.values(), ids=lambda bug: bug.name)
 def test_every_bug_is_caught_and_replayed(bug: Bug) -> None:
-    """This includes the bugs whose moments are rare, which only `make soak` runs."""
+    """This includes the bugs whose moments are rare, which only `--long` runs."""
     _check(bug)
 
 

@@ -22,7 +22,7 @@ print(appends.compare(0, 300))
 """
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_the_compiled_judges_agree_with_brute_force(tmp_path):
     """Compiling takes half a minute. `make slow` removes the extensions again."""
     spec = importlib.util.spec_from_file_location("compile_hot", ROOT / "tools" / "compile_hot.py")

@@ -172,7 +172,7 @@ def test_inferred_snapshot_isolation_is_sound_and_with_all_versions_known_comple
     assert complete > 200
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_inferred_snapshot_isolation_for_long():
     compare(100_000, 20_000)
 

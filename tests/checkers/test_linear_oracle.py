@@ -1,6 +1,6 @@
 """Compare engines and fast paths with brute force, on small random histories with crashes, wrong results and mutations.
 
-A few thousand here; 100,000 and more with `pytest -m soak tests/checkers`, part of `make soak`.
+A few thousand here; 100,000 and more with `pytest --soak tests/checkers`, part of `make soak`.
 """
 
 import contextlib
@@ -279,7 +279,7 @@ def test_both_engines_agree_where_half_of_all_crashed(name):
 SOAK_COUNT = 6_000
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("name", sorted(WORKLOADS))
 def test_engines_agree_with_brute_force_on_very_many_histories(name):
     """Thirteen models and four fast paths, 6,000 histories each: more than 100,000."""
@@ -287,7 +287,7 @@ def test_engines_agree_with_brute_force_on_very_many_histories(name):
     assert compare_mutated(name, 10_000, SOAK_COUNT) > 100
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("name", sorted(FAST))
 def test_fast_paths_agree_with_brute_force_on_very_many_histories(name):
     assert compare_distinct(name, 10_000, SOAK_COUNT) > 300

@@ -249,7 +249,7 @@ def mc(tmp_path, monkeypatch):
             server.kill()
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("may_delete", [True, False])
 def test_the_documented_rights_suffice_with_object_lock(mc, make_cluster, tmp_path, may_delete):
     page = (Path(__file__).parents[2] / "docs/operations/backup-storage.md").read_text()

@@ -22,7 +22,6 @@ from quorate.node.process.maintenance import owned
 from quorate.node.process.running import serve_real
 from tests.contract.conftest import RealCluster
 from tests.contract.test_lost_directories import flip_bit
-from tests.searches import sized
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -84,7 +83,7 @@ def test_every_file_may_be_overwritten_lost_or_changed(stopped, start):
     harms = [lambda path: path.write_bytes(b"\xff" * 5_000), Path.unlink, lambda path: path.write_bytes(b"")]
     harms += [flipped(offset, 1 << offset % 8) for offset in range(-10, 90, 3)]
     names = files_of(stopped)
-    rebuilt = {name for name in names for harm in harms[: sized(quick=1, soak=len(harms))] if start(name, harm)}
+    rebuilt = {name for name in names for harm in harms if start(name, harm)}
     assert {"identity.json", "groups", "routing.json", "state/group-1/data.mdb"} <= rebuilt
 
 
@@ -147,7 +146,7 @@ def test_every_file_may_have_a_bad_sector(stopped, start, monkeypatch, tmp_path)
         start("identity.json", harm)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_node_waits_for_the_doctor_and_checks_its_state_after_a_fatal_signal(stopped):
     node = stopped.nodes[3]
 

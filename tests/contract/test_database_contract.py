@@ -64,7 +64,7 @@ def outcomes(kind, way):
         return world.run(main(), timeout=seconds(600))
 
 
-@pytest.mark.parametrize("way", ["remote", pytest.param("member", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("way", ["remote", pytest.param("member", marks=pytest.mark.long)])
 def test_a_cluster_has_the_outcomes_of_an_embedded_store_and_the_docs_list_them(way, request):
     embedded = {kind: outcomes(kind, "embedded") for kind in KINDS}
     assert {kind: outcomes(kind, way) for kind in KINDS} == embedded

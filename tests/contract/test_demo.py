@@ -13,14 +13,14 @@ pytestmark = [pytest.mark.slow, pytest.mark.real]
     ("options", "status", "words"),
     [
         ([], 0, "acknowledged orders exist"),
-        pytest.param(["--bug"], 1, "Orders 1 and 2 both took from a stock of 10000", marks=pytest.mark.soak),
+        pytest.param(["--bug"], 1, "Orders 1 and 2 both took from a stock of 10000", marks=pytest.mark.long),
     ],
 )
 @pytest.mark.parametrize(
     ("rows", "faults"),
     [
         ([], {"lose-disk", "cut-links"}),
-        pytest.param(["--postgresql"], {"kill-rows", "lose-disk", "cut-links"}, marks=pytest.mark.soak),
+        pytest.param(["--postgresql"], {"kill-rows", "lose-disk", "cut-links"}, marks=pytest.mark.long),
         (["--run-postgresql"], {"wipe-standby", "kill-primary", "cut-primary"}),
     ],
     ids=["quorate", "postgresql", "run-postgresql"],

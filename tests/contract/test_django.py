@@ -124,7 +124,7 @@ GUNICORN = ("gunicorn", "--preload", "--workers=2", "--threads=2", "--timeout=0"
 UVICORN = ("uvicorn", "--fd={}", "--lifespan=off", "shop.asgi:application")
 
 
-@pytest.mark.parametrize("server", [GUNICORN, pytest.param(UVICORN, marks=pytest.mark.soak)], ids=lambda one: one[0])
+@pytest.mark.parametrize("server", [GUNICORN, pytest.param(UVICORN, marks=pytest.mark.long)], ids=lambda one: one[0])
 def test_the_shop_loses_and_repeats_no_request_when_the_leader_is_killed(server, make_cluster, tmp_path):
     """Customers never repeat a request, so each must succeed, with its row, task, count and session."""
     (cluster := make_cluster()).start()
@@ -171,7 +171,7 @@ def test_the_shop_loses_and_repeats_no_request_when_the_leader_is_killed(server,
         assert show() == {"orders": orders, "sold": len(placed)}
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_the_checks_pass_in_a_cluster_with_several_groups(make_cluster, tmp_path):
     """A commit cannot span groups, so each queue must be in that of its database."""
     cluster = make_cluster(1)
@@ -196,7 +196,7 @@ def test_tasks_commit_with_the_rows_of_a_database_in_ranges(make_cluster, tmp_pa
         assert (quorate.sql.names(db), quorate.sql.names(db.ranges("shop"))) == ([], ["test_app"])
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_keepdb_keeps_the_test_database_and_a_later_run_asks_before_removing_it(probe, data):
     probe.run("test", "probe.check_database.LiveServer", "probe.check_cache", "--keepdb", "--parallel=2")
     assert "Using existing test database" in probe.run("test", "probe.check_database.LiveServer", "--keepdb")
@@ -206,7 +206,7 @@ def test_keepdb_keeps_the_test_database_and_a_later_run_asks_before_removing_it(
         assert quorate.sql.names(db) == ["test_app_1", "test_app_2"]
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_commands_share_an_embedded_store_with_a_server_that_reloads(probe, data, tmp_path):
     probe.directory = shutil.copytree(PROBE, tmp_path / "project")
     address, urls = free_address(), probe.directory / "probe" / "urls.py"
@@ -233,13 +233,13 @@ def test_commands_share_an_embedded_store_with_a_server_that_reloads(probe, data
     wait_until(lambda: not is_directory_in_use(data))  # also if its users are killed
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_directory_that_another_program_has_opened_is_named(probe, data):
     with quorate.sync.open(data):
         assert f"{data} is in use by another process" in probe.run("migrate", status=1)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_worker_finishes_its_task_after_sigterm_and_takes_no_other(probe, tmp_path):
     def statuses():
         return probe.shell(f"from probe.tasks import *; print(*(wait_for.get_result(one).status for one in {ids}))")
@@ -258,7 +258,7 @@ def test_a_worker_finishes_its_task_after_sigterm_and_takes_no_other(probe, tmp_
     assert "are default, idle, got 'mail'" in probe.run("quorate_worker", "--queue=mail", status=1)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_task_that_kills_every_worker_is_repeated_and_then_fails(probe):
     code = """if True:
         from probe import check_tasks, tasks
@@ -269,7 +269,7 @@ def test_a_task_that_kills_every_worker_is_repeated_and_then_fails(probe):
         assert probe.shell(code) == "FAILED 3 JobFailed"
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_the_permissions_in_the_documentation_are_enough(make_cluster, quorate_command, tmp_path):
     (cluster := make_cluster(1)).start()
     line = re.search(r"--new-password (.*)", (SHOP.parents[1] / "docs" / "django/setup.md").read_text())[1]

@@ -54,7 +54,7 @@ def cluster(make_cluster):
     return made
 
 
-@pytest.fixture(params=["postgresql", pytest.param("cluster", marks=pytest.mark.soak)])
+@pytest.fixture(params=["postgresql", pytest.param("cluster", marks=pytest.mark.long)])
 def project(request, cluster, tmp_path):
     made = Project(PROBE, "browser_settings", f"{cluster.url}/app", tmp_path)
     if request.param == "cluster":

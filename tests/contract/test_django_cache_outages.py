@@ -70,7 +70,7 @@ def test_after_one_failure_calls_send_nothing_until_the_cluster_is_back(make_clu
     assert ["'IGNORE_EXCEPTIONS'" in line for line in warnings] == [True]
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_an_election_is_waited_for(make_cluster):
     cluster = make_cluster(3)
     cluster.start()

@@ -58,8 +58,8 @@ def project(tmp_path):
     "variables",
     [
         {},
-        pytest.param({"LOCAL_TIMES": "1"}, marks=pytest.mark.soak),
-        pytest.param({"DATABASE_ZONE": "Asia/Tokyo"}, marks=pytest.mark.soak),
+        pytest.param({"LOCAL_TIMES": "1"}, marks=pytest.mark.long),
+        pytest.param({"DATABASE_ZONE": "Asia/Tokyo"}, marks=pytest.mark.long),
     ],
 )
 def test_old_tables_work_and_one_command_upgrades_them(project, variables):
@@ -90,7 +90,7 @@ def test_check_lists_what_is_not_supported(project):
     assert all(map(re.search, expected, found)), found
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_simultaneous_commands_apply_each_migration_once(project):
     with ThreadPoolExecutor(4) as pool:
         outputs = list(pool.map(project.run, ["migrate"] * 4))
@@ -98,7 +98,7 @@ def test_simultaneous_commands_apply_each_migration_once(project):
     assert sorted("No migrations to apply" in one for one in outputs) == [False, True, True, True]
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_large_filters_work(project):
     project.run("migrate", "--run-syncdb")
 

@@ -9,7 +9,7 @@ import pytest
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 
-@pytest.mark.parametrize("times", ["utc", *(pytest.param(one, marks=pytest.mark.soak) for one in ("zoned", "naive"))])
+@pytest.mark.parametrize("times", ["utc", *(pytest.param(one, marks=pytest.mark.long) for one in ("zoned", "naive"))])
 def test_the_switch_keeps_each_value_or_names_its_row(tmp_path, times):
     for step in ("fill", "switch"):
         command = [sys.executable, "-P", Path(__file__).with_name("django_switch.py"), step, tmp_path, times]

@@ -18,7 +18,7 @@ async def trip(city: str) -> None:
     pass
 
 
-@pytest.fixture(params=["postgresql", pytest.param("cluster", marks=pytest.mark.soak)])
+@pytest.fixture(params=["postgresql", pytest.param("cluster", marks=pytest.mark.long)])
 def project(request, tmp_path):
     project = Project(PROBE, "worker_settings", f"quorate:///app?directory={tmp_path / 'data'}", tmp_path)
     if request.param == "cluster":

@@ -17,7 +17,7 @@ def test_the_admin_shows_retries_and_cancels_under_its_permissions(tmp_path):
     assert "Ran 2 tests" in project.run("test", "probe.admin_pages")
 
 
-@pytest.mark.parametrize("count", [12, pytest.param(150, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("count", [12, pytest.param(150, marks=pytest.mark.long)])
 def test_each_row_is_written_once_while_workers_and_the_leader_are_killed(make_cluster, tmp_path, count):
     (cluster := make_cluster()).start()
     project = Project(PROBE, "kill_settings", f"{cluster.url}/app?request_timeout=60", tmp_path)

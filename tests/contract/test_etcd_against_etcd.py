@@ -137,7 +137,7 @@ def compare(addresses: list[Address], seed: int, count: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("seed", "count"), [(1, sized(quick=500, soak=1_000)), pytest.param(2, 5_000, marks=pytest.mark.soak)]
+    ("seed", "count"), [(1, sized(quick=500, soak=1_000)), pytest.param(2, 5_000, marks=pytest.mark.long)]
 )
 def test_random_requests_get_the_responses_of_etcd(run_system: Any, seed: int, count: int) -> None:
     async def main() -> None:

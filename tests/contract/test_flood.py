@@ -10,7 +10,7 @@ import pytest
 import quorate.sql
 from tests.contract.test_hostile_load import Client
 
-pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.soak]
+pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
 
 CONNECTION_COUNT = 200
 DEPTH = 500

@@ -294,7 +294,7 @@ async def test_events_are_streamed_and_no_route_has_a_time_limit(mesh):
             assert manager["stream_idle_timeout"] == "3600s"
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_request_and_a_stream_outlast_the_default_timeouts_of_envoy(mesh):
     mesh.run(check_stream(mesh, 310))
 

@@ -116,7 +116,7 @@ def test_passwords_and_the_rate_of_an_address(home):
         assert get("/", basic("ann:tea"))["user"] == ["ann"]
 
 
-@pytest.mark.parametrize("source", ["URL", pytest.param("file", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("source", ["URL", pytest.param("file", marks=pytest.mark.long)])
 def test_tokens_and_the_rate_of_a_user(home, source, monkeypatch):
     (path := home[0] / "keys.json").write_text(json.dumps(KEYS))
     (tls := ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)).load_cert_chain(home[0] / "front.pem", home[0] / "front.key")

@@ -1,6 +1,6 @@
 """Expensive commands on real nodes: how long one turn of the loop takes, and that no leader is lost over it.
 
-`pytest -s -m "soak or not soak" tests/contract/test_hostile_load.py` prints the longest turns.
+`pytest -s --soak tests/contract/test_hostile_load.py` prints the longest turns.
 """
 
 import asyncio

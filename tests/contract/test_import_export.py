@@ -393,7 +393,7 @@ BUSY = """
 """
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
 def test_following_keeps_up_with_a_source_that_is_written_during_the_copy(
     quorate, cluster, source, start_quorate, seed
@@ -493,7 +493,7 @@ def without_common_name(directory, name):
     return directory / "nameless.pem"
 
 
-@pytest.mark.parametrize("needs_certificate", [False, pytest.param(True, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("needs_certificate", [False, pytest.param(True, marks=pytest.mark.long)])
 def test_a_user_of_etcd_imports_and_follows_over_tls(quorate, cluster, start_quorate, tmp_path, needs_certificate):
     make_certificates(tmp_path, ["server", "me"])
     address, authority = f"127.0.0.1:{free_ports(1)[0]}", tmp_path / "ca.pem"

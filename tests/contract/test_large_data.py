@@ -80,7 +80,7 @@ class Node:
             return json.load(reply)
 
 
-@pytest.fixture(scope="module", params=[SMALL, pytest.param(LARGE, marks=pytest.mark.soak)], ids=["little", "much"])
+@pytest.fixture(scope="module", params=[SMALL, pytest.param(LARGE, marks=pytest.mark.long)], ids=["little", "much"])
 def size(request):
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("QUORATE_ADMIN_PASSWORD", ADMIN_PASSWORD)
@@ -155,7 +155,7 @@ def test_an_online_backup_is_restored(old, new, size, run, tmp_path):
     new.check(size)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_an_archived_log_is_searched_and_restored(new, size, run, start_quorate, tmp_path):
     node, backups = Node(tmp_path / "archived"), tmp_path / "backups"
     keys = [f"{'shop' if number % 4 else 'plain'}:{number}" for number in range(4 * size.megabytes)]
@@ -201,7 +201,7 @@ def test_an_export_is_imported_and_pruned(old, new, size, run, tmp_path):
     assert f"deleted {size.many + size.megabytes + size.few:,} keys of etcd" in said
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_keyspace_and_a_database_are_copied(old, new, size, run, tmp_path):
     with old.running():
         run("backup", "export", "shop", tmp_path / "shop", "--at", old.at)
@@ -212,7 +212,7 @@ def test_a_keyspace_and_a_database_are_copied(old, new, size, run, tmp_path):
         assert db.execute("ZCARD", "shop:ZADD") == size.many
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_store_moves_to_a_cluster(old, new, size, run):
     run("move", "store", old.data, "--dir", new.data.parent, "--config", new.config)
     new.check(size)

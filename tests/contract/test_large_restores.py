@@ -1,6 +1,6 @@
 """A restore needs bounded memory and linear time.
 
-The full size needs 30 GB of disk: RESTORE_MB=10000 pytest -m soak -s -o faulthandler_timeout=0 FILE
+The full size needs 30 GB of disk: RESTORE_MB=10000 pytest --soak -s -o faulthandler_timeout=0 FILE
 """
 
 import asyncio
@@ -20,7 +20,7 @@ from quorate.base.runtime.encryption import KeyRing, add_key
 from quorate.node import backups
 from quorate.node.backups.images import store_pairs
 
-pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.soak]
+pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
 
 SIZE_MB = int(os.environ.get("RESTORE_MB", "1000"))
 KEYSPACES = {

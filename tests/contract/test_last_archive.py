@@ -26,7 +26,7 @@ KEYS = ("plain", "wide:k")
 
 @pytest.mark.parametrize(
     "order",
-    ["alone", *(pytest.param(one, marks=pytest.mark.soak) for one in ("at once", "keeper first", "keeper last"))],
+    ["alone", *(pytest.param(one, marks=pytest.mark.long) for one in ("at once", "keeper first", "keeper last"))],
 )
 def test_the_end_of_the_log_is_archived(make_cluster, run_main, tmp_path, order):
     def write(node, keys):

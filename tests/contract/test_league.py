@@ -1,4 +1,4 @@
-"""The league: its verdicts and page, and the adapters whose servers only `make soak` needs."""
+"""The league: its verdicts and page, and the adapters whose servers only `--long` needs."""
 
 import subprocess
 import sys
@@ -45,7 +45,7 @@ def test_a_daemon_does_not_outlive_a_killed_trial():
         assert trial.communicate(timeout=120)[0] == b""
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.real
 @pytest.mark.parametrize("name", ["valkey", "patroni", "galera", "rabbitmq"])
 def test_a_system_plays_with_the_expected_result(name, tmp_path):

@@ -78,7 +78,7 @@ def test_a_repeated_task_gets_unchanged_input_from_a_reducer_that_changes_its_ar
     assert job._merge_copies(parts) == job._merge_copies(parts) == {"k": [1, 2]}
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_worker_that_is_killed_while_it_writes_does_not_change_the_results(job, tmp_path):
     books, out, options = job
     connect, mark, calls = options["connect"], tmp_path / "killed", []

@@ -60,9 +60,9 @@ class TestFsspec(
     """The suite that fsspec has for all file systems."""
 
     # These have many cases.
-    test_copy_glob_edge_cases = pytest.mark.soak(abstract.AbstractCopyTests.test_copy_glob_edge_cases)
-    test_get_glob_edge_cases = pytest.mark.soak(abstract.AbstractGetTests.test_get_glob_edge_cases)
-    test_put_glob_edge_cases = pytest.mark.soak(abstract.AbstractPutTests.test_put_glob_edge_cases)
+    test_copy_glob_edge_cases = pytest.mark.long(abstract.AbstractCopyTests.test_copy_glob_edge_cases)
+    test_get_glob_edge_cases = pytest.mark.long(abstract.AbstractGetTests.test_get_glob_edge_cases)
+    test_put_glob_edge_cases = pytest.mark.long(abstract.AbstractPutTests.test_put_glob_edge_cases)
 
     @pytest.fixture
     def fs(self, files):
@@ -190,7 +190,7 @@ print([line.split()[1] for line in open("/proc/self/status") if line.startswith(
 """
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_gigabyte_needs_constant_memory(make_cluster):
     (cluster := make_cluster(1)).start()
     peak_mib = int(subprocess.check_output([sys.executable, "-c", GIGABYTE, cluster.url], timeout=550)) // 1024

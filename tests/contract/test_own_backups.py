@@ -83,7 +83,7 @@ def count(source, name):
         return copy.execute("SELECT count(*) FROM orders").fetchone()[0]
 
 
-@pytest.mark.parametrize("keyspace", ["default", pytest.param("wide", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("keyspace", ["default", pytest.param("wide", marks=pytest.mark.long)])
 def test_a_delete_is_found_and_undone(cluster, db, keyspace):
     source, name = db if keyspace == "default" else db.ranges(keyspace), f"shop-{keyspace}"
     with closing(sql.open(source, name, isolation="read committed", isolation_level=None)) as shop:
@@ -141,7 +141,7 @@ def test_a_queue_a_bucket_and_a_prefix_come_back_under_new_names(cluster, db):
     assert (seen, db.queue("mail2").counts().delayed) == ([*range(40), large], 1)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_exports_are_encrypted_on_request(cluster, db):
     db.put("exported", "confidential")
     with closing(sql.open(db, "plain", isolation_level=None)) as plain:
@@ -161,7 +161,7 @@ def test_exports_are_encrypted_on_request(cluster, db):
         assert file.execute("SELECT * FROM orders").fetchall() == [("confidential",)]
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_directories_that_are_not_shared_do_not_look_healthy(make_cluster):
     cluster = make_cluster(2)
     for number, node in cluster.nodes.items():
@@ -171,7 +171,7 @@ def test_directories_that_are_not_shared_do_not_look_healthy(make_cluster):
     assert "is not shared with node" in run(cluster, "status")
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_backups_continue_after_a_rotation_and_the_loss_of_their_node(cluster, db):
     keeper = int(re.search(r"restorable up to 20.*taken by node (\d)", run(cluster, "status"))[1])
     assert not any(node.status()["backup_problems"] for node in cluster.nodes.values())

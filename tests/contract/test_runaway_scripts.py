@@ -98,7 +98,7 @@ def test_sql_commits_while_scripts_run_away_and_an_operator_ends_them(make_clust
         assert sql.execute("SELECT n FROM stock ORDER BY n").fetchall() == [(-1,), (5,)]
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize(("client_count", "depth", "call_count"), [(40, 1, 8_000), (3, 15, 8_000), (12, 1, 20_000)])
 def test_a_flood_of_expensive_scripts_costs_no_election_and_no_commit(make_cluster, client_count, depth, call_count):
     cluster = make_cluster()

@@ -59,7 +59,7 @@ def test_a_program_with_an_embedded_store_ends_cleanly_and_keeps_its_rows(tmp_pa
         assert quorate.sql.open(db, "app").execute("SELECT * FROM t").fetchall() == [(7,)]
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_transaction_of_more_than_a_gigabyte_needs_little_memory(make_cluster):
     (cluster := make_cluster(1)).start()
     results, grown_mib = output_of(LARGE, f"{cluster.url}/large")

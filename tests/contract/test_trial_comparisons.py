@@ -25,14 +25,14 @@ def test_only_fencing_saves_the_update_if_the_holder_is_paused_and_a_server_is_k
     assert (result.has_overlap, result.lost_count, result.fenced_lost_count) == (True, 1, fenced_lost_count)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("name", SERVERS)
 def test_a_killed_server_alone_loses_no_update(name):
     result = asyncio.run(measure_lock(name, ["server killed"]))["server killed"]
     assert (result.has_overlap, result.lost_count) == (False, 0)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_an_advisory_lock_outlasts_a_pause(quorate_command):
     done = quorate_command("lab", "compare", "locks", "--real", "--systems", "postgres")
     assert done.returncode == 0
@@ -44,11 +44,11 @@ def test_an_advisory_lock_outlasts_a_pause(quorate_command):
     [
         ("etcd", NOTHING, "CP"),
         ("quorate-leaderless", ALL, "AP"),
-        pytest.param("quorate", NOTHING, "CP", marks=pytest.mark.soak),
-        pytest.param("zookeeper", NOTHING, "CP", marks=pytest.mark.soak),
-        pytest.param("redis-sentinel", ALL, "AP", marks=pytest.mark.soak),
-        pytest.param("etcd-serializable", READS, "neither", marks=pytest.mark.soak),
-        pytest.param("postgres", READS, "neither", marks=pytest.mark.soak),
+        pytest.param("quorate", NOTHING, "CP", marks=pytest.mark.long),
+        pytest.param("zookeeper", NOTHING, "CP", marks=pytest.mark.long),
+        pytest.param("redis-sentinel", ALL, "AP", marks=pytest.mark.long),
+        pytest.param("etcd-serializable", READS, "neither", marks=pytest.mark.long),
+        pytest.param("postgres", READS, "neither", marks=pytest.mark.long),
     ],
 )
 def test_the_letters_follow_from_the_answers_during_a_partition(name, leader_side, letters):

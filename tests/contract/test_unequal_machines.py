@@ -27,7 +27,7 @@ def test_init_refuses_a_misspelled_repository(tmp_path, quorate_command):
 
 
 @pytest.mark.real
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_node_that_takes_the_backups_without_its_mount_is_reported(make_cluster, tmp_path):
     """The shared directory still has the files from the time when that node wrote there."""
     cluster = make_cluster(2)
@@ -95,7 +95,7 @@ def test_copies_beside_a_state_or_a_segment_are_ignored(tmp_path, suffix):
 
 
 @pytest.mark.real
-@pytest.mark.soak
+@pytest.mark.long
 def test_the_status_fails_for_nodes_of_different_clusters(make_cluster, quorate_command):
     cluster = make_cluster(2)
     for number, node in cluster.nodes.items():
@@ -107,7 +107,7 @@ def test_the_status_fails_for_nodes_of_different_clusters(make_cluster, quorate_
 
 
 @pytest.mark.real
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_restore_test_that_fails_on_another_machine_is_reported(make_cluster, quorate_command, tmp_path):
     repository = tmp_path / "saved"
     cluster = make_cluster(1, extra=f'[backups]\nrepository = "{repository}"\ntest_every = ""\nlog_every = "0.5s"')

@@ -167,7 +167,7 @@ def test_the_minimum_cannot_exceed_the_maximum():
         run_workers(WorkerOptions("shop", 1, 0, process_count_min=2))
 
 
-@pytest.mark.parametrize("cause", ["embedded store", pytest.param("actors (Cart)", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("cause", ["embedded store", pytest.param("actors (Cart)", marks=pytest.mark.long)])
 def test_what_cannot_scale_to_zero_keeps_a_process_and_says_so(cause, tmp_path, shared_cluster):
     (tmp_path / "shop.py").write_text(
         SHOP
@@ -221,7 +221,7 @@ async def contended(order: int) -> int:
     return -order
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_contending_runs_survive_sigterm_and_sigkill(tmp_path, shared_cluster):
     (tmp_path / "shop.py").write_text(CHECKOUTS)
     with contextlib.ExitStack() as stack:

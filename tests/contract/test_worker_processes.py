@@ -173,7 +173,7 @@ def test_a_job_that_freezes_its_process_fails_once_with_its_stack_and_leaves_no_
     assert other.result(other_id, timeout=60)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_step_that_freezes_its_process_fails_with_its_stack(start):
     @quorate.services.workflow
     async def stuck(number: int): ...

@@ -38,6 +38,7 @@ def restricted(explorable, is_allowed):
         ("postgresql-founding", 3),
     ],
 )
+@pytest.mark.promise("No acknowledged commit is lost")
 def test_random_runs_with_all_faults_lose_nothing(name, node_count):
     explorable, count = made(name, node_count=node_count, **ALL_FAULTS), sized(quick=60, soak=20_000)
 

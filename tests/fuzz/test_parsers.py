@@ -109,7 +109,7 @@ def test_each_target_names_loaded_modules_for_the_guided_search(name):
     assert set(MODULES[name]) <= {module.removeprefix("quorate.") for module in sys.modules}
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("name", TARGETS)
 def test_a_guided_search_finds_nothing(name, tmp_path):
     """The output names the file with the failing input; `python -m tests.fuzz.search NAME FILE` repeats it."""

@@ -60,7 +60,7 @@ def entry(index, epoch, payload=b""):
         (1, "x", 1, 1, 25),
         (3, "xy", 3, 1, 513),
         (3, "xy", 2, 1, None),
-        pytest.param(4, "xy", 3, 2, 20_609, marks=pytest.mark.soak),
+        pytest.param(4, "xy", 3, 2, 20_609, marks=pytest.mark.long),
     ],
 )
 def test_the_specification_is_safe_exactly_if_the_quorums_overlap(acceptors, values, elect, write, state_count):
@@ -70,7 +70,7 @@ def test_the_specification_is_safe_exactly_if_the_quorums_overlap(acceptors, val
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed_count", [150, pytest.param(5_000, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("seed_count", [150, pytest.param(5_000, marks=pytest.mark.long)])
 def test_competing_proposers_choose_one_value(seed_count):
     """§2.1, with messages that are reordered, repeated and lost, and nodes that restart."""
     for seed in range(seed_count):

@@ -77,7 +77,7 @@ def lie(rng):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed_count", [40, pytest.param(2_000, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("seed_count", [40, pytest.param(2_000, marks=pytest.mark.long)])
 def test_intact_nodes_agree_and_never_get_stuck(seed_count):
     """§6.3. Node d tells each node something else, and timers fire at any time. Then the network becomes timely."""
     for seed in range(seed_count):

@@ -17,7 +17,7 @@ SELECTIONS = [
 
 
 @pytest.mark.real
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("year", [2025, 2095])
 @pytest.mark.parametrize("tests", SELECTIONS)
 def test_no_fixture_depends_on_the_date(tests, year, monkeypatch, tmp_path):

@@ -88,7 +88,7 @@ async def upgrade(cluster, rng, monkeypatch):
     assert known == {key for key in kept if key.startswith(b"new")}, "each entry has the meaning of its author"
 
 
-@pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 60), marks=pytest.mark.soak)], ids=["few", "many"])
+@pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 60), marks=pytest.mark.long)], ids=["few", "many"])
 def test_replicas_are_equal_after_the_upgrade_and_no_write_is_lost(monkeypatch, seeds):
     monkeypatch.setattr(simulated, "Node", make_node)
     for seed in seeds:

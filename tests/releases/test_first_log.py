@@ -97,7 +97,7 @@ def test_rare_cases_give_the_states_of_the_first_release(old_states):
     asyncio.run(require_same_states(*run, expected, 0))
 
 
-@pytest.mark.parametrize("seeds", [range(4), pytest.param(range(4, 100), marks=pytest.mark.soak)], ids=["few", "many"])
+@pytest.mark.parametrize("seeds", [range(4), pytest.param(range(4, 100), marks=pytest.mark.long)], ids=["few", "many"])
 def test_random_logs_give_the_states_of_the_first_release(old_states, seeds):
     limits = [SMALL | {"value_bytes_max": 100}, SMALL, {}, SMALL]
     runs = [(limits[seed % 4], workload.random_entries(random.Random(seed), 400)) for seed in seeds]

@@ -48,7 +48,7 @@ def test_no_script_is_refused():
     assert run_python(ROOT, "-c", PROGRAM, *SCRIPTS).count(b"CREATE TABLE t ") >= len(SCRIPTS)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_each_script_has_the_results_of_the_release():
     released = run_python(source_tree(FOURTH), "-c", PROGRAM, *SCRIPTS)
     assert run_python(ROOT, "-c", PROGRAM, *SCRIPTS) == released

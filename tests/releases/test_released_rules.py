@@ -70,7 +70,7 @@ def test_only_a_strict_session_refuses_a_statement_that_both_have_compiled(site,
 
 @pytest.mark.real
 @pytest.mark.slow
-@pytest.mark.soak
+@pytest.mark.long
 def test_these_are_the_rows_of_the_release():
     found = run_python(source_tree(FOURTH), "-c", PROGRAM).decode().splitlines()
     assert found == [repr(rows) for _, rows, _ in CASES]

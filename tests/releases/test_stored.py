@@ -40,7 +40,7 @@ def test_all_data_of_the_second_release_is_read(tmp_path):
         ("backup", 569),
         ("snapshots", 521),
         ("lines", 126),
-        pytest.param("finalized", 547, marks=pytest.mark.soak),
+        pytest.param("finalized", 547, marks=pytest.mark.long),
     ],
 )
 def test_all_data_of_the_third_release_is_read(source, check_count, tmp_path):

@@ -289,9 +289,9 @@ async def roll_often(cluster, rollout, db, previous):
         (FOURTH, 4, roll_with_killed_leaders),
         (THIRD, 3, roll_once),
         (SECOND, 2, roll_once),
-        pytest.param(THIRD, 3, roll_often, marks=pytest.mark.soak),
-        pytest.param(SECOND, 2, roll_often, marks=pytest.mark.soak),
-        pytest.param("a3a98a9", 1, roll_often, marks=pytest.mark.soak),  # the last commit with format 1
+        pytest.param(THIRD, 3, roll_often, marks=pytest.mark.long),
+        pytest.param(SECOND, 2, roll_often, marks=pytest.mark.long),
+        pytest.param("a3a98a9", 1, roll_often, marks=pytest.mark.long),  # the last commit with format 1
     ],
 )
 def test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills(commit, old_format, change_versions, tmp_path):

@@ -69,7 +69,7 @@ def test_impossible_campaigns_are_refused(level, node_count, message):
         check_design("2pc", (level,), node_count, None)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_commitment_with_simple_broadcast_has_its_published_number_of_states():
     made = make_explorable(filled(ExploreOptions(name="acp-sb", node_count=3)))
     result = explore(made.system, made.properties)

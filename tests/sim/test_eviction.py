@@ -111,7 +111,7 @@ def test_a_limit_for_a_database_in_ranges_is_refused():
         world.run(main())
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(1, 20))])
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(1, 20))])
 def test_replicas_agree_under_faults_and_keep_the_limit_of_the_file(seed):
     async def use(db):
         while not is_over:

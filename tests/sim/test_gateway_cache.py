@@ -92,7 +92,7 @@ def test_downloads_stay_whole_and_become_current(seed, tmp_path):
     play(seed, tmp_path)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("owner", "name", "bug", "finding"),
     [

@@ -23,7 +23,7 @@ def world() -> Iterator[World]:
         yield world
 
 
-@pytest.mark.parametrize("trial_count", [4, pytest.param(100, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("trial_count", [4, pytest.param(100, marks=pytest.mark.long)])
 def test_each_level_shows_exactly_its_anomalies_at_the_predicted_cost(trial_count: int) -> None:
     result = CliRunner().invoke(app, ["isolation", "--trials", str(trial_count)])
     assert (result.exit_code, result.output.count("SHOWN ")) == (0, 10 + 5 + 2), result.output

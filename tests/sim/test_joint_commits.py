@@ -137,7 +137,7 @@ async def test_services_join_a_transaction_over_ranges(bed):
     await require_nothing_left(bed)
 
 
-@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 41))])
+@pytest.mark.parametrize("seed", [1, 2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 41))])
 @simulated()
 async def test_repeated_requests_take_effect_once_while_nodes_lose_power(bed, seed):
     async def move(tx):

@@ -31,7 +31,7 @@ def test_one_liar_too_many_breaks_agreement(design, node_count, liar_count, firs
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("design", "node_count", "liar_count"), [("pbft", 4, 2), pytest.param("raft", 3, 1, marks=pytest.mark.soak)]
+    ("design", "node_count", "liar_count"), [("pbft", 4, 2), pytest.param("raft", 3, 1, marks=pytest.mark.long)]
 )
 def test_the_explorer_finds_the_fork(design, node_count, liar_count):
     options = ExploreOptions(

@@ -94,7 +94,7 @@ async def test_a_search_in_a_transaction_sees_own_writes_and_conflicts_with_othe
             await bed.shop.run(search, retry_for=0)
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 21))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 21))])
 @simulated(history_s=4, split_mb=0.001)
 async def test_indexes_are_built_and_dropped_under_load_and_power_cuts(bed: Bed, seed: int, monkeypatch) -> None:
     monkeypatch.setattr(index_builder, "STEP_ROW_COUNT", 4)

@@ -62,7 +62,7 @@ def words(count: int, shape: str = "w{0}", step: int = 1) -> str:
     return " ".join(shape.format(number * step) for number in range(count))
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 40))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 40))])
 def test_tiny_pages_reply_like_whole_values(seed: int) -> None:
     table, client = Table(TINY_PAGES), RangeCollections(None, random.Random(seed))
     model = KeyValueStore(MemoryBase(), Limits(pages=None))
@@ -74,7 +74,7 @@ def test_tiny_pages_reply_like_whole_values(seed: int) -> None:
         assert table.run(*commands) == expected, commands
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 40))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 40))])
 def test_scripts_and_copies_on_tiny_pages_reply_like_whole_values(seed: int, caplog) -> None:
     rng, table, keys = random.Random(seed), Table(TINY_PAGES), [b"{pages}%c" % letter for letter in b"lmhszxt"]
     client, model = RangeCollections(None, rng), KeyValueStore(MemoryBase(), Limits(pages=None))

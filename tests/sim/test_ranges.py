@@ -112,7 +112,7 @@ async def test_contended_transfers_all_commit_once_and_survive_a_power_cut(bed: 
     assert await bed.shop.get_many(["a", "b", "c"]) == [b"-30", b"15", b"15"]
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 21))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 21))])
 @simulated(history_s=30, split_mb=0.001)
 async def test_bundled_transfers_commit_once_through_splits_and_power_cuts(bed: Bed, seed: int) -> None:
     rng, wanted = random.Random(seed), {f"{number:02}" * 30: 0 for number in range(30)}

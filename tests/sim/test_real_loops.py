@@ -180,7 +180,7 @@ def test_the_orders_are_those_of_asyncio(seed):
     compare(generate(seed), "asyncio", LoopWithOwnClock)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.real
 @pytest.mark.parametrize("seed", range(40))
 def test_the_orders_are_those_of_uvloop(seed):

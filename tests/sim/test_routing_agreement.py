@@ -199,8 +199,8 @@ def test_a_rollout_adds_a_keyspace_in_ranges(move_in, is_leader_first):
     ("before", "after"),
     [
         (RANGES, {}),
-        pytest.param(RANGES, LEADERLESS, marks=pytest.mark.soak),
-        pytest.param(LEADERLESS, RANGES, marks=pytest.mark.soak),
+        pytest.param(RANGES, LEADERLESS, marks=pytest.mark.long),
+        pytest.param(LEADERLESS, RANGES, marks=pytest.mark.long),
     ],
 )
 def test_a_rollout_removes_a_keyspace_or_changes_its_kind(before, after):

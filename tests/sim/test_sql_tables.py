@@ -120,7 +120,7 @@ def simulate(patched_once, monkeypatch):
     return run
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(30))
 def test_large_commits_are_atomic_while_clients_and_nodes_fail(simulate, seed):
     async def test(world, cluster, counters):
@@ -142,7 +142,7 @@ def test_large_commits_are_atomic_while_clients_and_nodes_fail(simulate, seed):
     simulate(seed, test)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("text", ["UPDATE t SET n = n + 1", "CREATE INDEX i ON t (n, id)"])
 def test_other_writers_neither_starve_a_change_of_the_schema_key_nor_fail(simulate, text):
     async def test(world, _cluster, counters):

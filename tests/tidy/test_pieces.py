@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from tests import pieces
+from tests.tidy.test_resume import commit
 
 TESTS = """
 import os, pathlib, signal, time, pytest
@@ -20,7 +21,11 @@ def test_for_the_soak(name):
         ran.write(name)
     exec(os.environ.get(name, ""))
 """
-OPTION = "def pytest_addoption(parser): parser.addoption('--repeat-real', action='store_true')"
+OPTION = """
+def pytest_addoption(parser):
+    parser.addoption("--repeat-real", action="store_true")
+    parser.addoption("--soak", action="store_true")
+"""
 
 
 @pytest.fixture
@@ -51,6 +56,7 @@ def test_a_run_continues_after_an_interruption_a_crash_and_a_failure(soak):
     assert "failed  tests/test_abc.py: 2 passed, 1 failed" in output
     status, ran, output = soak(d="pytest.skip()")
     assert (status, ran, "partial tests/test_d.py: 1 skipped" in output) == (0, "bd", True)
+    assert "FAILED BEFORE IT PASSED tests/test_abc.py::test_for_the_soak[b]" in output
     status, ran, output = soak("--only=tests/test_d")
     assert (status, ran, "a new run begins" in output) == (0, "d", True)
 
@@ -61,6 +67,14 @@ def test_a_time_limit_stops_a_run_and_a_fresh_run_forgets_it(soak):
     assert soak("--minutes=0.02", a="time.sleep(1.2)")[:2] == (3, "a")
     assert soak("--only=tests/test_typo")[:2] == (2, "")
     assert soak("--fresh")[:2] == (0, "abcd")
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_a_later_commit_runs_the_passed_tests_again(soak, tmp_path):
+    assert soak(b="assert False")[:2] == (1, "abcd")
+    commit(tmp_path)
+    assert soak()[:2] == (0, "abcd")
 
 
 def test_the_time_of_the_campaign_adds_up_until_it_fails_or_the_commit_changes(tmp_path, monkeypatch):

@@ -1,11 +1,14 @@
 """`.ci/full` continues where it stopped, and never takes a test for passed that did not pass."""
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 TESTS = """
 import os, pytest
@@ -23,20 +26,49 @@ def test_one(name, fixture):
 """
 
 
-@pytest.mark.real
-@pytest.mark.slow
-@pytest.mark.parametrize("options", [[], ["-p", "xdist", "-n", "1"]], ids=["alone", "with workers"])
-def test_only_the_tests_that_have_not_passed_run_again(tmp_path, options):
-    def run(**statements):
+def commit(directory):
+    (directory / ".gitignore").write_text("ran\nnew\n*cache*\n")
+    identity = ["-c", "user.name=test", "-c", "user.email=test@example.invalid"]
+    for arguments in (["init"], ["add", "."], [*identity, "commit", "--allow-empty", "--message=next"]):
+        subprocess.run(["git", *arguments], cwd=directory, capture_output=True, check=True)
+
+
+@pytest.fixture
+def run(tmp_path):
+    """Return a function that returns the exit status, the tests that ran, and those that failed before they passed."""
+
+    def run(*options, **statements):
         (ran := tmp_path / "ran").write_text("")
         variables = {"PYTHONPATH": str(Path(__file__).parents[2]), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **statements}
         command = [sys.executable, "-m", "pytest", "-p", "tests.resume", "--journal=new/journal", *options]
         done = subprocess.run(command, cwd=tmp_path, env=os.environ | variables, capture_output=True, timeout=300)
-        return done.returncode, ran.read_text()
+        reported = re.findall(r"FAILED BEFORE IT PASSED .*\[(.)\]", done.stdout.decode())
+        return done.returncode, ran.read_text(), "".join(reported)
 
     (tmp_path / "test_it.py").write_text(TESTS)
-    assert run(b="assert False", c="pytest.skip()", after_d="assert False", e="os._exit(1)") == (1, "abcde")
+    commit(tmp_path)
+    return run
+
+
+@pytest.mark.parametrize(
+    ("options", "failed"), [([], "bd"), (["-p", "xdist", "-n", "1"], "bde")], ids=["alone", "with workers"]
+)
+def test_only_the_tests_that_have_not_passed_run_again_and_failures_are_kept(run, tmp_path, options, failed):
+    """Without workers, a crash looks like an interruption."""
+    faults = {"b": "assert False", "c": "pytest.skip()", "after_d": "assert False", "e": "os._exit(1)"}
+    assert run(*options, **faults) == (1, "abcde", "")
     with (tmp_path / "new" / "journal").open("a") as journal:
-        journal.write("test_it.py::test_one[e]")
-    assert run() == (0, "bcde")
-    assert run() == (0, "")
+        journal.write("passed test_it.py::test_one[e]")
+    assert run(*options) == (0, "bcde", failed)
+    assert run(*options) == (0, "", failed)
+
+
+def test_a_journal_counts_only_for_its_own_source(run, tmp_path):
+    assert run(b="assert False") == (1, "abcde", "")
+    commit(tmp_path)
+    assert run() == (0, "abcde", "")
+    for name, text in [("test_it.py", f"{TESTS}# edited"), ("added.py", "1"), ("added.py", "2")]:
+        (tmp_path / name).write_text(text)
+        assert run() == (0, "abcde", "")
+    commit(tmp_path)
+    assert run(c="os.remove('added.py')") == (1, "abcde", "")

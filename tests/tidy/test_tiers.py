@@ -4,22 +4,25 @@ import re
 import sys
 import tomllib
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
-from tests import tiers
+from tests import searches, tiers
 from tests.unit.lab.test_demo import required_by
 
 ROOT = Path(__file__).parents[2]
 
 
-@pytest.mark.parametrize("place", [place for tier in (tiers.TEST, tiers.CI) for places in tier for place in places])
+@pytest.mark.parametrize(
+    "place", [place for tier in (tiers.TEST, tiers.CI, tiers.STEPS) for places in tier for place in places]
+)
 def test_each_place_of_a_tier_exists(place):
     path, _, test = place.partition("::")
     if test:
         before, definition, _ = (ROOT / path).read_text("utf-8").partition(f"def {test.partition('[')[0]}")
         assert definition
-        assert "@pytest.mark.soak" not in before.rpartition("\n\n\n")[2], "only `make soak` would run it"
+        assert "@pytest.mark.long" not in before.rpartition("\n\n\n")[2], "only `--long` would run it"
     else:
         assert (ROOT / path).exists() or list(ROOT.glob(f"{path}*"))
 
@@ -31,6 +34,35 @@ def test_a_tier_imports_only_the_files_that_can_have_its_tests():
     ignored = [path for path in paths.split() if not tier.may_have(path)]
 
     assert ignored == ["tests/a/c.py", "tests/b/", "tests/d/sql_2.py"]
+
+
+def test_the_soak_gets_only_further_seeds_and_sizes():
+    def case(name, mark, **params):
+        return SimpleNamespace(
+            nodeid=f"{name}[{params}]", callspec=SimpleNamespace(params=params), get_closest_marker={mark: True}.get
+        )
+
+    features = [
+        case("a", "long", pool="solo", seed=1),
+        case("a", "slow", pool="prefork", seed=1),
+        case("b", "long", size=10),
+        case("c", "long", kind=1),
+        case("c", "long", kind=2),
+    ]
+    further = [
+        case("a", "long", pool="prefork", seed=0),
+        case("a", "long", pool="solo", seed=2),
+        case("b", "long", size=99),
+    ]
+
+    assert searches.further_cases(further[:1] + features + further[1:]) == further
+
+
+@pytest.mark.parametrize(("larger", "smaller"), searches.LARGER_FORMS.items())
+def test_a_larger_form_has_a_smaller_one_and_is_no_test_of_the_three_steps(larger, smaller):
+    assert (ROOT / larger).exists()
+    assert (ROOT / smaller).exists()
+    assert not tiers.STEPS.may_have(larger)
 
 
 def test_make_test_installs_the_group_test_and_what_the_demo_needs():

@@ -16,7 +16,7 @@ from quorate.kernel.errors import OperationError
 from quorate.lab.bench.comparison import start_cluster
 from quorate.lab.systems.quorate import QuorateSystem
 
-pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.soak]
+pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
 
 KEYSPACE = """[keyspaces.shop]
 placement = { by = "range", split_at = ["p5", "sql:s"] }

@@ -20,7 +20,7 @@ from tests.acceptance.deploy.machines import Machine, build_image, run
 from tests.contract.supervisor.network import host_of, own_network
 from tests.contract.supervisor.rig import wait_until
 
-pytestmark = [pytest.mark.soak, pytest.mark.real]
+pytestmark = [pytest.mark.long, pytest.mark.real]
 
 HOSTS = [host_of(node) for node in (1, 2, 3)]
 SECRET = "only-for-tests"

@@ -19,7 +19,7 @@ from quorate.lab.systems.etcd import EtcdPortSystem
 from quorate.lab.systems.patroni import PatroniSystem
 from tests.contract.conftest import run_system  # noqa: F401
 
-pytestmark = [pytest.mark.real, pytest.mark.soak]
+pytestmark = [pytest.mark.real, pytest.mark.long]
 
 # Arguments, and a part of the output.
 SESSION = [

@@ -11,7 +11,7 @@ from tests.acceptance.libraries.test_failover import HERE, python_for
 from tests.contract.conftest import RealCluster, free_ports
 from tests.contract.test_runaway_scripts import light_sql_client
 
-pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.soak]
+pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
 
 COUNT = 200_000
 

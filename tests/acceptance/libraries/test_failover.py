@@ -22,7 +22,7 @@ from quorate.lab.processes import Children, Links
 from quorate.lab.systems import QuorateSystem, RedisSystem
 from tests.acceptance.suites import CACHE
 
-pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.soak]
+pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
 
 HERE = Path(__file__).parent
 LIBRARIES = ("celery", "rq", "arq", "dramatiq", "huey", "taskiq", "bullmq", "limits", "lock", "django")

@@ -15,7 +15,7 @@ import pytest
 
 from tests.acceptance.suites import from_index
 
-pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.soak]
+pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
 
 HERE = Path(__file__).parent
 HASHES = dict(line.split() for line in (HERE / "releases.txt").read_text().splitlines()[1:])

@@ -10,7 +10,7 @@ import quorate.sync
 from tests.acceptance.monitoring.browser import browser_page
 from tests.contract.test_sql_activity import blocked
 
-pytestmark = [pytest.mark.soak, pytest.mark.real]
+pytestmark = [pytest.mark.long, pytest.mark.real]
 
 MARKUP = "<img/src=x/onerror=alert(1)>"
 

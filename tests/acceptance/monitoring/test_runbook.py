@@ -32,7 +32,7 @@ from quorate.services.workflows import Undo, step, workflow
 from quorate.sql.alchemy import connection_of, ticket_tables, use_tickets
 from tests.contract.postgresql.server import new_database
 
-pytestmark = [pytest.mark.soak, pytest.mark.real]
+pytestmark = [pytest.mark.long, pytest.mark.real]
 
 ROOT = Path(__file__).parents[3]
 SECTIONS = dict(

@@ -18,6 +18,6 @@ def parts(heading: str) -> list[object]:
     total = f"| total | {sum(int(row[1]) for row in rows)} | {sum(int(row[2]) for row in rows)} |"
     assert total in section, f"the table below {heading} should end with {total}"
     return [
-        pytest.param(name, int(count), id=name, marks=() if name in SHORT else pytest.mark.soak)
+        pytest.param(name, int(count), id=name, marks=() if name in SHORT else pytest.mark.long)
         for name, count, _ in rows
     ]

@@ -15,7 +15,7 @@ import pytest
 from quorate.lab.processes.programs import NotInstalled
 from tests.acceptance.suites import check_results, from_index, known_failures
 
-pytestmark = [pytest.mark.real, pytest.mark.soak]
+pytestmark = [pytest.mark.real, pytest.mark.long]
 
 HERE = Path(__file__).parent
 # The suite is in the installed package. Only the sdist says which of its tests apply to which database.

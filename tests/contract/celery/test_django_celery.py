@@ -120,7 +120,7 @@ def test_tasks_are_published_without_the_cluster_and_a_worker_waits_for_it(make_
     assert sorted(shop.calls()) == ["alone", "in a block", "later"]
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_beat_schedules_a_task_and_sentry_gets_its_error(shop):
     schedule = {"failing": {"task": "shop.fail_until", "schedule": 1, "args": ["luck"]}}
     with sentry_endpoint() as (dsn, events):

@@ -119,7 +119,7 @@ def test_a_setting_that_is_not_supported_is_refused_before_any_request(url, opti
         kombu.Connection(url, transport=TRANSPORT, **options).connect()
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_worker_refuses_the_first_protocol(make_shop, node):
     shop = make_shop("plain", node)
     shop.environment["SETTINGS"] = json.dumps({"task_protocol": 1})

@@ -11,7 +11,7 @@ from tests.contract.drill.rig import KEYS, Bucket, Drill
 from tests.contract.test_backup_buckets import URL, mc  # noqa: F401  (a fixture)
 from tests.releases.trees import ROOT, THIRD, source_tree
 
-pytestmark = [pytest.mark.soak, pytest.mark.real]
+pytestmark = [pytest.mark.long, pytest.mark.real]
 
 AFTER_UPGRADE = (
     node_accidents.wiped_disk,

@@ -32,7 +32,7 @@ from tests.contract.supervisor.network import host_of
 from tests.contract.supervisor.rig import new_rig, wait_until
 from tests.contract.test_backup_buckets import SECRET, URL
 
-pytestmark = [pytest.mark.soak, pytest.mark.real]
+pytestmark = [pytest.mark.long, pytest.mark.real]
 
 S3 = f"{host_of(100)}:9000"
 LOGIN = {"AWS_ENDPOINT_URL": f"http://{S3}", "AWS_ALLOW_HTTP": "true", "AWS_REGION": "us-east-1"}

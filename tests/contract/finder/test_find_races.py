@@ -61,6 +61,7 @@ def project(tmp_path, url):  # noqa: F811
     assert not made.query("SELECT datname FROM pg_database WHERE datname ~ 'quorate_races'")
 
 
+@pytest.mark.promise("Your tests keep their results")
 def test_a_race_and_a_crash_are_found_and_the_suite_keeps_its_results(project):
     report = project.find(
         "Basic", "--junitxml=suite.xml", "--races-junitxml=out/races.xml", "--races-html=races.html", status=1
@@ -118,13 +119,14 @@ def test_pytest_does_not_compile_the_package_again(project):
     )
 
 
+@pytest.mark.promise("A search of nothing does not pass")
 def test_a_suite_without_requests_fails(project):
     (project.path / "plain.py").write_text("def test_nothing():\n    assert True\n")
 
     assert "no test has sent a writing request" in project.run("plain.py", "--find-races", status=1)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_printed_tests_fail_until_the_code_is_fixed(project):
     project.paste_tests(project.find("in_a_fixture", status=1))
 
@@ -135,7 +137,7 @@ def test_printed_tests_fail_until_the_code_is_fixed(project):
     assert "2 passed" in project.django("printed.py", status=0, VERSION="fixed")
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_an_accepted_finding_survives_an_edit_and_does_not_hide_a_new_one(project):
     project.find("webtest", "--races-accept", status=0)
     views = project.path / "shop/views.py"
@@ -146,7 +148,7 @@ def test_an_accepted_finding_survives_an_edit_and_does_not_hide_a_new_one(projec
     assert "shop_gift: 1 too many" in project.django("printed.py", "-k", "test_race", status=1, VERSION="worse")
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("driver", ["psycopg2", "quorate"])
 def test_the_findings_of_all_clients_and_workers_are_merged(project, driver):
     args = ["-p", "xdist.plugin", "-n2"]
@@ -161,7 +163,7 @@ def test_the_findings_of_all_clients_and_workers_are_merged(project, driver):
     assert "POST /redeem/<int:shop>" in report
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_what_cannot_be_searched_is_counted_and_has_no_second_effect(project):
     report = project.find("gap", status=1)
 
@@ -180,14 +182,14 @@ def test_a_suite_on_sqlite_fails_and_is_told_the_option(project):
     assert "the tests use SQLite; add --races-postgresql" in report
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_sqlalchemy_on_our_tables_is_not_run_again(project):
     project.rows = f"postgresql+quorate:///app?directory={project.path}/data"
 
     assert "write a test with `race`" in project.run("alchemy_suite.py::test_flask", "--find-races", status=1)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_the_end_of_the_second_process_fails_the_session(project):
     report = project.find("test_exit", status=3)
 
@@ -195,7 +197,7 @@ def test_the_end_of_the_second_process_fails_the_session(project):
     assert "no second time" in report
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("client", "driver", "route"), [("flask", "psycopg2", "<int:number>"), ("starlette", "psycopg", "{number}")]
 )
@@ -209,7 +211,7 @@ def test_sqlalchemy_is_searched_in_a_copy_of_its_database(project, client, drive
     assert project.query("SELECT balance FROM account") == [(5,)]
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("client", ["flask", "webtest", "session"])
 def test_a_race_that_shows_only_in_a_cookie_is_listed_with_each_client(project, client):
     report = project.run(
@@ -228,7 +230,7 @@ def test_a_call_of_grpc_is_counted_and_not_repeated(project):
     assert (project.path / "charges").read_text() == "charge\n"
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_crashes_after_the_commit_of_a_middleware_are_one_finding(project):
     report = project.find("two_routes", status=1, VERSION="generous")
 

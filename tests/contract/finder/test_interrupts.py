@@ -60,7 +60,7 @@ def test_an_interrupted_search_says_so_and_removes_its_database(project, case):
     assert status == expected_status
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_an_interrupted_suite_of_manage_py_is_not_searched(project):
     """Django ends such a suite as if it were complete."""
     status, output = interrupted(project, MANAGE, os.killpg, "suite")

@@ -10,7 +10,7 @@ from tests.contract.races.conftest import url  # noqa: F401
 from tests.searches import search
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
-soak = pytest.mark.soak
+long = pytest.mark.long
 # ruff: noqa: F811
 
 PAIR = "race POST /cancel/<int:pk> + POST /edit/<int:pk> -> shop_booking"
@@ -52,7 +52,7 @@ def test_each_kind_of_race_is_found(project, case):
     assert "not covered" not in report, report
 
 
-@soak
+@long
 @pytest.mark.parametrize(
     "tests", ["Pairs", "Apart", "Factory::test_rest_framework", "Tasks::test_the_test_starts_a_task"]
 )
@@ -62,7 +62,7 @@ def test_the_printed_test_of_a_pair_or_a_call_fails(project, tests):
     assert "AssertionError: Race: " in project.django("printed.py", "-k", "test_race", status=1)
 
 
-@soak
+@long
 @pytest.mark.parametrize("client", ["flask", "starlette", "httpx-wsgi", "httpx-asgi"])
 def test_each_client_borrows_a_request_and_its_printed_test_fails(project, client):
     variables = {"CLIENT": client, "DRIVER": "psycopg"}
@@ -76,7 +76,7 @@ def test_each_client_borrows_a_request_and_its_printed_test_fails(project, clien
     assert "state='open' instead of state='closed'" in project.run("printed.py", status=1, **variables)
 
 
-@soak
+@long
 def test_cures_and_harmless_responses_do_not_fail(project):
     report = project.find_in("Harmless", "-vv", status=0)
 
@@ -84,7 +84,7 @@ def test_cures_and_harmless_responses_do_not_fail(project):
     assert entries(report) == {"race POST /like/<int:pk> -> response", "race POST /remove/<int:pk> -> response"}
 
 
-@soak
+@long
 def test_logs_and_questions_do_not_fail_and_do_not_hide_a_token_that_works_twice(project):
     serious, harmless = project.find_in("Incidental", "-vv", status=1).split("differences that are probably harmless")
 
@@ -102,7 +102,7 @@ def test_logs_and_questions_do_not_fail_and_do_not_hide_a_token_that_works_twice
     }
 
 
-@soak
+@long
 def test_a_session_merges_no_routes_and_the_keys_of_one_line_are_one_finding(project):
     report = project.find_in("SharedLines", status=1)
 
@@ -116,19 +116,19 @@ def test_a_session_merges_no_routes_and_the_keys_of_one_line_are_one_finding(pro
     assert "races: 5 of 5 writing requests covered, 4 new findings" in report, report
 
 
-@soak
+@long
 def test_a_second_session_of_a_user_who_was_signed_in_is_harmless(project):
     assert "race POST /new_key -> shop_token" in entries(project.find_in("RenewedLogin", "-vv", status=0))
 
 
-@soak
+@long
 def test_equal_requests_need_one_search(project):
     report = project.find_in("Repeated", status=0, PYTHONPYCACHEPREFIX="bytecode", PYTHONDONTWRITEBYTECODE="")
 
     assert "races: 60 of 60 writing requests covered, 0 new findings\n  30 by 1 search; 30 without need" in report
 
 
-@soak
+@long
 def test_a_serialization_failure_is_a_finding_and_its_printed_test_fails(project):
     report = project.find("in_a_fixture", status=1, VERSION="repeatable read")
     project.paste_tests(report)
@@ -138,7 +138,7 @@ def test_a_serialization_failure_is_a_finding_and_its_printed_test_fails(project
     assert "serialization failure" in project.django("printed.py", status=1, VERSION="repeatable read")
 
 
-@soak
+@long
 def test_a_finding_that_was_accepted_for_another_route_of_the_same_code_stays_accepted(project):
     for route in ("/api", "/redeem/<int:shop>"):
         lines = [f"{kind} POST {route} -> shop_order" for kind in ("race", "crash")]
@@ -148,7 +148,7 @@ def test_a_finding_that_was_accepted_for_another_route_of_the_same_code_stays_ac
         assert project.find("test_more", status=0).count("; 1 accepted finding") == 2
 
 
-@soak
+@long
 def test_an_error_of_the_search_fails_the_session(project):
     (project.path / "conftest.py").write_text("import quorate.races.requests\nquorate.races.requests.StandIns = None\n")
 
@@ -169,7 +169,7 @@ def test_manage_py_searches_a_suite_for_sqlite_on_a_throwaway_server(project):
     assert "manage.py test booking_suite.Pairs.test_the_earlier_request_hides_the_race --testrunner" in report
 
 
-@soak
+@long
 def test_the_workers_of_xdist_share_the_throwaway_server(project):
     project.rows = "sqlite://"
 
@@ -178,7 +178,7 @@ def test_the_workers_of_xdist_share_the_throwaway_server(project):
     assert "races: 3 of 3 writing requests covered, 2 new findings" in report, report
 
 
-@soak
+@long
 @pytest.mark.parametrize("rows", [None, "sqlite://", "sqlite:///bank.db"])
 def test_sqlalchemy_pairs_requests_whose_templates_have_a_cache(project, rows):
     project.rows = rows or project.rows
@@ -190,7 +190,7 @@ def test_sqlalchemy_pairs_requests_whose_templates_have_a_cache(project, rows):
     assert "races: 2 of 2 writing requests covered" in report
 
 
-@soak
+@long
 @pytest.mark.parametrize("driver", ["psycopg", "asyncpg", "aiosqlite"])
 def test_asynchronous_clients_and_engines_are_searched(project, driver):
     args = []
@@ -204,7 +204,7 @@ def test_asynchronous_clients_and_engines_are_searched(project, driver):
     assert re.search(r"read +async_suite.py:\d+ .*SELECT balance", report), report
 
 
-@soak
+@long
 def test_the_first_commands_of_the_tutorial_reach_a_finding(project):
     root = Path(__file__).parents[3]
     [command] = re.findall(r"^pytest (CHECKOUT.*)", (root / "docs/start/find-races.md").read_text(), re.MULTILINE)

@@ -279,7 +279,7 @@ def test_a_function_can_create_the_schema():
     assert run(test, count=1, schema=create_tables)[0] == (7, dt.date(2026, 1, 1))
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_roles_do_not_outlive_a_run_and_a_broken_schema_is_named():
     """Each of these needs a new server."""
 

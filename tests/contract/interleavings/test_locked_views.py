@@ -56,7 +56,7 @@ def test_random_interleavings_differ_only_as_documented(postgres, first, dialect
     assert kinds_of([*map(generate, range(first, first + 15))], postgres, "", dialect).count([]) >= 11
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_the_generator_finds_a_view_that_locks_nothing(postgres, monkeypatch):
     plant(monkeypatch, Planner._new_plan, "if rewrite.views:", "if False:")
     with pytest.raises(AssertionError, match="differs"):

@@ -18,7 +18,7 @@ from tests.contract.interleavings.scenarios import TOPICS, generate
 from tests.contract.interleavings.test_interleavings import SAME, kinds_of
 from tests.sim.sql.test_planted_bugs import plant
 
-pytestmark = [pytest.mark.real, pytest.mark.soak, pytest.mark.usefixtures("patched_once")]
+pytestmark = [pytest.mark.real, pytest.mark.long, pytest.mark.usefixtures("patched_once")]
 
 # Name → the function, its right and its wrong text, and the topic of the scenarios that find it.
 BUGS = {

@@ -148,7 +148,7 @@ def test_a_race_is_found_and_simulated_programs_select_and_sync():
     assert run(program)[:3] == ["refuted", "True", "0"]
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize(
     "tests",
     [

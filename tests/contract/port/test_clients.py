@@ -129,7 +129,7 @@ class Flushed(TransactionTestCase):
 """
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_the_test_runner_of_django_creates_clones_and_drops_its_databases(node, tmp_path):
     host, port = node.postgresql.host, node.postgresql.port
     database = {

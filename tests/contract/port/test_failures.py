@@ -72,7 +72,7 @@ def test_a_transaction_with_a_job_survives_the_leader(make_cluster):
             assert [job.payload for job in db.queue("mail").jobs("ready").jobs] == [{"to": 1}]
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_commit_without_an_answer_says_so(make_cluster):
     node = start_with_ports(make_cluster(1)).nodes[1]
     with connect(url_of(node)) as connection:
@@ -86,7 +86,7 @@ SUMS = """SELECT (SELECT sum(abalance) FROM pgbench_accounts), (SELECT sum(tbala
 (SELECT sum(bbalance) FROM pgbench_branches), (SELECT sum(delta) FROM pgbench_history)"""
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_the_sums_of_pgbench_agree_after_kills(make_cluster):
     cluster = start_with_ports(make_cluster(extra="[limits]\npostgresql_process_count_max = 2"))
     subprocess.run(["pgbench", "-i", url_of(cluster.nodes[1])], check=True, timeout=400)

@@ -38,7 +38,7 @@ def test_generated_scripts(node, peer_url, topic):
     assert not difference, f"{bound(difference.step)}\n{difference.expected}\n{difference.found}"
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_generated_programs_of_the_orm(url, peer_url):
     count = 1_000
     command = [sys.executable, "-m", "tests.contract.postgresql.orm_comparison", url, peer_url, "1", str(count)]

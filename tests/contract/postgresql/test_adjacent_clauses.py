@@ -125,7 +125,7 @@ def random_join(dice, numbers):
     return f"({text})" if dice.random() < 0.15 else text
 
 
-@pytest.mark.parametrize("count", [40, pytest.param(1500, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("count", [40, pytest.param(1500, marks=pytest.mark.long)])
 def test_random_joins_are_grouped_as_in_postgresql(sql, postgresql, count):
     for seed in range(count):
         text = f"SELECT * FROM {random_join(random.Random(seed), range(3 + seed % 4))}"

@@ -301,7 +301,7 @@ def test_raw_sql_has_the_syntax_of_postgresql(engines):
         assert session.query(Item).filter(text("name ILIKE 'z%'")).count() == 2
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_large_statements_work(engines):
     for condition, count in [
         (Item.id.in_(range(2, 100_002)), 3),

@@ -1,6 +1,6 @@
 """Imports, exports and mirrors as real processes.
 
-For the full size, set MOVED_ROWS=10000000 and give pytest `-m soak -o faulthandler_timeout=0`. `-s` shows the costs.
+For the full size, set MOVED_ROWS=10000000 and give pytest `--soak -o faulthandler_timeout=0`. `-s` shows the costs.
 """
 
 import os
@@ -18,7 +18,7 @@ from quorate import sql
 from tests.contract.conftest import ADMIN_PASSWORD
 from tests.contract.postgresql.server import new_database
 
-pytestmark = [pytest.mark.real, pytest.mark.soak]
+pytestmark = [pytest.mark.real, pytest.mark.long]
 ROW_COUNT = int(os.environ.get("MOVED_ROWS", "500000"))
 MEGABYTES_MAX = 500
 ORDERS = """DROP TABLE IF EXISTS orders;

@@ -12,7 +12,7 @@ from tests.searches import search, sized
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", search(range(8), quick_count=1))
 @pytest.mark.parametrize(
-    "engine", ["quorate.django.postgresql", pytest.param("quorate.django", marks=pytest.mark.soak)]
+    "engine", ["quorate.django.postgresql", pytest.param("quorate.django", marks=pytest.mark.long)]
 )
 def test_the_orm_gets_the_answers_of_postgresql(seed, tmp_path, engine, monkeypatch):
     monkeypatch.setenv("PROBE_ENGINE", engine)

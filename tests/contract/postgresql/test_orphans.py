@@ -108,7 +108,7 @@ BUGS = {
 }
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_is_found(postgresql, monkeypatch, name):
     plant(monkeypatch, *BUGS[name])

@@ -57,6 +57,7 @@ def wait_until_open(pair, connection):
 @pytest.mark.parametrize(
     ("prelude", "expected"), [(LONG_LEASE, ["unknown", "unknown"]), (NO_GATE_FOR_CANCELS, ["done", 1])], ids=["", "bug"]
 )
+@pytest.mark.promise("No reply shows a row that a failover removes")
 def test_a_cancelled_commit_gives_no_success_and_shows_no_row(pair, make_port, threads, table, prelude, expected):
     port = make_port(prelude=prelude, held_reply_s=0.5, hold_s=60).route(1)
     with port.connect() as writer, port.connect() as reader, pair.frozen_standby():
@@ -196,6 +197,7 @@ def test_cancels_with_unknown_keys_reach_neither_the_gate_nor_the_server(pair, m
 
 
 @pytest.mark.parametrize("kind", ["row", "notification", "copy"])
+@pytest.mark.promise("A deposed primary does not answer")
 def test_a_primary_without_a_lease_does_not_answer(pair, make_port, kind):
     port = make_port(has_tls=False, held_reply_s=0.3).route(1)
     session, _ = log_in(port)
@@ -211,6 +213,7 @@ def test_a_primary_without_a_lease_does_not_answer(pair, make_port, kind):
         assert "waited 0.3 s for a majority" in wait_until(lambda: port.reports[-1].problem)
 
 
+@pytest.mark.promise("A deposed primary does not answer")
 def test_a_paused_port_does_not_use_its_old_lease(pair, make_port):
     port = make_port(has_tls=False, held_reply_s=0.3).route(1)
     session, key = log_in(port)

@@ -13,7 +13,7 @@ from tests.contract.races.test_drivers import ADD, expect
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 
-@pytest.mark.parametrize("prove", [race, pytest.param(crash, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("prove", [race, pytest.param(crash, marks=pytest.mark.long)])
 def test_a_job_writes_once_if_its_ticket_commits(url, sql, tmp_path, monkeypatch, prove):
     monkeypatch.setattr(tickets.registry, "sources", [])
     engine = create_engine(url.replace("postgresql", "postgresql+psycopg", 1))

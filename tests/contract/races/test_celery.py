@@ -9,7 +9,7 @@ from tests.contract.races.test_drivers import ADD, READ, deposit, expect, run
 from tests.searches import search
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
-soak = pytest.mark.soak
+long = pytest.mark.long
 
 
 @pytest.fixture
@@ -43,7 +43,7 @@ def test_two_tasks_of_one_request_race(app, add, is_eager):
     expect("refuted", race(request), "task 1", "task 2")
 
 
-@soak
+@long
 @pytest.mark.parametrize("shape", ["chain", "chord", "group", "get"])
 def test_a_canvas_orders_its_tasks(add, url, shape):
     def request():
@@ -58,7 +58,7 @@ def test_a_canvas_orders_its_tasks(add, url, shape):
     expect("refuted" if shape == "group" else "held", race(request, invariant=balance_is(url, 20)))
 
 
-@soak
+@long
 @pytest.mark.parametrize(("retry_count", "verdict"), [(0, "refuted"), (3, "held")])
 def test_a_task_that_comes_before_the_commit_needs_its_retries(app, url, retry_count, verdict):
     @app.task(autoretry_for=[LookupError], max_retries=retry_count, shared=False)
@@ -75,7 +75,7 @@ def test_a_task_that_comes_before_the_commit_needs_its_retries(app, url, retry_c
     expect(verdict, race(request, invariant=balance_is(url, 2)))
 
 
-@soak
+@long
 @pytest.mark.parametrize(("acks_late", "verdict"), [(False, "refuted"), (True, "held")])
 def test_only_a_late_acknowledgement_survives_a_killed_worker(app, url, acks_late, verdict):
     @app.task(acks_late=acks_late, shared=False)
@@ -85,7 +85,7 @@ def test_only_a_late_acknowledgement_survives_a_killed_worker(app, url, acks_lat
     expect(verdict, crash(settle.delay))
 
 
-@soak
+@long
 def test_a_task_that_does_not_run_is_shown(app, add):
     expect("unknown", race(lambda: app.send_task("elsewhere")), "elsewhere")
     assert "add did not run" in str(race(lambda: add.apply_async(countdown=3600)))

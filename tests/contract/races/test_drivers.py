@@ -19,7 +19,7 @@ from quorate.races import crash, race
 from tests.searches import search
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
-soak = pytest.mark.soak
+long = pytest.mark.long
 each_driver = pytest.mark.parametrize("driver", [psycopg, psycopg2], ids=["3", "2"])
 
 READ = "SELECT balance FROM account WHERE id = 1"
@@ -90,7 +90,7 @@ def test_write_skew_needs_the_highest_level(url, sql, driver, case):
     engine.dispose()
 
 
-@soak
+@long
 def test_a_deadlock_within_executemany_refutes(url, sql):
     def add(*numbers):
         with pool.getconn() as connection, connection.cursor(cursor_factory=psycopg2.extras.DictCursor) as cursor:
@@ -102,7 +102,7 @@ def test_a_deadlock_within_executemany_refutes(url, sql):
     pool.closeall()
 
 
-@soak
+@long
 @each_driver
 @pytest.mark.parametrize("way", ["copy", "many", "function", "trigger"])
 def test_every_way_to_write_is_a_point_and_is_put_back(driver, url, sql, way):
@@ -139,13 +139,13 @@ def test_a_crash_rolls_back_and_frees_the_locks(driver, url, sql):
     expect("held", crash(request, retry=True))
 
 
-@soak
+@long
 @each_driver
 def test_a_crash_between_two_commits_refutes(driver, url, sql):
     expect("refuted", crash(partial(run, driver, url, ADD % 1, "COMMIT", ADD % 2)))
 
 
-@soak
+@long
 @each_driver
 def test_the_reply_to_a_commit_is_lost_as_an_error_of_the_driver(driver, url, sql):
     def add():
@@ -160,7 +160,7 @@ def test_the_reply_to_a_commit_is_lost_as_an_error_of_the_driver(driver, url, sq
     expect("refuted", crash(add, invariant=is_once), "drop@")
 
 
-@soak
+@long
 def test_a_polling_lock_holds_with_fresh_globals_and_a_fixed_clock(url, sql):
     calls = []
 
@@ -178,6 +178,7 @@ def test_a_polling_lock_holds_with_fresh_globals_and_a_fixed_clock(url, sql):
 @pytest.mark.parametrize(
     "way", search(["asyncpg", "async copy", "shared 3", "shared 2", "pipeline", "schema", "bare cursor"], quick_count=1)
 )
+@pytest.mark.promise("A search of nothing does not pass")
 def test_what_is_not_observed_gives_no_verdict(url, sql, way):
     ways = {
         "asyncpg": lambda: asyncio.run(asyncpg.connect(url)),
@@ -215,7 +216,7 @@ def test_uncommitted_fixtures_are_refused(url, sql):
         twice(partial(deposit, psycopg, url))
 
 
-@soak
+@long
 @pytest.mark.parametrize("statement", ["NOTIFY paid", "SELECT pg_notify('paid', '1')"])
 def test_a_notification_is_reported_as_left_out(url, sql, statement):
     expect("held", race(partial(run, psycopg, url, ADD % 1, statement)), "left out the messages of notify")

@@ -8,7 +8,7 @@ import pytest
 
 from quorate.races import race
 
-pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.soak]
+pytestmark = [pytest.mark.slow, pytest.mark.real, pytest.mark.long]
 
 LIBRARY = """import pickle, secrets, time
 def remember(keys, name, item):

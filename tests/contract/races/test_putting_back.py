@@ -92,6 +92,7 @@ def write(kept, sql, text):
 
 
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+@pytest.mark.promise("Rows are put back")
 def test_any_writes_are_put_back_in_their_order_and_without_triggers(sql, keep, driver):
     sql(SCHEMA)
     before = content(sql)
@@ -169,7 +170,7 @@ def test_a_write_that_could_not_be_put_back_is_refused_first(sql, keep):
     assert sql(READ).fetchone() == (0,)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_the_setup_and_the_invariant_are_undone_too(url, sql):
     def invariant():
         run(psycopg, url, ADD % 1)
@@ -200,6 +201,7 @@ race(request)
 @pytest.mark.parametrize(
     "case", search([(os.killpg, signal.SIGINT), (os.kill, signal.SIGINT), (os.killpg, signal.SIGKILL)], quick_count=1)
 )
+@pytest.mark.promise("Rows are put back")
 def test_an_interrupted_proof_puts_its_rows_back(url, sql, case):
     send, number = case
     command = [sys.executable, "-c", INTERRUPTED, url]

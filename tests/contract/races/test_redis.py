@@ -16,7 +16,7 @@ from tests.contract.races.test_drivers import expect, twice
 from tests.searches import search
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
-soak = pytest.mark.soak
+long = pytest.mark.long
 
 
 def plain(keys):
@@ -103,7 +103,7 @@ def test_the_keys_of_another_client_are_kept(keys, redis_url):
     assert keys.mget("own", "shared", "apart") == [None, b"2", b"2"]
 
 
-@soak
+@long
 def test_a_crash_leaves_a_key_without_its_expiry(keys, redis_url):
     def count():
         client = valkey.Valkey.from_url(redis_url)
@@ -113,7 +113,7 @@ def test_a_crash_leaves_a_key_without_its_expiry(keys, redis_url):
     expect("refuted", crash(count, redis=redis_url), "expires")
 
 
-@soak
+@long
 def test_the_lock_of_a_crashed_request_expires(keys, redis_url):
     def request():
         with keys.lock("lock", timeout=3):

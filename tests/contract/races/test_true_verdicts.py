@@ -147,7 +147,7 @@ def test_a_serialization_failure_refutes_only_on_request(url, sql):
     expect("refuted", twice(request, retry_conflicts=False), "a serialization failure, and nothing retries it", "40001")
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_serialization_failure_is_named_behind_the_500_of_a_framework(url, sql):
     def request():
         try:

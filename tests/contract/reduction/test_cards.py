@@ -10,7 +10,7 @@ import pytest
 from quorate.races import race
 
 pytestmark = [pytest.mark.slow, pytest.mark.real]
-soak = pytest.mark.soak
+long = pytest.mark.long
 
 
 def racing(database, view, **options):
@@ -44,7 +44,7 @@ def test_the_card_names_the_row_and_no_cure_that_is_in_place(database, tmp_path)
     assert "<b>" not in page
 
 
-@soak
+@long
 @pytest.mark.parametrize(("clause", "verdict"), [("", "refuted"), ("FOR UPDATE", "held")])
 def test_two_renewals_must_give_two_months(database, clause, verdict):
     database.connections["1"].execute("CREATE TABLE plan (until timestamptz, paid timestamptz(0))")
@@ -61,7 +61,7 @@ def test_two_renewals_must_give_two_months(database, clause, verdict):
     assert "left out" not in str(card)
 
 
-@soak
+@long
 def test_ids_are_ordered_if_they_reach_a_common_row(database):
     def elect(query, name):
         number = query(f"INSERT INTO shelf (code) VALUES ('{name}') RETURNING id")
@@ -70,7 +70,7 @@ def test_ids_are_ordered_if_they_reach_a_common_row(database):
     assert racing(database, elect).verdict == "refuted"
 
 
-@soak
+@long
 def test_ids_are_not_ordered_by_a_common_row_without_them(database):
     def order(query, name):
         for _ in range(4):
@@ -81,7 +81,7 @@ def test_ids_are_not_ordered_by_a_common_row_without_them(database):
     assert racing(database, order, runs=4).verdict == "held"
 
 
-@soak
+@long
 def test_check_shows_the_limit_and_what_is_left_out_without_failing(database):
     def draw(query, _):
         return [query("SELECT nextval('numbers')") for _ in range(2)], query(

@@ -42,14 +42,14 @@ def assert_no_outcome_is_lost(database, program, monkeypatch):
     assert reduced == outcomes(), program
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(1000, 1004))
 def test_generated_requests_lose_no_outcome(database, seed, monkeypatch):
     calls = ["SELECT fill({id})"] * 3 if database.name == "postgresql" else []
     assert_no_outcome_is_lost(database, generate(seed, calls), monkeypatch)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("database", ["postgresql"], indirect=True)
 @pytest.mark.parametrize(
     "request_",

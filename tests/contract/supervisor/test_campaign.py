@@ -22,12 +22,12 @@ def test_three_rounds_break_no_invariant(programs):
     assert not failure, failure
 
 
-@pytest.mark.soak
-@pytest.mark.parametrize("first", range(0, len(KINDS), 6))
-def test_no_kind_of_incident_breaks_an_invariant(programs, first):
+@pytest.mark.long
+@pytest.mark.parametrize("offset", range(0, len(KINDS), 6))
+def test_no_kind_of_incident_breaks_an_invariant(programs, offset):
     """Six rounds stay within the time limit of a test."""
-    names = list(KINDS)[first : first + 6]
+    names = list(KINDS)[offset : offset + 6]
 
-    failure = run(generate(first, len(names), names), programs)
+    failure = run(generate(offset, len(names), names), programs)
 
     assert not failure, failure

@@ -154,6 +154,7 @@ def test_a_frozen_port_is_replaced_without_a_failover(rig, primary):
         assert wait_until(lambda: not port[0].is_running())
 
 
+@pytest.mark.promise("A deposed primary does not answer")
 def test_a_primary_that_is_deposed_unawares_acknowledges_nothing(rig, primary):
     """Its server and its port work, and its clients reach it."""
 

@@ -219,6 +219,7 @@ def test_no_node_serves_a_collation_of_another_version_until_the_operator_has_re
     assert wait_until(lambda: primary.info().is_serving and "older" not in primary.problems())
 
 
+@pytest.mark.promise("A copy is given up only to a primary that has won a majority")
 def test_no_command_of_a_client_reaches_the_record(rig):
     with no_failover(rig), checked_load(rig):
         with rig.access().connect_sync() as db:

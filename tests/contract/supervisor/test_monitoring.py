@@ -118,7 +118,7 @@ def test_a_frozen_supervisor_is_named_until_it_answers_again(rig, primary):
     assert standby.processes("postgresql.supervisor") == supervisor
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_the_console_of_a_standby_shows_problems_first_and_drills_last(rig, primary, tmp_path):
     """The screenshots are in pytest's `--basetemp`."""
     from tests.acceptance.monitoring.browser import browser_page

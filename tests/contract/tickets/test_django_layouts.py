@@ -46,6 +46,7 @@ def restore(_context):
 
 
 @pytest.mark.parametrize("cases", ["layout_cases", "option_cases"])
+@pytest.mark.promise("No weaker commit")
 def test_the_checks_of_layouts_and_of_options_pass(site, cases):
     site.cluster.start()
     with new_database() as other:
@@ -57,7 +58,7 @@ def test_the_checks_of_layouts_and_of_options_pass(site, cases):
     assert int(re.search(r"Ran (\d+) tests", output)[1]) >= 14
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_task_of_the_embedded_tables_is_withdrawn_with_a_block_in_postgresql(site):
     site.cluster.start()
     site.environment["ROWS"] = f"{site.environment['SHOP_DATABASE']} {site.environment['ROWS']}"
@@ -75,7 +76,7 @@ def test_a_task_of_the_embedded_tables_is_withdrawn_with_a_block_in_postgresql(s
     assert output.startswith("[['before']] 1")
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_hook_gives_a_worker_the_database_of_a_tenant(site, tmp_path):
     (tmp_path / "late.py").write_text(LATE_DATABASE)
     site.cluster.start()
@@ -95,7 +96,7 @@ def test_a_hook_gives_a_worker_the_database_of_a_tenant(site, tmp_path):
     assert site.notes() == ["late"]
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_shard_that_is_copied_with_an_open_ticket_leaves_it_to_the_original(site):
     site.cluster.start()
     site.shell(f"{MIGRATE}call_command('quorate_tickets', adopt=True)\nwrite.enqueue('inherited')")
@@ -115,7 +116,7 @@ def test_a_shard_that_is_copied_with_an_open_ticket_leaves_it_to_the_original(si
     assert (site.notes(), len(set(ids))) == (["inherited", "own"], 2)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_the_admin_shows_waiting_tickets_while_the_cluster_is_down(site, tmp_path):
     (tmp_path / "with_admin.py").write_text(WITH_ADMIN)
     (tmp_path / "urls.py").write_text(

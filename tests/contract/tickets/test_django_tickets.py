@@ -93,7 +93,7 @@ def test_a_worker_takes_no_task_of_a_backlog_ahead(site):
     assert len(site.notes()) == 319
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_site_starts_without_its_cluster_and_a_worker_dies_after_a_commit(site):
     site.environment["LEASE"] = "3"
     output = site.shell(
@@ -112,7 +112,7 @@ def test_a_site_starts_without_its_cluster_and_a_worker_dies_after_a_commit(site
     )
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_project_that_has_not_migrated_is_warned_and_a_copy_is_refused_until_it_is_adopted(site):
     site.cluster.start()
     dump = "from django.core.management import call_command\ncall_command('dumpdata')"
@@ -130,7 +130,7 @@ def test_a_project_that_has_not_migrated_is_warned_and_a_copy_is_refused_until_i
     assert site.notes() == ["open"]
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_workers_of_the_last_release_double_no_task(site):
     site.cluster.start()
     site.shell(f"{MIGRATE}for number in range(20): write.enqueue(f'{{number:03}}')")
@@ -149,7 +149,7 @@ def test_workers_of_the_last_release_double_no_task(site):
     assert site.notes() == [f"{number:03}" for number in range(300)]
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_tables_move_into_the_cluster_with_open_tickets(site):
     site.cluster.start()
     site.shell(
@@ -174,7 +174,7 @@ def test_tables_move_into_the_cluster_with_open_tickets(site):
         site.sql.close()
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_project_on_our_tables_works_without_the_migration(site):
     site.cluster.start()
     site.environment["ROWS"] = site.environment["SHOP_DATABASE"]
@@ -192,7 +192,7 @@ def test_a_project_on_our_tables_works_without_the_migration(site):
         assert "quorate.tickets" not in worker.text()
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_tickets_are_counted_while_the_cluster_is_down(site):
     site.shell(f"{MIGRATE}write.enqueue('a')\nwrite.enqueue('b')")
 

@@ -17,6 +17,7 @@ RICH_SEED = 138
 
 
 @pytest.mark.parametrize("seed", search([RICH_SEED, 60, 347, *range(12)], quick_count=1))
+@pytest.mark.promise("If and only if", "Rows once")
 def test_each_committed_task_runs_and_no_other(tmp_path, seed):
     """NEWER_DJANGO_PYTHON may name a Python with another Django, psycopg and the requirements of Quorate."""
     project = generate(seed)
@@ -25,7 +26,7 @@ def test_each_committed_task_runs_and_no_other(tmp_path, seed):
     assert verdicts.run(project, tmp_path, python=python or sys.executable) == {}, project.describe()
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(6))
 def test_the_same_holds_for_a_backlog_of_short_tasks(tmp_path, seed):
     project = generate_backlog(seed)
@@ -33,7 +34,7 @@ def test_the_same_holds_for_a_backlog_of_short_tasks(tmp_path, seed):
     assert verdicts.run(project, tmp_path) == {}, project.describe()
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("seed", range(6))
 def test_the_same_holds_for_the_tasks_of_celery(tmp_path, seed):
     pytest.importorskip("celery")
@@ -51,7 +52,7 @@ def test_the_same_holds_if_each_task_gets_a_new_process(tmp_path, seed):
     assert verdicts.run(project, tmp_path) == {}, project.describe()
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("seed", "kinds"),
     [

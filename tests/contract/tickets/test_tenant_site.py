@@ -16,7 +16,7 @@ from quorate.lab.demo.postgres import shop_postgres
 from tests.contract.test_django import Project, wait_until
 from tests.contract.tickets.sentry_endpoint import sentry_endpoint, summary_of
 
-pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.soak]
+pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
 
 MANUAL = Path(__file__).parents[3] / "docs" / "django" / "tenants-and-databases.md"
 TENANTS = ("bakery", "florist")

@@ -18,7 +18,8 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 WAITING = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE %s"
 
 
-@pytest.mark.parametrize("has_ticket", [False, pytest.param(True, marks=pytest.mark.soak)])
+@pytest.mark.parametrize("has_ticket", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.promise("No weaker commit")
 def test_a_job_is_not_acknowledged_until_the_standby_has_its_receipt(tmp_path, monkeypatch, has_ticket):
     monkeypatch.setattr(tickets.registry, "sources", [])
     with contextlib.ExitStack() as stack:

@@ -45,7 +45,7 @@ async def follow(cluster: Cluster, node: int, events: list[Any]) -> None:
         await asyncio.sleep(0.1)
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 8))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 8))])
 @simulated(3)
 async def test_keys_are_linearizable_and_watchers_see_every_revision_once(cluster: Cluster, seed: int) -> None:
     dice, numbers, operations, acknowledged = random.Random(seed), count(1), [], {}

@@ -100,7 +100,7 @@ def test_a_restore_has_the_writes_before_its_time_and_no_later_one(seed, monkeyp
     back_up_while_healing(seed, monkeypatch)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_segment_that_lacks_its_last_row_is_found(monkeypatch):
     plant(monkeypatch, Archiver._copy, "head, view, rows)", "head, view, rows if is_group(head.part) else rows[:-1])")
     with pytest.raises(AssertionError, match=r"lacks \['shop:"):

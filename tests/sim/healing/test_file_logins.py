@@ -205,7 +205,7 @@ def test_no_stranger_reads_while_one_file_has_its_password(seed):
     lose_passwords(seed)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_node_that_trusts_only_its_file_is_found(monkeypatch):
     plant(monkeypatch, FileLogins._choose_default, "if self._awaited:", "if False:")
     with pytest.raises(AssertionError, match="a stranger has read"):

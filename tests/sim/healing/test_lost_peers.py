@@ -49,7 +49,7 @@ def test_it_founds_no_second_cluster(seed):
     lose_peers(seed)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_founders_that_send_no_reminders_are_found(monkeypatch):
     plant(monkeypatch, Founding.look, " and not self.doubts_founders", "")
     with pytest.raises(AssertionError, match="two clusters"):

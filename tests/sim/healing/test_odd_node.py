@@ -90,7 +90,7 @@ def test_a_node_that_returns_after_the_grace_time_brings_no_key_back(seed):
     stay_away(seed)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("function", "old", "new", "scenario", "finding"),
     [

@@ -51,7 +51,7 @@ def test_all_nodes_agree_with_a_complete_count(seed, monkeypatch):
     count_under_faults(seed)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_count_that_ignores_splits_is_found(monkeypatch):
     monkeypatch.setattr(tenant_meters._RangeCount, "is_of", lambda _count, _machine: True)
     with pytest.raises(AssertionError, match="miscount"):

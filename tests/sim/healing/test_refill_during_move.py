@@ -91,7 +91,7 @@ def test_a_lost_disk_during_a_move_leaves_every_write_on_a_majority(seed):
     lose_a_disk_during_a_move(seed)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_refill_that_ends_without_the_leaver_is_found(monkeypatch):
     plant(monkeypatch, refill.refill, "if _may_read(", "if _may_stream(state, sources) or _may_read(")
     with pytest.raises(AssertionError, match="is left with 1 copies"):

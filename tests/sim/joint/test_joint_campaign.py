@@ -58,7 +58,7 @@ def test_ranges_ask_the_group_after_a_failure(monkeypatch):
         run_campaign(2, monkeypatch, item_count=5)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("name", BUGS)
 def test_the_bug_is_found(name, monkeypatch):
     plant(monkeypatch, *BUGS[name])

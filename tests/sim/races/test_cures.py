@@ -6,7 +6,7 @@ from sqlalchemy import create_engine
 from quorate.races import race
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize(
     "write",
     [

@@ -9,7 +9,7 @@ import pytest
 from quorate.races import prove
 
 pytestmark = pytest.mark.slow
-soak = pytest.mark.soak
+long = pytest.mark.long
 
 DOCS = Path(__file__).parents[3] / "docs"
 FILES = {
@@ -88,7 +88,7 @@ def test_a_crash_after_the_commit_of_an_imported_module_repeats_its_row():
     assert list(card.refuted) == ["no effect is repeated", "your invariant and assertions"], card
 
 
-@soak
+@long
 @pytest.mark.parametrize(
     "target",
     ["shop.py:place", "shop.py:pay", "shop.py:checkout", "shop.py:set_state", "work.py:joins", "work.py:fenced_writer"],
@@ -98,7 +98,7 @@ def test_right_code_holds(target):
     card.check()
 
 
-@soak
+@long
 @pytest.mark.parametrize(
     ("name", "words"),
     [

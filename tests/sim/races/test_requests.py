@@ -27,7 +27,7 @@ from quorate.races.fixtures import Fixtures
 from quorate.sim import World
 
 pytestmark = [pytest.mark.slow, pytest.mark.real]
-soak = pytest.mark.soak
+long = pytest.mark.long
 
 RACES = Path(__file__).parents[3] / "examples" / "races"
 bank = None
@@ -80,7 +80,7 @@ def expect(card, verdict, *words):
     [
         "coupon",
         *(
-            pytest.param(one, marks=soak)
+            pytest.param(one, marks=long)
             for one in [
                 "lost_update",
                 "column",
@@ -103,7 +103,7 @@ def test_races_of_django_applications_are_refuted_and_their_fixes_hold(name, tmp
     assert "Ran 1 test" in done.stderr
 
 
-@soak
+@long
 def test_races_of_sqlalchemy_applications_are_refuted_and_their_fixes_hold():
     done = subprocess.run(
         [sys.executable, "-m", "pytest", "test_alchemy.py"], cwd=RACES, capture_output=True, text=True, timeout=500
@@ -165,7 +165,7 @@ def test_wrong_arguments_are_explained():
             call()
 
 
-@soak
+@long
 @pytest.mark.parametrize(
     ("options", "verdict"),
     [
@@ -179,13 +179,13 @@ def test_the_isolation_of_the_application_decides(connect, options, verdict):
     expect(twice(partial(sell, connect, **options)), verdict)
 
 
-@soak
+@long
 def test_a_schedule_replays_its_run(connect):
     [found] = twice(partial(sell, connect)).refuted.values()
     assert list(twice(partial(sell, connect), schedule=found.schedule).refuted.values()) == [found]
 
 
-@soak
+@long
 def test_times_tokens_and_ids_do_not_refute(connect):
     def request():
         with connect(isolation_level=None) as query:
@@ -197,7 +197,7 @@ def test_times_tokens_and_ids_do_not_refute(connect):
     expect(twice(request), "held", "of a run in sales.at, sales.note", "not compared in sales.luck")
 
 
-@soak
+@long
 @pytest.mark.parametrize("guard", ["none", "lock", "transaction", "polling", "threading"])
 def test_keys_and_their_guards(quorate_db, guard):
     db, mutex = quorate_db, threading.Lock()
@@ -223,7 +223,7 @@ def test_keys_and_their_guards(quorate_db, guard):
     expect(card, {"none": "refuted", "threading": "unknown"}.get(guard, "held"))
 
 
-@soak
+@long
 def test_what_proves_nothing_is_unknown(quorate_db, tmp_path):
     queue, app = quorate_db.queue("q"), quorate.App(directory=tmp_path)
 
@@ -257,7 +257,7 @@ def test_what_proves_nothing_is_unknown(quorate_db, tmp_path):
     assert not list(tmp_path.iterdir())
 
 
-@soak
+@long
 @pytest.mark.parametrize("how", ["mock", "thread", "queue"])
 def test_a_repeated_call_refutes_although_the_keys_are_right(how):
     charge = mock.Mock(name="charge")
@@ -272,7 +272,7 @@ def test_a_repeated_call_refutes_although_the_keys_are_right(how):
     expect(twice(pay), "refuted", "jobs=2" if how == "queue" else "mock charge: 1 too many")
 
 
-@soak
+@long
 @pytest.mark.parametrize(("key", "verdict"), [(secrets.token_hex, "refuted"), (lambda: "order 1", "held")])
 def test_a_retry_after_a_crash_needs_a_key(connect, key, verdict):
     def pay():

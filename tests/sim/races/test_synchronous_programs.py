@@ -47,7 +47,7 @@ def check(program):
     assert runs[0] == runs[2] != runs[1]
 
 
-@pytest.mark.parametrize("prefix", ["postgresql+", "", pytest.param("sqlite+", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("prefix", ["postgresql+", "", pytest.param("sqlite+", marks=pytest.mark.long)])
 def test_a_global_engine_and_app_run_through_restarts_and_seeds(prefix):
     engine, app = create_engine(f"{prefix}{URL}/shop", pool_size=1, max_overflow=0), quorate.App(URL)
 
@@ -64,7 +64,7 @@ def test_a_global_engine_and_app_run_through_restarts_and_seeds(prefix):
     check(program)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_django_runs_through_restarts_and_seeds():
     races = Path(__file__).parents[3] / "examples" / "races"
     environment = {"DJANGO_SETTINGS_MODULE": "settings", "MARKET_DATABASE": f"{URL}/market", "PYTHONPATH": str(races)}

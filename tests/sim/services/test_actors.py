@@ -85,7 +85,7 @@ def run(main: Callable[[Client, Fleet], Awaitable[None]], *, seed: int = 1, host
         fleet.run(started, timeout_s=600)
 
 
-@pytest.mark.parametrize("seed", [2, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(3, 40))])
+@pytest.mark.parametrize("seed", [2, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(3, 40))])
 def test_each_actor_is_linearizable_under_faults(seed: int) -> None:
     events: list[dict[str, Any]] = []
     rng = random.Random(seed)

@@ -19,7 +19,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("staleness", [0, 0.5])
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 8))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 8))])
 def test_no_read_is_staler_than_the_bound(staleness: float, seed: int) -> None:
     """A write lasts from the change of the source to the end of the invalidation."""
     source, history, places, rng = [None], [], itertools.count(), random.Random(seed)

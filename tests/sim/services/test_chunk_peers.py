@@ -61,7 +61,7 @@ async def fetch(db, path, share_at, linger_s=10):
 
 @pytest.mark.parametrize(
     ("count", "gap_s", "linger_s"),
-    [(8, 0, 10), (8, 0.1, 0), (8, 8, 10), (50, 0, 10), pytest.param(50, 0.1, 10, marks=pytest.mark.soak)],
+    [(8, 0, 10), (8, 0.1, 0), (8, 8, 10), (50, 0, 10), pytest.param(50, 0.1, 10, marks=pytest.mark.long)],
 )
 def test_fetchers_cost_the_cluster_at_most_two_copies(tmp_path, sent, count, gap_s, linger_s):
     """Also if each starts only when the one before has finished, or if the first ones leave at once."""

@@ -53,7 +53,7 @@ BUGS = {
 }
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_is_found(name, monkeypatch):
     kind, method, replacement, expected = BUGS[name]

@@ -82,7 +82,7 @@ def greatest_staleness_s(seed, keyspaces=None, faults=("partition", "pause", "cr
 
 
 @pytest.mark.parametrize("keyspaces", [None, IN_RANGES], ids=["default", "ranges"])
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 12))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 12))])
 def test_no_copy_is_staler_than_the_bound(seed, keyspaces):
     staleness_s, hit_share = greatest_staleness_s(seed, keyspaces)
 

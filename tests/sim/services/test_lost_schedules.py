@@ -48,7 +48,7 @@ def test_a_schedule_continues_after_a_flush_but_not_after_unschedule(seed):
     assert ticks_after("unschedule", seed) == 0
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("condition", "event", "has_ticks"), [("if False and not", "flush", False), ("if True or not", "unschedule", True)]
 )

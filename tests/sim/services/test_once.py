@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 
 
 @pytest.mark.parametrize("mode", [None, "repeat", "resolve"])
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 8))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 8))])
 def test_effects_happen_once_and_all_callers_get_one_result(mode: Any, seed: int) -> None:
     charges, results, rng = Counter(), defaultdict(set), random.Random(seed)
 

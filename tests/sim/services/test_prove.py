@@ -69,7 +69,7 @@ def test_the_page_shows_each_service_refuted_without_epochs(name: str, request: 
     check_page(f"quorate prove shop.py:{name} --without-epochs", card.summary() + "\n", request)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("name", NAMES)
 def test_no_pair_of_faults_refutes_a_service(name: str) -> None:
     prove(f"shop.py:{name}", pairs=500).check()
@@ -148,7 +148,7 @@ MISTAKES = {
 
 
 @pytest.mark.parametrize("mistake", MISTAKES)
-@pytest.mark.parametrize("mode", ["replay", pytest.param("search", marks=pytest.mark.soak)])
+@pytest.mark.parametrize("mode", ["replay", pytest.param("search", marks=pytest.mark.long)])
 def test_a_typical_mistake_is_refuted_with_the_fewest_faults(mistake: str, mode: str) -> None:
     name, changes, claim, faults = MISTAKES[mistake]
     edit(changes | ONE_JOB)
@@ -226,7 +226,7 @@ CORRECT = {
 
 
 @pytest.mark.parametrize(
-    "variant", [pytest.param(name, marks=[pytest.mark.soak] * ("sleep" in name)) for name in CORRECT]
+    "variant", [pytest.param(name, marks=[pytest.mark.long] * ("sleep" in name)) for name in CORRECT]
 )
 def test_correct_code_is_not_refuted(variant: str) -> None:
     name, changes = CORRECT[variant]

@@ -117,7 +117,7 @@ class Shop:
 @pytest.mark.parametrize(
     ("bug", "seed"),
     [("", 1), ("raises", 1), ("hangs", 1)]
-    + [pytest.param(bug, seed, marks=pytest.mark.soak) for bug in ("", "raises", "new format") for seed in (2, 3)],
+    + [pytest.param(bug, seed, marks=pytest.mark.long) for bug in ("", "raises", "new format") for seed in (2, 3)],
 )
 def test_controllers_that_fail_and_restart_reach_one_verdict(fleet, bug, seed):
     plan, carts, percents = PLAN | {"patience": 15}, [], []
@@ -207,7 +207,7 @@ def test_every_step_needs_its_own_time_and_a_healthy_instance(fleet):
     [
         ("errors", "at 25 %, too many errors"),
         ("crash", "at 25 %, the gateway far has stopped reporting"),
-        pytest.param("partition", "at 25 %, the gateway far has stopped reporting", marks=pytest.mark.soak),
+        pytest.param("partition", "at 25 %, the gateway far has stopped reporting", marks=pytest.mark.long),
         ("restart", "done"),
         ("leave", "done"),
     ],

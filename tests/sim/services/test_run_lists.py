@@ -156,7 +156,7 @@ def test_what_an_old_worker_writes_later_is_listed(fleet, monkeypatch, key_count
     fleet.run(main)
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 30))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 30))])
 def test_counts_equal_the_runs_after_faults(seed):
     kept = workflow(name="one")(behave)
 

@@ -191,6 +191,7 @@ async def dead_producer(shop, _db):
 
 
 @pytest.mark.parametrize("story", [restore, lost_acknowledgements, dead_producer])
+@pytest.mark.promise("The history that survives")
 def test_jobs_follow_postgresql(story):
     run(story)
 
@@ -269,6 +270,7 @@ def test_old_rows_go_only_when_their_work_cannot_be_repeated():
     run(story)
 
 
+@pytest.mark.promise("The history that survives")
 def test_the_lost_commits_of_an_event_its_cause_and_a_tick_are_reported_once(caplog):
     def reports():
         return [text.partition(" has lost the commit of ")[2] for text in caplog.messages if "is not repeated" in text]
@@ -301,7 +303,7 @@ def test_the_lost_commits_of_an_event_its_cause_and_a_tick_are_reported_once(cap
     ]
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_job_and_a_step_wait_through_a_long_outage_without_using_an_attempt():
     async def story(shop, db):
         engine, note, _ = shop.connect(db)

@@ -108,7 +108,7 @@ async def stay(trip: Trip) -> Trip:
     return Trip(trip.nights + (await signal("longer", Trip, within="30d")).nights)
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 100))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 100))])
 def test_sagas_complete_or_are_undone_under_faults(seed: int) -> None:
     """The outside service follows the documented rule: after an undo it refuses the key of the original step."""
     rng, names = random.Random(seed), ["flight", "hotel", "car"]

@@ -39,7 +39,7 @@ def test_faults_cause_no_anomaly_or_damage(seed, monkeypatch):
         run_row_campaign(seed, monkeypatch, sized(quick=60, soak=150))
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [2, 4, 5, 14])
 def test_without_faults_read_committed_fails_only_by_deadlock(seed, monkeypatch):
     assert run_row_campaign(seed, monkeypatch, has_faults=False)["ok"] >= 200
@@ -159,7 +159,7 @@ BUGS = {
 }
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_is_found(name, monkeypatch):
     *change, finder = BUGS[name]

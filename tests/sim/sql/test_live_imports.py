@@ -131,7 +131,7 @@ async def test_a_replay_that_outlasts_replaced_pages_stops_no_writer(bed, monkey
         assert await bed.query(db, "SELECT count(*) FROM child") == [(5,)]
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_it_would_if_the_reader_counted_as_new(monkeypatch):
     plant(monkeypatch, Workspace.rebase, "head, began_ns", "head, self.session.store.presence.now()")
     with pytest.raises((sqlite3.OperationalError, ProgramFailed), match="waited"):
@@ -145,7 +145,7 @@ BUGS = {
 }
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_is_found(monkeypatch, tmp_path, name):
     def search_seeds():

@@ -25,7 +25,7 @@ from tests.sim.sql import test_databases as directed
 from tests.sim.sql import test_waits as waits
 from tests.sim.sql.campaign import REFUSING_SEED, run_campaign
 
-pytestmark = [pytest.mark.soak, pytest.mark.usefixtures("patched_once")]
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("patched_once")]
 
 # Name → the function, its right and its wrong text, and the first seed of the campaign or a test that finds it.
 BUGS = {

@@ -22,7 +22,7 @@ from tests.sim.sql import test_row_locks as directed
 from tests.sim.sql.row_campaign import run_row_campaign
 from tests.sim.sql.test_planted_bugs import plant
 
-pytestmark = [pytest.mark.soak, pytest.mark.usefixtures("patched_once")]
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("patched_once")]
 
 LOSS = directed.test_a_client_that_sleeps_through_an_election_fails_only_if_its_rows_were_used
 LATE = partial(directed.test_a_client_that_comes_after_an_election_finds_the_rows_still_locked, how="crash")

@@ -152,7 +152,7 @@ def test_a_reader_that_has_lost_its_lock_fails():
     play(scene)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_readers_that_ignore_the_lock_are_found(monkeypatch):
     monkeypatch.setattr(query_versions, "_wait_for", lambda *_: None)
     monkeypatch.setattr(UnlockedReads, "check", lambda *_: None)

@@ -135,7 +135,7 @@ async def test_above_read_committed_it_also_notices_a_change_of_what_it_has_read
     assert outcome == [SerializationFailure]
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_reads_without_locks_are_found(monkeypatch):
     plant(monkeypatch, Branch.keys_for, " | self._read_keys(text, parameters)", "")
     with pytest.raises((AssertionError, ProgramFailed), match="committed"):

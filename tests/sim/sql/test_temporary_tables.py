@@ -72,7 +72,7 @@ def test_they_agree_if_each_copy_locks_the_database(monkeypatch, seed):
         run_row_campaign(seed, monkeypatch, 100, kind=TemporaryCampaign)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_planted_bug_is_found(monkeypatch):
     plant(monkeypatch, StatementRun._start, "space.temporary.begin_run()", "pass")
     with pytest.raises((AssertionError, ProgramFailed), match="temporary rows"):

@@ -103,7 +103,7 @@ def test_typed_constraints_and_terms_hold_under_faults(seed, monkeypatch):
     assert any("struck" in name for name in counts)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [4, 14, 34])
 def test_without_faults_typed_writers_fail_only_by_deadlock_or_their_level(seed, monkeypatch):
     counts = run_row_campaign(seed, monkeypatch, has_faults=False, kind=TypedCampaign)
@@ -168,7 +168,7 @@ BUGS = {
 }
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize("name", BUGS)
 def test_the_bug_is_found(name, monkeypatch):
     *change, finder = BUGS[name]

@@ -36,7 +36,7 @@ def test_the_total_stays_under_faults(seed, monkeypatch):
     assert any("struck" in name for name in counts)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_an_upsert_that_does_not_lock_is_found(monkeypatch):
     plant(monkeypatch, rewrite_upsert, "WHEN {call} THEN", "WHEN 1 THEN")
     with pytest.raises((AssertionError, ProgramFailed), match="total"):

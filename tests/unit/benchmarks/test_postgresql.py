@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.soak]
+pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
 
 
 def test_every_fault_and_route_gets_a_row():

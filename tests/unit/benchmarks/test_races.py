@@ -6,7 +6,7 @@ import pytest
 
 from benchmarks.races import compare_races
 
-pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.soak]
+pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
 
 
 def test_each_racy_program_is_refuted_and_each_fixed_one_holds():

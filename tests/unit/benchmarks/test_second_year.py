@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = [pytest.mark.real, pytest.mark.soak]
+pytestmark = [pytest.mark.real, pytest.mark.long]
 
 
 def test_all_answers_equal_those_of_postgresql_also_from_kept_data(tmp_path: Path) -> None:

@@ -80,7 +80,7 @@ def test_a_slow_growth_of_each_quantity_is_found():
 
 @pytest.mark.real
 @pytest.mark.slow
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_short_soak_ends_with_right_books_and_an_equal_restore(tmp_path):
     """Its caches are still filling, so its judgement of growth is not checked."""
     lines = []

@@ -23,7 +23,7 @@ def test_the_check_finds_a_lost_update(tmp_path):
             bank.check(2)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize(("node_count", "is_exclusive"), [(3, False), (1, True)])
 def test_both_workloads_run_on_both_systems(node_count, is_exclusive):
     lines, cases = [], [Case("accounts", 2, 1), Case("pgbench", 4, 0)]

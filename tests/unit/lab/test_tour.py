@@ -175,7 +175,7 @@ def test_the_topics_are_complete():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seeds", [[2], pytest.param(range(3, 13), marks=pytest.mark.soak)])
+@pytest.mark.parametrize("seeds", [[2], pytest.param(range(3, 13), marks=pytest.mark.long)])
 @pytest.mark.parametrize("name", EFFECTS)
 def test_an_architecture_contains_its_fault(name, seeds):
     pattern, count = EFFECTS[name]

@@ -120,6 +120,7 @@ def test_the_wal_of_a_member_that_cannot_run_is_fetched():
     assert step_of(3, FENCED, record, waited_s=5) == steps.FetchWal(2, newest.position)
 
 
+@pytest.mark.promise("A copy is given up only to a primary that has won a majority")
 def test_no_standby_gives_up_wal_for_a_primary_whose_recovery_has_ended_early():
     role = Fenced(replace(FENCED.copy, position=Position(3, 500)), "mine")
 
@@ -138,6 +139,7 @@ def test_no_standby_gives_up_wal_for_a_primary_whose_recovery_has_ended_early():
     ],
     ids=["record from before the founding", "record lost", "other cluster", "other and damaged", "record rolled back"],
 )
+@pytest.mark.promise("A copy is given up only to a primary that has won a majority")
 def test_data_that_the_record_does_not_know_is_kept_and_stops_a_founding(copy, record):
     role, history = Fenced(copy, "mine"), History(4, (Position(3, 500),))
     record = step_of(2, role, record).record

@@ -241,7 +241,7 @@ def test_alembic_alters_a_table_and_undoes_a_failed_migration(engine):
     assert (differences(), balances(engine)) == (["modify_nullable"], [0, 0])
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_pandas_takes_an_engine_and_a_connection(engine, place):
     import pandas as pd
 

@@ -56,7 +56,7 @@ def assert_no_page_is_missing_or_left(sql):
     sql._file.session.runner.run(check())
 
 
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 12))])
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 12))])
 @pytest.mark.parametrize("work", WORKS)
 def test_others_commit_during_long_work_and_its_upload(site, monkeypatch, work, seed):
     site.plain.executescript(f"PRAGMA auto_vacuum = {seed % 2}; VACUUM; {FILL}")

@@ -57,7 +57,7 @@ def page_count(source, name):
     return sum(1 for _ in source.scan(layout.Layout(name).pages))
 
 
-@pytest.mark.parametrize(("seed", "is_in_ranges"), [(1, False), pytest.param(2, True, marks=pytest.mark.soak)])
+@pytest.mark.parametrize(("seed", "is_in_ranges"), [(1, False), pytest.param(2, True, marks=pytest.mark.long)])
 def test_random_statements_leave_the_same_rows_as_in_sqlite3_and_no_garbage(
     db, name, seed, is_in_ranges, monkeypatch, tmp_path
 ):

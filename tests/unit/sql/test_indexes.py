@@ -301,7 +301,7 @@ def test_a_transaction_that_outlived_a_large_commit_still_compares_its_reads(sho
     assert not is_committed(other)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_the_real_limit_of_rows_is_reached_with_two_indexes(auto):
     auto.execute(FILL, numbers(40, 10_000))
     assert auto.execute(SHIFT).rowcount == 10_000

@@ -93,7 +93,7 @@ def test_asynchronous_sessions_and_connections_keep_each_others_rows():
     assert asyncio.run(main()) == [(1,), (2,)]
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_pandas_keeps_the_rows_of_the_transaction(db, name, plain):
     import pandas as pd
 

@@ -74,7 +74,7 @@ def test_keys_compare_as_values_do_in_sqlite():
         assert plain.execute("SELECT ? < ?", (a, b)).get == (encode([a, b"\xff"]) < encode([b, None])), (a, b)
 
 
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 12))])
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 12))])
 def test_random_statements_agree_with_sqlite(shop, seed, monkeypatch):
     monkeypatch.setattr(work, "_FIRST_PAGE_COUNT", 3)
     rng, ours, plain = random.Random(seed), sql.connect(shop, autocommit=True), apsw.Connection(":memory:")

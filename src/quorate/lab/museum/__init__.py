@@ -3,7 +3,7 @@
 A bug is a subclass with one changed method. It replaces its production class while a run lasts, so production code has
 no switch for it. Only a failure of a listed kind counts as caught; `lab/museum/bug.py` describes the kinds.
 `make test-all` hunts each bug from a seed that is known to catch it, and that seed must pass without the bug.
-`make soak` also hunts the slow ones.
+`make test-all` also hunts the slow ones.
 """
 
 from quorate.lab.museum import (

@@ -47,6 +47,7 @@ def kill_after_commits(rig):
     rig.pay()
 
 
+@pytest.mark.promise("If and only if", "Rows once")
 def test_a_producer_and_a_worker_die_after_their_commits(make_rig):
     rig = make_rig("django")
     kill_after_commits(rig)
@@ -56,7 +57,7 @@ def test_a_producer_and_a_worker_die_after_their_commits(make_rig):
     assert rig.faults() == {}
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @on_each_stack
 def test_producers_workers_nodes_and_postgresql_are_killed(make_rig, stack):
     rig = make_rig(stack, node_count=3)
@@ -79,7 +80,7 @@ def test_producers_workers_nodes_and_postgresql_are_killed(make_rig, stack):
     assert rig.faults() == {}
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @on_each_stack
 def test_others_finish_the_work_of_a_paused_worker_and_it_adds_nothing_when_it_wakes(make_rig, stack):
     rig = make_rig(stack)
@@ -173,9 +174,10 @@ def repair_runs(rig):
             run.cancel(undo=False)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @on_each_stack
 @pytest.mark.parametrize("loss", [failover, restore])
+@pytest.mark.promise("The history that survives")
 def test_after_lost_commits_jobs_follow_the_history_that_survives_and_runs_pause(make_rig, stack, loss):
     rig = make_rig(stack)
     uncharged, lost = lose_commits(rig, loss)
@@ -188,7 +190,7 @@ def test_after_lost_commits_jobs_follow_the_history_that_survives_and_runs_pause
     assert rig.faults() == {}
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @on_each_stack
 def test_open_tickets_run_on_a_wiped_cluster_once_it_has_adopted_them(make_rig, stack):
     rig = make_rig(stack)
@@ -214,7 +216,7 @@ def test_open_tickets_run_on_a_wiped_cluster_once_it_has_adopted_them(make_rig, 
     assert rig.faults().keys() <= {"lost"}
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @on_each_stack
 def test_orders_go_on_without_the_cluster_and_failed_and_cancelled_jobs_stay_so(make_rig, stack):
     """If each order waited for the timeout of a request, the wait for 15 of them would fail."""
@@ -244,8 +246,8 @@ def test_orders_go_on_without_the_cluster_and_failed_and_cancelled_jobs_stay_so(
     ("stack", "release"),
     [
         ("django", FIFTH),
-        pytest.param("django", FOURTH, marks=pytest.mark.soak),
-        pytest.param("django-pgbouncer", FOURTH, marks=pytest.mark.soak),
+        pytest.param("django", FOURTH, marks=pytest.mark.long),
+        pytest.param("django-pgbouncer", FOURTH, marks=pytest.mark.long),
     ],
 )
 def test_a_rolling_deployment_and_its_rollback_double_no_task(make_rig, stack, release):
@@ -269,7 +271,7 @@ def test_a_rolling_deployment_and_its_rollback_double_no_task(make_rig, stack, r
     assert rig.sql("SELECT count(*) FROM effects WHERE kind = 'notify'") == [(41,)]
 
 
-@pytest.mark.soak
+@pytest.mark.long
 def test_a_backlog_of_runs_leaves_connections_for_the_site(make_rig):
     rig = make_rig("django", lease_s=60)
     rig.order("backlog", 60)
@@ -297,7 +299,7 @@ def restore_and_repair(rig):
     repair_runs(rig)
 
 
-@pytest.mark.soak
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("bug", "scenario", "fault"),
     [

@@ -18,7 +18,7 @@ def figures(paper: Published, *, with_numpy: bool) -> object:
     """Plain Python is slow. Two figures reach all its code: those for a quorum of two, and for distant replicas."""
     is_quick = with_numpy or paper.read_quorum > 1 or FITS[paper.fit].far_ms
     name = f"{'numpy' if with_numpy else 'python'}-{paper.fit} {paper.read_quorum}/{paper.write_quorum}"
-    return pytest.param(paper, with_numpy, id=name, marks=() if is_quick else pytest.mark.soak)
+    return pytest.param(paper, with_numpy, id=name, marks=() if is_quick else pytest.mark.long)
 
 
 @pytest.mark.slow

@@ -88,7 +88,7 @@ def hidden_keys(path, seed):
     return hidden
 
 
-@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 30))])
+@pytest.mark.parametrize("seed", [1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 30))])
 def test_no_stored_key_is_hidden(tmp_path, monkeypatch, seed):
     monkeypatch.setattr(lmdbfilter, "_VAIN_COUNT_MIN", 10)
 

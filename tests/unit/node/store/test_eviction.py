@@ -261,7 +261,7 @@ def test_a_checkpoint_holds_the_state_of_its_index_although_evictions_continue(n
 
 
 @pytest.mark.usefixtures("small_steps")
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.soak) for seed in range(2, 40))])
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 40))])
 def test_replicas_with_different_caches_checkpoints_restarts_and_watchers_agree(seed):
     async def main():
         rng = random.Random(seed)
