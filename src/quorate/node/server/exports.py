@@ -88,6 +88,8 @@ class Description(msgspec.Struct, frozen=True):
     needs_cut: bool = False
     # The system identifier of its real PostgreSQL; 0 if it runs none.
     postgresql_id: int = 0
+    # The format that all of its nodes must support; 0 from a node before 0.6.0.
+    format: int = 0
 
 
 class Opened(msgspec.Struct):
@@ -295,7 +297,9 @@ class Exports:
         members = {int(one): self._members.redis_address(one) for one in self._members.first.configuration.voters}
         needs_cut = bool(self._ranges()) and self._formats.required >= decisions.FORMAT
         time_us, postgresql_id = self._clock.wall_ns() // 1_000, served_system_id(self._members)
-        return Description(config.cluster, history.decode(), time_us, layout, members, needs_cut, postgresql_id)
+        return Description(
+            config.cluster, history.decode(), time_us, layout, members, needs_cut, postgresql_id, self._formats.required
+        )
 
     def _ranges(self) -> list[RangesPart]:
         return [part for part in self._keyspaces.values() if isinstance(part, RangesPart)]

@@ -49,6 +49,10 @@ Format 5 added these:
   skipped, and are then logged again. A draft uses the current format, so a later one must end it when it is raised.
   A write is also long if it uses many keys or pages (`node/store/state/load_budget.py`).
 
+Format 6 changes no logged command, so a draft outlasts the step to it. It added this:
+
+- Backups of a cluster with PostgreSQL may give their repository format 5, which 0.5.0 cannot continue.
+
 These are written in any format, because earlier releases ignore them:
 
 - A directory has checksums of pages, `has-state/`, the end of the log in `extent`, and a checksum in `routing.json`,
