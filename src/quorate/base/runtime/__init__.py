@@ -21,6 +21,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
         replace_file,
         sync_directory,
         write_identity,
+        write_secret,
     )
     from quorate.base.runtime.disk import RealDisk
     from quorate.base.runtime.disk_encryption import describe_encryption
@@ -100,4 +101,5 @@ __all__ = [
     "unblock_output",
     "worker",
     "write_identity",
+    "write_secret",
 ]

@@ -12,6 +12,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_private_key
 
+from quorate.base.runtime.directory import replace_file, write_secret
 from quorate.base.runtime.pem import REVOCATION_LIST, plain_pem, revocation_lists
 from quorate.kernel.errors import UsageError
 
@@ -73,7 +74,7 @@ def revoke(directory: Path, names: Sequence[str]) -> None:
     draft = draft.add_extension(x509.CRLNumber(len(entries)), critical=False)
     lists = [*(one for one in _lists(directory) if one not in own), draft.sign(signer, hashes.SHA256())]
     kept = REVOCATION_LIST.sub(b"", plain_pem(path)).rstrip() + b"\n"
-    _replace(path, kept + b"".join(one.public_bytes(Encoding.PEM) for one in lists))
+    replace_file(path, kept + b"".join(one.public_bytes(Encoding.PEM) for one in lists))
 
 
 def self_signed() -> tuple[bytes, bytes]:
@@ -136,19 +137,12 @@ def _draft(name: str, key: ec.EllipticCurvePrivateKey, day_count: int) -> x509.C
 def _sign(draft: x509.CertificateBuilder, signer: ec.EllipticCurvePrivateKey, path: Path) -> None:
     # The identifier tells two authorities with the same name apart, while one replaces the other.
     draft = draft.add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(signer.public_key()), critical=False)
-    _replace(path, draft.sign(signer, hashes.SHA256()).public_bytes(Encoding.PEM))
-
-
-def _replace(path: Path, data: bytes) -> None:
-    partial = path.with_suffix(".new")
-    partial.write_bytes(data)
-    partial.replace(path)  # a running node may read it at any time
+    replace_file(path, draft.sign(signer, hashes.SHA256()).public_bytes(Encoding.PEM))
 
 
 def _new_key(path: Path) -> ec.EllipticCurvePrivateKey:
     key = ec.generate_private_key(ec.SECP256R1())
-    path.touch(mode=0o600)
-    path.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()))
+    write_secret(path, key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption()).decode())
     return key
 
 

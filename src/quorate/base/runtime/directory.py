@@ -157,6 +157,15 @@ def replace_file(path: Path, data: bytes) -> None:
         raise StorageError(f"cannot write {path}: {cause.strerror}") from cause
 
 
+def write_secret(path: Path, text: str) -> None:
+    """Write a file durably, in place. Only its owner can read a new one."""
+    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
+        file.write(text.encode())
+        file.flush()
+        sync_file(file.fileno())
+    sync_directory(path.parent)
+
+
 def read_formats(directory: Path) -> tuple[int, int]:
     """Return the initial and the required format of a directory; raise ForeignData if it is too new."""
     found = read_identity(directory) or {}

@@ -14,7 +14,7 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from quorate.api.asynchronous import Member
-from quorate.base.runtime import RealDisk, worker
+from quorate.base.runtime import RealDisk, worker, write_secret
 from quorate.kernel import NodeId
 from quorate.kernel.errors import ConfigError, Corrupt
 from quorate.node.backups.founding import (
@@ -283,7 +283,7 @@ def local_configs(
         lines = [f"group_count = {layout.group_count}", path.read_text(encoding="utf-8").replace("drills = true\n", "")]
         for name, table in tables.items():
             lines += [f"[{name}]", *_assignments(table), ""]
-        path.write_text("\n".join([*lines, keys[node].to_toml() if signs else ""]), encoding="utf-8")
+        write_secret(path, "\n".join([*lines, keys[node].to_toml() if signs else ""]))
     try:
         if postgresql is not None:
             add_restored_postgresql(paths, postgresql)

@@ -9,7 +9,7 @@ from typing import Final
 import msgspec
 
 from quorate.base.env import Address, parse_address
-from quorate.base.runtime import free_address, is_directory_in_use
+from quorate.base.runtime import free_address, is_directory_in_use, write_secret
 from quorate.kernel.errors import ConfigError
 from quorate.node.process.config_file import checked_config, load_config, read_text
 from quorate.node.process.config_paths import LOCAL_HEADER
@@ -56,7 +56,7 @@ def write_local_configs(
     for node, path in enumerate(paths, 1):
         etcd = f'etcd = "127.0.0.1:{etcd_port + node - 1}"\n' if etcd_port else ""
         # `tables` comes before the first table, so that its keys outside of tables keep their meaning.
-        _write_secret(
+        write_secret(
             path,
             f"""{LOCAL_HEADER}
 # Every key is explained in docs/reference/configuration.md.
@@ -91,15 +91,10 @@ def _lines(addresses: Iterable[Address | str]) -> str:
 def _stored_password(path: Path) -> str:
     """Return the password in a file as a TOML string. Create both if the file is missing."""
     if not path.exists():
-        _write_secret(path, secrets.token_hex(16))
+        write_secret(path, secrets.token_hex(16))
     if not (password := read_text(path).strip()):
         raise ConfigError(f"{path} is empty; write a password into it, or delete it")
     return msgspec.json.encode(password).decode()
-
-
-def _write_secret(path: Path, text: str) -> None:
-    path.touch(mode=0o600)
-    path.write_text(text, encoding="utf-8")
 
 
 def prepare_local_configs(
@@ -145,7 +140,7 @@ def pin_data(paths: list[Path], configs: list[Config]) -> None:
         if "${" not in written and Path(written).resolve() != own.resolve() == Path(config.data).resolve():
             text = re.sub(r"(?m)^data *=.*", f'data = "${{dir}}/{own.name}"', text, count=1)
             checked_config(text, path, f"{path} with the new data directory")
-            _write_secret(path.with_suffix(".new"), text)
+            write_secret(path.with_suffix(".new"), text)
             path.with_suffix(".new").replace(path)
 
 
@@ -184,7 +179,7 @@ def move_ports(paths: list[Path], configs: list[Config], first_port: int | None,
         return
     texts = {path: _with_ports(path, config, moves, len(paths)) for path, config in zip(paths, configs, strict=True)}
     for path, text in texts.items():
-        _write_secret(path.with_suffix(".new"), text)
+        write_secret(path.with_suffix(".new"), text)
     for path in paths:
         path.with_suffix(".new").replace(path)
 
@@ -221,7 +216,7 @@ def unused_port(configs: list[Config]) -> int:
 def rewrite_config(path: Path, text: str, name: str) -> None:
     """Replace the file of a node atomically. Raise ConfigError, which begins with `name`, if the text is not valid."""
     checked_config(text, path, name)
-    _write_secret(path.with_suffix(".new"), text)
+    write_secret(path.with_suffix(".new"), text)
     path.with_suffix(".new").replace(path)
 
 

@@ -5,6 +5,7 @@ import secrets
 from pathlib import Path
 from typing import Final
 
+from quorate.base.runtime import write_secret
 from quorate.kernel.errors import ConfigError, UsageError
 from quorate.node.process.config_file import load_config, read_text
 from quorate.node.process.local_configs import rewrite_config, unused_port
@@ -70,8 +71,7 @@ def add_restored_postgresql(paths: list[Path], programs: Programs) -> None:
 def _table(port: int, server_port: int, directory: Path) -> str:
     file = directory / _PASSWORD_FILE
     if not file.exists():
-        file.touch(mode=0o600)
-        file.write_text(secrets.token_hex(16), encoding="ascii")
+        write_secret(file, secrets.token_hex(16))
     return f"""
 [postgresql]
 listen = "{_HOST}:{port}"

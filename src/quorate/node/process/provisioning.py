@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from quorate.base.env import parse_address
-from quorate.base.runtime import make_certificates, shared_files
+from quorate.base.runtime import make_certificates, shared_files, write_secret
 from quorate.base.runtime.encryption import add_key
 from quorate.kernel.errors import UsageError
 from quorate.node.doors.access import hash_password
@@ -87,18 +87,18 @@ def write_cluster(
     for own, host in zip(nodes, hosts, strict=True):
         _write_node(directory, own, host)
     for name, password in passwords.items():
-        _write_secret(directory / name, password)
+        write_secret(directory / name, password)
     add_key(directory / "backup-key")
-    _write_secret(directory / ".gitignore", "*\n")
-    _write_secret(directory / "prometheus.yml", _PROMETHEUS % config["cluster"])
-    _write_secret(directory / "alerts.yml", read_text(shared_files() / "monitoring" / "alerts.yml"))
+    write_secret(directory / ".gitignore", "*\n")
+    write_secret(directory / "prometheus.yml", _PROMETHEUS % config["cluster"])
+    write_secret(directory / "alerts.yml", read_text(shared_files() / "monitoring" / "alerts.yml"))
     _write_env(directory, config)
 
 
 def write_s3_variables(directory: Path, variables: Mapping[str, str]) -> None:
     """Write the file from which the nodes of `quorate deploy` get their login at S3."""
     lines = "".join(f"{name}={shlex.quote(value)}\n" for name, value in sorted(variables.items()))
-    _write_secret(directory / S3_FILE, f"# The nodes' variables for S3, as AWS_NAME=value.\n{lines}")
+    write_secret(directory / S3_FILE, f"# The nodes' variables for S3, as AWS_NAME=value.\n{lines}")
 
 
 def _data_on(mount: Path, directory: Path, hosts: Sequence[str], usual: str) -> str:
@@ -195,9 +195,9 @@ def add_postgresql(directory: Path, port: int) -> None:
         texts[path] = read_text(path) + "".join(_toml_lines({"postgresql": config["postgresql"]}))
     newest = max(configs.values(), key=lambda config: int(config["node"]))
     _certify_postgresql(directory, newest)
-    _write_secret(directory / "postgresql-password", password)
+    write_secret(directory / "postgresql-password", password)
     for path, text in texts.items():
-        _write_secret(path, text)
+        write_secret(path, text)
     _write_env(directory, newest)
 
 
@@ -234,7 +234,7 @@ def rewrite_for_restore(directory: Path, nodes: Sequence[str]) -> str:
         raise UsageError(f"{directory} needs a valid file for each of the nodes {', '.join(nodes)}") from cause
     old: str = own[nodes[0]].get("backups", {}).get("repository", "")
     for path, config in configs.items():
-        _write_secret(path.with_suffix(".old"), read_text(path))
+        write_secret(path.with_suffix(".old"), read_text(path))
         config.pop("join", None)
         if repository := config.get("backups", {}).get("repository"):  # a restored cluster has another history
             config["backups"]["repository"] = f"{repository.rstrip('/')}/restored"
@@ -285,7 +285,7 @@ def _write_node(directory: Path, config: Table, host: str) -> None:
 
 
 def _write_config(path: Path, config: Table) -> None:
-    _write_secret(path, "# See docs/reference/configuration.md.\n" + "".join(_toml_lines(config)))
+    write_secret(path, "# See docs/reference/configuration.md.\n" + "".join(_toml_lines(config)))
 
 
 def _toml_lines(table: Table, prefix: str = "") -> Iterator[str]:
@@ -315,7 +315,7 @@ def _write_env(directory: Path, config: Table) -> None:
     if http := config["listen"].get("http"):
         targets = _addresses_like(config, http)
         values["HTTP"] = f"https://{_first_reachable(http, targets)}"
-        _write_secret(directory / "prometheus-targets.json", json.dumps([{"targets": targets}]) + "\n")
+        write_secret(directory / "prometheus-targets.json", json.dumps([{"targets": targets}]) + "\n")
     if "postgresql" in config and (directory / "postgresql-password").exists():
         password = f'"$({stripped} {here}/postgresql-password)"'
         ports = ",".join(_addresses_like(config, config["postgresql"]["listen"]))
@@ -323,9 +323,4 @@ def _write_env(directory: Path, config: Table) -> None:
         values["POSTGRESQL_URL"] = f"postgresql://app:{password}{shlex.quote(place)}{here}/ca.pem"
     exports = "".join(f"export QUORATE_{name}={value}\n" for name, value in values.items())
     of_s3 = _READ_S3_FILE if repository and "://" in repository else ""
-    _write_secret(directory / "env", _FIND_DIRECTORY % shlex.quote(str(directory.absolute() / "env")) + exports + of_s3)
-
-
-def _write_secret(path: Path, text: str) -> None:
-    path.touch(mode=0o600)
-    path.write_text(text, encoding="utf-8")
+    write_secret(directory / "env", _FIND_DIRECTORY % shlex.quote(str(directory.absolute() / "env")) + exports + of_s3)

@@ -14,7 +14,7 @@ from urllib.parse import unquote, urlsplit
 
 from quorate.api.asynchronous import connect
 from quorate.base.env import Address
-from quorate.base.runtime import loadable_pem
+from quorate.base.runtime import loadable_pem, sync_directory
 from quorate.base.runtime.encryption import KeyRing, decrypted, encrypting
 from quorate.client import RemoteExecutor
 from quorate.kernel.errors import Corrupt, UsageError
@@ -227,6 +227,7 @@ def _export(path: Path, target: Target, report: Report, *, is_rdb: bool) -> str:
             if isinstance(file, JsonFile) and file.etcd_count != etcd_count:
                 raise Corrupt("the file does not have the keys that were read from the etcd port; it was removed")
         Path(partial).replace(path)
+        sync_directory(path.parent)
     finally:
         Path(partial).unlink(missing_ok=True)
     etcd = f" and {etcd_count:,} keys of etcd" if target.etcd_url else ""

@@ -38,7 +38,6 @@ from quorate.services.workflows.pulse import Pulse, awaits_thread
 from quorate.services.workflows.records import (
     PAGE_ROW_COUNT,
     Records,
-    log,
     timer_of,
     to_events,
 )
@@ -189,10 +188,7 @@ class Activation:
         """Replace the history. Inputs that it has not used go back to the head of the inbox."""
         tx = self._transaction()
         tx.execute("DEL", self._history, self._progress)
-        if self._interpreter.forgets_signal_keys:
-            tx.execute("DEL", self._signal_keys)
-        else:
-            signal_keys.remember(tx, self._signal_keys, self._interpreter.history, unused)
+        signal_keys.remember(tx, self._signal_keys, self._interpreter.history, unused)
         self._records.append(tx, self._info.address.id, first)
         for event in reversed(unused):
             tx.execute("LPUSH", self._inbox, self._records.to_row(tx, self._info.address.id, event))
@@ -205,16 +201,7 @@ class Activation:
             return True
         tx = self._transaction()
         tx.execute("LPOP", self._inbox)
-        if await signal_keys.is_remembered(self._read, self._signal_keys, self._interpreter.history, event):
-            log.warning(
-                "run %r of %r ignores the signal %r, because it had the key %r before continue_as_new; "
-                "to use keys again, pass forget_signal_keys=True there",
-                self._info.address.id,
-                self._info.address.workflow,
-                event.name,
-                event.key,
-            )
-        elif self._interpreter.accepts(event):
+        if await signal_keys.accepts(self._read, self._signal_keys, self._interpreter, event):
             if (operation := self._interpreter.pending.get(event.path)) and operation._sent:
                 event = msgspec.structs.replace(event, name=operation.name)  # the child has given only its workflow
             if event.type == "retried" and isinstance(call := self._interpreter.pending[event.path], Call):
