@@ -188,7 +188,7 @@ class Activation:
         """Replace the history. Inputs that it has not used go back to the head of the inbox."""
         tx = self._transaction()
         tx.execute("DEL", self._history, self._progress)
-        signal_keys.remember(tx, self._signal_keys, self._interpreter.history, unused)
+        signal_keys.carry_over(tx, self._signal_keys, self._interpreter, unused)
         self._records.append(tx, self._info.address.id, first)
         for event in reversed(unused):
             tx.execute("LPUSH", self._inbox, self._records.to_row(tx, self._info.address.id, event))
@@ -201,7 +201,7 @@ class Activation:
             return True
         tx = self._transaction()
         tx.execute("LPOP", self._inbox)
-        if await signal_keys.accepts(self._read, self._signal_keys, self._interpreter, event):
+        if await signal_keys.accepts(self._read, self._signal_keys, self._info.address, self._interpreter, event):
             if (operation := self._interpreter.pending.get(event.path)) and operation._sent:
                 event = msgspec.structs.replace(event, name=operation.name)  # the child has given only its workflow
             if event.type == "retried" and isinstance(call := self._interpreter.pending[event.path], Call):

@@ -12,7 +12,8 @@ from typing import Any, Final
 
 from quorate.client import Transaction
 from quorate.services.workflows.history import Address, Event
-from quorate.services.workflows.records import Records, to_events
+from quorate.services.workflows.interpreter import Interpreter
+from quorate.services.workflows.records import Records, log, to_events
 
 KEY_COUNT_MAX: Final = 10_000
 # Counted from the last time that keys were added.
@@ -37,13 +38,30 @@ def remember(tx: Transaction, stored: bytes, history: Sequence[Event], unused: S
     tx.execute("EXPIRE", stored, _KEEP_S)
 
 
-async def is_remembered(
-    read: Callable[..., Awaitable[Any]], stored: bytes, history: Sequence[Event], event: Event
+def carry_over(tx: Transaction, stored: bytes, interpreter: Interpreter, unused: Sequence[Event]) -> None:
+    """Remember or forget the keys, as `continue_as_new` has asked."""
+    if interpreter.forgets_signal_keys:
+        tx.execute("DEL", stored)
+    else:
+        remember(tx, stored, interpreter.history, unused)
+
+
+async def accepts(
+    read: Callable[..., Awaitable[Any]], stored: bytes, run: Address, interpreter: Interpreter, event: Event
 ) -> bool:
-    """Return whether an event is a signal whose key an earlier history has used. The caller holds the run."""
-    if history[0].attempt == 1 or not _is_keyed_signal(event):
+    """Like `Interpreter.accepts`, but also refuse a signal whose key an earlier history has used. For a worker."""
+    may_be_used = interpreter.history[0].attempt > 1 and _is_keyed_signal(event)
+    if may_be_used and await read(b"ZSCORE", stored, _member_of(event.key)) is not None:
+        log.warning(
+            "run %r of %r ignores the signal %r, because it had the key %r before continue_as_new; "
+            "to use keys again, pass forget_signal_keys=True there",
+            run.id,
+            run.workflow,
+            event.name,
+            event.key,
+        )
         return False
-    return await read(b"ZSCORE", stored, _member_of(event.key)) is not None
+    return interpreter.accepts(event)
 
 
 async def remembered_among(
