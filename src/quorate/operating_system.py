@@ -239,6 +239,13 @@ def command_lines() -> dict[int, str]:
     return lines
 
 
+def has_open_file(process_id: int, path: Path) -> bool:
+    """Return whether a process has a file open; False for a process of another user."""
+    if not _has_proc():
+        return str(process_id) in _output_of("lsof", "-t", "--", str(path))[1]
+    return str(path.resolve()) in _links(Path(f"/proc/{process_id}/fd"))
+
+
 def backends_die_first() -> dict[str, str]:
     """Return the variables with which the children of a postmaster are ended first if Linux has no memory left."""
     return {"PG_OOM_ADJUST_FILE": "/proc/self/oom_score_adj", "PG_OOM_ADJUST_VALUE": "500"} if _has_proc() else {}

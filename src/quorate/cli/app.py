@@ -17,6 +17,7 @@ from quorate.version import __version__
 
 _COMMANDS: Final[dict[str, tuple[str, str | dict[str, str]]]] = {
     "up": ("Run a cluster on this machine, and print how to reach it.", "cluster:up"),
+    "down": ("Stop that cluster; its data stays.", "cluster:down"),
     "demo": ("Run a Django shop under faults, and check its books.", "demo:demo"),
     "sql": ("Run SQL, or import, export or mirror a database.", "sql:sql"),
     "worker": ("Run the jobs, workflows and schedules of an application.", "worker:worker"),
@@ -184,10 +185,7 @@ def _print_help(context: typer.Context, is_wanted: bool) -> None:
         raise typer.Exit
 
 
-@app.callback(
-    help="One cluster for the whole state of a Python application: "
-    "its PostgreSQL, keys, cache, locks, jobs and workflows."
-)
+@app.callback(help="One cluster for the whole state of a Python application.")
 def options(
     version: Annotated[
         bool, typer.Option("--version", help="Print the version and exit.", is_eager=True, callback=_print_version)

@@ -9,6 +9,8 @@ from typing import Annotated, Any
 import typer
 from rich.table import Column, Table
 
+from quorate.base.common.backend import Problem
+from quorate.cli import status_json
 from quorate.cli.access import Access, for_admin, for_admin_with_old_login, for_clients, is_wrong_login
 from quorate.cli.console import Console
 from quorate.cli.output import echo
@@ -45,6 +47,9 @@ def up(
     run_postgresql: Annotated[
         bool, typer.Option("--run-postgresql", help="Run a real PostgreSQL on those ports, with failover.")
     ] = False,
+    detach: Annotated[
+        bool, typer.Option("--detach", "-d", help="Return when it serves, and let it run until `quorate down`.")
+    ] = False,
 ) -> None:
     """Run a local cluster until Ctrl-C and print how to reach it."""
     from quorate.node.process.running import run_local_cluster
@@ -58,19 +63,47 @@ def up(
         etcd_port=etcd_port,
         postgresql_port=postgresql_port,
         runs_postgresql=run_postgresql,
+        is_detached=detach,
     )
     raise typer.Exit(exit_status)
+
+
+def down(
+    directory: Annotated[Path, typer.Option("--dir", help="The directory of `quorate up`.")] = Path("data"),
+) -> None:
+    """Stop the nodes of a local cluster, and wait for their end. The data stays."""
+    from quorate.node.process.local_stop import stop_local_cluster
+
+    if stop_local_cluster(directory, lambda line: echo(line, err=True)):
+        echo(f"The cluster has stopped; its data stays in {directory}/")
+    else:
+        echo(f"No node of {directory}/ is running")
 
 
 @for_clients
 def status(
     access: Access,
     check: Annotated[bool, typer.Option("--check", help="Exit with status 1 for any problem.")] = False,
+    as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object, for scripts.")] = False,
 ) -> None:
     """Show role, leader, peers, version and problems of each given node (exit status 1: one does not answer)."""
+    infos, silent = _ask_each(access)
+    problems = find_problems(infos, silent_count=len(silent))
+    if as_json:
+        echo(status_json.of_cluster(infos, silent, problems))
+    else:
+        _show_status(infos, problems)
+    for address, reason in silent.items():
+        Console(stderr=True).print(f"{address}: {reason}", highlight=False, soft_wrap=True)
+    is_split = any(info["counters"].get("history_is_split") for info in infos)
+    is_split = is_split or len(set(cluster_ids(infos).values())) > 1
+    fails_check = check and any(not problem.is_note for problem in problems)
+    raise typer.Exit(1 if silent or is_split or fails_check else 0)
+
+
+def _show_status(infos: list[dict[str, Any]], problems: list[Problem]) -> None:
     console = Console()
     table = Table("node", "role", "term", "leader", "commit", "applied", "keys", "peers", box=None, pad_edge=False)
-    infos, silent = _ask_each(access)
     for info in infos:
         peers = " ".join(f"{peer['node']}{'' if peer['reachable'] else '(away)'}" for peer in info["peers"])
         table.add_row(
@@ -92,7 +125,7 @@ def status(
         if failed_count := max(info["counters"].get("failed_runs", 0) for info in infos):
             line = f"failed runs of workflows: {failed_count:,}; see `quorate workflows list --status failed`"
             console.print(line, highlight=False, soft_wrap=True)
-        newest = max(infos, key=lambda info: (info.get("restorable_ms", 0), len(info.get("backups", ""))))
+        newest = status_json.archiver_among(infos)
         if newest.get("backups"):
             console.print(f"backups: {newest['backups']}", highlight=False, soft_wrap=True)
     if running := {info["node"]: info["postgresql"] for info in infos if info.get("postgresql")}:
@@ -103,32 +136,25 @@ def status(
         if port := info.get("postgresql_address"):
             line = f"PostgreSQL port {port}, sessions: {info['counters']['postgresql_sessions']}"
             console.print(f"node {info['node']}: {line}", highlight=False, soft_wrap=True)
-    problems = find_problems(infos, silent_count=len(silent))
     for problem in problems:
         console.print(line_of(problem), highlight=False, soft_wrap=True)
     _show_keyspaces(console, infos)
-    for line in silent:
-        Console(stderr=True).print(line, highlight=False, soft_wrap=True)
-    is_split = any(info["counters"].get("history_is_split") for info in infos)
-    is_split = is_split or len(set(cluster_ids(infos).values())) > 1
-    fails_check = check and any(not problem.is_note for problem in problems)
-    raise typer.Exit(1 if silent or is_split or fails_check else 0)
 
 
-def _ask_each(access: Access) -> tuple[list[dict[str, Any]], list[str]]:
-    """Return the status of the nodes that answer, and a line for each other one. Raise if none accepts the login."""
+def _ask_each(access: Access) -> tuple[list[dict[str, Any]], dict[str, str]]:
+    """Return the status of the nodes that answer, and why others do not. Raise if none accepts the login."""
     infos: list[dict[str, Any]] = []
-    silent: list[str] = []
+    silent: dict[str, str] = {}
     refusal: Refused | None = None
     for address in access.at.split(","):
         try:
             infos.append(_ask_status(access._replace(at=address)))
         except (Unreachable, IndefiniteError) as cause:
-            silent.append(f"{address}: {cause}")
+            silent[address] = str(cause)
         except Refused as cause:
             if not is_wrong_login(cause):
                 raise
-            silent.append(f"{address}: refuses the login that other nodes accept; compare their files, and reload")
+            silent[address] = "refuses the login that other nodes accept; compare their files, and reload"
             refusal = cause
     if refusal is not None and not infos:
         raise refusal

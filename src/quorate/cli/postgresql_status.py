@@ -2,12 +2,14 @@
 
 import time
 from collections.abc import Collection, Mapping
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 import typer
+from msgspec.structs import replace
 from rich.table import Column, Table
 
-from quorate.base.common.backend import PostgresqlInfo
+from quorate.base.common.backend import PostgresqlInfo, Problem
+from quorate.cli import status_json
 from quorate.cli.access import Access, for_clients
 from quorate.cli.console import Console
 from quorate.cli.output import echo
@@ -36,11 +38,30 @@ def summary_of(found: Mapping[int, dict[str, Any]]) -> str:
 
 
 @for_clients
-def status(access: Access) -> None:
+def status(
+    access: Access, as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object, for scripts.")] = False
+) -> None:
     """Show the primary, the standbys, the load and the problems (exit status 1: PostgreSQL does not serve)."""
     statuses = _measured_statuses(access)
     infos = {node: parsed_info(fields["postgresql"]) for node, fields in statuses.items()}
     newest = newest_info(infos.values())
+    archiver = status_json.archiver_among(statuses.values())
+    problems = [Problem(f"backups: {text}") for text in archiver["backup_problems"]]
+    problems += [problem for problem in newest.problems if problem.is_of_cluster]
+    for node, info in sorted(infos.items()):
+        own = [problem for problem in info.problems if not problem.is_of_cluster]
+        problems += [replace(problem, text=f"node {node}: {problem.text}") for problem in own]
+    if as_json:
+        echo(status_json.of_postgresql(newest, infos, archiver, problems))
+    else:
+        _show_nodes(newest, infos)
+        echo(f"backups: {archiver['backups'] or 'none are configured'}")
+        for problem in problems:
+            echo(line_of(problem).replace("PostgreSQL: ", "", 1))
+    raise typer.Exit(0 if newest.can_commit else 1)
+
+
+def _show_nodes(newest: PostgresqlInfo, infos: Mapping[int, PostgresqlInfo]) -> None:
     titles = ("node", "state", "member", "version", "lag", "sessions", "free disk", "port")
     table = Table(*(Column(title, overflow="fold") for title in titles), box=None, pad_edge=False)
     for node, port in newest.ports.items():
@@ -59,15 +80,6 @@ def status(access: Access) -> None:
     Console().print(table)
     if load := _load(newest):
         echo(load)
-    archiver = max(statuses.values(), key=lambda fields: (fields["restorable_ms"], len(fields["backups"])))
-    echo(f"backups: {archiver['backups'] or 'none are configured'}")
-    lines = [f"backups: {text}" for text in archiver["backup_problems"]]
-    lines += [line_of(problem) for problem in newest.problems if problem.is_of_cluster]
-    for node, info in sorted(infos.items()):
-        lines += [f"node {node}: {line_of(problem)}" for problem in info.problems if not problem.is_of_cluster]
-    for line in lines:
-        echo(line.replace("PostgreSQL: ", "", 1))
-    raise typer.Exit(0 if newest.can_commit else 1)
 
 
 def _measured_statuses(access: Access) -> dict[int, dict[str, Any]]:

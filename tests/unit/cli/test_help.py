@@ -50,7 +50,7 @@ def test_the_first_help_fits_on_one_screen_and_says_what_the_readme_says() -> No
     assert len(lines) < 24
     assert listed[0] == "up"
     assert sorted(listed) == [path[0] for path in commands() if len(path) == 1]
-    assert " ".join(lines[1:3]) in (Path(__file__).parents[3] / "README.md").read_text("utf-8").replace("**", "")
+    assert lines[1].removesuffix(".") in (Path(__file__).parents[3] / "README.md").read_text("utf-8").replace("**", "")
 
 
 def test_all_documented_commands_exist() -> None:

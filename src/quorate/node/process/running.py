@@ -30,6 +30,7 @@ from quorate.base.runtime import (
     read_formats,
     read_text,
     real_env,
+    replace_file,
     write_identity,
 )
 from quorate.kernel import FORMAT, GroupId
@@ -72,9 +73,7 @@ def _check_group_count(directory: Path, config: Config) -> None:
     path = directory / "groups"
     found = len(state_paths(directory, "group"))
     if not path.exists():
-        new = path.with_suffix(".new")
-        new.write_text(f"{found or config.group_count}\n", encoding="utf-8")
-        new.replace(path)
+        replace_file(path, b"%d\n" % (found or config.group_count))
     text = path.read_text(encoding="utf-8", errors="replace").strip()
     if not text.isdecimal() or not int(text) or found == config.group_count != int(text):
         raise Corrupt(f"{path} is damaged; delete it, and start the node with the group_count of its last run")
@@ -273,10 +272,12 @@ def run_local_cluster(
     etcd_port: int = 0,
     postgresql_port: int | None = None,
     runs_postgresql: bool = False,
+    is_detached: bool = False,
 ) -> int:
     """Run a cluster of processes on this machine until Ctrl-C or SIGTERM; return the exit status.
 
     An existing cluster moves to the ports that are given. With None it keeps its ports, and a new one begins at 6380.
+    A detached cluster keeps running, and this returns as soon as it serves.
     """
     is_new = not (directory / "node-1.toml").exists()
     if runs_postgresql and is_new:
@@ -304,16 +305,21 @@ def run_local_cluster(
     former = {number: signal.signal(number, interrupt) for number in numbers}
     try:
         for path in paths:
-            processes.append(_start_node(path))  # noqa: PERF401  (after an error, the ones already started are stopped)
+            processes.append(_start_node(path, is_detached=is_detached))  # noqa: PERF401  (after an error, the ones already started are stopped)
         nodes = list(map(LocalNode, configs, processes, [path.with_suffix(".log") for path in paths]))
         warn = partial(console.print, style="yellow", markup=False, highlight=False, soft_wrap=True)
         wait_until_serving(nodes, warn)
         wait_for_postgresql(nodes, warn)
         _print_addresses(configs, directory, console)
+        stop = f"`quorate down --dir {shlex.quote(str(directory))}`" if is_detached else "Ctrl-C"
+        console.print(f"{stop} stops them; the data stays.", highlight=False, soft_wrap=True)
+        if is_detached:
+            processes.clear()
+            return 0
         return _watch_nodes(processes, paths, console)
     except KeyboardInterrupt:
         console.print("\nstopping …")
-        return 0
+        return 1 if is_detached else 0  # a script must not continue without its cluster
     finally:
         _stop_nodes(processes)
         for number, handler in former.items():
@@ -334,10 +340,12 @@ def _watch_nodes(processes: list[subprocess.Popen[bytes]], paths: list[Path], co
     return 1
 
 
-def _start_node(path: Path) -> subprocess.Popen[bytes]:
+def _start_node(path: Path, *, is_detached: bool) -> subprocess.Popen[bytes]:
     command = [sys.executable, "-m", "quorate", "serve", "--config", str(path)]
     with path.with_suffix(".log").open("ab") as output:
-        return subprocess.Popen(command, stdout=output, stderr=output)
+        return subprocess.Popen(
+            command, stdin=subprocess.DEVNULL, stdout=output, stderr=output, start_new_session=is_detached
+        )
 
 
 def _stop_nodes(processes: list[subprocess.Popen[bytes]]) -> None:
@@ -402,4 +410,3 @@ def _print_addresses(configs: list[Config], directory: Path, console: "Console")
             highlight=False,
             soft_wrap=True,
         )
-    console.print("Ctrl-C stops them; the data stays.")

@@ -1,0 +1,69 @@
+"""The output of both `status` commands with `--json`. Scripts rely on these fields, so each is chosen by name."""
+
+import json
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Any, TypeAlias
+
+from quorate.base.common.backend import PostgresqlInfo, Problem
+
+# The reply of a node to QUORATE.STATUS. That of an earlier release lacks some fields.
+_Status: TypeAlias = Mapping[str, Any]
+
+
+def archiver_among(statuses: Iterable[_Status]) -> _Status:
+    """Return the status of the node that knows most about the backups."""
+    return max(
+        statuses, key=lambda status: (status.get("restorable_ms", 0), len(status.get("backups", ""))), default={}
+    )
+
+
+def of_cluster(statuses: Sequence[_Status], silent: Mapping[str, str], problems: Sequence[Problem]) -> str:
+    """Return the text of `quorate status --json`."""
+    nodes = [
+        {
+            **{name: status[name] for name in ("node", "role", "term", "commit_index", "applied_index")},
+            "version": status.get("version", "0.1.0"),
+            "format": status.get("format", 1),
+            "unreachable_peers": [peer["node"] for peer in status["peers"] if not peer["reachable"]],
+        }
+        for status in statuses
+    ]
+    _term, leader = max(((status["term"], status["leader"] or 0) for status in statuses), default=(0, 0))
+    return _to_text({"leader": leader or None, "nodes": nodes, "silent": silent}, archiver_among(statuses), problems)
+
+
+def of_postgresql(
+    newest: PostgresqlInfo, infos: Mapping[int, PostgresqlInfo], archiver: _Status, problems: Sequence[Problem]
+) -> str:
+    """Return the text of `quorate postgresql status --json`."""
+    lags = newest.load.replay_lag_bytes if newest.load else {}
+    nodes = []
+    for node, port in newest.ports.items():
+        info = infos.get(node, PostgresqlInfo(activity="no answer"))
+        nodes.append(
+            {
+                "node": node,
+                "state": info.activity or "not running",
+                "is_member": node in newest.members,
+                "release": info.release or None,
+                "port": port,
+                "replay_lag_bytes": lags.get(node),
+                "session_count": info.session_count if node in infos else None,
+                "free_bytes": info.free_bytes or None,
+            }
+        )
+    fields = {
+        "primary": newest.primary if newest.is_serving else None,
+        "version": newest.version or None,
+        "can_commit": newest.can_commit,
+        "nodes": nodes,
+    }
+    return _to_text(fields, archiver, problems)
+
+
+def _to_text(fields: Mapping[str, object], archiver: _Status, problems: Sequence[Problem]) -> str:
+    backups = {"text": archiver.get("backups") or None, "restorable_ms": archiver.get("restorable_ms") or None}
+    listed = [
+        {"text": problem.text, "alert": problem.alert or None, "is_note": problem.is_note} for problem in problems
+    ]
+    return json.dumps({**fields, "backups": backups, "problems": listed}, indent=2)
