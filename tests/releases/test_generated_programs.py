@@ -9,7 +9,7 @@ from tempfile import TemporaryDirectory
 
 import pytest
 
-from tests.releases.trees import FIFTH, FOURTH, HERE, ROOT, THIRD, run_python, source_tree
+from tests.releases.trees import FIFTH, FOURTH, HERE, ROOT, SIXTH, THIRD, run_python, source_tree
 from tests.searches import search
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -26,7 +26,7 @@ def outcomes_of(tree, seed):
 
 def losses_of(tree, seed):
     """Return the outcomes that are wrong with a tree, and right with one of the releases."""
-    runs = [outcomes_of(one, seed) for one in (tree, *map(source_tree, (THIRD, FOURTH, FIFTH)))]
+    runs = [outcomes_of(one, seed) for one in (tree, *map(source_tree, (THIRD, FOURTH, FIFTH, SIXTH)))]
     return [
         own
         for own, *released in zip(*runs, strict=True)

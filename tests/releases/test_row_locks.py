@@ -23,7 +23,7 @@ from quorate.kernel import seconds
 from quorate.lab.processes import Children
 from quorate.runtime import free_address
 from tests.releases import sql_client
-from tests.releases.trees import FIFTH, FOURTH, HERE, ROOT, THIRD, environment_of, run_python, source_tree
+from tests.releases.trees import FIFTH, FOURTH, HERE, ROOT, SIXTH, THIRD, environment_of, run_python, source_tree
 from tests.timing import expect_in_time
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -171,7 +171,7 @@ for _ in range(40):
 
 
 @pytest.mark.parametrize("is_node_old", [True, False])
-@pytest.mark.parametrize("release", [FOURTH, FIFTH])
+@pytest.mark.parametrize("release", [FOURTH, FIFTH, SIXTH])
 def test_typed_clients_of_this_and_an_earlier_release_share_tables_on_a_node_of_either(release, is_node_old, node):
     earlier = source_tree(release)
     node.start(earlier if is_node_old else ROOT)

@@ -2,8 +2,10 @@
 
 import asyncio
 import io
+import os
 import shutil
 import tarfile
+from pathlib import Path
 
 import pytest
 from quorate.backups.backup import restore_snapshot
@@ -14,7 +16,7 @@ from quorate.kernel import FORMAT
 from quorate.postgresql.programs import Programs
 from quorate.runtime import read_formats
 from tests.releases.stored import free_hundred, toml
-from tests.releases.trees import FIFTH, FIRST, FOURTH, HERE, ROOT, SECOND, THIRD, run_python, source_tree
+from tests.releases.trees import FIFTH, FIRST, FOURTH, HERE, ROOT, SECOND, SIXTH, THIRD, run_python, source_tree
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -83,6 +85,19 @@ def test_all_data_of_the_fifth_release_is_read(source, check_count, tmp_path):
     shutil.rmtree(directory)
 
 
+def test_all_data_of_the_sixth_release_is_read(tmp_path):
+    """Three nodes with PostgreSQL, and their backups. The archive and its checks are too large for the repository."""
+    folder = Path(os.environ.get("RELEASE_ARCHIVES", ROOT.parent / "shared" / "releases"))
+    if not (archive := folder / f"stored-{SIXTH}.tar.xz").exists():
+        pytest.skip(f"{archive.name} in the folder RELEASE_ARCHIVES")
+    Programs()
+    shutil.unpack_archive(archive, tmp_path, filter="tar")
+    directory = tmp_path / f"stored-{SIXTH}"
+    output = run_python(ROOT, folder / f"stored_{SIXTH}.py", "verify", directory, f"--port={free_hundred()}")
+    assert output.decode().splitlines() == ["76 checks passed, 0 failed"]
+    shutil.rmtree(directory)
+
+
 @pytest.mark.parametrize(
     ("name", "place", "word"),
     [
@@ -106,7 +121,7 @@ def test_a_fixture_has_writes_that_only_its_log_holds(name, place, word):
     assert holders == {"wal"}
 
 
-@pytest.mark.parametrize(("commit", "old_format"), [(SECOND, 2), (THIRD, 3), (FOURTH, 4), (FIFTH, 5)])
+@pytest.mark.parametrize(("commit", "old_format"), [(SECOND, 2), (THIRD, 3), (FOURTH, 4), (FIFTH, 5), (SIXTH, 5)])
 def test_a_store_of_a_release_and_its_snapshot_get_the_newest_format(commit, old_format, tmp_path):
     async def require_newest(directory):
         async with quorate.open(directory) as db:

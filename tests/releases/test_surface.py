@@ -5,7 +5,7 @@ import runpy
 
 import pytest
 
-from tests.releases.trees import FIFTH, FIRST, FOURTH, HERE, ROOT, SECOND, THIRD, run_python
+from tests.releases.trees import FIFTH, FIRST, FOURTH, HERE, ROOT, SECOND, SIXTH, THIRD, run_python
 
 TOOL = runpy.run_path(str(ROOT / "tools" / "surface.py"))
 SUPPORTED = set(re.findall(r"`(quorate[\w.]*)`", (ROOT / "docs" / "reference/api.md").read_text(encoding="utf-8")))
@@ -50,7 +50,7 @@ def test_a_supported_module_exports_a_new_name_only_if_the_manual_teaches_it(cur
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("release", [FIRST, SECOND, THIRD, FOURTH, FIFTH])
+@pytest.mark.parametrize("release", [FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH])
 def test_the_record_of_a_release_has_no_break(release, current):
     recorded = set((HERE / f"surface-{release}.txt").read_text(encoding="utf-8").splitlines())
 

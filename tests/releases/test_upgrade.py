@@ -24,7 +24,7 @@ from quorate.runtime import free_address
 from quorate.services import step, workflow
 from tests.releases import invoices
 from tests.releases.shelves import Shelves
-from tests.releases.trees import FIFTH, FOURTH, ROOT, SECOND, THIRD, environment_of, run_python, source_tree
+from tests.releases.trees import FIFTH, FOURTH, ROOT, SECOND, SIXTH, THIRD, environment_of, run_python, source_tree
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 # Few trailing entries, so that a restarted node needs a snapshot of the other version.
@@ -37,7 +37,14 @@ keyspaces.shop = { database = 5, placement = { by = "range", split_at = ["r1"] }
 keyspaces.books = { placement = { by = "range" } }
 keyspaces.carts = { replication = { by = "leaderless" } }
 """
-RELEASES = {1: "0.1.0", 2: "0.2.0+08a2ed9", 3: "0.2.0+b6904740", 4: "0.3.0", 5: "0.4.0"}
+RELEASES = {
+    "a3a98a9": "0.1.0",
+    SECOND: "0.2.0+08a2ed9",
+    THIRD: "0.2.0+b6904740",
+    FOURTH: "0.3.0",
+    FIFTH: "0.4.0",
+    SIXTH: "0.5.0",
+}
 SCRIPT = b"return redis.call('APPEND', KEYS[1], math.random(9) .. redis.pcall('QUORATE.FORMAT').err:len())"
 
 
@@ -186,11 +193,11 @@ async def roll(cluster, rollout, db, tree, *nodes):
         await cluster.require_services(node)
 
 
-async def require_refusal_to_finalize(cluster, db):
+async def require_refusal_to_finalize(cluster, db, previous):
     with pytest.raises(Refused, match=f"does not support format {FORMAT}"):
         await db.executor.ask_node(cluster.redis[1], [b"QUORATE.FINALIZE"])
     assert await cluster.versions() == [
-        f"version {RELEASES[cluster.old_format]} (node 2 3); format {cluster.old_format}",
+        f"version {RELEASES[previous.name]} (node 2 3); format {cluster.old_format}",
         f"version {quorate.__version__} (node 1); format {cluster.old_format}, the upgrade is not finalized",
     ]
     if cluster.old_format < 3:
@@ -224,7 +231,7 @@ async def require_long_script(cluster, db, run_count):
 async def roll_once(cluster, rollout, db, previous):
     """A node that has led with the new version is rolled back; then all are upgraded."""
     await roll(cluster, rollout, db, ROOT, 1)
-    await require_refusal_to_finalize(cluster, db)
+    await require_refusal_to_finalize(cluster, db, previous)
     await db.executor.admin([b"TRANSFER", b"1"])
     await cluster.serve()
     await roll(cluster, rollout, db, previous, 1)
@@ -235,7 +242,7 @@ async def roll_once(cluster, rollout, db, previous):
 async def roll_with_killed_leaders(cluster, rollout, db, previous):
     """Each version leads the other and is killed as the leader. Both run a long script in place until the end."""
     await roll(cluster, rollout, db, ROOT, 1)
-    await require_refusal_to_finalize(cluster, db)
+    await require_refusal_to_finalize(cluster, db, previous)
     await require_long_script(cluster, db, 1)
     for node in (1, 2):
         await db.executor.admin([b"TRANSFER", b"%d" % node])
@@ -248,25 +255,9 @@ async def roll_with_killed_leaders(cluster, rollout, db, previous):
     await require_long_script(cluster, db, 2)
 
 
-async def roll_within_a_format(cluster, rollout, db, previous):
-    """Each version leads the other and is killed as the leader. Nothing is finalized, so a node can always go back."""
-    await roll(cluster, rollout, db, ROOT, 1)
-    assert await cluster.versions() == [
-        f"version {RELEASES[FORMAT]} (node 2 3); format {FORMAT}",
-        f"version {quorate.__version__} (node 1); format {FORMAT}",
-    ]
-    for run_count, (node, tree) in enumerate([(1, ROOT), (2, previous)], 1):
-        await db.executor.admin([b"TRANSFER", b"%d" % node])
-        await require_long_script(cluster, db, run_count)
-        cluster.start(node, tree)
-        await cluster.serve()
-    await roll(cluster, rollout, db, ROOT, 2, 3)
-    await roll(cluster, rollout, db, previous, 1)
-
-
 async def roll_often(cluster, rollout, db, previous):
     await roll(cluster, rollout, db, ROOT, 1)
-    await require_refusal_to_finalize(cluster, db)
+    await require_refusal_to_finalize(cluster, db, previous)
     for node, tree in ((1, ROOT), (2, previous)):  # each version leads the other, and is killed as the leader
         await db.executor.admin([b"TRANSFER", b"%d" % node])
         await cluster.serve()
@@ -285,7 +276,8 @@ async def roll_often(cluster, rollout, db, previous):
 @pytest.mark.parametrize(
     ("commit", "old_format", "change_versions"),
     [
-        (FIFTH, 5, roll_within_a_format),
+        (SIXTH, 5, roll_with_killed_leaders),
+        (FIFTH, 5, roll_once),
         (FOURTH, 4, roll_with_killed_leaders),
         (THIRD, 3, roll_once),
         (SECOND, 2, roll_once),

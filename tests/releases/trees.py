@@ -11,7 +11,7 @@ from quorate.lab.processes.programs import NotInstalled, program
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
-FIRST, SECOND, THIRD, FOURTH, FIFTH = "cf03c0e", "08a2ed9", "b690474", "f88801c", "e9de285"
+FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH = "cf03c0e", "08a2ed9", "b690474", "f88801c", "e9de285", "3bf97a1"
 
 
 def source_tree(commit):

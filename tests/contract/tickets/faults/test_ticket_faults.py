@@ -11,7 +11,7 @@ import pytest
 
 from tests.contract.test_django import wait_until
 from tests.contract.tickets.faults.rig import JOBS, Rig, end, has_ended
-from tests.releases.trees import FIFTH, FOURTH, environment_of, source_tree
+from tests.releases.trees import FIFTH, FOURTH, SIXTH, environment_of, source_tree
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -245,7 +245,8 @@ def test_orders_go_on_without_the_cluster_and_failed_and_cancelled_jobs_stay_so(
 @pytest.mark.parametrize(
     ("stack", "release"),
     [
-        ("django", FIFTH),
+        ("django", SIXTH),
+        pytest.param("django", FIFTH, marks=pytest.mark.long),
         pytest.param("django", FOURTH, marks=pytest.mark.long),
         pytest.param("django-pgbouncer", FOURTH, marks=pytest.mark.long),
     ],
