@@ -1,7 +1,7 @@
 """Settings and order of the whole suite.
 
 A test that needs a program which is not installed is left out, and the last lines say how to run it. Continuous
-integration installs everything, so there it fails.
+integration installs those programs, so there it fails, unless it is long or needs what no package provides.
 """
 
 import gc
@@ -39,6 +39,7 @@ RANKS = {
     "tests/sim/": 4,
 }
 SHARED_CLUSTERS = {"module_cluster", "shared_cluster"}
+NEEDS_OF_THE_MACHINE = {"root, for network namespaces", "loop devices"}
 _HAS_BEGUN = pytest.StashKey[bool]()
 
 
@@ -63,11 +64,11 @@ def pytest_configure(config: pytest.Config) -> None:
     os.environ["PATH"] = os.pathsep.join([os.environ.get("PATH", os.defpath), str(Path(sys.executable).parent)])
 
 
-def _leave_out_if_missing() -> Generator[None, object, object]:
+def _leave_out_if_missing(item: pytest.Item) -> Generator[None, object, object]:
     try:
         return (yield)
     except NotInstalled as missing:
-        if "CI" in os.environ:
+        if "CI" in os.environ and not searches.is_long(item) and missing.package not in NEEDS_OF_THE_MACHINE:
             raise
         pytest.skip(missing.package)
 
@@ -110,12 +111,12 @@ def pytest_runtest_setup(item: pytest.Item) -> Generator[None, object, object]:
     if "PYTEST_XDIST_WORKER" in os.environ and _HAS_BEGUN not in item.session.stash:
         item.session.stash[_HAS_BEGUN] = True
         os.nice(0 if item.get_closest_marker("real") else NICENESS)
-    return (yield from _leave_out_if_missing())
+    return (yield from _leave_out_if_missing(item))
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_runtest_call() -> Generator[None, object, object]:
-    return (yield from _leave_out_if_missing())
+def pytest_runtest_call(item: pytest.Item) -> Generator[None, object, object]:
+    return (yield from _leave_out_if_missing(item))
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
@@ -124,5 +125,5 @@ def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
     if needs:
         names = ", ".join(sorted(set(needs)))
         terminalreporter.write_line(
-            f"{len(needs)} tests were left out because they need {names}. On Debian, as root, .ci/full runs all tests."
+            f"{len(needs)} tests were left out because they need {names}. On Debian, as root, .ci/full installs most."
         )

@@ -94,6 +94,8 @@ CI = Tier(
         "tests/releases/test_surface.py",
         "tests/releases/test_upgrade.py::test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills[3bf97a1-",
         "tests/contract/journey/",
+        "tests/contract/supervisor/test_power_cuts.py::test_no_other_file_system_",
+        "tests/contract/supervisor/test_power_cuts.py::test_all_machines_",
         "tests/contract/supervisor/test_waiting.py",
         "tests/contract/supervisor/test_wal_files.py",
         "tests/contract/test_abandoned_connections.py",

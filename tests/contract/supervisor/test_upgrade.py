@@ -21,11 +21,12 @@ ORDER = """SELECT pg_relation_filenode('words_word_key'), pg_collation_actual_ve
 FROM pg_collation WHERE collname = 'en-x-icu'"""
 
 
-@pytest.fixture(scope="module")
-def module_rig():
+@contextlib.contextmanager
+def upgradable_rig(prepare=lambda _rig: None):
     if "NEWER_POSTGRESQL" not in os.environ:
         raise NotInstalled("NEWER_POSTGRESQL is not set", package="a second PostgreSQL")
     with new_rig(3) as rig:
+        prepare(rig)
         for machine in rig.machines.values():
             # The newer programs appear after the founding, as if they were installed then.
             machine.configure(programs=f"{rig.programs.directory}:{rig.directory}/newer", suspect_after_ms=6_000)
@@ -35,6 +36,12 @@ def module_rig():
             sql.execute(SHOP)
         rig.old = ask(rig)["version"]
         rig.new = wait_until(lambda: max({0, *ask(rig)["versions"]["2"]} - {rig.old}))
+        yield rig
+
+
+@pytest.fixture(scope="module")
+def module_rig():
+    with upgradable_rig() as rig:
         yield rig
 
 

@@ -1,0 +1,77 @@
+"""A cluster with PostgreSQL and backups is upgraded from the last release under load."""
+
+import json
+
+import psycopg
+import pytest
+
+import quorate
+from tests.contract.drill.postgresql_rig import PATIENCE_S, private_copy, quorate_command, wait_for_archive
+from tests.contract.supervisor.load import checked_load
+from tests.contract.supervisor.rig import new_rig, wait_until
+from tests.releases.trees import ROOT, SIXTH, environment_of, source_tree
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+
+def test_each_version_follows_and_replaces_a_primary_of_the_other_and_the_backups_continue(programs):
+    def install(tree, *machines):
+        for machine in machines:
+            machine.stop()
+            machine.environment = environment_of(tree)
+            rig.heal()
+            load.more()
+
+    def switch_to(machine):
+        if rig.heal()[0] is not machine:
+            rig.cli(f"quorate postgresql switchover {machine.node}")
+        assert rig.heal()[0] is machine
+        load.more()
+
+    def lose(machine):
+        switch_to(machine)
+        machine.kill()
+        load.more()
+        rig.heal()
+
+    def versions():
+        return [node["version"] for node in json.loads(rig.cli("quorate status --json"))["nodes"]]
+
+    def archive():
+        """Return a time that can be restored, and rows that were acknowledged before it."""
+        rows = {(writer, number) for writer, done in load.acknowledged.items() for _, number in list(done)}
+        return wait_for_archive(status), rows
+
+    def status():
+        return json.loads(rig.access().ask(b"STATUS"))
+
+    old = source_tree(SIXTH)
+    with new_rig(3, programs) as rig:
+        first, second, third = rig.machines.values()
+        for machine in (first, second, third):
+            machine.environment = environment_of(old)
+            machine.edit('repository = ""', f'repository = "{rig.directory}/backups"')
+        rig.heal()
+        with checked_load(rig, is_heavy=False) as load:
+            wait_until(lambda: "with PostgreSQL" in status()["backups"], "a backup", PATIENCE_S)
+            moments = [archive()]
+            install(ROOT, first)
+            assert versions() == [quorate.__version__, "0.5.0", "0.5.0"]
+            lose(first)
+            install(ROOT, second, third)
+            moments.append(archive())
+            install(old, first)
+            assert versions() == ["0.5.0", quorate.__version__, quorate.__version__]
+            lose(first)
+            install(ROOT, first)
+            rig.cli("quorate rollout finalize")
+            load.more()
+            moments.append(archive())
+
+        for time_us, rows in moments:
+            command = quorate_command(
+                "backup", "open", rig.directory / "backups", "--database=app", "--before", time_us
+            )
+            script = f'. {rig.directory}/env && QUORATE_POSTGRESQL_PROGRAMS={rig.programs.directory} exec "$@"'
+            with private_copy(["bash", "-c", script, "bash", *command]) as url, psycopg.connect(url) as sql:
+                assert rows <= set(sql.execute("SELECT writer, n FROM numbers"))
