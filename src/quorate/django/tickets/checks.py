@@ -64,7 +64,7 @@ def check_settings(**_options: object) -> list[checks.CheckMessage]:
     """Report the databases and the backends whose tasks get no tickets."""
     if not _backend_options():
         return []
-    found = []
+    found: list[checks.CheckMessage] = []
     for wrapper in _primaries():
         if obstacle := obstacles.obstacle_in_settings(wrapper):
             remedy = f'{obstacle.remedy}. If it is a replica, name its primary in its setting TEST["MIRROR"]'
