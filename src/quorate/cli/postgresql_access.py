@@ -8,7 +8,6 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, Final, TypeVar
-from urllib.parse import quote, urlencode
 
 import msgspec
 
@@ -18,6 +17,7 @@ from quorate.cli.access import KNOCK_TIMEOUT_S, Access
 from quorate.cli.output import echo
 from quorate.client.standby_check import StandbyCheck, newest_info
 from quorate.kernel.errors import IndefiniteError, QuorateError, Refused, Unreachable, UsageError
+from quorate.postgresql import urls
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Login, Session, SqlFailed
 
 T = TypeVar("T")
@@ -152,7 +152,10 @@ def superuser_session(access: Access, info: PostgresqlInfo, database: str) -> Se
 
 
 def print_settings(info: PostgresqlInfo, name: str, owner: str, password: str, authority: str) -> None:
-    """Print the URL of a database, and the settings for Django and SQLAlchemy. The password may be unknown."""
+    """Print the URLs of a database, and the settings for Django and SQLAlchemy. The password may be unknown.
+
+    Scripts take the first line as a URL, and the rest as Python. The line with DATABASE_URL suits a shell too.
+    """
     if not password:
         echo(f"The role {owner} exists already, so replace PASSWORD by its password.", err=True)
         password = "PASSWORD"
@@ -170,11 +173,12 @@ def print_settings(info: PostgresqlInfo, name: str, owner: str, password: str, a
         "CONN_MAX_AGE": 60,
         "CONN_HEALTH_CHECKS": True,
     }
-    url = f"postgresql://{owner}:{password}@{','.join(info.ports.values())}/{name}"
-    query = urlencode([*(("host", port) for port in info.ports.values()), *options.items()], safe=":/", quote_via=quote)
-    echo(f"{url}?{urlencode(tls, safe='/', quote_via=quote)}".removesuffix("?"))
+    place = (f"{owner}:{password}", list(info.ports.values()), name)
+    echo(urls.plain_url(*place, tls))
+    echo("\n# psql, psycopg and dj-database-url. Unlike the first line, this URL passes a machine that is off.")
+    echo(f'DATABASE_URL="{urls.libpq_url(*place, options)}"')
     echo('\n# Django\nDATABASES = {\n    "default": {')
     for key, value in django.items():
         echo(f'        "{key}": {value if isinstance(value, bool) else json.dumps(value)},')
     echo("    }\n}\n\n# SQLAlchemy")
-    echo(f'engine = create_engine("postgresql+psycopg://{owner}:{password}@/{name}?{query}", pool_pre_ping=True)')
+    echo(f'engine = create_engine("{urls.sqlalchemy_url(*place, options)}", pool_pre_ping=True)')

@@ -20,6 +20,7 @@ from quorate.node.doors.access import hash_password
 from quorate.node.process.config_file import read_text
 from quorate.node.server import Backups, parse_toml
 from quorate.postgresql.scram import stored_password
+from quorate.postgresql.urls import hosts_of_url
 
 _LOOPBACK: Final = ("127.0.0.1", "localhost")
 _PORT_OFFSETS: Final = {"redis": 0, "peer": 720, "http": 800}
@@ -318,7 +319,7 @@ def _write_env(directory: Path, config: Table) -> None:
         write_secret(directory / "prometheus-targets.json", json.dumps([{"targets": targets}]) + "\n")
     if "postgresql" in config and (directory / "postgresql-password").exists():
         password = f'"$({stripped} {here}/postgresql-password)"'
-        ports = ",".join(_addresses_like(config, config["postgresql"]["listen"]))
+        ports = hosts_of_url(_addresses_like(config, config["postgresql"]["listen"]))
         place = f"@{ports}/app?sslmode=verify-full&sslrootcert="
         values["POSTGRESQL_URL"] = f"postgresql://app:{password}{shlex.quote(place)}{here}/ca.pem"
     exports = "".join(f"export QUORATE_{name}={value}\n" for name, value in values.items())
