@@ -77,12 +77,20 @@ _import_thread_pools()
 class LastingPool(concurrent.futures.ThreadPoolExecutor):
     """A pool that gives each call a thread of its own once the main thread has returned."""
 
+    _is_shut_down = False
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:  # noqa: FBT001, FBT002
+        """Refuse further calls."""
+        self._is_shut_down = True
+        super().shutdown(wait, cancel_futures=cancel_futures)
+
     def submit(self, work: Callable[P, T], /, *args: P.args, **options: P.kwargs) -> Future[T]:
         """Run a function in a thread."""
         try:
             return super().submit(work, *args, **options)
         except RuntimeError as refusal:
-            if "interpreter shutdown" not in str(refusal):
+            # In the first step, a pool that has threads marks itself as shut down, and gives that as the reason.
+            if self._is_shut_down or "shutdown" not in str(refusal):
                 raise
         future: Future[T] = Future()
         call = functools.partial(work, *args, **options)
