@@ -1,5 +1,6 @@
 """Arguments that the commands for backups and exports share."""
 
+import re
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
@@ -114,11 +115,21 @@ def covering(
 
 
 def parse_time(text: str | None) -> int | None:
-    """Return a `TIME` in µs since 1970."""
+    """Return a `TIME` in µs since 1970.
+
+    A commit time has that unit. As commit times, numbers of 10 and 13 digits would be in 1970, so they are seconds and
+    milliseconds. PostgreSQL's log puts a space before the zone, and its other abbreviations are ambiguous.
+    """
     if text is None:
         return None
+    if seconds := re.fullmatch(r"@?([0-9]{10})(?:\.([0-9]+))?", text.strip()):
+        return int(seconds[1] + (seconds[2] or "")[:6].ljust(6, "0"))
+    if re.fullmatch(r"[0-9]{13}", text):
+        return int(text) * 1_000
+    iso = re.sub(r" +(?=[+-][0-9:]+$)", "", re.sub(r" *(UTC|GMT|Z)$", "Z", text.strip(), flags=re.IGNORECASE))
     try:
-        moment = _EPOCH + timedelta(microseconds=int(text)) if text.isdigit() else datetime.fromisoformat(text)
+        moment = _EPOCH + timedelta(microseconds=int(iso)) if iso.isdigit() else datetime.fromisoformat(iso)
         return (moment - _EPOCH) // timedelta(microseconds=1)
     except (TypeError, ValueError, OverflowError):
-        raise UsageError(f"expected {TIME}, got {text!r}") from None
+        advice = "; write the zone as UTC or as an offset such as +02" if re.search(r"\d [A-Z]{3,5}$", iso) else ""
+        raise UsageError(f"expected {TIME}, got {text!r}{advice}") from None

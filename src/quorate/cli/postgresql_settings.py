@@ -4,6 +4,8 @@ The standbys come first, so a setting with which a server does not start never r
 which node has which settings, so the command can be interrupted and repeated.
 """
 
+import contextlib
+import shlex
 from typing import Annotated, Final
 
 import msgspec
@@ -13,10 +15,19 @@ from rich.table import Column, Table
 from quorate.cli.access import KNOCK_TIMEOUT_S, Access, for_admin
 from quorate.cli.console import Console
 from quorate.cli.output import echo
-from quorate.cli.postgresql_access import current_info, node_accesses, wait_for, wait_for_standbys
+from quorate.cli.postgresql_access import (
+    ask_info,
+    current_info,
+    node_accesses,
+    superuser_session,
+    wait_for,
+    wait_for_standbys,
+)
 from quorate.kernel.errors import QuorateError, Refused, Unreachable, UsageError
 from quorate.postgresql.channel import SharedSettings, Tuned
-from quorate.postgresql.settings import why_not_shared
+from quorate.postgresql.session import quoted_text
+from quorate.postgresql.setting_syntax import parse_change, unquoted
+from quorate.postgresql.settings import is_setting_name, why_not_shared
 
 _COMMAND: Final = (b"POSTGRESQL", b"SETTINGS")
 
@@ -34,16 +45,30 @@ def settings(
     if not changes and not reset:
         _show(access)
         return
-    former = _ask(access).of_all
-    wanted = {name: value for name, value in former.items() if name not in map(str.lower, reset or ())}
-    for change in changes or ():
-        name, equals, value = change.partition("=")
-        if not equals:
-            raise UsageError(f"expected NAME=VALUE, got {change!r}")
-        wanted[name.strip().lower()] = value
+    given = dict(map(parse_change, changes or ()))
+    removed = [name.strip().lower() for name in reset or ()]
+    shared = _ask(access)
+    wanted = {name: value for name, value in shared.of_all.items() if name not in removed} | given
     if reason := why_not_shared(wanted):
         raise UsageError(reason)
-    _SettingsRollout(access, timeout).change(former, wanted)
+    stored = {*shared.of_all, *(name for own in shared.of_nodes.values() for name in own)}
+    for name in removed:
+        if name not in stored:
+            _check_spelling(access, name, stored)
+            echo(f"{name} was not set by this command, so there is nothing to reset")
+    _SettingsRollout(access, timeout).change(shared.of_all, wanted)
+
+
+def _check_spelling(access: Access, name: str, stored: set[str]) -> None:
+    """Raise UsageError for a name that is not that of a setting. A reset of a real setting may be repeated."""
+    is_unknown = not is_setting_name(name)
+    if not is_unknown and "." not in name:  # the server does not know the settings of a library that is not loaded
+        # Without a server the name is accepted, because the rest of the command may be the repair.
+        with contextlib.suppress(QuorateError), superuser_session(access, ask_info(access)[1], "postgres") as session:
+            is_unknown = not session.rows(f"SELECT 1 FROM pg_settings WHERE lower(name) = {quoted_text(name)}")
+    if is_unknown:
+        advice = f"this command has set {', '.join(sorted(stored)) or 'none'}"
+        raise UsageError(f"--reset: PostgreSQL has no setting {name!r}; {advice}")
 
 
 def _ask(access: Access) -> SharedSettings:
@@ -64,6 +89,10 @@ def _show(access: Access) -> None:
             origin = "a node's file"
         table.add_row(name, origin, *(own.values.get(name, "") for own in tuned.values()))
     Console().print(table)
+    for name, value in shared.of_all.items():
+        if unquoted(value) is not None:  # version 0.5.0 has stored the quotes
+            advice = f"quorate postgresql settings {shlex.quote(f'{name}={value}')}"
+            echo(f"The quotes are part of the value of {name}. To remove them, run: {advice}")
     if shared.of_nodes:
         echo(f"A change has reached only the nodes {sorted(shared.of_nodes)}. Repeat its command, or undo it with one.")
 

@@ -54,9 +54,14 @@ OF_THE_PRIMARY: Final = {
 """A standby needs at least the primary's values of these: their line in `pg_controldata` → name and default."""
 
 
+def is_setting_name(name: str) -> bool:
+    """Return whether a text has the form of a setting's name, in lower case."""
+    return re.fullmatch(r"[a-z_][a-z0-9_]{0,62}(\.[a-z_][a-z0-9_]{0,62})?", name) is not None
+
+
 def why_refused(name: str, value: str) -> str:
     """Return why a user cannot give a setting; empty if the user can."""
-    if not re.fullmatch(r"[a-z_][a-z0-9_]{0,62}(\.[a-z_][a-z0-9_]{0,62})?", name):
+    if not is_setting_name(name):
         return "this is not the name of a setting in lower case"
     if name == "max_connections":
         return "set postgresql.session_count_max, or run `quorate postgresql settings max_connections=N`"

@@ -36,6 +36,17 @@ def test_a_setting_that_needs_no_restart_reaches_all_nodes_and_ends_no_session(r
     assert re.search("work_mem +this command +9MB +9MB +9MB", rig.cli("COLUMNS=200 quorate postgresql settings"))
 
 
+@pytest.mark.long
+def test_quotes_are_not_part_of_a_value_and_a_misspelled_reset_is_refused(rig):
+    rig.cli("""quorate postgresql settings "search_path = 'shop, public'  # ours" """)
+    assert values_of(rig, "search_path") == ["shop, public"] * 3
+
+    for name in ("search-path", "serch_path"):
+        assert f"has no setting '{name}'" in rig.cli(f"quorate postgresql settings --reset {name}", status=2)
+    assert "lock_timeout was not set" in rig.cli("quorate postgresql settings --reset search_path --reset lock_timeout")
+    assert values_of(rig, "search_path") == ['"$user", public'] * 3
+
+
 def test_higher_limits_reach_the_standbys_first_and_the_primary_after_a_switchover(rig, primary):
     with checked_load(rig):
         printed = rig.cli("quorate postgresql settings max_connections=250 max_locks_per_transaction=80", timeout_s=300)

@@ -2,6 +2,7 @@
 
 import msgspec
 
+from quorate.postgresql.setting_syntax import unquoted
 from quorate.postgresql.settings import why_refused
 
 
@@ -52,4 +53,5 @@ class Postgresql(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     @property
     def setting_texts(self) -> dict[str, str]:
         """The settings, with values as PostgreSQL reads them."""
-        return {name: str(value) for name, value in self.settings.items()}
+        texts = {name: str(value) for name, value in self.settings.items()}
+        return {name: text if (inner := unquoted(text)) is None else inner for name, text in texts.items()}
