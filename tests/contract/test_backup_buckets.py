@@ -6,7 +6,6 @@ import os
 import re
 import subprocess
 import threading
-from datetime import timedelta
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
@@ -92,6 +91,10 @@ class Handler(BaseHTTPRequestHandler):
         if not self.maybe_fail():
             self.answer(403, b"AccessDenied")
 
+    def do_DELETE(self):
+        if not self.maybe_fail():
+            self.answer(403, b"AccessDenied")
+
     def do_HEAD(self):
         self.answer(200 if self.path.removeprefix("/acme/") in self.server.objects else 404)
 
@@ -154,11 +157,10 @@ def test_an_upload_is_repeated_with_its_checksum_after_a_temporary_error(bucket,
     assert bucket.objects == {"quorate/a/b": b"c", "quorate/a/d": b"e"}
 
 
-def test_an_upload_that_is_always_damaged_fails_and_never_goes_without_its_checksum(bucket, monkeypatch):
-    monkeypatch.setattr("quorate.node.backups.bucket._RETRY_FOR", timedelta(seconds=0.3))
+def test_an_upload_that_is_always_damaged_fails_and_never_goes_without_its_checksum(bucket):
     bucket.wants_checksum, bucket.errors = None, [(400, b"BadDigest")] * 100
     with pytest.raises(OSError, match=r"BadDigest.*repeated without success"):
-        backups.open_objects(URL).create("a/b", b"c")
+        backups.open_objects(URL, patience_s=0.3).create("a/b", b"c")
     assert (set(bucket.requests), bucket.objects) == ({("PUT", True)}, {})
 
 
@@ -209,7 +211,7 @@ def test_reads_and_deletions_are_repeated_after_a_temporary_error(bucket):
     refused = b"<Error><Key>quorate/a/b</Key><Code>InternalError</Code><Message>again</Message></Error>"
     deleted = b"<Deleted><Key>quorate/a/b</Key></Deleted>"
     bucket.errors = [(200, b"<DeleteResult>%s</DeleteResult>" % result) for result in (refused, deleted)]
-    objects.delete("a/b")
+    objects.delete_all(["a/b"])
     assert bucket.errors == []
 
 

@@ -49,9 +49,19 @@ class Memory(dict[str, bytes]):
     def names(self, folder: str) -> list[str]:
         return [name.removeprefix(f"{folder}/") for name in self if name.startswith(f"{folder}/")]
 
+    def scan(self, folder, after=""):
+        return iter(sorted(name for name in self.names(folder) if name > after))
+
+    def scan_sizes(self, folder, after=""):
+        return iter([(name, len(self[f"{folder}/{name}"])) for name in self.scan(folder, after)])
+
     def delete(self, name: str) -> None:
         self._change()
         self.pop(name, None)
+
+    def delete_all(self, names):
+        for name in names:
+            self.delete(name)
 
 
 class Bed:

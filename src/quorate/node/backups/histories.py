@@ -7,7 +7,7 @@ So two histories share no object, no key and no pruning. Earlier releases ignore
 """
 
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from enum import Enum
 from typing import Final
@@ -176,5 +176,14 @@ class _Below:
     def names(self, folder: str) -> list[str]:
         return self._objects.names(self._prefix + folder)
 
+    def scan(self, folder: str, after: str = "") -> Iterator[str]:
+        return self._objects.scan(self._prefix + folder, after)
+
+    def scan_sizes(self, folder: str, after: str = "") -> Iterator[tuple[str, int]]:
+        return self._objects.scan_sizes(self._prefix + folder, after)
+
     def delete(self, name: str) -> None:
         self._objects.delete(self._prefix + name)
+
+    def delete_all(self, names: Iterable[str]) -> None:
+        self._objects.delete_all(self._prefix + name for name in names)

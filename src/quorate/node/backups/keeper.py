@@ -78,7 +78,7 @@ class _Keeper:
         """Work until the key is rotated, the directory is replaced or something fails, and tell the node."""
         settings, cause = self._settings, ""
         try:
-            repository = Repository(open_objects(settings.repository), KeyRing(settings.key))
+            repository = Repository(open_objects(settings.repository, patience_s=_FAILING_S_MAX), KeyRing(settings.key))
             repository.objects.create(f"nodes/{self.env.node}", b"")
             files = LocalFiles(os.environ.get(PROGRAMS_VARIABLE, ""), os.environ.get(AUTHORITY_VARIABLE, ""))
             keep_s = settings.seconds("keep")

@@ -4,6 +4,7 @@ import os
 import re
 import tempfile
 import time
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, Protocol
@@ -15,6 +16,8 @@ from quorate.operating_system import sync_file
 
 # What other programs read as a bucket, a host, a home directory or a variable.
 _MISTAKEN_FOLDER: Final = re.compile(r"[sS]3:.*|.+:|~|\$.+")
+_PATIENCE_S: Final = 300.0
+_REFUSED_COUNT_MAX: Final = 20
 
 
 class Unreadable(OSError):
@@ -22,7 +25,7 @@ class Unreadable(OSError):
 
 
 class Objects(Protocol):
-    """Names have the form `folder/name`. All methods raise OSError."""
+    """Names have the form `folder/name`. All methods raise OSError, and several threads may call them."""
 
     def create(self, name: str, data: bytes) -> bool:
         """Store an object durably; return False, and change nothing, if it exists."""
@@ -33,14 +36,23 @@ class Objects(Protocol):
     def names(self, folder: str) -> list[str]:
         """Return the names in a folder, without the folder."""
 
+    def scan(self, folder: str, after: str = "") -> Iterator[str]:
+        """Yield the names below a folder that follow a name, in order. S3 is asked for one page at a time."""
+
+    def scan_sizes(self, folder: str, after: str = "") -> Iterator[tuple[str, int]]:
+        """Like `scan`, with the size of each object."""
+
     def delete(self, name: str) -> None:
         """Remove an object if it exists."""
 
+    def delete_all(self, names: Iterable[str]) -> None:
+        """Remove objects in any order, and raise the first error afterwards. Give up if all seem to be refused."""
 
-def open_objects(location: str) -> Objects:
-    """Return the objects in a directory or below s3://bucket/prefix."""
+
+def open_objects(location: str, *, patience_s: float = _PATIENCE_S) -> Objects:
+    """Return the objects in a directory or below s3://bucket/prefix. S3 fails after `patience_s` without progress."""
     if location.startswith("s3://"):
-        return Bucket(location)
+        return Bucket(location, patience_s)
     if "://" in location or not location:
         raise UsageError(f"a repository is a directory or s3://bucket/prefix, got {location!r}")
     folder = location.partition("/")[0]
@@ -82,8 +94,36 @@ class _Directory:
             return os.listdir(self._root / folder)
         return []
 
+    def scan(self, folder: str, after: str = "") -> Iterator[str]:
+        names = []
+        with suppress(FileNotFoundError), os.scandir(self._root / folder) as entries:
+            names = [f"{entry.name}/" if entry.is_dir() else entry.name for entry in entries]
+        for name in sorted(name for name in names if name >= after[: len(name)]):
+            if name.endswith("/"):
+                inner_after = after.removeprefix(name) if after.startswith(name) else ""
+                yield from (name + inner for inner in self.scan(f"{folder}/{name}", inner_after))
+            elif name > after:
+                yield name
+
+    def scan_sizes(self, folder: str, after: str = "") -> Iterator[tuple[str, int]]:
+        for name in self.scan(folder, after):
+            with suppress(FileNotFoundError):
+                yield name, (self._root / folder / name).stat().st_size
+
     def delete(self, name: str) -> None:
         (self._root / name).unlink(missing_ok=True)
+
+    def delete_all(self, names: Iterable[str]) -> None:
+        errors: list[OSError] = []
+        for name in names:
+            try:
+                self.delete(name)
+            except OSError as cause:
+                errors.append(cause)
+                if len(errors) >= _REFUSED_COUNT_MAX:
+                    break
+        if errors:
+            raise errors[0]
 
 
 def _hand_over(new: Path | int, parent: Path) -> None:

@@ -10,7 +10,7 @@ from quorate.node.backups.objects import open_objects
 
 if __name__ == "__main__":
     try:
-        objects = open_objects(sys.argv[1])
+        objects = open_objects(sys.argv[1], patience_s=15)
         objects.create(f"nodes/{sys.argv[2]}", b"")
         sys.stdout.write("\n".join(objects.names("keys")))
     except (UsageError, OSError) as cause:

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from quorate.node.backups.bucket import InColdStorage
 from quorate.node.backups.objects import Objects, Unreadable
+from quorate.node.backups.s3_requests import InColdStorage
 from quorate.node.backups.timeline import Point, Timeline
 
 
