@@ -37,6 +37,7 @@ from quorate.postgresql.steps import (
     Convert,
     Create,
     Exchange,
+    Fault,
     Fence,
     Fenced,
     FetchWal,
@@ -47,6 +48,7 @@ from quorate.postgresql.steps import (
     Promote,
     Repair,
     Require,
+    Restart,
     Role,
     Signs,
     Start,
@@ -65,6 +67,7 @@ _FETCH_PATIENCE_S: Final = 3.0
 _CONVERTER_PATIENCE_S: Final = 20.0
 # A larger cluster may run PostgreSQL on only this many of its nodes.
 _FOUNDER_COUNT_ENOUGH: Final = 3
+_AS_AWAITED: Final = Restart("its new settings need that")
 
 
 class Election:
@@ -75,6 +78,8 @@ class Election:
 
     def next_step(self, role: Role, record: Record, signs: Signs) -> Step:
         """Return what the node must do now."""
+        if signs.fault is not None:  # first, because a fence leaves a standby running
+            return Restart(signs.fault.value, is_immediate=signs.fault is Fault.LOST_FILES)
         if self._is_outdated(role, record):
             return Fence()
         if record.primary == self.node and not self._holds_claim(role, record):
@@ -96,9 +101,14 @@ class Election:
             return change
         match role:
             case Leading():
-                return self._lead(role, record, signs)
+                step = self._lead(role, record, signs)
+                # A primary with standbys does not restart by itself. The command that changes settings switches over.
+                may_restart = isinstance(step, Wait) and len(record.all_members) == 1
+                return _AS_AWAITED if signs.awaits_restart and may_restart else step
             case Following():
-                return Wait()
+                if signs.needs_clone and signs.history is not None:
+                    return Restart("its copy must be replaced by a clone")
+                return _AS_AWAITED if signs.awaits_restart else Wait()
             case Fenced():
                 return self._from_fence(role, record, signs)
 

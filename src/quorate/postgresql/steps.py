@@ -1,5 +1,6 @@
 """The inputs and outputs of the election: the role of a node, what it observes, and the steps that it can take."""
 
+from enum import Enum
 from typing import TypeAlias
 
 import msgspec
@@ -53,6 +54,17 @@ class Conversion(msgspec.Struct, frozen=True):
     failure: str = ""
 
 
+class Fault(Enum):
+    """Why a server cannot go on as it is. The values are for the log."""
+
+    LOST_FILES = "its files were deleted or replaced while it ran"
+    # After SIGTERM it would wait for the cluster's own sessions, which never end.
+    SHUTTING_DOWN = "it is shutting down; to stop it for longer, stop its node"
+    LOST_SHARED_MEMORY = "its shared memory was deleted; see RemoveIPC in logind.conf"
+    REFUSES_SESSIONS = "it refuses every login or statement"
+    STUCK = "the standby is stuck"
+
+
 class Signs(msgspec.Struct, frozen=True, kw_only=True):
     """What a node observes. The election is safe if `history`, `has_lease_ended` and `conversion` are true."""
 
@@ -66,6 +78,9 @@ class Signs(msgspec.Struct, frozen=True, kw_only=True):
     may_start: bool = True
     # The copy seems whole, but it cannot catch up, or the server keeps failing on it.
     needs_clone: bool = False
+    fault: Fault | None = None
+    # The server works, but only a restart gives it its new settings.
+    awaits_restart: bool = False
     # The time since the last vote or the last new node.
     waited_s: float = 0.0
 
@@ -111,6 +126,14 @@ class Fence(msgspec.Struct, frozen=True):
 
 class Start(msgspec.Struct, frozen=True):
     """Start the server as a standby without a primary."""
+
+
+class Restart(msgspec.Struct, frozen=True):
+    """Stop the server. Leads to `Unfenced`, so a fence examines the copy before the next start."""
+
+    reason: str
+    # Without a checkpoint, which would write into files that are no longer the server's own.
+    is_immediate: bool = False
 
 
 class Create(msgspec.Struct, frozen=True):
@@ -174,6 +197,7 @@ Step: TypeAlias = (
     | Change
     | Fence
     | Start
+    | Restart
     | Create
     | Promote
     | Require

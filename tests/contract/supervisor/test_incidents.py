@@ -162,7 +162,7 @@ def test_a_primary_whose_shared_memory_is_deleted_is_restarted(rig, primary):
     mistakes.delete_shared_memory(primary)
 
     rig.serving(after=epoch)
-    assert primary.count_in_log("the shared memory of PostgreSQL was deleted") == 1
+    assert primary.count_in_log("because its shared memory was deleted") == 1
     with rig.connect("late") as sql:
         assert sql.execute("SELECT 1").fetchone() == (1,)
     mistakes.drop_fillers(rig)

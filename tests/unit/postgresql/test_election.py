@@ -8,7 +8,7 @@ from quorate.postgresql import steps
 from quorate.postgresql.election import Election
 from quorate.postgresql.positions import History, Position
 from quorate.postgresql.record import Copy, Entry, Readiness, Record, Vote, decode_record, encode_record
-from quorate.postgresql.steps import Fenced, Following, Leading, Signs
+from quorate.postgresql.steps import Fault, Fenced, Following, Leading, Signs
 
 END = Position(4, 900)
 ENTRY = Entry(port="db:5432", server="db:7280", versions=(15, 18))
@@ -182,3 +182,26 @@ def test_a_sixth_node_has_only_a_port():
 
     assert step_of(6, Fenced(None, "empty"), record, **signs) == steps.Wait()
     assert isinstance(step_of(6, Fenced(None, "empty"), record, removed=(5,), **signs), steps.Repair)
+
+
+@pytest.mark.parametrize("fault", Fault)
+@pytest.mark.parametrize("role", [LEADING, Following(4), Following(3), FENCED], ids=repr)
+def test_a_server_with_a_fault_is_restarted_before_any_other_step(role, fault):
+    step = step_of(1, role, SERVING, fault=fault, suspects_primary=True)
+
+    assert step == steps.Restart(fault.value, is_immediate=fault is Fault.LOST_FILES)
+
+
+def test_new_settings_restart_a_standby_and_the_only_member_but_no_primary_with_standbys():
+    alone = replace(SERVING, members=(1,)), Leading(4, (1,), is_confirmed=True)
+
+    assert isinstance(step_of(2, Following(4), SERVING, awaits_restart=True), steps.Restart)
+    assert isinstance(step_of(1, alone[1], alone[0], awaits_restart=True), steps.Restart)
+    assert step_of(1, LEADING, SERVING, awaits_restart=True) == steps.Wait()
+
+
+def test_a_standby_stops_for_a_clone_only_while_the_primary_answers():
+    history = History(4, (Position(3, 500),))
+
+    assert step_of(2, Following(4), SERVING, needs_clone=True) == steps.Wait()
+    assert isinstance(step_of(2, Following(4), SERVING, needs_clone=True, history=history), steps.Restart)

@@ -19,7 +19,7 @@ from quorate.postgresql import steps
 from quorate.postgresql.election import Election
 from quorate.postgresql.positions import History, Position
 from quorate.postgresql.record import Copy, Entry, Readiness, Record, Stage, Vote, is_majority
-from quorate.postgresql.steps import Conversion, Fenced, Following, Leading, Role, Signs, Unfenced
+from quorate.postgresql.steps import Conversion, Fault, Fenced, Following, Leading, Role, Signs, Unfenced
 from quorate.postgresql.supervisor.home import Note
 
 _SECRET: Final = "secret"
@@ -80,6 +80,7 @@ class Budget(msgspec.Struct, frozen=True):
 
     suspicions: int = 0
     writes: int = 0
+    # A node crashes, or its supervisor restarts a server that has a fault.
     crashes: int = 0
     # A copy is lost, or an operator runs it as a primary, or puts an older one back, or resets its machine.
     wipes: int = 0
@@ -227,6 +228,8 @@ class PostgresqlCluster(x.System[State, Choice]):
             yield "complete the conversion"
         if budget.crashes:
             yield "crash"
+            if machine.wal is not None:
+                yield "find a fault of the server"
         if budget.wipes and machine.wal is not None:
             yield "lose the copy"
             if machine.traces.mark is None:  # a limit: what is written by hand may take an older copy past the mark
@@ -276,6 +279,9 @@ class PostgresqlCluster(x.System[State, Choice]):
                 state = _changed(state, node, conversion=replace(machine.conversion, system_id=system_id))
             case "crash":
                 state = _spent(_restarted(state, node, machine.wal, is_disk_kept=True), crashes=budget.crashes - 1)
+            case "find a fault of the server":
+                state = self._take_step(state, node, self._next_step(state, node, Fault.SHUTTING_DOWN))
+                state = _spent(state, crashes=budget.crashes - 1)
             case "lose the copy":
                 state = _spent(_restarted(state, node, None, is_disk_kept=False), wipes=budget.wipes - 1)
             case "be started by hand":
@@ -320,7 +326,7 @@ class PostgresqlCluster(x.System[State, Choice]):
 
     # -- supervisors --------
 
-    def _next_step(self, state: State, node: int) -> steps.Step:
+    def _next_step(self, state: State, node: int, fault: Fault | None = None) -> steps.Step:
         machine = state.machines[node]
         view = machine.view or state.record
         primary = state.machines.get(self._primary_of(state, view.epoch))
@@ -330,6 +336,7 @@ class PostgresqlCluster(x.System[State, Choice]):
             entry=_ENTRY,
             voters=self._nodes,
             readiness=Readiness.DOWN if is_down else Readiness.READY,
+            fault=fault,
             waited_s=_LONG_S,
             history=_history_of(primary.wal) if primary is not None and primary.wal is not None else None,
             sightings={other: at for other, at in state.sightings.get(view.system_id, {}).items() if other != node},
@@ -371,6 +378,8 @@ class PostgresqlCluster(x.System[State, Choice]):
                     stopped = replace(stopped, traces=Traces(machine.traces.note))
                 role = Fenced(copy, claim=f"{node}.{view.epoch}.{state.budget.crashes}.{state.budget.wipes}")
                 machine = replace(stopped, role=role, receives=0 if self.ENDS_RECEIVER else machine.receives)
+            case steps.Restart():
+                machine = stopped
             case steps.Create():
                 machine = replace(stopped, wal=(1,), system_id=node, traces=Traces())
             case steps.Promote(position, members):

@@ -3,7 +3,9 @@
 It is a child of the node, so that a busy node causes no failover. The server and the port are its own children.
 
 supervisor     the loop: observe, ask the election, take the step
-node_link      the record, through the node; port_process keeps the port running
+routine        the work between two steps
+node_link      the record, through the node
+router         where the port leads; port_process keeps the port running
 instance       the server with its settings, and the fence
 home           the files: the copy, its note, and the histories; wal_files reads the position
 high_water     how far the copies have once come, which an older copy cannot hide

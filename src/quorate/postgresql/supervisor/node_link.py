@@ -9,9 +9,10 @@ import threading
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from quorate.base.env import parse_address
 from quorate.kernel.errors import Unreachable
 from quorate.postgresql.channel import LogLine, Message, Put, ReadWal, Setup, Stop, View, WalBytes, framed, read_message
-from quorate.postgresql.record import Record, decode_record, encode_record
+from quorate.postgresql.record import Record, decode_record, encode_record, is_majority
 
 _READ_TIMEOUT_S: Final = 10.0
 # While the node is busy, further messages are dropped. Each of them is sent again, or is only a report.
@@ -26,6 +27,11 @@ class Seen(NamedTuple):
     voters: tuple[int, ...] = ()
     removed: tuple[int, ...] = ()
     unreached: tuple[int, ...] = ()
+
+    @property
+    def is_cut_off(self) -> bool:
+        """Whether the members that this node cannot reach are enough to elect a primary without it."""
+        return self.record is not None and is_majority(self.unreached, self.record.members)
 
 
 class NodeLink(logging.Handler):
@@ -48,6 +54,10 @@ class NodeLink(logging.Handler):
         self._tokens = itertools.count()
         for work in (self._read, self._write):
             threading.Thread(target=work, name="node", daemon=True).start()
+
+    def public(self, listen: str) -> str:
+        """Return the address under which other nodes reach one on which this node listens."""
+        return f"{self.setup.host}:{parse_address(listen, 'postgresql').port}"
 
     def send(self, message: Message) -> None:
         """Queue a message."""

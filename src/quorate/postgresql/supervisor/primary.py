@@ -56,6 +56,7 @@ class Primary:
         self.lag_bytes: dict[int, int] = {}
         # Whether the standbys must take over, because this copy no longer has the last commits.
         self.has_lost_wal = False
+        self.is_read_only = False
         self.own_roles = OwnRoles(instance.sql, instance.operator_sql, record.secret)
         self._seen_s: dict[int, float] = {}
         # The end of the commit that `confirm` waits for.

@@ -8,6 +8,7 @@ from typing import Final
 from quorate.postgresql.positions import History, parse_lsn
 from quorate.postgresql.record import Record
 from quorate.postgresql.session import Session, SqlFailed
+from quorate.postgresql.steps import Fault
 from quorate.postgresql.supervisor.home import SLOT_PREFIX
 from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.wal_files import has_first_page, segment_name
@@ -54,6 +55,8 @@ class Standby:
         self._replayed = ""
         self._may_have_logical_slots = True
         self.error = ""
+        # Set by the routine, after a look.
+        self.fault: Fault | None = None
         instance.home.write_histories(history)
         stream_from(instance, record, record.standby_name(instance.setup.node))
 

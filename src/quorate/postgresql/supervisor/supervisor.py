@@ -20,15 +20,14 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.env import parse_address
 from quorate.kernel.errors import QuorateError, Stopped
 from quorate.postgresql import steps
-from quorate.postgresql.channel import LEASE_S, PortSetup, Reach, Report, Route, Waiting
-from quorate.postgresql.election import Election, runs_server
+from quorate.postgresql.channel import LEASE_S, Report, Waiting
+from quorate.postgresql.election import Election
 from quorate.postgresql.programs import Programs
-from quorate.postgresql.record import Entry, Record, is_majority
+from quorate.postgresql.record import Entry, Record
 from quorate.postgresql.settings import session_count_max
-from quorate.postgresql.steps import Fenced, Following, Leading, Role, Signs, Step, Unfenced
+from quorate.postgresql.steps import Fault, Fenced, Following, Leading, Role, Signs, Step, Unfenced
 from quorate.postgresql.supervisor.clock import AwakeClock
 from quorate.postgresql.supervisor.damaged_pages import may_be_cloned
 from quorate.postgresql.supervisor.failures import Failures
@@ -37,11 +36,12 @@ from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.inventory import Inventory
 from quorate.postgresql.supervisor.meter import Meter
 from quorate.postgresql.supervisor.node_link import NodeLink, Seen
-from quorate.postgresql.supervisor.port_process import PortProcess
 from quorate.postgresql.supervisor.primary import LAG_BYTES_MAX, Primary
 from quorate.postgresql.supervisor.repair import Repairer, create
+from quorate.postgresql.supervisor.router import Router
+from quorate.postgresql.supervisor.routine import LOOK_S, Routine
 from quorate.postgresql.supervisor.space import Space, SpaceGuard
-from quorate.postgresql.supervisor.standby import Condition, Standby
+from quorate.postgresql.supervisor.standby import Standby
 from quorate.postgresql.supervisor.tuning import follow_settings
 from quorate.postgresql.supervisor.upgrader import Upgrader
 from quorate.postgresql.supervisor.wal_fetch import fetch_wal, history_of_donor
@@ -51,8 +51,6 @@ from quorate.postgresql.versions import why_missing
 log = logging.getLogger("quorate.postgresql")
 
 _TICK_S: Final = 0.05
-_LOOK_S: Final = 0.5
-_CHORES_S: Final = 5.0
 _PUT_S: Final = 0.5
 # The old primary's clock may run 10 % slower than ours.
 _LEASE_WAIT_S: Final = LEASE_S / 0.9 + 0.05
@@ -76,7 +74,7 @@ class Supervisor:
         self._inventory = Inventory(self._instance.login, setup.programs, link.has_news)
         self._failures = Failures(clock)
         self._meter = Meter(self._instance, lambda: link.seen.record)
-        self._port = PortProcess(self._port_setup(), clock)
+        self._router = Router(link, self._instance)
 
         self._role: Role = Unfenced()
         # What belongs to the roles `Leading` and `Following`.
@@ -87,30 +85,14 @@ class Supervisor:
 
         self._space = SpaceGuard(self._home.path.parent, setup.free_bytes_min, self._instance.quit)
         self._upgrader = Upgrader(self._instance, self._space, link.has_news)
-        self._is_read_only = False
-        self._is_port_closed = False
-        self._route_lock = threading.Lock()
-        self._looked_s = self._chores_s = self._changed_s = clock.now_s
+        self._routine = Routine(self._instance, self._router, self._meter, self._space, self._failures)
+        self._changed_s = clock.now_s
         self._last_shape: object = None
-
-    def _port_setup(self) -> PortSetup:
-        setup, login = self._setup, self._instance.login
-        certificate, key = (
-            str(self._home.path / name) if setup.certificate else "" for name in ("server.pem", "server.key")
-        )
-        return PortSetup(
-            listen=setup.listen,
-            server=str(login.address),
-            password=login.password,
-            certificate=certificate,
-            key=key,
-            session_count_max=session_count_max(self._instance.setup),
-        )
 
     def run(self) -> None:
         """Return when the node stops, or the record has been replaced by that of another cluster."""
-        self._link.on_view = self._update_route
-        self._update_route()
+        self._link.on_view = self._router.update
+        self._router.update()
         threading.Thread(target=self._report, name="report", daemon=True).start()
         while not self._link.is_stopping and self._take_next_step():
             pass
@@ -154,28 +136,29 @@ class Supervisor:
     def _notice_settings(self, record: Record) -> None:
         if (wanted := record.settings_for(self._setup.node)) != self._instance.setup.cluster_settings:
             self._instance.setup = replace(self._setup, cluster_settings=wanted)
-            self._port.set_setup(self._port_setup())
+            self._router.update_setup()
 
     def _notice_end_of_server(self) -> None:
         instance = self._instance
-        if not instance.was_started:
-            return
-        if instance.has_lost_files() or (self._primary is not None and self._primary.has_lost_wal):
-            log.warning("the files in %s were deleted or replaced while PostgreSQL ran", self._home.data)
-            self._become(Unfenced())
-            instance.kill()
-        elif not instance.is_running:
+        if instance.was_started and not instance.is_running and not self._has_lost_files():
             self._become(Unfenced())
             reason, may_be_in_copy = instance.why_ended()
             self._upgrader.note_failure(self._link.seen.record, f"the server has ended: {reason}")
             self._failures.note_end_of_server(reason, may_be_in_copy=may_be_in_copy and self._space.level < Space.SHORT)
-        elif instance.is_stopping:  # after SIGTERM it would wait for the cluster's own sessions, which never end
-            log.warning("PostgreSQL is shutting down, so it is restarted; to stop it for longer, stop its node")
-            self._stop_in_order()
-        elif self._inventory.has_lost_shared_memory:
-            log.warning("the shared memory of PostgreSQL was deleted, so it is restarted; see RemoveIPC in logind.conf")
-            self._stop_in_order()
-            self._inventory.has_lost_shared_memory = False
+
+    def _has_lost_files(self) -> bool:
+        return self._instance.has_lost_files() or (self._primary is not None and self._primary.has_lost_wal)
+
+    def _fault(self) -> Fault | None:
+        if not self._instance.was_started:
+            return None
+        if self._has_lost_files():
+            return Fault.LOST_FILES
+        if self._instance.is_stopping:
+            return Fault.SHUTTING_DOWN
+        if self._inventory.has_lost_shared_memory:
+            return Fault.LOST_SHARED_MEMORY
+        return self._standby.fault if self._standby else None
 
     def _version(self, record: Record) -> int:
         """Return that of the cluster, or before its founding that of this node's copy, or 0."""
@@ -184,17 +167,14 @@ class Supervisor:
     def _programs(self, record: Record) -> Programs | None:
         return self._inventory.versions.get(self._version(record))
 
-    def _public(self, listen: str) -> str:
-        return f"{self._setup.host}:{parse_address(listen, 'postgresql').port}"
-
     def _entry(self, record: Record) -> Entry:
         setup, versions = self._setup, self._inventory.versions
         lacks = self._inventory.findings.lacks
         if self._version(record) and self._programs(record) is None:
             lacks = f"PostgreSQL {self._version(record)}"
         return Entry(
-            port=self._public(setup.listen),
-            server=self._public(setup.server),
+            port=self._link.public(setup.listen),
+            server=self._link.public(setup.server),
             has_tls=bool(setup.certificate),
             versions=tuple(sorted(versions)),
             lacks=lacks,
@@ -215,6 +195,8 @@ class Supervisor:
             readiness=self._instance.readiness(),
             may_start=is_able and self._failures.may_try_again(),
             needs_clone=self._failures.needs_clone() or self._is_turn_of_damaged_copy(record),
+            fault=self._fault(),
+            awaits_restart=bool(self._instance.tuned and self._instance.tuned.awaiting_restart),
             waited_s=clock.since(self._changed_s),
             history=watch.history if watch and not watch.suspicion() else None,
             suspects_primary=bool(watch and watch.suspicion()),
@@ -270,13 +252,14 @@ class Supervisor:
         if not isinstance(role, Following):
             self._standby = None
         self._activity = {Leading: "primary", Following: "standby"}.get(type(role), "waiting")
-        self._update_route()
+        self._router.lead(role.epoch if isinstance(role, Leading) else 0)
 
     def _take(self, step: Step, record: Record, version: int, signs: Signs) -> None:
         match step:
             case steps.Wait():
                 self._do_routine(record, signs)
-                self._tune(record)
+                if isinstance(self._role, Leading | Following):
+                    follow_settings(self._instance)
                 self._link.has_news.wait(_TICK_S)
             case steps.Change():
                 self._change(step, version)
@@ -289,6 +272,8 @@ class Supervisor:
                 self._become(Unfenced())
             case steps.Start():
                 self._instance.start(self._inventory.versions[self._version(record)])
+            case steps.Restart():
+                self._restart(step)
             case steps.Create(major):
                 with self._long_step("creating the first copy"):
                     create(self._instance, self._inventory.versions[major], major, self._secret)
@@ -354,15 +339,24 @@ class Supervisor:
                 self._instance.kill()
                 raise
         self._become(Leading(record.epoch, step.members))
-        self._primary, self._is_read_only = primary, False
+        self._primary = primary
         self._inventory.request()
-        self._look_as_primary(primary, record, signs)
+        self._routine.look_as_primary(primary, record, signs)
+
+    def _restart(self, step: steps.Restart) -> None:
+        log.warning("PostgreSQL is restarted, because %s", step.reason)
+        if step.is_immediate:
+            self._become(Unfenced())
+            self._instance.kill()
+        else:
+            self._stop_in_order()
+        self._inventory.has_lost_shared_memory = False
 
     def _stop_in_order(self) -> None:
         # First the port: a shutdown reveals the commits that wait for a standby.
         self._become(Unfenced())
         if self._instance.may_be_primary:
-            with self._closed_port():
+            with self._router.closed():
                 self._instance.stop(_SHUTDOWN_S)
         else:
             self._instance.stop(_SHUTDOWN_S)
@@ -404,7 +398,7 @@ class Supervisor:
         assert self._primary is not None, "the role is Leading"
         self._do_routine(record, signs)
         if not record.is_serving:
-            with self._closed_port():
+            with self._router.closed():
                 self._primary.end_sessions()
         self._upgrader.convert(record, self._inventory.versions)
         time.sleep(_TICK_S)
@@ -417,107 +411,15 @@ class Supervisor:
         self._failures.note_clone()
         self._inventory.request()
 
-    # -- between the steps --------
-
     def _do_routine(self, record: Record, signs: Signs) -> None:
-        has_space_changed = self._primary is not None and self._is_read_only != self._is_short()
-        if has_space_changed or self._clock.since(self._looked_s) > _LOOK_S:
-            self._looked_s = self._clock.now_s
-            history = signs.history if isinstance(self._role, Leading | Following) else None
-            if history is not None and self._home.replace_lost_history(history):
-                log.warning("the history files in %s were deleted, and are written again", self._home.wal)
-            if signs.history is not None:
-                self._instance.high_water.note_sightings(record.system_id, self._meter.sightings(record, signs.history))
-            if self._primary is not None:
-                self._look_as_primary(self._primary, record, signs)
-            elif self._standby is not None:
-                self._look_as_standby(self._standby, record, signs)
-            if record.has_served and isinstance(self._role, Leading | Following):
-                note = replace(self._home.note(), secret=record.secret, served_system_id=record.system_id)
-                self._home.save_note(replace(note, settings=record.settings))
-        if self._clock.since(self._chores_s) > _CHORES_S:
-            self._chores_s = self._clock.now_s
-            self._instance.limit_log()
-            if self._instance.install_certificates():
-                self._port.reload_certificate()
-                self._instance.reload()
+        self._routine.run(self._primary or self._standby, record, signs)
 
-    def _tune(self, record: Record) -> None:
-        """A primary with standbys does not restart by itself. The command that changes the settings switches over."""
-        if isinstance(self._role, Leading | Following):
-            follow_settings(self._instance)
-            tuned, may_restart = self._instance.tuned, isinstance(self._role, Following) or len(record.all_members) == 1
-            if tuned is not None and tuned.awaiting_restart and may_restart:
-                self._stop_in_order()
-
-    def _is_short(self) -> bool:
-        return self._space.level >= Space.SHORT
-
-    def _look_as_primary(self, primary: Primary, record: Record, signs: Signs) -> None:
-        if self._instance.has_foreign_settings():
-            log.warning("ALTER SYSTEM is undone; use `quorate postgresql settings` instead")
-            self._instance.reload()
-        if self._is_read_only != (is_short := self._is_short()):
-            self._instance.configure(default_transaction_read_only="on" if is_short else "off")
-            if is_short:  # the transactions that are open could still write
-                with self._closed_port():
-                    primary.end_sessions()
-            self._is_read_only = is_short
-        standbys = [node for node in record.nodes if node != self._setup.node and runs_server(node, record, signs)]
-        primary.look(record, standbys, is_space_tight=self._space.level >= Space.TIGHT)
-        self._failures.has_damaged_pages |= primary.has_damaged_pages()
-        self._failures.note_success()
-
-    def _look_as_standby(self, standby: Standby, record: Record, signs: Signs) -> None:
-        if signs.history is not None and self._is_turn_of_damaged_copy(record):
-            self._stop_in_order()
-            return
-        condition = standby.look(is_primary_up=signs.history is not None)
-        if condition is Condition.STREAMING:
-            self._home.save_note(replace(self._home.note(), is_standby=True))
-            self._failures.note_success()
-        elif condition is Condition.BROKEN:
-            self._failures.note_end_of_server(standby.error, may_be_in_copy=True)
-            self._stop_in_order()
-        elif condition is not Condition.WAITING:
-            self._failures.lacks_wal = condition is Condition.NEEDS_CLONE
-            log.warning("the standby is stuck, and is %s", "cloned" if self._failures.lacks_wal else "restarted")
-            self._stop_in_order()
-
-    # -- in any thread --------
-
-    @contextlib.contextmanager
-    def _closed_port(self) -> Iterator[None]:
-        """End the sessions of the port. After the block, its first reply waits until a majority has all commits."""
-        self._is_port_closed = True
-        try:
-            self._update_route()
-            self._port.wait_until_closed()
-            yield
-        finally:
-            self._is_port_closed = False
-            self._update_route()
-
-    def _update_route(self) -> None:
-        with self._route_lock:
-            self._port.set_route(self._route())
-            seen = self._link.seen
-            self._port.set_reach(Reach(seen.record is not None and is_majority(seen.unreached, seen.record.members)))
-
-    def _route(self) -> Route:
-        record, role, node = self._link.seen.record, self._role, self._setup.node
-        if record is None or not record.is_serving or self._is_port_closed:
-            return Route()
-        if record.primary == node:
-            return Route(record.epoch) if isinstance(role, Leading) and role.epoch == record.epoch else Route()
-        # In a copy of the cluster's directories, the record names the original's ports at first.
-        is_registered = node in record.nodes and record.nodes[node].server == self._public(self._setup.server)
-        return Route(record.epoch, record.nodes[record.primary].port) if is_registered else Route()
+    # -- in the thread of the reports --------
 
     def _report(self) -> None:
         while True:
-            self._port.look()
-            port, primary = self._port.report, self._primary
+            self._router.port.look()
+            port, primary = self._router.port.report, self._primary
             report = Report(
                 activity=self._activity,
                 is_listening=port is not None,
@@ -532,11 +434,11 @@ class Supervisor:
                 load=self._meter.load,
             )
             self._link.send(report)
-            time.sleep(_LOOK_S)
+            time.sleep(LOOK_S)
 
     def _problems(self) -> Iterator[str]:
         """Yield what the record does not show."""
-        record, port, watch = self._link.seen.record, self._port.report, self._watch
+        record, port, watch = self._link.seen.record, self._router.port.report, self._watch
         if record is not None and not (self._programs(record) if record.version else self._inventory.versions):
             yield why_missing(self._setup.programs, record.version)
         if self._failures.problem:

@@ -1,0 +1,72 @@
+"""Tells the port of this node where connections go. Any thread may use it."""
+
+import contextlib
+import threading
+from collections.abc import Iterator
+
+from quorate.postgresql.channel import PortSetup, Reach, Route
+from quorate.postgresql.settings import session_count_max
+from quorate.postgresql.supervisor.instance import Instance
+from quorate.postgresql.supervisor.node_link import NodeLink
+from quorate.postgresql.supervisor.port_process import PortProcess
+
+
+class Router:
+    """Starts the port, and keeps its setup and its route current."""
+
+    def __init__(self, link: NodeLink, instance: Instance) -> None:
+        self._link, self._instance = link, instance
+        self._leading_epoch = 0
+        self._is_closed = False
+        self._lock = threading.Lock()
+        self.port = PortProcess(self._port_setup(), instance.clock)
+
+    def lead(self, epoch: int) -> None:
+        """Note the epoch in which the server of this node is the primary; 0 if there is none."""
+        self._leading_epoch = epoch
+        self.update()
+
+    def update_setup(self) -> None:
+        """Handle a change of the settings."""
+        self.port.set_setup(self._port_setup())
+
+    def update(self) -> None:
+        """Handle a new view."""
+        with self._lock:
+            self.port.set_route(self._route())
+            self.port.set_reach(Reach(self._link.seen.is_cut_off))
+
+    @contextlib.contextmanager
+    def closed(self) -> Iterator[None]:
+        """End the sessions of the port. After the block, its first reply waits until a majority has all commits."""
+        self._is_closed = True
+        try:
+            self.update()
+            self.port.wait_until_closed()
+            yield
+        finally:
+            self._is_closed = False
+            self.update()
+
+    def _port_setup(self) -> PortSetup:
+        setup, login, home = self._instance.setup, self._instance.login, self._instance.home
+        certificate, key = (str(home.path / name) if setup.certificate else "" for name in ("server.pem", "server.key"))
+        return PortSetup(
+            listen=setup.listen,
+            server=str(login.address),
+            password=login.password,
+            certificate=certificate,
+            key=key,
+            session_count_max=session_count_max(setup),
+        )
+
+    def _route(self) -> Route:
+        record, setup = self._link.seen.record, self._link.setup
+        if record is None or not record.is_serving or self._is_closed:
+            return Route()
+        if record.primary == setup.node:
+            return Route(record.epoch) if self._leading_epoch == record.epoch else Route()
+        # In a copy of the cluster's directories, the record names the original's ports at first.
+        entry = record.nodes.get(setup.node)
+        is_registered = entry is not None and entry.server == self._link.public(setup.server)
+        return Route(record.epoch, record.nodes[record.primary].port) if is_registered else Route()

@@ -1,0 +1,95 @@
+"""The work of the supervisor between two steps. It never stops the server: what it finds becomes a sign."""
+
+import logging
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.postgresql.election import runs_server
+from quorate.postgresql.record import Record
+from quorate.postgresql.steps import Fault, Signs
+from quorate.postgresql.supervisor.failures import Failures
+from quorate.postgresql.supervisor.instance import Instance
+from quorate.postgresql.supervisor.meter import Meter
+from quorate.postgresql.supervisor.primary import Primary
+from quorate.postgresql.supervisor.router import Router
+from quorate.postgresql.supervisor.space import Space, SpaceGuard
+from quorate.postgresql.supervisor.standby import Condition, Standby
+
+log = logging.getLogger("quorate.postgresql")
+
+LOOK_S: Final = 0.5
+_CHORES_S: Final = 5.0
+
+
+class Routine:
+    """Only the main thread uses it."""
+
+    def __init__(self, instance: Instance, router: Router, meter: Meter, space: SpaceGuard, failures: Failures) -> None:
+        self._instance, self._router, self._meter = instance, router, meter
+        self._space, self._failures = space, failures
+        self._looked_s = self._chores_s = instance.clock.now_s
+
+    def run(self, server: Primary | Standby | None, record: Record, signs: Signs) -> None:
+        """Do what is due. `server` is None while the node has no place in the epoch."""
+        instance, clock = self._instance, self._instance.clock
+        has_space_changed = isinstance(server, Primary) and server.is_read_only != self._is_short()
+        if has_space_changed or clock.since(self._looked_s) > LOOK_S:
+            self._looked_s = clock.now_s
+            self._look(server, record, signs)
+        if clock.since(self._chores_s) > _CHORES_S:
+            self._chores_s = clock.now_s
+            instance.limit_log()
+            if instance.install_certificates():
+                self._router.port.reload_certificate()
+                instance.reload()
+
+    def _look(self, server: Primary | Standby | None, record: Record, signs: Signs) -> None:
+        home = self._instance.home
+        if signs.history is not None:
+            if server is not None and home.replace_lost_history(signs.history):
+                log.warning("the history files in %s were deleted, and are written again", home.wal)
+            self._instance.high_water.note_sightings(record.system_id, self._meter.sightings(record, signs.history))
+        if isinstance(server, Primary):
+            self.look_as_primary(server, record, signs)
+        elif server is not None:
+            self._look_as_standby(server, signs)
+        if record.has_served and server is not None:
+            note = replace(home.note(), secret=record.secret, served_system_id=record.system_id)
+            home.save_note(replace(note, settings=record.settings))
+
+    def _is_short(self) -> bool:
+        return self._space.level >= Space.SHORT
+
+    def look_as_primary(self, primary: Primary, record: Record, signs: Signs) -> None:
+        """Look at the server of a primary now."""
+        instance = self._instance
+        if instance.has_foreign_settings():
+            log.warning("ALTER SYSTEM is undone; use `quorate postgresql settings` instead")
+            instance.reload()
+        if primary.is_read_only != (is_short := self._is_short()):
+            instance.configure(default_transaction_read_only="on" if is_short else "off")
+            if is_short:  # the transactions that are open could still write
+                with self._router.closed():
+                    primary.end_sessions()
+            primary.is_read_only = is_short
+        standbys = [node for node in record.nodes if node != instance.setup.node and runs_server(node, record, signs)]
+        primary.look(record, standbys, is_space_tight=self._space.level >= Space.TIGHT)
+        self._failures.has_damaged_pages |= primary.has_damaged_pages()
+        self._failures.note_success()
+
+    def _look_as_standby(self, standby: Standby, signs: Signs) -> None:
+        home = self._instance.home
+        match standby.look(is_primary_up=signs.history is not None):
+            case Condition.STREAMING:
+                home.save_note(replace(home.note(), is_standby=True))
+                self._failures.note_success()
+            case Condition.BROKEN:
+                self._failures.note_end_of_server(standby.error, may_be_in_copy=True)
+                standby.fault = Fault.REFUSES_SESSIONS
+            case Condition.NEEDS_RESTART:
+                standby.fault = Fault.STUCK
+            case Condition.NEEDS_CLONE:
+                self._failures.lacks_wal = True
+            case Condition.WAITING:
+                pass
