@@ -406,6 +406,12 @@ def keep_alive(connection: socket.socket, *, idle_s: int, interval_s: int, count
             connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
+def limit_silence(connection: socket.socket, timeout_ms: int) -> None:
+    """End a connection whose bytes are not acknowledged within this time; 0 is the default. Only Linux has this."""
+    if hasattr(socket, "TCP_USER_TIMEOUT"):
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_ms)
+
+
 def has_peer_left(connection: socket.socket) -> bool:
     """Return whether the peer has closed a connection or its probes have failed, also if data is still unread."""
     poller = select.poll()

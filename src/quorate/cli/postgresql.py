@@ -12,7 +12,6 @@ from quorate.base.env import parse_address
 from quorate.cli.access import Access, for_admin, for_new_database
 from quorate.cli.output import echo
 from quorate.cli.postgresql_access import (
-    CONNECT_TIMEOUT_S,
     ask_info,
     authority_of,
     check_names,
@@ -24,6 +23,7 @@ from quorate.cli.postgresql_settings import settings
 from quorate.cli.postgresql_status import status
 from quorate.cli.postgresql_upgrade import upgrade
 from quorate.kernel.errors import Refused, Unreachable, UsageError
+from quorate.postgresql.host_order import CONNECT_TIMEOUT_S
 from quorate.postgresql.programs import installed_directories
 from quorate.postgresql.scram import stored_password
 from quorate.postgresql.session import OPERATOR_ROLE, SqlFailed, quoted_name, quoted_text

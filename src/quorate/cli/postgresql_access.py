@@ -18,12 +18,11 @@ from quorate.cli.output import echo
 from quorate.client.standby_check import StandbyCheck, newest_info
 from quorate.kernel.errors import IndefiniteError, QuorateError, Refused, Unreachable, UsageError
 from quorate.postgresql import urls
+from quorate.postgresql.host_order import CONNECT_TIMEOUT_S
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Login, Session, SqlFailed
 
 T = TypeVar("T")
 
-CONNECT_TIMEOUT_S: Final = 5
-"""A port holds a new connection during a failover, and the next host is tried after this time."""
 # A machine that is switched off closes no session. Without these, a request that was using it waits for 15 minutes or,
 # if the machine had acknowledged the request, for two hours.
 _SILENCE_OPTIONS: Final = {"tcp_user_timeout": 10_000, "keepalives_idle": 2, "keepalives_interval": 2}
@@ -182,3 +181,4 @@ def print_settings(info: PostgresqlInfo, name: str, owner: str, password: str, a
         echo(f'        "{key}": {value if isinstance(value, bool) else json.dumps(value)},')
     echo("    }\n}\n\n# SQLAlchemy")
     echo(f'engine = create_engine("{urls.sqlalchemy_url(*place, options)}", pool_pre_ping=True)')
+    echo("# Then call quorate.sqlalchemy.follow_primary(engine). With +asyncpg, this URL needs that call.")

@@ -7,5 +7,6 @@ supervisor   the child of a node that takes those steps, with settings for the s
 port         the child of the supervisor that leads clients to the primary
 channel      the messages between these processes
 imports      copies a database from another PostgreSQL; search_columns finds what it or an upgrade leaves outdated
+host_order   which port an application tries first; urls has the forms in which it names them
 session      our own client, with scram for its login
 """

@@ -111,6 +111,11 @@ def keep_no_statements(connection_of_asyncpg: Any) -> None:
         setattr(connection_of_asyncpg, name, value)
 
 
+def socket_of(connection_of_asyncpg: Any) -> Any:
+    """Return the socket of a connection, for its options."""
+    return _private(connection_of_asyncpg, "_transport").get_extra_info("socket")
+
+
 def decimal_scale_of(kind: object) -> int:
     """Return the places of the decimal that a type makes of a float."""
     return int(_private(kind, "_effective_decimal_return_scale"))

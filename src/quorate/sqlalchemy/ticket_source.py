@@ -12,9 +12,11 @@ from sqlalchemy.util import await_only, greenlet_spawn
 from quorate.api import SyncDatabase
 from quorate.client import Database
 from quorate.kernel.errors import UsageError
+from quorate.postgresql.host_order import detour_s
 from quorate.services import TicketRelay, tickets
 from quorate.sqlalchemy import internals
 from quorate.sqlalchemy.embedded import EmbeddedDialect
+from quorate.sqlalchemy.host_order import parameters_of
 from quorate.sqlalchemy.ticket_handlers import watch_handlers
 from quorate.sqlalchemy.ticket_outbox import in_style, watch_transactions
 from quorate.workers.app import App
@@ -109,6 +111,7 @@ class EngineSource(tickets.TicketSource):
         self.is_postgresql = engine.driver in _DRIVERS
         self._engine = engine
         if self.is_postgresql:
+            self.detour_s = detour_s(parameters_of(engine))
             watch_handlers(engine)
             watch_transactions(engine)
 

@@ -20,10 +20,12 @@ from django.utils.module_loading import import_string
 
 from quorate.client import Database
 from quorate.django.handlers import JoiningWrapper, watch_blocks
+from quorate.django.host_order import parameters_of
 from quorate.django.locations import Location, _is_testing, locate_project, project_url
 from quorate.django.tickets.outages import connection_failure
 from quorate.django.tickets.outbox import DjangoOutbox, run_on
 from quorate.kernel.errors import UsageError
+from quorate.postgresql.host_order import detour_s
 from quorate.services import TicketRelay, running_loop, tickets
 
 _declaring: Final = threading.Lock()
@@ -57,6 +59,7 @@ class DjangoSource(tickets.TicketSource):
             f"run `manage.py migrate --database {alias}`; with django-tenants, list quorate.django in SHARED_APPS"
         )
         self.is_mirror = bool(connections.settings[alias].get("TEST", {}).get("MIRROR"))
+        self.detour_s = detour_s(parameters_of(connections.settings[alias])) if is_postgresql else 0.0
         self.declared_name = connections.settings[alias]["NAME"]
         # The NAME for which the rest holds. The test runner changes it.
         self._probed_name = self.declared_name

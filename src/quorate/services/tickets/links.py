@@ -71,12 +71,13 @@ class LimitedLink:
     """Replaces a link whose server is silent, as after a failover that moves its address.
 
     A statement that was given up may still take effect, which is harmless for all of ours. It gets twice the time in
-    its next run, in case it is only slow.
+    its next run, in case it is only slow. A statement that must connect first also gets the time to pass a lost host.
     """
 
     def __init__(self, source: TicketSource) -> None:
         self._source = source
         self._inner = source.new_link()
+        self._is_connected = False
         self._limits_s: dict[str, float] = {}
         self._tasks: set[asyncio.Task[Any]] = set()
         _links.add(self)
@@ -94,7 +95,9 @@ class LimitedLink:
         inner = self._inner
         limit_s = self._limits_s.pop(statement, _LIMIT_S)
         request = self._start(inner.fetch(statement, *parameters, schema=schema))
-        await asyncio.wait([request], timeout=limit_s)
+        wait_s = limit_s if self._is_connected else limit_s + self._source.detour_s
+        await asyncio.wait([request], timeout=wait_s)
+        self._is_connected = request.done() and not request.cancelled() and request.exception() is None
         if request.done():
             return list(request.result())
         request.cancel()  # without waiting, because a driver may first try to tell the server
@@ -102,10 +105,11 @@ class LimitedLink:
         if self._inner is inner:
             self._inner = self._source.new_link()
             self._start(inner.close())
-        raise SourceError(f"{self._source.title} has not answered within {limit_s:g} s")
+        raise SourceError(f"{self._source.title} has not answered within {wait_s:g} s")
 
     async def close(self) -> None:
         """See `SourceLink`."""
+        self._is_connected = False
         await asyncio.wait([self._start(self._inner.close())], timeout=_LIMIT_S)
 
     def _start(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:

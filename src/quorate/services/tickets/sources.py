@@ -68,6 +68,8 @@ class TicketSource(abc.ABC):
     is_postgresql = True
     # Whether the settings say that another database has all its rows. Then nothing waits for it while it is down.
     is_mirror = False
+    # How long a new connection may wait for a lost machine before its driver tries the next host.
+    detour_s = 0.0
 
     def __init__(self) -> None:
         # By the number of forks: another thread may have held the lock of the parent.

@@ -1,0 +1,66 @@
+"""Makes Django's own engine for PostgreSQL try the primary's machine first; see `postgresql/host_order.py`.
+
+Django reads HOST and PORT for each new connection, and all threads share the entry of DATABASES. So the order is
+written there.
+"""
+
+import weakref
+from typing import Any, Final
+
+from django.db import connections
+from django.db.backends.base.base import BaseDatabaseWrapper
+from django.db.backends.signals import connection_created
+
+from quorate.client import binding
+from quorate.postgresql.host_order import PRIMARY_PARAMETER, order_of
+
+# A pool hands out the same connections again, and what they were told at their login may be outdated by then.
+_pooled: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
+
+
+def follow_primaries() -> None:
+    """Begin to learn from each new connection. This connects to nothing."""
+    connection_created.connect(_learn)
+    _reorder_all()  # which allocates the memory that children of this process will share
+    if _reorder_all not in binding.at_fork:
+        binding.at_fork.append(_reorder_all)  # a parent that never connects lacks what its children have learned
+
+
+def parameters_of(database: dict[str, Any]) -> dict[str, Any]:
+    """Return the options that an entry of DATABASES gives its driver, with the hosts and ports."""
+    given = {name.lower(): database[name] for name in ("HOST", "PORT") if database.get(name)}
+    return {**database.get("OPTIONS", {}), **given}
+
+
+def _learn(connection: BaseDatabaseWrapper, **_signal: object) -> None:
+    order = order_of(parameters_of(connection.settings_dict))
+    if order is None or connection.vendor != "postgresql" or not hasattr(connection.connection, "info"):
+        return
+    before, info = order.known(), connection.connection.info
+    pool = getattr(connection, "pool", None)
+    if pool is None or connection.connection not in _pooled:
+        order.learn(info.host, info.port, info.parameter_status(PRIMARY_PARAMETER))
+    if pool is not None:
+        _pooled.add(connection.connection)
+        pool.kwargs.update(order.changes_to(pool.kwargs))
+    # The order may also come from another process, so the settings may be outdated although nothing was learned.
+    if _maybe_reorder(connection.settings_dict) or order.known() != before:
+        _reorder_all()
+
+
+def _maybe_reorder(database: dict[str, Any]) -> bool:
+    parameters = parameters_of(database)
+    order = order_of(parameters)
+    if order is None or not (changes := order.changes_to(parameters)):
+        return False
+    own = {
+        name.upper(): changes.pop(name) for name in ("host", "port") if name in changes and database.get(name.upper())
+    }
+    database.update(own)  # in one step, so that no thread combines new hosts with old ports
+    database.get("OPTIONS", {}).update(changes)
+    return True
+
+
+def _reorder_all() -> None:
+    for database in list(connections.settings.values()):
+        _maybe_reorder(database)

@@ -1,0 +1,107 @@
+"""Makes an engine try the primary's machine first; see `postgresql/host_order.py`."""
+
+import asyncio
+from typing import Any, Final
+from urllib.parse import urlencode
+
+from sqlalchemy import Engine, event
+from sqlalchemy.util import await_only
+
+from quorate.kernel.errors import UsageError
+from quorate.operating_system import keep_alive, limit_silence
+from quorate.postgresql.host_order import CONNECT_TIMEOUT_S, PRIMARY_PARAMETER, endpoints_of, order_of
+from quorate.sqlalchemy import internals
+
+_DRIVERS: Final = ("psycopg", "psycopg2", "asyncpg")
+_ORDER: Final = "quorate.host_order"
+# asyncpg takes these parameters of libpq only in a URL.
+_OF_URL: Final = ("sslmode", "sslrootcert", "sslcert", "sslkey", "sslcrl", "sslpassword", "application_name")
+# It lacks these. The values are the defaults of Linux.
+_OF_SOCKET: Final = {"tcp_user_timeout": 0, "keepalives_idle": 7_200, "keepalives_interval": 75, "keepalives_count": 9}
+
+
+def follow_primary(engine: Any) -> None:
+    """Make new connections try the primary's machine first, if the cluster runs PostgreSQL. This connects to nothing.
+
+    With asyncpg, the engine then also understands libpq's timeouts and parameters for TLS.
+
+    Args:
+        engine: An engine for psycopg, psycopg2 or asyncpg, also an asynchronous one. Its URL or its `connect_args`
+            name the hosts. An engine with a `creator` is not affected.
+    """
+    engine = internals.root_of(getattr(engine, "sync_engine", engine))
+    if not isinstance(engine, Engine) or engine.driver not in _DRIVERS:
+        raise UsageError(f"expected an engine for PostgreSQL with one of {', '.join(_DRIVERS)}, got {engine!r}")
+    order_of(parameters_of(engine))  # which allocates the memory that children of this process will share
+    listeners: dict[str, Any] = {"do_connect": _reorder, "connect": _learn}
+    if engine.driver == "asyncpg":
+        listeners = {"do_connect": _replace_connect}
+    for name, listener in listeners.items():
+        if not event.contains(engine, name, listener):
+            event.listen(engine, name, listener)
+
+
+def parameters_of(engine: Engine) -> dict[str, Any]:
+    """Return what the URL of an engine gives its driver."""
+    return dict(engine.dialect.create_connect_args(engine.url)[1])
+
+
+def _reorder(dialect: Any, record: Any, _args: list[Any], parameters: dict[str, Any]) -> None:
+    if (order := order_of(parameters)) is not None:
+        parameters.update(order.changes_to(parameters))
+        record.info[_ORDER] = (order, dialect.is_async)
+
+
+def _learn(_connection: Any, record: Any) -> None:
+    if _ORDER in record.info:
+        order, is_async = record.info.pop(_ORDER)
+        info = record.driver_connection.info
+        found = (info.host, info.port, info.parameter_status(PRIMARY_PARAMETER))
+        if is_async:
+            await_only(asyncio.to_thread(order.learn, *found))
+        else:
+            order.learn(*found)
+
+
+def _replace_connect(_dialect: Any, _record: Any, _args: list[Any], parameters: dict[str, Any]) -> None:
+    parameters.setdefault("async_creator_fn", _connect_with_asyncpg)
+
+
+async def _connect_with_asyncpg(**parameters: Any) -> Any:
+    """Try one host at a time. asyncpg has one timeout for all of them, which a lost machine would use up."""
+    import asyncpg
+
+    order, endpoints = order_of(parameters), endpoints_of(parameters)
+    if "connect_timeout" in parameters:
+        parameters["timeout"] = float(parameters.pop("connect_timeout")) or None
+    if of_url := {name: parameters.pop(name) for name in _OF_URL if name in parameters}:
+        first = parameters.get("dsn") or "postgresql://"
+        parameters["dsn"] = f"{first}{'&' if '?' in first else '?'}{urlencode(of_url)}"
+    of_socket = {name: int(parameters.pop(name)) for name in _OF_SOCKET if name in parameters}
+    if order is None:
+        return _with_socket_options(await asyncpg.connect(**parameters), of_socket)
+    parameters.setdefault("timeout", CONNECT_TIMEOUT_S)
+    errors: list[Exception] = []
+    for host, port, _address in order.known() or endpoints:
+        try:
+            connection = await asyncpg.connect(**parameters | {"host": host, "port": int(port) if port else None})
+        except (OSError, asyncpg.CannotConnectNowError, asyncpg.PostgresConnectionError) as error:
+            errors.append(error)
+            continue
+        try:
+            primary = getattr(connection.get_settings(), PRIMARY_PARAMETER, None)
+            await asyncio.to_thread(order.learn, host, port or 5432, primary)
+            return _with_socket_options(connection, of_socket)
+        except BaseException:
+            connection.terminate()
+            raise
+    raise errors[-1]
+
+
+def _with_socket_options(connection: Any, given: dict[str, int]) -> Any:
+    socket = internals.socket_of(connection) if given else None
+    if socket is not None and socket.family.name != "AF_UNIX":
+        timeout_ms, idle_s, interval_s, count = (given.get(name) or usual for name, usual in _OF_SOCKET.items())
+        keep_alive(socket, idle_s=idle_s, interval_s=interval_s, count=count)
+        limit_silence(socket, timeout_ms)
+    return connection
