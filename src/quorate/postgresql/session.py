@@ -16,6 +16,7 @@ from typing import Final, Self
 
 from quorate.base.env import Address
 from quorate.kernel.errors import IndefiniteError
+from quorate.postgresql.addresses import connect
 from quorate.postgresql.scram import ScramLogin
 
 OWN_ROLE: Final = "quorate"
@@ -146,7 +147,7 @@ class Session:
 
     def _connect(self) -> None:
         login = self.login
-        self._socket = socket.create_connection((login.address.host, login.address.port), self._timeout_s)
+        self._socket = connect(login.address, self._timeout_s)
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         if login.tls is not None:
             self._socket.sendall(_TLS_REQUEST)

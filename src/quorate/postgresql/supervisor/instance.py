@@ -20,6 +20,7 @@ import msgspec
 from quorate.base.env import Address, parse_address
 from quorate.kernel.errors import TimedOut, UsageError
 from quorate.operating_system import command_lines, is_port_taken, processor_s
+from quorate.postgresql.addresses import current_addresses
 from quorate.postgresql.channel import Setup, Tuned
 from quorate.postgresql.positions import parse_lsn
 from quorate.postgresql.programs import Programs
@@ -226,9 +227,9 @@ class Instance:
             raise TimedOut("PostgreSQL does not start")
         server.signal(number)
 
-    def login_at(self, record: Record, *, is_replication: bool = False) -> Login:
-        """Return the login at the primary."""
-        address = parse_address(record.nodes[record.primary].server, "the primary")
+    def login_at(self, record: Record, *, node: int = 0, is_replication: bool = False) -> Login:
+        """Return the login at the server of a node, by default at the primary."""
+        address = parse_address(record.nodes[node or record.primary].server, "the address of a server")
         return replace(self.login, address=address, tls=self._tls, is_replication=is_replication)
 
     def source(self, record: Record, name: str) -> str:
@@ -248,6 +249,8 @@ class Instance:
             "dbname": "postgres",
             "options": NO_TIMEOUTS,
         }
+        if hosts := current_addresses(address.host):  # libpq would ask the name server for each connection
+            words |= {"host": ",".join(address.host for _ in hosts), "hostaddr": ",".join(hosts)}
         words |= {"application_name": name, "connect_timeout": _CONNECT_TIMEOUT_S, "gssencmode": "disable"}
         if self._tls is None:
             words["sslmode"] = "disable"

@@ -5,6 +5,7 @@ import logging
 from enum import Enum, auto
 from typing import Final
 
+from quorate.postgresql.addresses import known_addresses
 from quorate.postgresql.positions import History, parse_lsn
 from quorate.postgresql.record import Record
 from quorate.postgresql.session import Session, SqlFailed
@@ -58,7 +59,17 @@ class Standby:
         # Set by the routine, after a look.
         self.fault: Fault | None = None
         instance.home.write_histories(history)
+        self._addresses = self._addresses_of_primary()
         stream_from(instance, record, record.standby_name(instance.setup.node))
+
+    def _addresses_of_primary(self) -> list[str]:
+        return sorted(known_addresses(self._instance.login_at(self._record).address.host))
+
+    def _follow_addresses(self) -> None:
+        """The server connects to the addresses in its settings, and never looks up the name."""
+        if (addresses := self._addresses_of_primary()) != self._addresses:
+            self._addresses = addresses
+            stream_from(self._instance, self._record, self._record.standby_name(self._instance.setup.node))
 
     def look(self, *, is_primary_up: bool) -> Condition:
         """Judge by progress and not by time, so that a long recovery is never interrupted."""
@@ -76,6 +87,8 @@ class Standby:
                 return Condition.BROKEN if is_primary_up else Condition.WAITING
             replayed, receiver, pause = "", "", ""  # it accepts no connection yet
         self._answered_s = clock.now_s
+        if receiver != "streaming":
+            self._follow_addresses()
         if pause == "paused":
             return Condition.NEEDS_RESTART
         has_moved = replayed != self._replayed

@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from quorate.kernel.errors import QuorateError, Stopped
 from quorate.postgresql import steps
+from quorate.postgresql.addresses import known_addresses
 from quorate.postgresql.channel import LEASE_S, Report, Waiting
 from quorate.postgresql.election import Election
 from quorate.postgresql.programs import Programs
@@ -81,6 +82,7 @@ class Supervisor:
         self._primary: Primary | None = None
         self._standby: Standby | None = None
         self._watch: Watch | None = None
+        self._was_cut_off = False
         self._activity = "starting"
 
         self._space = SpaceGuard(self._home.path.parent, setup.free_bytes_min, self._instance.quit)
@@ -183,7 +185,7 @@ class Supervisor:
         )
 
     def _observe(self, record: Record, seen: Seen) -> Signs:
-        clock, watch, primary = self._clock, self._watch_of(record), self._primary
+        clock, watch, primary = self._clock, self._watch_of(record, seen), self._primary
         if (shape := (record.epoch, [*record.votes], [*record.nodes])) != self._last_shape:
             self._last_shape, self._changed_s = shape, clock.now_s
         has_programs = self._programs(record) is not None or not self._version(record)
@@ -199,7 +201,7 @@ class Supervisor:
             awaits_restart=bool(self._instance.tuned and self._instance.tuned.awaiting_restart),
             waited_s=clock.since(self._changed_s),
             history=watch.history if watch and not watch.suspicion() else None,
-            suspects_primary=bool(watch and watch.suspicion()),
+            suspects_primary=bool(watch and watch.suspicion()) and not seen.is_cut_off,
             sightings=self._instance.high_water.sightings(record.system_id),
             streaming=primary.streaming if primary else (),
             has_lease_ended=primary is not None and clock.since(primary.claimed_s) > _LEASE_WAIT_S,
@@ -222,13 +224,22 @@ class Supervisor:
             return False
         return not may_be_cloned(self._setup.node, record, lags)
 
-    def _watch_of(self, record: Record) -> Watch | None:
-        if self._watch is not None and self._watch.epoch != record.epoch:
+    def _watch_of(self, record: Record, seen: Seen) -> Watch | None:
+        # The silence that a node has seen while it was cut off may have been its own.
+        has_returned, self._was_cut_off = self._was_cut_off and not seen.is_cut_off, seen.is_cut_off
+        if self._watch is not None and (self._watch.epoch != record.epoch or has_returned):
             self._watch.close()
             self._watch = None
         if self._watch is None and record.primary:
-            login = self._instance.login_at(record, is_replication=True)
-            self._watch = Watch(record, login, self._clock, self._setup.suspect_after_s, self._link.has_news)
+            self._watch = Watch(
+                record,
+                self._instance.login_at(record, is_replication=True),
+                self._clock,
+                own_server=self._instance.login.address,
+                suspect_after_s=self._setup.suspect_after_s,
+                on_history=self._link.has_news,
+                is_linked=lambda: record.primary not in self._link.seen.unreached,
+            )
         if self._watch is not None:
             self._watch.note_beat(record.beat)
         return self._watch
@@ -419,6 +430,7 @@ class Supervisor:
     def _report(self) -> None:
         while True:
             self._router.port.look()
+            self._look_up_nodes()
             port, primary = self._router.port.report, self._primary
             report = Report(
                 activity=self._activity,
@@ -436,6 +448,12 @@ class Supervisor:
             self._link.send(report)
             time.sleep(LOOK_S)
 
+    def _look_up_nodes(self) -> None:
+        """Any of them may become the primary while the name server is down."""
+        if (record := self._link.seen.record) is not None:
+            for node in record.nodes.keys() - {*self._link.seen.removed}:
+                known_addresses(self._instance.login_at(record, node=node).address.host)
+
     def _problems(self) -> Iterator[str]:
         """Yield what the record does not show."""
         record, port, watch = self._link.seen.record, self._router.port.report, self._watch
@@ -447,6 +465,8 @@ class Supervisor:
             yield "the disk is nearly full, so PostgreSQL is stopped; it starts again when there is room"
         if watch is not None and (suspicion := watch.suspicion()):
             yield f"seen from here, the primary {suspicion}"
+        if watch is not None and watch.own_trouble:
+            yield f"this node cannot watch the primary: {watch.own_trouble}"
         if port is None:
             yield f"the port does not listen on {self._setup.listen}"
         elif port.problem:

@@ -2,11 +2,22 @@
 
 A working primary answers, and its WAL grows, because its supervisor and its port commit several times a second. Both
 are asked of the server itself. So neither the state of this node's standby nor that of Raft can cause a suspicion.
+
+A member that cannot ask, for example because it knows no address or has no descriptor left, has learnt nothing about
+the primary. All members may have such a trouble at once, and an election would not end it. So the member then suspects
+the primary only if its node has lost the link to the primary's node as well.
 """
 
+import errno
+import socket
+import ssl
 import threading
+from collections.abc import Callable
+from dataclasses import replace
 from typing import Final
 
+from quorate.base.env import Address
+from quorate.postgresql.addresses import current_addresses, known_addresses
 from quorate.postgresql.positions import History
 from quorate.postgresql.record import Record
 from quorate.postgresql.session import Login, Session, SqlFailed
@@ -19,6 +30,8 @@ _NEW_CONNECTION_INTERVAL_S: Final = 3.0
 # A primary that answers, but cannot write or accept connections, gets this many times as long as a silent one. A
 # checkpoint or a bulk load may hold up its disk for seconds.
 _STALL_FACTOR: Final = 5
+# This machine has no descriptor, memory or port left.
+_OWN_ERRORS: Final = (errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOBUFS, errno.EADDRNOTAVAIL)
 
 
 class Watch:
@@ -26,19 +39,32 @@ class Watch:
 
     Args:
         login: a replication login at the primary.
+        own_server: that of this node.
         suspect_after_s: the longest silence of a working primary.
         on_history: is set when `history` is known.
+        is_linked: returns whether this node reaches the primary's node.
     """
 
     def __init__(
-        self, record: Record, login: Login, clock: AwakeClock, suspect_after_s: float, on_history: threading.Event
+        self,
+        record: Record,
+        login: Login,
+        clock: AwakeClock,
+        *,
+        own_server: Address,
+        suspect_after_s: float,
+        on_history: threading.Event,
+        is_linked: Callable[[], bool],
     ) -> None:
         self.epoch = record.epoch
         # Set once the primary has been promoted.
         self.history: History | None = None
+        # Why this node could not ask the last time; empty if it could.
+        self.own_trouble = ""
         self._system_id, self._login, self._clock = record.system_id, login, clock
+        self._own_login = replace(login, address=own_server)
         self._suspect_after_s, self._stall_s = suspect_after_s, _STALL_FACTOR * suspect_after_s
-        self._on_history = on_history
+        self._on_history, self._is_linked = on_history, is_linked
         self._began_s = self._answered_s = self._progressed_s = self._accepted_s = clock.now_s
         self._beat = record.beat
         self._is_closed = threading.Event()
@@ -67,7 +93,7 @@ class Watch:
         with Session(self._login, self._stall_s) as session:
             while not self._is_closed.is_set():
                 try:
-                    [[system_id, timeline, lsn, _database]] = session.rows("IDENTIFY_SYSTEM")
+                    [[system_id, timeline, lsn, _database]] = self._identify(session)
                     if int(system_id) == self._system_id:
                         self._answered_s = self._clock.now_s
                         if int(timeline) == self.epoch and lsn != flushed:
@@ -76,8 +102,16 @@ class Watch:
                 except SqlFailed as error:
                     if error.state:  # for example, it is still in its recovery
                         self._answered_s = self._clock.now_s
+                    elif self._is_excused(error):
+                        self._answered_s = self._progressed_s = self._clock.now_s
                 is_eager = self.history is None and self._clock.since(self._began_s) < _EAGER_S
                 self._is_closed.wait(_EAGER_POLL_S if is_eager else _POLL_S)
+
+    def _identify(self, session: Session) -> list[list[str]]:
+        host = self._login.address.host
+        if not known_addresses(host) and not current_addresses(host):  # a wait for it would look like a silence
+            raise SqlFailed(f"no address of {host} is known") from socket.gaierror()
+        return session.rows("IDENTIFY_SYSTEM")
 
     def _read_history(self, session: Session) -> None:
         if self.history is None:
@@ -90,9 +124,29 @@ class Watch:
         while not self._is_closed.wait(min(_NEW_CONNECTION_INTERVAL_S, self._stall_s / 3)):
             with Session(self._login, self._stall_s) as session:
                 try:
-                    session.rows("IDENTIFY_SYSTEM")
+                    self._identify(session)
                 except SqlFailed as error:
                     if not error.state:
+                        if self._is_excused(error):
+                            self._accepted_s = self._clock.now_s
                         continue
             # An answer on this connection also counts, because the other one may hang after a partition.
             self._accepted_s = self._answered_s = self._clock.now_s
+            self.own_trouble = ""
+
+    def _is_excused(self, error: SqlFailed) -> bool:
+        """Return whether a question without an answer says nothing about the primary."""
+        is_own = self._is_own(error.__cause__)
+        self.own_trouble = str(error) if is_own else ""
+        return is_own and self._is_linked()
+
+    def _is_own(self, cause: BaseException | None) -> bool:
+        if isinstance(cause, ssl.SSLCertVerificationError):
+            # If this node's server fails too, then the cause is its clock, its authority, or the certificate of all.
+            with Session(self._own_login, self._suspect_after_s / 2) as own:
+                try:
+                    own.rows("IDENTIFY_SYSTEM")
+                except SqlFailed as error:
+                    return isinstance(error.__cause__, ssl.SSLCertVerificationError)
+            return False
+        return isinstance(cause, socket.gaierror) or (isinstance(cause, OSError) and cause.errno in _OWN_ERRORS)
