@@ -155,6 +155,10 @@ class Report(_Message, frozen=True, kw_only=True):
     free_bytes: int = 0
     # On a member: the last result of `supervisor/meter.py`.
     load: str = ""
+    # Why the port refuses connections; empty while it serves or holds them. See also `is_listening`.
+    port_refusal: str = ""
+    # On a primary: the machine of each session, by the process id of its backend.
+    client_hosts: dict[int, str] = {}
 
 
 # -- between the supervisor and the port --------
@@ -171,6 +175,10 @@ class PortSetup(_Message, frozen=True, kw_only=True):
     certificate: str
     key: str
     session_count_max: int
+    # The address under which clients and other nodes know this port.
+    address: str = ""
+    # Those that a user has given to the server. The port follows some of them.
+    settings: dict[str, str] = {}
 
 
 class Route(_Message, frozen=True):
@@ -196,6 +204,9 @@ class PortReport(_Message, frozen=True):
     session_count: int
     # Why it refuses connections, or has ended sessions recently; empty if it does not.
     problem: str = ""
+    # As in `Report`.
+    refusal: str = ""
+    client_hosts: dict[int, str] = {}
 
 
 Message: TypeAlias = (

@@ -118,7 +118,9 @@ class Pair:
 class Port:
     """A process of the port. `limits` replace its own, and `prelude` is code that runs before it."""
 
-    def __init__(self, pair, *, has_tls=True, session_count_max=20, listen_port=None, prelude="", **limits):
+    def __init__(
+        self, pair, *, has_tls=True, session_count_max=20, listen_port=None, prelude="", settings=None, **limits
+    ):
         self.pair = pair
         self.port = listen_port or free_port()
         self.address = f"{HOST}:{self.port}"
@@ -131,6 +133,8 @@ class Port:
             certificate=str(pair.certificate) if has_tls else "",
             key=str(pair.key) if has_tls else "",
             session_count_max=session_count_max,
+            address=self.address,
+            settings=settings or {},
         )
         program = ["-m", "quorate.postgresql.port"]
         if limits or prelude:

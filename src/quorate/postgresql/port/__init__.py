@@ -2,7 +2,9 @@
 
 process    obeys the supervisor, listens, and holds or refuses new connections
 forwarder  passes connections to the port of another node
+greetings  how such a connection begins (no I/O)
 primary    serves connections from the server of this node
+connection one of those connections
 gate       decides when a reply may pass (no I/O)
 barriers   the port's own statements
 cuts       holds all replies for a backup
@@ -10,6 +12,6 @@ admission  decides which connections get a place (no I/O)
 opening    negotiates TLS with a client and with the server
 messages   the few messages that the port reads and writes (no I/O)
 link       one socket, with TLS and back-pressure
-limits     all limits
+limits     all limits; `server_settings` has the settings of the server that the port follows
 context    what these parts share
 """

@@ -16,6 +16,7 @@ from quorate.postgresql.port.limits import Capacity, Limits
 from quorate.postgresql.port.link import Link
 from quorate.postgresql.port.messages import Refusal, Startup
 from quorate.postgresql.port.opening import Tls, read_request
+from quorate.postgresql.port.server_settings import logs_connections
 
 now_s: Final[Callable[[], float]] = functools.partial(time.clock_gettime, LEASE_CLOCK_ID)
 
@@ -29,6 +30,7 @@ class Context:
     setup: PortSetup
     tls: Tls | None
     capacity: Capacity
+    logs_connections: bool
 
     def __init__(self, setup: PortSetup, limits: Limits, send: Callable[[LogLine], None]) -> None:
         self.limits = limits
@@ -47,6 +49,7 @@ class Context:
         """Use a setup for new connections. Raise OSError, and keep the old one, if its certificate is unusable."""
         self.tls = Tls.load(setup.certificate, setup.key) if setup.certificate else None
         self.setup = setup
+        self.logs_connections = logs_connections(setup.settings)
         wanted = Capacity(setup.session_count_max, self.limits.newcomer_count_max)
         raise_file_limit(wanted.file_count)
         file_count, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -79,6 +82,10 @@ class Context:
         if now_s() >= self._logged_at.get(topic, -math.inf) + _LOG_INTERVAL_S:
             self._logged_at[topic] = now_s()
             self._send(LogLine(level, f"the port of PostgreSQL {predicate}"))
+
+    def log_session(self, text: str) -> None:
+        """Log a line about one session. Unlike `log`, it leaves out none."""
+        self._send(LogLine(logging.INFO, text))
 
     def report_loss(self, reason: str) -> None:
         """Log that the port has ended sessions, and keep the reason for `recent_loss`."""

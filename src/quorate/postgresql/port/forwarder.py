@@ -1,8 +1,8 @@
 """Passes connections, still encrypted, to the port of the primary's node.
 
-Each connection begins with a preamble. The other port accepts it only if it serves that epoch from its own server, and
+Each connection begins with a greeting. The other port accepts it only if it serves that epoch from its own server, and
 no byte of the client is sent before. So a connection is never forwarded twice, and can be held while the nodes differ.
-A probe is a connection with only a preamble. Probes tell when to try again, and that the primary has vanished.
+A probe is a connection with only a greeting. Probes tell when to try again, and that the primary has vanished.
 """
 
 import asyncio
@@ -11,8 +11,9 @@ from typing import Final
 
 from quorate.base.env import parse_address
 from quorate.postgresql.channel import LEASE_S, Route
-from quorate.postgresql.port import messages
+from quorate.postgresql.port import greetings, messages
 from quorate.postgresql.port.context import Context, expire, now_s, refuse
+from quorate.postgresql.port.greetings import Greeting, Purpose
 from quorate.postgresql.port.link import Link
 from quorate.postgresql.port.messages import Refusal
 
@@ -33,6 +34,8 @@ class Forwarder:
         self._address = parse_address(route.address, "the address of the primary")
         self._error = ""
         self._is_closed = False
+        # False once the other port has turned out to be of version 0.5.0.
+        self._understands_greetings = True
         self._attempts: set[asyncio.Timeout] = set()
         # For each client, its connection to the other port.
         self._links: dict[Link, Link] = {}
@@ -54,7 +57,7 @@ class Forwarder:
 
     async def serve(self, client: Link) -> bool:
         """Forward a client until its end. Return False, with its bytes unread, if that cannot begin. Raise Refusal."""
-        if (remote := await self._connect()) is None:
+        if (remote := await self._connect(Purpose.CLIENT, client.host)) is None:
             return False
         if len(self._links) >= (count_max := self._context.capacity.forwarded_count):
             remote.close()
@@ -88,20 +91,22 @@ class Forwarder:
 
     async def _probe(self) -> None:
         while not self._is_closed:
-            if (remote := await self._connect()) is None:
+            if (remote := await self._connect(Purpose.PROBE)) is None:
                 await asyncio.sleep(_RETRY_INTERVAL_S)
             else:
                 remote.close()
                 self._context.announce_change()
                 await asyncio.sleep(_PROBE_INTERVAL_S)
 
-    async def _connect(self) -> Link | None:
+    async def _connect(self, purpose: Purpose, client_host: str = "") -> Link | None:
         """Return a connection that the other port has accepted, or None."""
         try:
             async with asyncio.timeout(self._context.limits.hold_s) as attempt:
                 self._attempts.add(attempt)
                 try:
-                    remote = await self._send_preamble()
+                    remote = await self._greet(
+                        Greeting(self._route.epoch, purpose, self._context.setup.address, client_host)
+                    )
                 finally:
                     self._attempts.remove(attempt)
         except (OSError, UnicodeError) as cause:  # the latter for a malformed name of a host
@@ -113,14 +118,28 @@ class Forwarder:
         self._error, self.usable_at = "", now_s()
         return remote
 
-    async def _send_preamble(self) -> Link:
+    async def _greet(self, greeting: Greeting) -> Link:
+        if self._understands_greetings:
+            remote, answer = await self._ask(greetings.encode_greeting(greeting, self._context.setup.password))
+            if answer != greetings.NOT_UNDERSTOOD:
+                return self._if_accepted(remote, answer)
+            remote.abort()
+            self._understands_greetings = False
+        return self._if_accepted(*await self._ask(messages.preamble(greeting.epoch)))
+
+    def _if_accepted(self, remote: Link, answer: bytes) -> Link:
+        if answer != messages.ACCEPTED:
+            remote.abort()
+            raise ConnectionError(f"it does not serve the epoch {self._route.epoch}")
+        return remote
+
+    async def _ask(self, packet: bytes) -> tuple[Link, bytes]:
+        """Open a connection with a packet. Return it, and the first byte of the answer."""
         async with asyncio.timeout(_CONNECT_S):
             remote = await Link.connect(self._address)
         try:
-            remote.write(messages.preamble(self._route.epoch))
-            if await remote.take(1) != messages.ACCEPTED:
-                raise ConnectionError(f"it does not serve the epoch {self._route.epoch}")
+            remote.write(packet)
+            return remote, await remote.take(1)
         except BaseException:
             remote.abort()
             raise
-        return remote

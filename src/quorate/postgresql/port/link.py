@@ -162,7 +162,7 @@ class Link(asyncio.Protocol):
         """Turn on keepalives, and announce the connection."""
         self._transport = cast("asyncio.Transport", transport)  # uvloop's are not asyncio's by inheritance
         if peer := transport.get_extra_info("peername"):
-            self.host = peer[0]
+            self.host = peer[0].removeprefix("::ffff:")  # a listener for both families writes IPv4 in this way
             with contextlib.suppress(OSError):  # it has been reset
                 connection = transport.get_extra_info("socket")
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

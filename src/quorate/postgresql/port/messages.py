@@ -23,7 +23,7 @@ TLS_REQUEST: Final = _PACKET_HEADER.pack(8, 1234 << 16 | 5679)
 GSS_REQUEST: Final = _PACKET_HEADER.pack(8, 1234 << 16 | 5680)
 TLS_HANDSHAKE: Final = b"\x16"
 
-# A port begins a forwarded connection with this header and its epoch. No client of PostgreSQL sends that code.
+# A port of version 0.5.0 begins a forwarded connection with this header and its epoch; see `greetings`.
 PREAMBLE_HEADER: Final = struct.pack("!I4s", 16, b"QRT1")
 PREAMBLE_BYTES: Final = 16
 ACCEPTED: Final = b"Y"
@@ -42,14 +42,14 @@ READY_FOR_QUERY: Final = b"Z"
 class Refusal(DefiniteError):
     """The port does not serve a connection, and tells the client why."""
 
-    def __init__(self, state: str, message: str) -> None:
-        super().__init__(message)
+    def __init__(self, state: str, text: str) -> None:
+        super().__init__(text)
         self.state = state
 
     def response(self) -> bytes:
         """Return it as an ErrorResponse."""
         fields = f"SFATAL\0VFATAL\0C{self.state}\0M{self}\0\0".encode(errors="replace")
-        return b"E" + struct.pack("!I", len(fields) + 4) + fields
+        return message(b"E", fields)
 
 
 class Startup(NamedTuple):
@@ -57,6 +57,7 @@ class Startup(NamedTuple):
 
     packet: bytes
     user: bytes
+    database: bytes
     # Whether it may ask for a WAL sender instead of an ordinary backend.
     is_replication: bool
 
@@ -113,7 +114,18 @@ def parse_packet(packet: bytes) -> Startup | CancelKey:
     # As in the server, the last value of a name counts.
     parameters = dict(zip(names, values, strict=True))
     is_replication = parameters.get(b"replication", b"off").lower() not in (b"off", b"false", b"no", b"0")
-    return Startup(packet, parameters.get(b"user", b""), is_replication)
+    user = parameters.get(b"user", b"")
+    return Startup(packet, user, parameters.get(b"database") or user, is_replication)
+
+
+def parameter_status(name: str, value: str) -> bytes:
+    """Return a ParameterStatus, which drivers keep for the application to read."""
+    return message(b"S", f"{name}\0{value}\0".encode())
+
+
+def message(kind: bytes, body: bytes) -> bytes:
+    """Return a message of either side, with its header."""
+    return kind + (len(body) + 4).to_bytes(4) + body
 
 
 def message_size(header: bytes) -> int:
@@ -121,9 +133,9 @@ def message_size(header: bytes) -> int:
     return max(MESSAGE_HEADER_BYTES, 1 + int.from_bytes(header[1:MESSAGE_HEADER_BYTES]))
 
 
-def parse_backend_key(message: bytes) -> CancelKey:
+def parse_backend_key(data: bytes) -> CancelKey:
     """Read BackendKeyData."""
-    return _key_of(message[MESSAGE_HEADER_BYTES:])
+    return _key_of(data[MESSAGE_HEADER_BYTES:])
 
 
 def _key_of(body: bytes) -> CancelKey:

@@ -4,78 +4,28 @@ import asyncio
 import contextlib
 import hmac
 import math
-from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from typing import Final, TypeAlias
+from typing import Final
 
 from quorate.base.env import Address, parse_address
 from quorate.postgresql.channel import LEASE_S, OPERATOR_SESSION_COUNT
 from quorate.postgresql.port import messages
 from quorate.postgresql.port.admission import Places, Verdict
 from quorate.postgresql.port.barriers import look_and_commit
+from quorate.postgresql.port.connection import Connection, Delivery, Origin
 from quorate.postgresql.port.context import Context, expire, now_s
 from quorate.postgresql.port.gate import Cancel, Gate
-from quorate.postgresql.port.link import Link, Pause
+from quorate.postgresql.port.link import Link
 from quorate.postgresql.port.messages import CancelKey, Refusal, Startup
 from quorate.postgresql.port.opening import connect_to_server, read_request
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Login, Session, SqlFailed
-
-# The gate holds functions that deliver a reply.
-Delivery: TypeAlias = Callable[[], None]
 
 _BARRIER_INTERVAL_S: Final = LEASE_S / 4
 _RETRY_INTERVAL_S: Final = 0.05
 _REVIEW_INTERVAL_S: Final = 0.1
 _CANCEL_ANSWER_S: Final = 0.5
-
-
-class _Connection:
-    """A client, from its first packet on, and the replies that are held for it."""
-
-    # Set before the first reply.
-    server: Link
-
-    def __init__(self, client: Link, gate: Gate[Delivery], hold: Callable[[Delivery], None], bytes_max: int) -> None:
-        self.client = client
-        self.task = asyncio.current_task()
-        self.is_forwarded = False
-        self.is_replication = False
-        self.key: CancelKey | None = None
-        self.login_deadline: asyncio.Timeout | None = None
-        self.verdict = Verdict.WAITING
-        self.has_verdict = asyncio.Event()
-        # With the times of their arrival.
-        self.held: deque[tuple[float, bytes]] = deque()
-        self._held_bytes = 0
-        self._held_bytes_max = bytes_max
-        self._gate = gate
-        self._hold = hold
-
-    def reply(self, data: bytes) -> None:
-        """Pass bytes of the server to the client, now or after a barrier."""
-        now = now_s()  # after the bytes were read: the process may have been paused for any time before
-        if now < self._gate.open_until:
-            self.client.write(data)
-            return
-        self.held.append((now, data))
-        self._held_bytes += len(data)
-        if self._held_bytes >= self._held_bytes_max:
-            self.server.pause(Pause.HELD_REPLIES)
-        self._hold(self._deliver_oldest)
-
-    def end(self) -> None:
-        """Close the connection at once, so that the client gets no held reply."""
-        self.client.abort()
-        if self.task is not None:
-            self.task.cancel()
-
-    def _deliver_oldest(self) -> None:
-        _, data = self.held.popleft()
-        self._held_bytes -= len(data)
-        self.client.write(data)
-        if self._held_bytes < self._held_bytes_max:
-            self.server.resume(Pause.HELD_REPLIES)
+_PRIMARY_PARAMETER: Final = "quorate.primary"
 
 
 class Primary:
@@ -90,12 +40,12 @@ class Primary:
         self._gate = gate
         self._error = ""
         self._needs_barrier = asyncio.Event()
-        self._places: Places[_Connection] = Places(context.limits.protected_login_s)
+        self._places: Places[Connection] = Places(context.limits.protected_login_s)
         # A connection for replication needs one of these first.
-        self._senders: Places[_Connection] = Places(context.limits.protected_login_s)
-        self._connections: set[_Connection] = set()
-        self._by_pid: dict[int, _Connection] = {}
-        # For each host whose port forwards to this one, the time of its last preamble.
+        self._senders: Places[Connection] = Places(context.limits.protected_login_s)
+        self._connections: set[Connection] = set()
+        self._by_pid: dict[int, Connection] = {}
+        # For each port that forwards to this one, the time of its last greeting.
         self._heard_at: dict[str, float] = {}
         self._tasks = [context.start(self._run_barriers()), context.start(self._enforce_limits())]
 
@@ -113,14 +63,17 @@ class Primary:
         """Return whether a new connection should be served now. Slow barriers give no lease, but let replies pass."""
         return not self._error and now_s() < self.usable_at + LEASE_S
 
-    def note_port(self, host: str) -> None:
-        """Handle a sign of life from the port of another node."""
-        self._heard_at[host] = now_s()
+    def client_hosts(self) -> dict[int, str]:
+        """Return the machine of each session, by the process id of its backend."""
+        return {pid: connection.origin.host for pid, connection in self._by_pid.items()}
 
-    async def serve(self, client: Link, *, is_forwarded: bool = False) -> None:
+    def note_port(self, port: str) -> None:
+        """Handle a sign of life from the port of another node."""
+        self._heard_at[port] = now_s()
+
+    async def serve(self, client: Link, origin: Origin) -> None:
         """Serve a client until its end. Raise Refusal or OSError."""
-        connection = _Connection(client, self._gate, self._hold, self._context.limits.held_bytes_max)
-        connection.is_forwarded = is_forwarded
+        connection = Connection(client, origin, self._gate, self._hold, self._context.limits.held_bytes_max)
         self._connections.add(connection)
         try:
             with contextlib.ExitStack() as cleanup:
@@ -151,7 +104,7 @@ class Primary:
 
     # -- sessions --------
 
-    async def _open(self, connection: _Connection, cleanup: contextlib.ExitStack) -> bool:
+    async def _open(self, connection: Connection, cleanup: contextlib.ExitStack) -> bool:
         """Handle the request of a client. Return whether it has logged in."""
         login_s = self._context.limits.login_s
         try:
@@ -182,8 +135,8 @@ class Primary:
         self._context.newcomers.discard(connection.client)
         return True
 
-    async def _take_places(self, connection: _Connection, startup: Startup) -> None:
-        connection.is_replication = startup.is_replication
+    async def _take_places(self, connection: Connection, startup: Startup) -> None:
+        connection.startup = startup
         if startup.is_replication:
             await self._take_place(connection, self._senders, self._context.limits.sender_count_max)
         count_max = self._context.capacity.session_count
@@ -191,21 +144,21 @@ class Primary:
             count_max += OPERATOR_SESSION_COUNT
         await self._take_place(connection, self._places, count_max)
 
-    async def _take_place(self, connection: _Connection, places: Places[_Connection], count_max: int) -> None:
-        connection.verdict = places.request(connection, connection.client.host, count_max, now_s())
+    async def _take_place(self, connection: Connection, places: Places[Connection], count_max: int) -> None:
+        connection.verdict = places.request(connection, connection.origin.host, count_max, now_s())
         if connection.verdict is Verdict.WAITING:
             connection.has_verdict.clear()
             await connection.has_verdict.wait()
         if connection.verdict is not Verdict.ADMITTED:
             raise self._too_many(connection)
 
-    def _leave_places(self, connection: _Connection) -> None:
+    def _leave_places(self, connection: Connection) -> None:
         self._places.leave(connection)
         self._senders.leave(connection)
 
-    def _too_many(self, connection: _Connection) -> Refusal:
+    def _too_many(self, connection: Connection) -> Refusal:
         text = f"sorry, too many clients already: the limit is {self._context.capacity.session_count}"
-        if connection.is_replication:
+        if connection.startup.is_replication:
             text += f", of which {self._context.limits.sender_count_max} may be for replication"
         return Refusal(messages.TOO_MANY_CONNECTIONS, text)
 
@@ -216,15 +169,18 @@ class Primary:
             self._needs_barrier.set()  # if that fails too, further connections are held
             raise Refusal(messages.CANNOT_CONNECT_NOW, f"cannot connect to the primary's server: {cause}") from cause
 
-    async def _run_session(self, connection: _Connection) -> None:
+    async def _run_session(self, connection: Connection) -> None:
         while (message := await self._pass_message(connection)) and not message.startswith(messages.READY_FOR_QUERY):
             if message.startswith(messages.BACKEND_KEY_DATA):
                 connection.key = messages.parse_backend_key(message)
                 self._by_pid[connection.key.pid] = connection
+                connection.reply(messages.parameter_status(_PRIMARY_PARAMETER, self._context.setup.address))
+                if self._context.logs_connections:
+                    self._context.log_session(f"a session of PostgreSQL has begun: {connection.description}")
         await connection.server.pump(connection.reply)
         await self._wait_for_replies(connection)
 
-    async def _pass_message(self, connection: _Connection) -> bytes:
+    async def _pass_message(self, connection: Connection) -> bytes:
         """Pass one message of the server to the client, and return it; empty at the end of the connection."""
         try:
             header = await connection.server.peek(messages.MESSAGE_HEADER_BYTES)
@@ -234,7 +190,7 @@ class Primary:
         connection.reply(message)
         return message
 
-    async def _wait_for_replies(self, connection: _Connection) -> None:
+    async def _wait_for_replies(self, connection: Connection) -> None:
         if connection.held:
             await self._pass_gate()
 
@@ -265,12 +221,12 @@ class Primary:
         Their locks would stop all other clients for a quarter of an hour, in which TCP repeats an unacknowledged reply.
         """
         outage_s = self._context.limits.outage_s
-        for host in [host for host, heard_at in self._heard_at.items() if heard_at < now - outage_s]:
-            del self._heard_at[host]
+        for port in [port for port, heard_at in self._heard_at.items() if heard_at < now - outage_s]:
+            del self._heard_at[port]
             for connection in self._connections:
-                if connection.is_forwarded and connection.client.host == host:
+                if connection.origin.port == port:
                     connection.end()
-                    self._context.report_loss(f"the port at {host} has been silent for {outage_s:g} s")
+                    self._context.report_loss(f"the port at {port} has been silent for {outage_s:g} s")
 
     # -- cancels --------
 

@@ -15,15 +15,17 @@ from typing import Final, NoReturn
 from quorate.base.env import parse_address
 from quorate.kernel.errors import ConfigError
 from quorate.postgresql.channel import HEADER, Message, PortReport, PortSetup, Reach, Route, decode_message, framed
-from quorate.postgresql.port import messages
+from quorate.postgresql.port import greetings, messages
+from quorate.postgresql.port.connection import Delivery, Origin
 from quorate.postgresql.port.context import Context, now_s, refuse
 from quorate.postgresql.port.cuts import serve_cut
 from quorate.postgresql.port.forwarder import Forwarder
 from quorate.postgresql.port.gate import Gate
+from quorate.postgresql.port.greetings import Purpose
 from quorate.postgresql.port.limits import Limits
 from quorate.postgresql.port.link import Link
 from quorate.postgresql.port.messages import Refusal
-from quorate.postgresql.port.primary import Delivery, Primary
+from quorate.postgresql.port.primary import Primary
 
 _TICK_S: Final = 0.1
 _REPORT_INTERVAL_S: Final = 0.5
@@ -127,7 +129,10 @@ class _Port:
         session_count = 0 if self._target is None else self._target.session_count
         refusal = self._refusal and f"refuses connections, because {self._refusal}"
         problem = refusal or self._context.recent_loss() or self._setup_problem
-        self._channel.send(PortReport(self._route, session_count, problem and f"the port {problem}"))
+        hosts = self._target.client_hosts() if isinstance(self._target, Primary) else {}
+        self._channel.send(
+            PortReport(self._route, session_count, problem and f"the port {problem}", self._refusal, hosts)
+        )
 
     async def _review(self) -> None:
         """End the sessions of a long outage, and open or close the listener."""
@@ -182,10 +187,14 @@ class _Port:
         try:
             async with asyncio.timeout(self._context.limits.login_s):
                 header = await client.peek(len(messages.PREAMBLE_HEADER))
-                has_preamble = header in (messages.PREAMBLE_HEADER, messages.CUT_HEADER)
-                preamble = await client.take(messages.PREAMBLE_BYTES) if has_preamble else b""
-            if header == messages.PREAMBLE_HEADER:
-                await self._serve_forwarded(client, preamble)
+                is_of_cluster = (
+                    header in (messages.PREAMBLE_HEADER, messages.CUT_HEADER) or header[4:] == greetings.CODE
+                )
+                preamble = await client.take(messages.packet_size(header)) if is_of_cluster else b""
+            if header[4:] == greetings.CODE:
+                await self._serve_port(client, preamble)
+            elif header == messages.PREAMBLE_HEADER:
+                await self._serve_older_port(client, preamble)
             elif header == messages.CUT_HEADER:
                 if isinstance(self._target, Primary) and preamble == messages.cut_preamble(self._route.epoch):
                     await serve_cut(self._context, self._target, client)
@@ -199,17 +208,32 @@ class _Port:
         except Exception:  # noqa: BLE001 - a bug that one client meets must not end the sessions of all
             self._context.log("bug", f"has failed with a connection: {traceback.format_exc()}", logging.ERROR)
 
-    async def _serve_forwarded(self, client: Link, preamble: bytes) -> None:
+    async def _serve_port(self, remote: Link, packet: bytes) -> None:
+        greeting = greetings.decode_greeting(packet, self._context.setup.password)
+        if greeting is None:
+            remote.write(messages.DECLINED)
+            return
+        primary = await self._admit_port(remote, greeting.epoch, greeting.port)
+        if primary is not None and greeting.purpose is Purpose.CLIENT:
+            await primary.serve(remote, Origin(greeting.client_host, greeting.port))
+
+    async def _serve_older_port(self, remote: Link, preamble: bytes) -> None:
+        epoch = int.from_bytes(preamble[len(messages.PREAMBLE_HEADER) :])
+        if (primary := await self._admit_port(remote, epoch, remote.host)) is not None:
+            await primary.serve(remote, Origin(f"unknown, behind {remote.host}", remote.host))
+
+    async def _admit_port(self, remote: Link, epoch: int, port: str) -> Primary | None:
+        """Answer another port. Return the primary of an epoch when it is ready, or None if this node has none."""
         target = self._target
-        if isinstance(target, Primary) and preamble == messages.preamble(self._route.epoch):
-            target.note_port(client.host)
+        if isinstance(target, Primary) and epoch == self._route.epoch:
+            target.note_port(port)
             while self._target is target and not self._refusal:
                 if target.is_ready():
-                    client.write(messages.ACCEPTED)
-                    await target.serve(client, is_forwarded=True)
-                    return
+                    remote.write(messages.ACCEPTED)
+                    return target
                 await self._context.wait_for_change()
-        client.write(messages.DECLINED)
+        remote.write(messages.DECLINED)
+        return None
 
     async def _serve(self, client: Link) -> None:
         """Hold a client until a primary takes it. Raise Refusal if none does."""
@@ -219,7 +243,7 @@ class _Port:
             if target is None or not target.is_ready():
                 await self._context.wait_for_change()
             elif isinstance(target, Primary):
-                await target.serve(client)
+                await target.serve(client, Origin(client.host))
                 return
             elif await target.serve(client):
                 return

@@ -58,6 +58,8 @@ class Router:
             certificate=certificate,
             key=key,
             session_count_max=session_count_max(setup),
+            address=self._link.public(setup.listen),
+            settings=setup.cluster_settings | setup.settings,
         )
 
     def _route(self) -> Route:

@@ -444,6 +444,8 @@ class Supervisor:
                 session_count_max=session_count_max(self._instance.setup),
                 free_bytes=self._space.free_bytes,
                 load=self._meter.load,
+                port_refusal=port.refusal if port else "",
+                client_hosts=port.client_hosts if port else {},
             )
             self._link.send(report)
             time.sleep(LOOK_S)

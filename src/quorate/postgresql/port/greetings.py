@@ -1,0 +1,59 @@
+"""How a port begins a connection to the primary's port, and the answers. It does no I/O.
+
+A greeting has the form of a client's first packet, with a code that no client of PostgreSQL sends. It is signed with
+the password of the cluster's own role, so no client can claim the address of another. A port of version 0.5.0 answers
+it with an error message, and is then sent `messages.preamble`, which has only the epoch.
+"""
+
+import enum
+import hmac
+from typing import Final
+
+import msgspec
+
+CODE: Final = b"QRT2"
+_HEADER_BYTES: Final = 8
+_SIGNATURE_BYTES: Final = 32
+
+# The answers, besides `messages.ACCEPTED` and `messages.DECLINED`.
+NOT_UNDERSTOOD: Final = b"E"
+
+
+class Purpose(enum.Enum):
+    """What a connection is for."""
+
+    # It is closed after the answer.
+    PROBE = "probe"
+    # The bytes of a client follow.
+    CLIENT = "client"
+
+
+class Greeting(msgspec.Struct, frozen=True):
+    """The first packet of a port that forwards."""
+
+    epoch: int
+    purpose: Purpose
+    # The address of the port that sends it.
+    port: str
+    client_host: str = ""
+
+
+def encode_greeting(greeting: Greeting, password: str) -> bytes:
+    """Return the packet."""
+    body = msgspec.msgpack.encode(greeting)
+    return (_HEADER_BYTES + _SIGNATURE_BYTES + len(body)).to_bytes(4) + CODE + _signature(body, password) + body
+
+
+def decode_greeting(packet: bytes, password: str) -> Greeting | None:
+    """Return None if the packet is not from a port of this cluster, or has a purpose of a later release."""
+    signature, body = packet[_HEADER_BYTES:][:_SIGNATURE_BYTES], packet[_HEADER_BYTES + _SIGNATURE_BYTES :]
+    if not hmac.compare_digest(signature, _signature(body, password)):
+        return None
+    try:
+        return msgspec.msgpack.decode(body, type=Greeting)
+    except msgspec.DecodeError:
+        return None
+
+
+def _signature(body: bytes, password: str) -> bytes:
+    return hmac.digest(password.encode(), b"greeting" + body, "sha256")
