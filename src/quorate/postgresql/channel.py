@@ -179,6 +179,8 @@ class PortSetup(_Message, frozen=True, kw_only=True):
     address: str = ""
     # Those that a user has given to the server. The port follows some of them.
     settings: dict[str, str] = {}
+    # The databases that only the cluster's own roles may use, each with the error message for other clients.
+    closed_databases: dict[str, str] = {}
 
 
 class Route(_Message, frozen=True):

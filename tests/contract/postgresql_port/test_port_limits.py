@@ -6,6 +6,7 @@ import select
 import psutil
 import psycopg
 import pytest
+from msgspec.structs import replace
 
 from quorate.postgresql.channel import OPERATOR_SESSION_COUNT
 from quorate.postgresql.port.messages import TLS_REQUEST
@@ -174,3 +175,17 @@ def test_connections_leave_no_files_behind(make_port):
         primary.route(1)
 
     assert wait_until(lambda: all(process.num_fds() <= count for process, count in zip(processes, before, strict=True)))
+
+
+def test_a_closed_database_loses_its_sessions_and_no_other_does(make_port):
+    port = make_port().route(1)
+    with port.connect(dbname="template1") as inside, port.connect() as beside:
+        port.send(replace(port.setup, closed_databases={"template1": "it needs a repair"}))
+        wait_until(lambda: "it needs a repair" in port.reports[-1].problem)
+
+        with pytest.raises(psycopg.OperationalError):
+            inside.execute("SELECT 1")
+        with pytest.raises(psycopg.OperationalError, match="it needs a repair"):
+            port.connect(dbname="template1")
+        port.connect(dbname="template1", user="postgres").close()
+        assert beside.execute("SELECT 42").fetchone() == (42,)

@@ -11,12 +11,14 @@ CANNOT_CONNECT_NOW: Final = "57P03"
 PROTOCOL_VIOLATION: Final = "08P01"
 NOT_AUTHORIZED: Final = "28000"
 NOT_SUPPORTED: Final = "0A000"
+DATABASE_CLOSED: Final = "55000"  # as for ALLOW_CONNECTIONS false
 
 # The first packets of a connection begin with their length and a code, and have no type.
 _PACKET_HEADER: Final = struct.Struct("!II")
 PACKET_BYTES_MIN: Final = _PACKET_HEADER.size
 _PACKET_BYTES_MAX: Final = 10_004  # MAX_STARTUP_PACKET_LENGTH, and the length itself
 _CANCEL_CODE: Final = 1234 << 16 | 5678
+_NAME_BYTES_MAX: Final = 63  # the server cuts off the rest
 _SECRET_BYTES_MAX: Final = 256  # protocol 3.0 has 4
 
 TLS_REQUEST: Final = _PACKET_HEADER.pack(8, 1234 << 16 | 5679)
@@ -115,7 +117,7 @@ def parse_packet(packet: bytes) -> Startup | CancelKey:
     parameters = dict(zip(names, values, strict=True))
     is_replication = parameters.get(b"replication", b"off").lower() not in (b"off", b"false", b"no", b"0")
     user = parameters.get(b"user", b"")
-    return Startup(packet, user, parameters.get(b"database") or user, is_replication)
+    return Startup(packet, user, (parameters.get(b"database") or user)[:_NAME_BYTES_MAX], is_replication)
 
 
 def parameter_status(name: str, value: str) -> bytes:

@@ -10,6 +10,7 @@ from typing import Final
 
 from quorate.base.env import Address, parse_address
 from quorate.postgresql.channel import LEASE_S, OPERATOR_SESSION_COUNT
+from quorate.postgresql.host_order import PRIMARY_PARAMETER
 from quorate.postgresql.port import messages
 from quorate.postgresql.port.admission import Places, Verdict
 from quorate.postgresql.port.barriers import look_and_commit
@@ -25,7 +26,6 @@ _BARRIER_INTERVAL_S: Final = LEASE_S / 4
 _RETRY_INTERVAL_S: Final = 0.05
 _REVIEW_INTERVAL_S: Final = 0.1
 _CANCEL_ANSWER_S: Final = 0.5
-_PRIMARY_PARAMETER: Final = "quorate.primary"
 
 
 class Primary:
@@ -113,6 +113,8 @@ class Primary:
                 if isinstance(request, CancelKey):
                     await self._cancel(request)
                     return False
+                if reason := self._why_closed(request):
+                    raise Refusal(messages.DATABASE_CLOSED, reason)
                 await self._take_places(connection, request)
                 connection.server = await self._connect()
                 cleanup.callback(connection.server.close)
@@ -134,6 +136,11 @@ class Primary:
         self._senders.confirm(connection)
         self._context.newcomers.discard(connection.client)
         return True
+
+    def _why_closed(self, startup: Startup) -> str:
+        if startup.user.decode(errors="replace") in (OPERATOR_ROLE, OWN_ROLE):
+            return ""
+        return self._context.setup.closed_databases.get(startup.database.decode(errors="replace"), "")
 
     async def _take_places(self, connection: Connection, startup: Startup) -> None:
         connection.startup = startup
@@ -174,7 +181,7 @@ class Primary:
             if message.startswith(messages.BACKEND_KEY_DATA):
                 connection.key = messages.parse_backend_key(message)
                 self._by_pid[connection.key.pid] = connection
-                connection.reply(messages.parameter_status(_PRIMARY_PARAMETER, self._context.setup.address))
+                connection.reply(messages.parameter_status(PRIMARY_PARAMETER, self._context.setup.address))
                 if self._context.logs_connections:
                     self._context.log_session(f"a session of PostgreSQL has begun: {connection.description}")
         await connection.server.pump(connection.reply)
@@ -213,6 +220,10 @@ class Primary:
                 if pid in self._by_pid:
                     self._by_pid[pid].end()
                     self._context.report_loss(f"their cancels had no effect within {limits.cancel_s:g} s")
+            for connection in self._by_pid.values() if self._context.setup.closed_databases else ():
+                if reason := self._why_closed(connection.startup):
+                    connection.end()
+                    self._context.report_loss(reason)
             self._end_sessions_of_silent_ports(now)
 
     def _end_sessions_of_silent_ports(self, now: float) -> None:

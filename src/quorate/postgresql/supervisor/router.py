@@ -18,6 +18,7 @@ class Router:
         self._link, self._instance = link, instance
         self._leading_epoch = 0
         self._is_closed = False
+        self._closed_databases: dict[str, str] = {}
         self._lock = threading.Lock()
         self.port = PortProcess(self._port_setup(), instance.clock)
 
@@ -29,6 +30,11 @@ class Router:
     def update_setup(self) -> None:
         """Handle a change of the settings."""
         self.port.set_setup(self._port_setup())
+
+    def close_databases(self, reasons: dict[str, str]) -> None:
+        """Have the port end and refuse the sessions of exactly these databases, each with a message for its clients."""
+        self._closed_databases = dict(reasons)
+        self.update_setup()
 
     def update(self) -> None:
         """Handle a new view."""
@@ -60,6 +66,7 @@ class Router:
             session_count_max=session_count_max(setup),
             address=self._link.public(setup.listen),
             settings=setup.cluster_settings | setup.settings,
+            closed_databases=self._closed_databases,
         )
 
     def _route(self) -> Route:
