@@ -9,6 +9,7 @@ consumer, feeds, deliveries   leases, prefetching and acknowledgements. They als
 bridge                        between Celery's threads and the event loop of the consumer
 worker                        in a worker's main process: the bootstep, and how each task has ended
 executions, tasks, receipts   where a task runs: what it publishes, at most once, and exactly once
+results, chord_counts         the result backend `quorate://`
 chords                        the error for a chord whose count has not survived a restore
 crashes, excuses              how often a task runs again after its process has died, or PostgreSQL has failed it
 """

@@ -1,0 +1,92 @@
+"""Counts the parts of a chord for the result backend. Each step may be repeated, and any process may die after any.
+
+    KEY:size     the number of parts in the header
+    KEY:added    a set with the ids of further parts, from `add_to_chord`
+    KEY:parts    a hash from the id of each part that has ended to its result. So a repeated part counts once
+    KEY:caller   the id of the part that calls the callback; empty after that call
+
+The first part that finds the count complete becomes the caller. If its process dies before it has recorded the call,
+that part is delivered again, and calls the callback again. The transport ignores such a repetition.
+"""
+
+import math
+from typing import Any, Final
+
+from quorate.client import Database, Transaction
+
+_CALLED: Final = b""
+
+
+class ChordCount:
+    """The keys of one chord. They expire `ttl_s` after the last step; never if that is 0 or None."""
+
+    def __init__(self, key: bytes, ttl_s: float | None) -> None:
+        self._size = key + b":size"
+        self._added = key + b":added"
+        self._parts = key + b":parts"
+        self._caller = key + b":caller"
+        self._ttl_s = ttl_s or None
+
+    async def begin(self, db: Database) -> None:
+        """Forget a complete run, because a program may run a frozen chord again with the same ids.
+
+        An incomplete run stays. The task that has started it may be delivered again, while its parts are not.
+        """
+        if await db.get(self._caller) is not None:
+            await db.execute("DEL", self._size, self._added, self._parts, self._caller)
+
+    async def set_size(self, db: Database, part_count: int) -> None:
+        """Store how many parts the header has."""
+        await db.put(self._size, part_count, ttl=self._ttl_s)
+
+    async def add_part(self, db: Database, task_id: str) -> None:
+        """Wait for one more part."""
+        tx = db.transaction()
+        tx.execute("SADD", self._added, task_id)
+        await self._commit(tx)
+
+    async def end_part(
+        self, db: Database, task_id: str, result: str | bytes, *, is_success: bool
+    ) -> dict[str, bytes] | None:
+        """Store the result of a part. Return those of all parts if this one must call the callback, and then `finish`.
+
+        A success replaces an earlier failure, as after the retry of a dead letter. A failure replaces nothing.
+        """
+        tx = db.transaction()
+        tx.execute("HSET" if is_success else "HSETNX", self._parts, task_id, result)
+        tx.execute("HLEN", self._parts)
+        tx.execute("SCARD", self._added)
+        tx.execute("MGET", self._size, self._caller)
+        _, ended_count, added_count, (size, caller), *_ = await self._commit(tx)
+        if caller == _CALLED:
+            await db.execute("HDEL", self._parts, task_id)
+            return None
+        if size is None or ended_count < int(size) + added_count:
+            return None
+        return await self._claim(db, task_id, ended_count)
+
+    async def _claim(self, db: Database, task_id: str, ended_count: int) -> dict[str, bytes] | None:
+        tx = db.transaction()
+        tx.execute("SET", self._caller, task_id, "NX")
+        tx.execute("GET", self._caller)
+        tx.execute("HGETALL", self._parts)
+        _, caller, parts, *_ = await self._commit(tx)
+        if caller != task_id.encode() or len(parts) < ended_count:
+            return None
+        return {part_id.decode(): part for part_id, part in parts.items()}
+
+    async def finish(self, db: Database, task_id: str) -> None:
+        """Record the call of the callback, and remove the results. The next run may have begun; it is left alone."""
+
+        async def record(tx: Transaction) -> None:
+            if await tx.get(self._caller) == task_id.encode():
+                tx.put(self._caller, _CALLED, ttl=self._ttl_s)
+                tx.execute("DEL", self._size, self._added, self._parts)
+
+        await db.run(record)
+
+    async def _commit(self, tx: Transaction) -> list[Any]:
+        if self._ttl_s is not None:
+            for key in (self._size, self._added, self._parts, self._caller):
+                tx.execute("EXPIRE", key, math.ceil(self._ttl_s))
+        return await tx.commit()
