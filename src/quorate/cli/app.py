@@ -56,6 +56,7 @@ _COMMANDS: Final[dict[str, tuple[str, str | dict[str, str]]]] = {
         "Manage users, certificates, keys and audit logs.",
         {
             "users": "users:app",
+            "login": "project_login:login",
             "trail": "users:trail",
             "certs": "data:certs",
             "keys": "audit:keys",

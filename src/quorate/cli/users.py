@@ -28,7 +28,7 @@ def _read_password() -> bytes:
     return text.encode()
 
 
-def _warn_of_overrides(access: Access, subcommand: bytes, name: str) -> None:
+def warn_of_overrides(access: Access, subcommand: bytes, name: str) -> None:
     """Name the nodes whose files define a user. They refuse even a command that would change nothing."""
     from quorate.node.doors.access import DEFINED_IN_FILE
 
@@ -71,7 +71,7 @@ def set_user(
     echo(f"user {name} is saved")
     if is_new and b"on" not in map(bytes.lower, words):
         echo(f"warning: there was no user {name}; to restrict an existing one, check its name", err=True)
-    _warn_of_overrides(access, b"SETUSER", name)
+    warn_of_overrides(access, b"SETUSER", name)
 
 
 @app.command()
@@ -81,7 +81,7 @@ def delete(name: str, access: Access) -> None:
     if not access.ask(b"ACL", b"DELUSER", name.encode()):
         raise UsageError(f"there is no user {name!r}; see `quorate security users list`")
     echo(f"user {name} is deleted")
-    _warn_of_overrides(access, b"DELUSER", name)
+    warn_of_overrides(access, b"DELUSER", name)
 
 
 @app.command("hash")

@@ -1,8 +1,6 @@
-"""The login that the manual gives an application is enough for its tasks, and for nothing else."""
+"""The login that `quorate security login` makes is enough for a project, and for nothing else."""
 
 import json
-import re
-import shlex
 
 import pytest
 import redis
@@ -11,38 +9,74 @@ import quorate.sync
 from quorate.kernel.errors import Denied
 from tests.contract.conftest import ADMIN_PASSWORD
 from tests.contract.test_django import wait_until
-from tests.releases.trees import ROOT
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
-ENQUEUE = "from own_tasks import invoice\nwith transaction.atomic(): invoice.enqueue('own task')"
+USES_OF_DJANGO = """
+import quorate.django
+from django.core.cache import cache
+from own_tasks import invoice
+with quorate.django.client().lock("{name}:stock"), transaction.atomic():
+    cache.set("key", "own task")
+    invoice.enqueue(cache.get("key"))
+"""
 
 
-def rules_of_the_manual(name):
-    page = (ROOT / "docs/operations/hosted-postgresql.md").read_text()
-    rules = re.search(r"users set shop --new-password ([^`]*)", page)[1]
-    return shlex.split(rules.replace("\\\n", "").replace("shop", name))
-
-
-def test_the_rules_of_the_manual_are_enough_and_reach_no_other_project(make_shop, make_cluster):
+@pytest.fixture
+def cluster(make_cluster):
     cluster = make_cluster(1, extra='[access]\nusers = { default = "off" }')
     cluster.start()
+    return cluster
+
+
+@pytest.fixture
+def make_login(cluster, quorate_command):
+    def make(*args):
+        """Return the printed variables and settings."""
+        done = quorate_command("security", "login", *args, "--at", cluster.at)
+        assert done.returncode == 0, done.stderr
+        variables, _, code = done.stdout.partition("\n\n")
+        settings = {"INSTALLED_APPS": []}
+        exec(code, {}, settings)
+        del settings["INSTALLED_APPS"]
+        return dict(line.split("=") for line in variables.splitlines() if not line.startswith("#")), settings
+
+    return make
+
+
+def test_the_printed_settings_are_enough_and_reach_no_other_project(make_shop, cluster, make_login):
     shop = make_shop("shop", cluster)
-    as_admin = f"redis://admin:{ADMIN_PASSWORD}@{cluster.at}"
-    backend = {"BACKEND": "quorate.django.tasks.QuorateBackend", "OPTIONS": {"LOCATION": shop.url}}
-    shop.environment |= {"QUORATE_USER": "site", "QUORATE_PASSWORD": "secret", "RESULTS": as_admin}
-    shop.environment["SETTINGS"] = json.dumps({"TASKS": {"default": backend}})
-    with redis.Redis.from_url(as_admin) as admin:
-        admin.execute_command("ACL", "SETUSER", "site", ">secret", *rules_of_the_manual(shop.name))
-        with shop.worker("--events"), shop.start("django", "quorate_worker"):
-            shop.call(ENQUEUE)
-            shop.check("cases.Basics", "cases.Publishing", "cases.Running")
-            wait_until(lambda: "own task" in shop.notes())
+    variables, settings = make_login(shop.name)
+    often = {"task": "own_tasks.invoice", "every": "2s", "args": ["scheduled"]}
+    settings["TASKS"]["default"]["OPTIONS"]["SCHEDULES"] = {"often": often}
+    shop.environment |= {**variables, "SETTINGS": json.dumps(settings)}
+    with shop.worker("--events"), shop.start("django", "quorate_worker"):
+        shop.call(USES_OF_DJANGO.format(name=shop.name))
+        shop.check("cases.Basics", "cases.Publishing", "cases.Running")
+        wait_until(lambda: {"own task", "scheduled"} <= set(shop.notes()))
 
-        # The admin asks for all queues first, and then for those of its project.
+    # The admin asks for all queues first, and then for those of its project.
+    with redis.Redis.from_url(f"redis://admin:{ADMIN_PASSWORD}@{cluster.at}") as admin:
         assert [entry[b"object"] for entry in admin.execute_command("ACL", "LOG")] == [b"quorate:queues:*"]
-
-    with quorate.sync.connect(cluster.url, user="site", password="secret") as db:
+    with quorate.sync.connect(cluster.url, user=shop.name, password=variables["QUORATE_PASSWORD"]) as db:
         for name in ("other:celery:celery", f"{shop.name}0:default"):
             with pytest.raises(Denied):
                 db.queue(name).counts()
+        with pytest.raises(Denied):
+            db.get("other:stock")
+
+
+def test_a_second_call_adds_rights_and_keeps_the_password(cluster, make_login):
+    first, _ = make_login("shop")
+    assert "QUORATE_PASSWORD" not in make_login("shop", "--workflow", "deliver")[0]
+    second, _ = make_login("shop", "--new-password")
+    assert first != second
+    for variables in (first, second):
+        with quorate.sync.connect(cluster.url, user="shop", password=variables["QUORATE_PASSWORD"]) as db:
+            assert db.queue("workflow.deliver").counts().ready == 0
+
+
+@pytest.mark.parametrize("name", ["*", "a:b", "{shop}", "quorate", "default"])
+def test_a_name_that_would_reach_other_projects_is_refused(run_main, name):
+    done = run_main("security", "login", name, "--admin-password", "unused", "--at", "127.0.0.1:1")
+    assert (done.returncode, "the name of a project" in done.stderr) == (2, True)
