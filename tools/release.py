@@ -72,7 +72,8 @@ def build_twice(work: Path, version: str) -> Path:
         run("tar", "-xf", archive, cwd=work)
         (source / "PKG-INFO").unlink(missing_ok=True)
         build(source, out, "sdist", "wheel")
-        build(source / "distributions" / "sim", out, "wheel")
+        for subset in ("sim", "client"):
+            build(source / "distributions" / subset, out, "wheel")
         (archive,) = out.glob("*.tar.gz")
     first, second = checksums(work / "dist"), checksums(work / "again")
     if first != second:

@@ -4,11 +4,10 @@ import asyncio
 import ssl
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any, Final, cast
-
-import hiredis
+from typing import Any, Final, Protocol, cast
 
 from quorate.base.env import Address, Streams
+from quorate.client import plain_resp
 from quorate.client.identity import cluster_id_in
 from quorate.client.tracing import request_span
 from quorate.kernel.deprecation import warn_deprecated
@@ -16,7 +15,30 @@ from quorate.kernel.errors import ConnectionLost, QuorateError, Refused, TimedOu
 
 NO_REPLY = object()
 """Returned by the parser while a reply is incomplete."""
-_pack: Final[Callable[[Any], bytes]] = hiredis.pack_command
+
+
+class Reader(Protocol):
+    """A parser of replies."""
+
+    def feed(self, data: bytes, /) -> None:
+        """Add bytes that have arrived."""
+
+    def gets(self) -> Any:
+        """Return the next reply, or `NO_REPLY`."""
+
+
+def _find_hiredis() -> Any:
+    """Return hiredis, or None. Before version 3.2 it cannot tell a push message from a reply."""
+    try:
+        import hiredis
+    except ImportError:
+        return None
+    return hiredis if hasattr(hiredis, "PushNotification") else None
+
+
+_hiredis: Final = _find_hiredis()
+_pack: Final[Callable[[Any], bytes]] = (_hiredis or plain_resp).pack_command
+PushNotification: Final[type[list[Any]]] = (_hiredis or plain_resp).PushNotification
 
 
 def encode_request(args: Sequence[bytes]) -> bytes:
@@ -35,9 +57,11 @@ def to_error(text: str) -> QuorateError:
     return from_code(code, sentence or text)
 
 
-def new_reader() -> hiredis.Reader:
+def new_reader() -> Reader:
     """Return a parser of replies. It returns error replies as exceptions, and raises ConnectionLost for other data."""
-    return hiredis.Reader(protocolError=ConnectionLost, replyError=to_error, notEnoughData=NO_REPLY)
+    if _hiredis is None:
+        return plain_resp.Reader(protocol_error=ConnectionLost, reply_error=to_error, not_enough_data=NO_REPLY)
+    return cast("Reader", _hiredis.Reader(protocolError=ConnectionLost, replyError=to_error, notEnoughData=NO_REPLY))
 
 
 def hello(user: str, password: str, name: str = "") -> list[bytes]:
@@ -172,7 +196,7 @@ class Connection(asyncio.Protocol):
                 return
             if reply is NO_REPLY:
                 return
-            if isinstance(reply, hiredis.PushNotification):
+            if isinstance(reply, PushNotification):
                 if self.on_push is not None:
                     self.on_push(list(reply))
             elif self._waiting:

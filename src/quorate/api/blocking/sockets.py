@@ -10,11 +10,10 @@ import time
 from collections.abc import Sequence
 from typing import Any, Final
 
-import hiredis
-
 from quorate.base.runtime import keep_from_children, numeric_host
 from quorate.client import NO_REPLY, RemoteExecutor, Route, encode_request, new_reader
 from quorate.client.identity import cluster_id_in
+from quorate.client.wire import PushNotification
 from quorate.kernel.errors import ConnectionLost, QuorateError, TimedOut, Unreachable
 
 log = logging.getLogger("quorate.client")
@@ -107,7 +106,7 @@ class Socket:
                 raise ConnectionLost("the connection broke; the request may have happened")
             self._reader.feed(data)
             while (reply := self._reader.gets()) is not NO_REPLY:
-                if not isinstance(reply, hiredis.PushNotification):
+                if not isinstance(reply, PushNotification):
                     return reply
 
     def _limit(self, timeout_s: float) -> None:

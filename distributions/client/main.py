@@ -1,0 +1,14 @@
+"""`python -m quorate worker`. There is no script `quorate` here, because it would hide that of quorate-db."""
+
+import sys
+
+try:
+    from quorate.cli import main
+
+    main()
+except ModuleNotFoundError as error:
+    if error.name in ("typer", "rich"):
+        sys.exit("`python -m quorate worker` needs the extra `worker` of quorate-client")
+    if not (error.name or "").startswith("quorate."):
+        raise
+    sys.exit(str(error))
