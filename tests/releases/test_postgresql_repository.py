@@ -46,11 +46,12 @@ def test_release_0_4_0_reads_a_repository_without_postgresql_and_leaves_one_with
             quorate.sync.create_backup(db, place)
     assert {data[: len(MAGIC)] for data in contents(place).values()} == {MAGIC}
     assert b"backup 2 of" in run_python(tree, "-m", "quorate", "backup", "list", place)
+    # That release cannot open a store of this one, so it continues a repository of its own.
+    place = tmp_path / "own-backups"
+    create = f"import quorate.sync as q\nwith q.open('{tmp_path}/own') as db: q.create_backup(db, '{place}', keep='0s')"
+    run_python(tree, "-c", create)
     add_backup(Repository(open_objects(str(place))), 3, day=30_000)
     before = contents(place)
-    create = (
-        f"import quorate.sync as q\nwith q.open('{tmp_path}/data') as db: q.create_backup(db, '{place}', keep='0s')"
-    )
     for arguments, cause in (
         (["-m", "quorate", "backup", "restore", place, "--dir", tmp_path / "out"], "written by a newer version"),
         (["-m", "quorate", "backup", "prune", place, "--keep", "0s"], "written by a newer version"),
