@@ -73,8 +73,11 @@ class Outgoing(msgspec.Struct, frozen=True):
 class OpenTransaction(Protocol):
     """A transaction of the application."""
 
-    def add(self, ticket: tickets.NewTicket, send: Callable[[], None]) -> Callable[[], bool]:
-        """Commit a ticket with it, or else call `send` after its commit. Return a test of whether that is pending."""
+    def add(self, ticket: tickets.NewTicket, send: Callable[[], None], *, is_required: bool) -> Callable[[], bool]:
+        """Commit a ticket with it, and return a test of whether that is pending.
+
+        If it cannot have a ticket, call `send` after its commit, or with `is_required` raise UsageError.
+        """
 
 
 class Framework(Protocol):
@@ -88,6 +91,9 @@ class Framework(Protocol):
 
     def commit_alone(self, ticket: tickets.NewTicket, alias: str | None) -> bool:
         """Write a ticket on an idle connection of the caller. Return False if there is none, or it has failed."""
+
+    def report_if_in_hook(self, task_name: str) -> None:
+        """Log the place of the caller once, if that is a commit hook. A crash can lose its task."""
 
     def source_for(self, alias: str | None) -> tickets.TicketSource | None:
         """Return the database for tickets outside of transactions."""

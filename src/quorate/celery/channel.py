@@ -180,7 +180,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         for queue in queues:
             addressed = msgspec.structs.replace(outgoing, queue=queue).with_key(publication_id)
             if is_task(message):
-                publish_task(self._broker, addressed)
+                publish_task(self._broker, addressed, is_ticket_required=self._options.requires_tickets)
             elif not exchange and is_reply_name(queue) and "correlation_id" in message["properties"]:
                 ReplyList(self._broker, queue).add(outgoing.message.content)
             else:
@@ -213,7 +213,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
 
     def _broadcast(self, outgoing: Outgoing, exchange: str) -> None:
         if outgoing.message.task:
-            publish_task(self._broker, outgoing)
+            publish_task(self._broker, outgoing, is_ticket_required=self._options.requires_tickets)
         elif exchange.endswith(_CONTROL_SUFFIX):
             self._broker.send(outgoing)
         else:  # an event must delay neither `delay` nor the main loop of a worker
@@ -315,7 +315,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def _connected_bridge(self) -> ConsumerBridge:
         if self._bridge is None:
             inbox = self._transport.inbox
-            lease_s, keep_failed_s, is_ordered = self._options
+            lease_s, keep_failed_s, is_ordered, _ = self._options
 
             def deliver(deliveries: list[Delivery]) -> None:
                 inbox.add(*(functools.partial(self._pass_delivery, delivery) for delivery in deliveries))

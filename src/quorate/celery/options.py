@@ -21,6 +21,7 @@ class TransportOptions(NamedTuple):
     lease_s: float
     keep_failed_s: float
     is_ordered: bool
+    requires_tickets: bool
 
 
 def read_options(given: dict[str, Any]) -> TransportOptions:
@@ -30,6 +31,8 @@ def read_options(given: dict[str, Any]) -> TransportOptions:
     strategy = given.get("queue_order_strategy", _STRATEGIES[0])
     if strategy not in _STRATEGIES:
         raise ImproperlyConfigured(f"queue_order_strategy must be one of {', '.join(_STRATEGIES)}, got {strategy!r}")
+    if not isinstance(requires_tickets := given.get("require_tickets", False), bool):
+        raise ImproperlyConfigured(f"require_tickets must be True or False, got {requires_tickets!r}")
     try:
         lease_s = to_seconds(given.get("lease", _LEASE_S), "lease", least=1)
         keep_failed_s = to_seconds(given.get("keep_failed", KEEP_FAILED), "keep_failed")
@@ -37,7 +40,9 @@ def read_options(given: dict[str, Any]) -> TransportOptions:
             raise UsageError(f"lease must be at most {_LEASE_S_MAX} seconds, got {lease_s:g}")
     except UsageError as cause:
         raise ImproperlyConfigured(f"broker_transport_options are invalid: {cause}") from None
-    return TransportOptions(lease_s, keep_failed_s, is_ordered=strategy == "priority")
+    return TransportOptions(
+        lease_s, keep_failed_s, is_ordered=strategy == "priority", requires_tickets=requires_tickets
+    )
 
 
 def hide_login(connection: Any) -> None:

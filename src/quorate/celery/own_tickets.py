@@ -1,7 +1,8 @@
 """Writes tickets outside of any transaction, for a caller that has no idle connection to PostgreSQL.
 
 Taking one from the application's pool could wait for the caller's own session. And a connection of Django would stay
-open in each thread or greenlet that has ever published. So each process has one connection for this purpose.
+open in each thread or greenlet that has ever published. So this uses the one connection on which the process
+offers its tickets.
 """
 
 import functools
@@ -25,7 +26,6 @@ class _TicketWriter:
     def __init__(self, broker: Broker, source: tickets.TicketSource) -> None:
         self._broker = broker
         self._source = source
-        self._link = tickets.links.LimitedLink(source)
         self._failed_at = -math.inf
         self._has_warned = False
 
@@ -40,15 +40,15 @@ class _TicketWriter:
             if not self._has_warned:
                 log.warning("messages outside of transactions get no tickets in %s: %s", self._source.title, error)
             self._has_warned = True
-            self._broker.run(self._link.close())
             self._failed_at = time.monotonic()
+            self._source.wake(())
             return False
         self._has_warned = False
         outbox.on_commit()
         return True
 
     def _run(self, statement: str, *parameters: object) -> tickets.Rows:
-        return self._broker.run(self._link.fetch(statement, *parameters))
+        return self._broker.run(self._source.shared_link().fetch(statement, *parameters))
 
 
 @functools.cache

@@ -10,6 +10,8 @@ from quorate.celery import waits
 from quorate.celery.broker import Broker, OpenTransaction, Outgoing
 from quorate.celery.executions import Execution, current_execution
 from quorate.celery.own_tickets import write_own_ticket
+from quorate.kernel.errors import UsageError
+from quorate.services import tickets
 
 _is_immediate: Final = contextvars.ContextVar("publish_now", default=False)
 _alias: Final[contextvars.ContextVar[str | None]] = contextvars.ContextVar("commit_with", default=None)
@@ -35,8 +37,11 @@ def commit_with(alias: str) -> Iterator[None]:
         _alias.reset(token)
 
 
-def publish_task(broker: Broker, outgoing: Outgoing) -> None:
+def publish_task(broker: Broker, outgoing: Outgoing, *, is_ticket_required: bool = False) -> None:
     """Publish a task: with the open transaction, or else now."""
+    if (collected := tickets.collected_tickets.get()) is not None:  # for `delay_on_commit`
+        collected.append(_ticket_of(broker, outgoing))
+        return
     execution = current_execution.get()
     if execution is not None and execution.is_successor(outgoing):
         successor = execution.with_derived_key(outgoing)
@@ -44,14 +49,29 @@ def publish_task(broker: Broker, outgoing: Outgoing) -> None:
             broker.send_patiently(successor)
         else:
             execution.held_successors.append(successor)
-    elif (transaction := _find_transaction(broker, execution)) is not None:
-        is_pending = transaction.add(broker.ticket_of(outgoing), functools.partial(broker.send, outgoing))
+        return
+    if not _is_immediate.get():
+        for framework in broker.frameworks:
+            framework.report_if_in_hook(outgoing.message.task)
+    if (transaction := _find_transaction(broker, execution)) is not None:
+        send = functools.partial(broker.send, outgoing)
+        is_pending = transaction.add(_ticket_of(broker, outgoing), send, is_required=is_ticket_required)
         waits.note_pending(outgoing.message.id, is_pending)
     elif execution is not None and execution.has_function_ended:
         broker.send_patiently(execution.with_derived_key(outgoing))
+    elif is_ticket_required and not (broker.frameworks or _is_immediate.get()):
+        raise UsageError(
+            "require_tickets is set, but this process sees no transactions; call django.setup() or "
+            "quorate.celery.use_sqlalchemy() before it publishes"
+        )
     elif outgoing.channel or not _commit_alone(broker, outgoing):
-        send = broker.send if execution is None else broker.send_patiently
-        send(outgoing)
+        send_now = broker.send if execution is None else broker.send_patiently
+        send_now(outgoing)
+
+
+def _ticket_of(broker: Broker, outgoing: Outgoing) -> tickets.NewTicket:
+    """Return a ticket whose delay does not depend on the time of its insert."""
+    return broker.ticket_of(outgoing)._replace(due_at=outgoing.due_at)
 
 
 def _find_transaction(broker: Broker, execution: Execution | None) -> OpenTransaction | None:
@@ -66,6 +86,6 @@ def _commit_alone(broker: Broker, outgoing: Outgoing) -> bool:
     """Write a ticket if there is a database, so that the caller does not depend on the cluster."""
     for framework in broker.frameworks:
         if (source := framework.source_for(_alias.get())) is not None:
-            ticket = broker.ticket_of(outgoing)
+            ticket = _ticket_of(broker, outgoing)
             return framework.commit_alone(ticket, _alias.get()) or write_own_ticket(broker, source, ticket)
     return False

@@ -1,7 +1,12 @@
 """The entry in INSTALLED_APPS, for the commands and for tickets."""
 
+import contextlib
+import sys
+
 from django.apps import AppConfig
 from django.core import checks
+from django.db import connections
+from django.db.backends.signals import connection_created
 
 
 class QuorateConfig(AppConfig):
@@ -13,11 +18,22 @@ class QuorateConfig(AppConfig):
     def ready(self) -> None:
         """Declare the databases that can have tickets, and learn where their primaries are."""
         from quorate.django.host_order import follow_primaries
-        from quorate.django.locations import project_url
+        from quorate.django.locations import has_celery_broker, project_url
         from quorate.django.tickets.checks import check_grants, check_settings
         from quorate.django.tickets.source import declare_sources
+        from quorate.django.tickets.watchers import watch_new_connection
 
         follow_primaries()
+        connection_created.connect(watch_new_connection)
+        for wrapper in connections.all(initialized_only=True):
+            if wrapper.connection is not None:
+                watch_new_connection(wrapper)
+        # Celery loads the transport only for its first message, which is too late for that message's ticket.
+        if "celery" in sys.modules or has_celery_broker():
+            with contextlib.suppress(ImportError):  # it may be missing, or older than `delay_on_commit`
+                from quorate.django.tickets.on_commit import replace_methods
+
+                replace_methods()
         if project_url() is not None:
             declare_sources()
             checks.register(check_settings)

@@ -6,10 +6,14 @@ have no private names, so only that check covers them.
 """
 
 import contextlib
+import functools
+import inspect
 import pkgutil
 import sys
-from collections.abc import Callable, Iterable, Iterator
-from typing import TYPE_CHECKING, Any, Final
+import traceback
+from collections.abc import Callable, Collection, Iterable, Iterator
+from types import CodeType
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 import django
 from django.core.exceptions import ImproperlyConfigured
@@ -96,29 +100,83 @@ class TransactionHooks(BaseDatabaseWrapper):
 def watch_transactions(
     wrapper: BaseDatabaseWrapper,
     *,
+    before_begin: Callable[[], None],
     around_commit: Callable[[Callable[[], None]], None],
+    around_hooks: Callable[[BaseDatabaseWrapper, Callable[[], None]], None],
     before_rollback: Callable[[], None],
     before_rollback_to: Callable[[str], None],
-    before_savepoint: Callable[[str], None] | None = None,
+    before_savepoint: Callable[[str], None],
 ) -> None:
     """Wrap the methods of one connection of Django's own backend, which has no signals for these events."""
 
-    def preceded(name: str, first: Callable[..., None]) -> None:
-        method = _private(wrapper, name)
+    def wrap(name: str, around: Callable[..., Any]) -> None:
+        _private(wrapper, name)
+        earlier = vars(wrapper).get(name)
 
-        def call(*args: object) -> Any:
-            first(*args)
-            return method(*args)
+        def method(*args: object, **options: object) -> Any:  # tools for tests patch the class later
+            if earlier is not None:
+                return earlier(*args, **options)
+            return getattr(type(wrapper), name)(wrapper, *args, **options)
 
-        setattr(wrapper, name, call)
+        setattr(wrapper, name, functools.partial(around, method))
 
-    commit = _private(wrapper, "_commit")
-    wrapper._commit = lambda: around_commit(commit)  # type: ignore[attr-defined]
-    preceded("_rollback", before_rollback)
-    preceded("_close", before_rollback)
-    preceded("_savepoint_rollback", before_rollback_to)
-    if before_savepoint is not None:
-        preceded("_savepoint", before_savepoint)
+    def preceded(first: Callable[..., None], method: Callable[..., Any], *args: object) -> Any:
+        first(*args)
+        return method(*args)
+
+    def set_autocommit(method: Callable[..., None], autocommit: bool, *args: object, **options: object) -> None:  # noqa: FBT001
+        if not autocommit:
+            before_begin()
+        method(autocommit, *args, **options)
+
+    wrap("set_autocommit", set_autocommit)
+    wrap("_commit", around_commit)
+    wrap("run_and_clear_commit_hooks", functools.partial(around_hooks, wrapper))
+    wrap("_rollback", functools.partial(preceded, before_rollback))
+    wrap("_close", functools.partial(preceded, before_rollback))
+    wrap("_savepoint_rollback", functools.partial(preceded, before_rollback_to))
+    wrap("_savepoint", functools.partial(preceded, before_savepoint))
+
+
+def commit_hooks(wrapper: BaseDatabaseWrapper) -> list[object]:
+    """Return the functions that `on_commit` has registered."""
+    return [function for _, function, _ in _private(wrapper, "run_on_commit")]
+
+
+class _Place(NamedTuple):
+    module: str
+    code: CodeType
+    line: int
+
+    @property
+    def package(self) -> str:
+        return self.module.partition(".")[0]
+
+    def __str__(self) -> str:
+        return f"{self.code.co_filename}:{self.line}"
+
+
+def place_of_running_hook(libraries: Collection[str]) -> str | None:
+    """Return the file and the line at which the commit hook of the caller is now; None outside of a hook.
+
+    A hook that is a function of a library, as in `partial(task.delay)`, has no line in the program. The end of its
+    transaction stands for it.
+    """
+    hook_place = None
+    frames = traceback.walk_stack(inspect.currentframe())
+    stack = (_Place(frame.f_globals.get("__name__", ""), frame.f_code, line) for frame, line in frames)
+    for place in stack:
+        if (place.module, place.code.co_name) == (BaseDatabaseWrapper.__module__, "run_and_clear_commit_hooks"):
+            break
+        hook_place = place
+    else:
+        return None
+    assert hook_place is not None, "this function has a frame"
+    if hook_place.package in libraries:
+        for place in stack:
+            if place.package not in libraries:
+                return f"{place} (where its transaction ends)"
+    return str(hook_place)
 
 
 def swap_commit_hooks(wrapper: BaseDatabaseWrapper, hooks: list[Any]) -> list[Any]:
@@ -239,6 +297,26 @@ def has_test_environment() -> bool:
 def is_in_test_case(wrapper: object) -> bool:
     """Return whether a connection is in the transaction of a TestCase."""
     return any(_private(block, "_from_testcase") for block in _private(wrapper, "atomic_blocks"))
+
+
+@functools.cache
+def hide_from_captured_hooks(kind: type) -> None:
+    """Make `captureOnCommitCallbacks` leave the hooks of a class out of its list. It still runs them."""
+    from django.test import TestCase
+
+    capture = _private(TestCase.captureOnCommitCallbacks, "__func__")
+
+    @functools.wraps(capture)
+    @contextlib.contextmanager
+    def capture_others(test_class: type, **options: object) -> Iterator[list[object]]:
+        hooks: list[object] = []
+        try:
+            with capture(test_class, **options) as hooks:
+                yield hooks
+        finally:
+            hooks[:] = [hook for hook in hooks if not isinstance(hook, kind)]
+
+    TestCase.captureOnCommitCallbacks = classmethod(capture_others)  # type: ignore[method-assign, assignment]
 
 
 def outermost_block(wrapper: object) -> object | None:

@@ -314,10 +314,17 @@ def project_url() -> str | None:
         return ""
     backends = getattr(project_settings, "TASKS", {})
     urls = (one.get("OPTIONS", {}).get("LOCATION") for one in (backends.get("default", {}), *backends.values()))
-    brokers = (getattr(project_settings, name, None) for name in _BROKER_SETTINGS)
-    return next(
-        filter(is_url, itertools.chain(urls, [os.environ.get("CELERY_BROKER_URL")], brokers, broker_urls)), None
-    )
+    return next(filter(is_url, itertools.chain(urls, _broker_settings())), None)
+
+
+def _broker_settings() -> list[str | None]:
+    in_settings = [getattr(project_settings, name, None) for name in _BROKER_SETTINGS]
+    return [os.environ.get("CELERY_BROKER_URL"), *in_settings, *broker_urls]
+
+
+def has_celery_broker() -> bool:
+    """Return whether Quorate is known to be a broker of Celery in this project."""
+    return any(map(is_url, _broker_settings()))
 
 
 def locate_project() -> Location:

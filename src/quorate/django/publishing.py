@@ -1,20 +1,24 @@
 """The transactions of Django, as the transport for Celery uses them; see `Framework` in `celery/broker.py`."""
 
-import functools
 from collections.abc import Callable, Sequence
 
-from django.apps import apps
 from django.db import DEFAULT_DB_ALIAS, Error, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from quorate.django import internals, locations
-from quorate.django.tickets import obstacles
+from quorate.django.tickets import obstacles, on_commit
 from quorate.django.tickets.blocks import is_in_transaction
+from quorate.django.tickets.hooks import report_if_in_hook
 from quorate.django.tickets.outages import connection_failure
-from quorate.django.tickets.source import declare_sources
-from quorate.django.tickets.tasks import never_commits, outbox_for
-from quorate.django.tickets.transactions import TransactionChoice, choose_transaction
-from quorate.django.tickets.withdrawals import on_rollback
+from quorate.django.tickets.publications import Publication
+from quorate.django.tickets.source import declare_broker
+from quorate.django.tickets.tasks import outbox_for
+from quorate.django.tickets.transactions import (
+    TransactionChoice,
+    choose_transaction,
+    transactions_of_coroutine,
+    warn_of_several,
+)
 from quorate.services import tickets
 
 
@@ -27,56 +31,14 @@ class _OpenTransaction:
         self._location = location
         self._choice = choice
 
-    def add(self, ticket: tickets.NewTicket, send: Callable[[], None]) -> Callable[[], bool]:
-        wrapper = self._choice.wrapper
-        outbox = None
-        if hasattr(wrapper, "_join"):
-            tickets.warn_once(
-                "on the embedded tables, Celery's tasks are published after the commit; a crash can lose them"
-            )
-        else:
-            outbox = outbox_for(self._location, wrapper, is_required=False)
-        if outbox is None:
-            return self._send_after_commit(send)
-        outbox.add(ticket)
-        if isinstance(ticket.call, tickets.PutCall) and ticket.call.delay_ms:
-            outbox.flush()  # the delay counts from the insert
-        if never_commits(wrapper):  # for `captureOnCommitCallbacks`
-            wrapper.on_commit(send)
-        self._withdraw_with_others(functools.partial(outbox.withdraw, ticket.id))
-        return functools.partial(outbox.has_added, ticket.id)
-
-    def _send_after_commit(self, send: Callable[[], None]) -> Callable[[], bool]:
-        wrapper = self._choice.wrapper
-        if not wrapper.in_atomic_block:  # without a block, Django has no hook
-            send()
-            return lambda: False
-        block = _identity_of(wrapper)
-        is_waiting = True
-
-        def withdraw() -> None:
-            nonlocal is_waiting
-            is_waiting = False
-
-        def send_unless_withdrawn() -> None:
-            if is_waiting:
-                withdraw()
-                send()
-
-        wrapper.on_commit(send_unless_withdrawn)
-        self._withdraw_with_others(withdraw)
-        return lambda: is_waiting and _identity_of(wrapper) is block
-
-    def _withdraw_with_others(self, withdraw: Callable[[], None]) -> None:
-        choice = self._choice
-        for other in choice.others:
-            tickets.warn_once(
-                f"a task commits with the database {choice.wrapper.alias!r}, but a transaction is also open on "
-                f"{other.alias!r}; it runs even if that one rolls back later. To choose, publish it in "
-                "`with quorate.celery.commit_with(ALIAS)`"
-            )
-            if other.in_atomic_block:  # without one, a rollback is also the usual end of a read
-                on_rollback(other, withdraw)
+    def add(self, ticket: tickets.NewTicket, send: Callable[[], None], *, is_required: bool) -> Callable[[], bool]:
+        warn_of_several(self._choice, "publish it in `with quorate.celery.commit_with(ALIAS)`")
+        required_by = on_commit.CELERY_OPTION if is_required else ""
+        publication = Publication(
+            location=self._location, choice=self._choice, ticket=ticket, send=send, required_by=required_by
+        )
+        publication.start()
+        return publication.is_pending
 
 
 class DjangoTransactions:
@@ -84,9 +46,8 @@ class DjangoTransactions:
 
     def __init__(self, url: str) -> None:
         self._url = url
-        locations.broker_urls.append(url)
-        if apps.is_installed("quorate.django"):
-            declare_sources()
+        declare_broker(url)
+        on_commit.replace_methods()
 
     @property
     def location(self) -> locations.Location:
@@ -101,13 +62,21 @@ class DjangoTransactions:
 
     def find_transaction(self, alias: str | None, ignored: Sequence[object]) -> _OpenTransaction | None:
         """See `Framework`."""
-        if alias is None and not self.open_transactions():
+        if alias is None and not (self.open_transactions() or transactions_of_coroutine()):
             return None
         location = self.location
         choice = choose_transaction(location, alias)
-        if not is_in_transaction(choice.wrapper) or _identity_of(choice.wrapper) in ignored:
+        is_open = choice.wrapper in choice.ticks or is_in_transaction(choice.wrapper)
+        if not is_open or _identity_of(choice.wrapper) in ignored:
             return None
         return _OpenTransaction(location, choice)
+
+    def report_if_in_hook(self, task_name: str) -> None:
+        """See `Framework`."""
+        name = task_name.rpartition(".")[2]
+        report_if_in_hook(
+            task_name, f"{name}.delay(…), or {name}.delay_on_commit(…) to keep its place among the hooks,"
+        )
 
     def source_for(self, alias: str | None) -> tickets.TicketSource | None:
         """See `Framework`. A test may be forbidden to use the database."""
@@ -123,12 +92,11 @@ class DjangoTransactions:
         wrapper = connections[alias or DEFAULT_DB_ALIAS]
         if wrapper.connection is None or is_in_transaction(wrapper):
             return False
-        if (outbox := outbox_for(self.location, wrapper, is_required=False)) is None:
+        if (outbox := outbox_for(self.location, wrapper, required_by="")) is None:
             return False
         try:
             outbox.add(ticket)
         except Error:
-            outbox.forget()
             return False
         return True
 

@@ -16,7 +16,7 @@ from typing import Any, TypeAlias
 
 from quorate.races.deliveries import Delivery
 from quorate.races.orders import Access
-from quorate.races.patching import intercept
+from quorate.races.patching import intercept, when_imported
 from quorate.races.points import Point, Points
 
 Message: TypeAlias = tuple[str, str, bytes]
@@ -95,6 +95,12 @@ class CeleryTasks:
         pkgutil.resolve_name("celery.app.utils:Settings").task_always_eager = False
         refusal = points.escaping("sends a message to a broker that is not a task; replace that call with a mock")
         points.wrap(self._kombu.Producer, "publish", refusal)
+        when_imported("quorate.django.tickets.on_commit", lambda module: intercept(module, "_url_of", self._url_of))
+
+    def _url_of(self, _real: object, app: Any) -> str:
+        """Give `delay_on_commit` its ticket also if the settings of tests have replaced the broker."""
+        broker = self._broker_of(app)
+        return "" if broker is None else str(broker.url)
 
     def _backend_of(self, app: Any) -> object:
         if app not in self._backends:

@@ -37,7 +37,7 @@ class ProofBroker(broker.Broker):
         self._points = points
         self._deliver = deliver
         self._delivery_of = delivery_of
-        self._sent_keys: set[str] = set()
+        self._deliveries: dict[str, Delivery] = {}
         self._count = 0
         waits.guard_results()
         intercept(publishing, "_commit_alone", lambda *_: False)
@@ -66,10 +66,15 @@ class ProofBroker(broker.Broker):
         ticket_offers.diverted[outgoing.message.key] = functools.partial(self._deliver_once, outgoing.message)
         return tickets.NewTicket(tickets.PutCall(_QUEUE, 1), b"", id=outgoing.message.key)
 
-    def _deliver_once(self, stored: CeleryMessage) -> None:
-        if stored.key in self._sent_keys:
-            return
-        self._sent_keys.add(stored.key)
+    def _deliver_once(self, stored: CeleryMessage, *, is_held: bool = False) -> None:
+        if stored.key not in self._deliveries:
+            delivery = self._deliveries[stored.key] = self._new_delivery(stored)
+            delivery.is_patient |= is_held
+            self._deliver(delivery)
+        elif not (is_held or self._deliveries[stored.key].is_retry):
+            self._deliveries[stored.key].is_patient = False
+
+    def _new_delivery(self, stored: CeleryMessage) -> Delivery:
         task = self._app.tasks[stored.task]
         tasks.prepare_task(task)
         message, request = pickle.loads(base64.b64decode(stored.content))
@@ -81,4 +86,4 @@ class ProofBroker(broker.Broker):
 
         delivery = self._delivery_of(task, message, request, context)
         delivery.arguments = (request["argsrepr"], request["kwargsrepr"])
-        self._deliver(delivery)
+        return delivery

@@ -30,6 +30,10 @@ from quorate.sqlalchemy.ticket_shares import SharedConnection
 from quorate.sqlalchemy.ticket_source import EngineSource
 
 _HAS_WRITTEN: Final = "SELECT txid_current_if_assigned() IS NOT NULL"
+_BUSY: Final = (
+    "a task is published at once, because its connection is in the middle of a COPY, and cannot tell whether its "
+    "transaction has changes; to commit the task with them, begin that transaction with begin()"
+)
 
 # The one that was used last comes last.
 _users: Final[contextvars.ContextVar[tuple[weakref.ref[Any], ...]]] = contextvars.ContextVar("sessions", default=())
@@ -57,11 +61,9 @@ class _OpenTransaction:
         self._connection = connection
         self._outbox = outbox_on(source, connection)
 
-    def add(self, ticket: tickets.NewTicket, send: Callable[[], None]) -> Callable[[], bool]:
-        del send
+    def add(self, ticket: tickets.NewTicket, send: Callable[[], None], *, is_required: bool) -> Callable[[], bool]:
+        del send, is_required  # a ticket that cannot be written always fails the transaction
         self._outbox.add(ticket)
-        if isinstance(ticket.call, tickets.PutCall) and ticket.call.delay_ms:
-            self._outbox.flush(self._connection)  # the delay counts from the insert
         if (rows := running_rows(self._connection.dialect)) is not None:
             return lambda: running_rows() is rows
         reference = weakref.ref(self._connection.get_transaction())
@@ -75,9 +77,9 @@ class _HandlerTransaction:
         self._source = source
         self._engine = engine
 
-    def add(self, ticket: tickets.NewTicket, send: Callable[[], None]) -> Callable[[], bool]:
+    def add(self, ticket: tickets.NewTicket, send: Callable[[], None], *, is_required: bool) -> Callable[[], bool]:
         with self._engine.begin() as connection:
-            return _OpenTransaction(self._source, connection).add(ticket, send)
+            return _OpenTransaction(self._source, connection).add(ticket, send, is_required=is_required)
 
 
 class EngineTransactions:
@@ -139,9 +141,18 @@ class EngineTransactions:
             return connection
         if rows is not None and isinstance(share, SharedConnection):
             has_written = rows._shared.is_open_for(share) and rows._shared.has_open_changes()
+        elif outbox_on(self._source, connection).waiting:
+            has_written = True
+        elif tickets.is_busy(connection.connection.driver_connection):
+            tickets.warn_once(_BUSY)
+            has_written = False
         else:
-            has_written = bool(outbox_on(self._source, connection).waiting or run_on(connection, _HAS_WRITTEN)[0][0])
+            has_written = bool(run_on(connection, _HAS_WRITTEN)[0][0])
         return connection if has_written else None
+
+    def report_if_in_hook(self, task_name: str) -> None:
+        """See `Framework`. An event `after_commit` has no place in the program."""
+        del task_name
 
     def source_for(self, alias: str | None) -> tickets.TicketSource | None:
         """See `Framework`."""

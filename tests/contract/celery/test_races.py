@@ -19,7 +19,7 @@ __all__ = ["sql", "url"]
 def test_the_proofs_of_a_django_project_pass(make_shop, make_cluster):
     shop = make_shop("shop", make_cluster(1))
 
-    assert "Ran 2 tests" in shop.run("test", "proofs", "--noinput")
+    assert "Ran 3 tests" in shop.run("test", "proofs", "--noinput")
 
 
 def test_a_task_follows_a_session_of_sqlalchemy(url, sql, make_cluster, monkeypatch):

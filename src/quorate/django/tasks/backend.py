@@ -4,7 +4,7 @@ import functools
 import hashlib
 import time
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -41,6 +41,8 @@ from quorate.django.tasks.records import (
 from quorate.django.tasks.values import to_plain
 from quorate.django.tickets import tasks as task_tickets
 from quorate.django.tickets.checks import check_settings
+from quorate.django.tickets.hooks import report_if_in_hook
+from quorate.django.tickets.publications import Publication
 from quorate.django.tickets.tasks import ID_LENGTH
 from quorate.django.tickets.transactions import (
     TransactionChoice,
@@ -48,7 +50,6 @@ from quorate.django.tickets.transactions import (
     open_transactions,
     warn_of_several,
 )
-from quorate.django.tickets.withdrawals import on_rollback
 from quorate.kernel.errors import UsageError
 from quorate.services import Queue, tickets, to_seconds
 
@@ -166,6 +167,7 @@ class QuorateBackend(BaseTaskBackend):
         call.context = capture_context(self.options)
         progress = Progress.of(call)
         result = to_result(progress, "READY", self.alias)
+        report_if_in_hook(task.module_path, f"{task.name}.enqueue(…)")
         self._put(call, progress, choice)
         signals.task_enqueued.send(type(self), task_result=result)
         return result
@@ -187,39 +189,21 @@ class QuorateBackend(BaseTaskBackend):
         wrapper = choice.wrapper
         delay_s = max(0.0, (call.run_after or 0) - time.time())
         options: dict[str, Any] = {"key": call.id, "priority": call.priority, "delay": delay_s}
-        is_withdrawn = False
-
-        def put() -> None:
-            if not is_withdrawn:
-                self._queue(call.queue_name).put(call, **options)
-
-        def skip_put() -> None:
-            nonlocal is_withdrawn
-            is_withdrawn = True
-
-        withdraw: Callable[[], None] = skip_put
+        warn_of_several(choice, "call with_options(task, database=ALIAS).enqueue(…)")
         if choice.can_put:
             assert isinstance(wrapper, ClusterWrapper), "its database is in the cluster"
             self._queue(call.queue_name).put_in(wrapper, call, **options)
             wrapper.uncommitted_tasks.append((call.id, progress))
-            withdraw = functools.partial(self._withdraw_from_cluster, wrapper, call.id)
-        elif outbox := task_tickets.outbox_for(self.location, wrapper, is_required=self.options["REQUIRE_TICKETS"]):
-            ticket = self._ticket_of(call, progress, delay_s, wrapper.alias)
-            outbox.add(ticket)
-            if outbox.has_added(ticket.id):  # otherwise it has committed
-                outbox.task_tickets.setdefault(call.id, []).append(ticket.id)
-            withdraw = functools.partial(outbox.withdraw, ticket.id)
-            if task_tickets.never_commits(wrapper):  # for `captureOnCommitCallbacks`
-                wrapper.on_commit(put)
-        elif wrapper.in_atomic_block:  # no commit can include both
-            wrapper.on_commit(put)
-        else:
-            put()
-        if choice.others:
-            warn_of_several(choice)
-        for other in choice.others:
-            if other.in_atomic_block:  # without one, a rollback is also the usual end of a read
-                on_rollback(other, withdraw)
+            choice.on_rollback_of_others(functools.partial(self._withdraw_from_cluster, wrapper, call.id))
+            return
+        Publication(
+            location=self.location,
+            choice=choice,
+            ticket=self._ticket_of(call, progress, delay_s, wrapper.alias)._replace(due_at=call.run_after or 0),
+            send=lambda: self._queue(call.queue_name).put(call, **options),
+            required_by="REQUIRE_TICKETS" if self.options["REQUIRE_TICKETS"] else "",
+            result_id=call.id,
+        ).start()
 
     def _ticket_of(self, call: Call, progress: Progress, delay_s: float, alias: str) -> tickets.NewTicket:
         put = self._unnamed_queue._call_of(delay_s, call.id, None, call.priority, None)

@@ -17,6 +17,7 @@ from quorate.django import internals
 from quorate.django.tickets import round_trips
 from quorate.django.tickets.outages import connection_failure
 from quorate.django.tickets.outbox import run_on
+from quorate.django.tickets.watchers import existing_outbox, watcher_of
 from quorate.kernel.errors import UsageError
 from quorate.services import attempts, handler_calls, tickets
 
@@ -94,8 +95,9 @@ class DjangoRows:
         self._wrapper.close = lambda: None  # type: ignore[method-assign]  # for `close_old_connections`
 
     def prepare(self) -> None:
-        """Refuse a transaction in which a statement has failed after the block."""
+        """Refuse a transaction in which a statement has failed after the block, and add the last tickets."""
         self._wrapper.validate_no_broken_transaction()
+        watcher_of(self._wrapper).prepare_commit()
 
     def commit(self) -> None:
         """Commit, and keep the functions of `on_commit` for `close`."""
@@ -106,7 +108,7 @@ class DjangoRows:
     def commit_with(self, statement: str, *parameters: object) -> bool | None:
         """See `HandlerRows`. If the handler has enqueued tasks last, their tickets travel with COMMIT instead."""
         wrapper = self._wrapper
-        outbox: tickets.Outbox | None = vars(wrapper).get("_ticket_outbox")
+        outbox = existing_outbox(wrapper)
         is_settled = outbox is None or outbox.is_settled
         if wrapper.savepoint_ids or not round_trips.can_join_statements(wrapper) or not is_settled:
             return None

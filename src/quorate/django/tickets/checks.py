@@ -3,7 +3,7 @@
 import contextlib
 import functools
 from collections.abc import Iterator, Sequence
-from typing import Any
+from typing import Any, Final
 
 from django.apps import apps
 from django.conf import settings
@@ -13,12 +13,14 @@ from django.db import connections, router
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.migrations.recorder import MigrationRecorder
 
-from quorate.django.locations import is_url, locate_service, project_url
+from quorate.django.locations import has_celery_broker, is_url, locate_service, project_url
 from quorate.django.tickets import obstacles
 from quorate.django.tickets.obstacles import Obstacle
 from quorate.django.tickets.outbox import run_on
 from quorate.django.tickets.source import DjangoSource, is_routed_away
 from quorate.services import tickets
+
+_TRANSPORT_OPTIONS: Final = ("CELERY_BROKER_TRANSPORT_OPTIONS", "BROKER_TRANSPORT_OPTIONS")
 
 
 def _backend_options() -> list[dict[str, Any]]:
@@ -30,6 +32,9 @@ def _backend_options() -> list[dict[str, Any]]:
 
 
 def _are_required() -> bool:
+    of_celery = (getattr(settings, name, None) or {} for name in _TRANSPORT_OPTIONS)
+    if has_celery_broker() and any(options.get("require_tickets") for options in of_celery):
+        return True
     return any(options.get("REQUIRE_TICKETS") for options in _backend_options())
 
 

@@ -26,7 +26,10 @@ def obstacle_in_settings(wrapper: BaseDatabaseWrapper) -> Obstacle | None:
     """Return what keeps a connection from having tickets. This connects to nothing."""
     alias = wrapper.alias
     if hasattr(wrapper, "_join"):
-        return Obstacle("it is in another cluster or Raft group than their queue", "give TASKS its URL as LOCATION")
+        return Obstacle(
+            "it has the embedded tables, which commit only with tasks of Django in their own cluster and Raft group",
+            "give TASKS its URL as LOCATION; for Celery, use PostgreSQL",
+        )
     if wrapper.vendor != "postgresql":
         return Obstacle(f"it is {wrapper.display_name}", "use PostgreSQL")
     if not apps.is_installed("quorate.django"):

@@ -5,9 +5,15 @@ from typing import Any
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
-from quorate.django import internals
 from quorate.django.tickets import round_trips
 from quorate.services import tickets
+
+
+def is_busy(wrapper: BaseDatabaseWrapper) -> bool:
+    """Return whether a connection to PostgreSQL is in the middle of a COPY or a stream. A statement would hang."""
+    driver = wrapper.connection
+    is_postgresql = wrapper.vendor == "postgresql" and not hasattr(wrapper, "_join")
+    return driver is not None and is_postgresql and tickets.is_busy(driver)
 
 
 def run_on(wrapper: BaseDatabaseWrapper, statement: str, *parameters: object) -> tickets.Rows:
@@ -23,24 +29,21 @@ def run_on(wrapper: BaseDatabaseWrapper, statement: str, *parameters: object) ->
             while hasattr(cursor, "pgresult") and cursor.nextset():  # only psycopg 3 keeps the earlier results
                 pass
             return list(cursor.fetchall()) if cursor.description else []
+        except Exception:
+            tickets.finish_statement(wrapper.connection)
+            raise
         finally:
             cursor.close()
 
 
 class DjangoOutbox(tickets.Outbox):
-    """Django has no signal before a commit, so this wraps some methods of one DatabaseWrapper."""
+    """That of one DatabaseWrapper. Its `TransactionWatcher` reports the ends of transactions."""
 
     def __init__(self, source: tickets.TicketSource, wrapper: BaseDatabaseWrapper) -> None:
         super().__init__(source)
         self._wrapper = wrapper
         # The tickets of the open transaction by the ids of their tasks. Several calls with one key share an id.
         self.task_tickets: dict[str, list[str]] = {}
-        internals.watch_transactions(
-            wrapper,
-            around_commit=self._commit,
-            before_rollback=self.forget,
-            before_rollback_to=lambda _savepoint: self.drop_waiting(),
-        )
         wrapper.execute_wrappers.insert(0, self._execute)  # a block of `execute_wrapper` removes the last one
 
     def add(self, ticket: tickets.NewTicket) -> None:
@@ -48,10 +51,15 @@ class DjangoOutbox(tickets.Outbox):
         self._wrapper.validate_no_broken_transaction()
         self._wrapper.close_if_health_check_failed()
         is_alone = self._wrapper.get_autocommit()
-        super().add(ticket)
-        if is_alone:
+        if not is_alone:
+            super().add(ticket)
+            return
+        try:
+            super().add(ticket)
             self.flush()
             self.on_commit()
+        finally:
+            self.forget()
 
     def flush(self) -> None:
         """Insert the tickets that wait."""
@@ -69,7 +77,8 @@ class DjangoOutbox(tickets.Outbox):
         self.flush()
         return execute(*args)
 
-    def _commit(self, commit: Callable[[], None]) -> None:
+    def commit(self, commit: Callable[[], None]) -> None:
+        """Commit the transaction with its tickets, and offer them."""
         self.delete_withdrawn(self._run)
         may_join = self.waiting and round_trips.can_join_statements(self._wrapper)
         self.insert(self._run, round_trips.AND_COMMIT if may_join else "")

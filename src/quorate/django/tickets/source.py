@@ -7,7 +7,7 @@ import functools
 import math
 import threading
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import Any, Final
 
 from django.apps import apps
@@ -21,9 +21,10 @@ from django.utils.module_loading import import_string
 from quorate.client import Database
 from quorate.django.handlers import JoiningWrapper, watch_blocks
 from quorate.django.host_order import parameters_of
-from quorate.django.locations import Location, _is_testing, locate_project, project_url
+from quorate.django.locations import Location, _is_testing, broker_urls, locate_project, project_url
 from quorate.django.tickets.outages import connection_failure
 from quorate.django.tickets.outbox import DjangoOutbox, run_on
+from quorate.django.tickets.watchers import watcher_of
 from quorate.kernel.errors import UsageError
 from quorate.postgresql.host_order import detour_s
 from quorate.services import TicketRelay, running_loop, tickets
@@ -86,7 +87,7 @@ class DjangoSource(tickets.TicketSource):
         with contextlib.closing(_OwnConnection(self)) as own:
             return own.run(statement, *parameters)
 
-    def wake(self, ticket_ids: Sequence[str], committed: Sequence[tickets.NewTicket] = ()) -> None:
+    def wake(self, ticket_ids: Collection[str], committed: Sequence[tickets.NewTicket] = ()) -> None:
         """See `TicketSource`. A test expects its jobs right after the commit, and may then empty the tables."""
         super().wake(ticket_ids, committed)
         if ticket_ids and self._relay is not None and _is_testing() and running_loop() is None:
@@ -191,10 +192,10 @@ class DjangoSource(tickets.TicketSource):
 
     def outbox_on(self, wrapper: BaseDatabaseWrapper) -> DjangoOutbox:
         """Return the outbox of a connection that is ready."""
-        outbox: DjangoOutbox | None = vars(wrapper).get("_ticket_outbox")
-        if outbox is None:
-            outbox = wrapper._ticket_outbox = DjangoOutbox(self, wrapper)  # type: ignore[attr-defined]
-        return outbox
+        watcher = watcher_of(wrapper)
+        if watcher.outbox is None:
+            watcher.outbox = DjangoOutbox(self, wrapper)
+        return watcher.outbox
 
 
 def _is_for_tests(database: dict[str, Any]) -> bool:
@@ -261,6 +262,14 @@ def declare_sources() -> None:
             is_moved = isinstance(connections[alias], JoiningWrapper)
             if is_moved or connections[alias].vendor == "postgresql":
                 _declare(alias, is_postgresql=not is_moved)
+
+
+def declare_broker(url: str) -> None:
+    """Register the databases for a broker of Celery. Its app may have the URL from elsewhere than the settings."""
+    if url not in broker_urls:
+        broker_urls.append(url)
+        if apps.is_installed("quorate.django"):
+            declare_sources()
 
 
 def declare_source(alias: str) -> None:

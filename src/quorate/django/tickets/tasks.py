@@ -19,8 +19,9 @@ from quorate.django import internals
 from quorate.django.locations import Location, _is_testing
 from quorate.django.tickets import obstacles
 from quorate.django.tickets.obstacles import Obstacle
-from quorate.django.tickets.outbox import DjangoOutbox, run_on
+from quorate.django.tickets.outbox import DjangoOutbox, is_busy, run_on
 from quorate.django.tickets.source import DjangoSource, TableState
+from quorate.django.tickets.watchers import existing_outbox, watcher_of
 from quorate.kernel.errors import UsageError
 from quorate.services import running_loop, tickets
 
@@ -48,32 +49,32 @@ def never_commits(wrapper: BaseDatabaseWrapper) -> bool:
     return internals.is_in_test_case(wrapper)
 
 
-def outbox_for(location: Location, wrapper: BaseDatabaseWrapper, *, is_required: bool) -> DjangoOutbox | None:
+def outbox_for(location: Location, wrapper: BaseDatabaseWrapper, *, required_by: str) -> DjangoOutbox | None:
     """Return where a task gets its ticket; None if it gets none.
 
-    A transaction that could have written rows but cannot have the ticket gets a warning, or with `is_required` a
-    UsageError. Without a transaction nothing can be lost, because the caller puts the task at once.
+    A transaction that could have written rows but cannot have the ticket gets a warning, or a UsageError if
+    `required_by` names a setting. Without a transaction nothing can be lost, because the caller puts the task at once.
     """
     found: DjangoOutbox | Obstacle | None = None
     if wrapper.in_atomic_block:
         if not wrapper.needs_rollback:
             found = _find_outbox(location, wrapper)
-    elif wrapper.vendor == "postgresql" and not hasattr(wrapper, "_join") and not _may_be_forbidden():
+    elif wrapper.vendor == "postgresql" and not hasattr(wrapper, "_join") and not _may_be_forbidden(wrapper):
         with contextlib.suppress(Error):  # a task without a transaction does not need PostgreSQL
             found = _find_outbox(location, wrapper)
     if not isinstance(found, Obstacle):
         return found
     text = f"{found.describe(wrapper.alias)}; {found.remedy}"
-    if is_required and (wrapper.in_atomic_block or (wrapper.connection and not wrapper.autocommit)):
-        raise UsageError(f"REQUIRE_TICKETS is set, but {text}")
+    if required_by and (wrapper.in_atomic_block or (wrapper.connection and not wrapper.autocommit)):
+        raise UsageError(f"{required_by} is set, but {text}")
     if not never_commits(wrapper):
         tickets.warn_once(text)
     return None
 
 
-def _may_be_forbidden() -> bool:
-    """Return whether Django may refuse a query here."""
-    return running_loop() is not None or _is_testing()
+def _may_be_forbidden(wrapper: BaseDatabaseWrapper) -> bool:
+    """Return whether Django or the driver may refuse a query here."""
+    return running_loop() is not None or _is_testing() or is_busy(wrapper)
 
 
 def _find_outbox(location: Location, wrapper: BaseDatabaseWrapper) -> DjangoOutbox | Obstacle | None:
@@ -109,7 +110,7 @@ def _is_read_only(wrapper: BaseDatabaseWrapper) -> bool:
 
 def _open_outboxes() -> Iterator[DjangoOutbox]:
     for wrapper in connections.all(initialized_only=True):
-        if (outbox := vars(wrapper).get("_ticket_outbox")) is not None and not never_commits(wrapper):
+        if (outbox := existing_outbox(wrapper)) is not None and not never_commits(wrapper):
             yield outbox
 
 
@@ -155,7 +156,10 @@ def _read_open_tickets(source: DjangoSource, result_ids: list[str]) -> dict[str,
     wrapper = connections[source.alias]
     if running_loop() is not None or (_is_testing() and not wrapper.in_atomic_block) or wrapper.needs_rollback:
         return {}
-    outbox: DjangoOutbox | None = vars(wrapper).get("_ticket_outbox")
+    if is_busy(wrapper):
+        return {}
+    watcher_of(wrapper).catch_up()
+    outbox = existing_outbox(wrapper)
     if outbox is not None:
         outbox.flush()
     if source.state_of(wrapper) != TableState.READY:

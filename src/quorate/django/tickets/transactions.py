@@ -1,5 +1,6 @@
-"""Chooses the transaction that a task follows, among those that the calling thread has open."""
+"""Chooses the transaction that a task follows, among those that the calling thread or coroutine has open."""
 
+from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 
 from django.db import DEFAULT_DB_ALIAS, connections
@@ -8,8 +9,9 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from quorate.django.cluster_wrapper import ClusterWrapper
 from quorate.django.locations import Location
 from quorate.django.tickets.tasks import never_commits
+from quorate.django.tickets.watchers import ticks_of_context, watcher_of
 from quorate.kernel.errors import UsageError
-from quorate.services import tickets
+from quorate.services import running_loop, tickets
 
 _IDLE: Final = 0  # a transaction status of libpq
 
@@ -23,6 +25,24 @@ class TransactionChoice(NamedTuple):
     can_put: bool
     # The other open transactions. The task is withdrawn if a block of one of them rolls back first.
     others: list[BaseDatabaseWrapper]
+    # For a coroutine: these connections belong to another thread; see `watchers.py`.
+    ticks: Mapping[BaseDatabaseWrapper, int]
+
+    def on_rollback_of_others(self, withdraw: Callable[[], None]) -> None:
+        """Call a function if one of the other transactions rolls back, or one of its savepoints that exist now."""
+        for other in self.others:
+            if other.in_atomic_block:  # without one, a rollback is also the usual end of a read
+                watcher = watcher_of(other)
+                watcher.on_rollback(withdraw, self.ticks.get(other, watcher.tick))
+
+
+def transactions_of_coroutine() -> dict[BaseDatabaseWrapper, int]:
+    """Return the connections of other threads that have the rows of the calling coroutine, with its ticks."""
+    if running_loop() is None:
+        return {}
+    own = connections.all(initialized_only=True)
+    ticks = {wrapper: tick for wrapper, tick in ticks_of_context().items() if wrapper not in own}
+    return {wrapper: ticks[wrapper] for wrapper in sorted(ticks, key=lambda one: one.alias != DEFAULT_DB_ALIAS)}
 
 
 def open_transactions() -> list[BaseDatabaseWrapper]:
@@ -40,19 +60,20 @@ def choose_transaction(location: Location, alias: str | None) -> TransactionChoi
     """Return the connection that the caller has named, or else the first one that is in a transaction."""
     if alias is not None and alias not in connections.settings:
         raise UsageError(f"database must be one of {', '.join(connections.settings)}, got {alias!r}")
-    transactions = [wrapper for wrapper in open_transactions() if alias in (None, wrapper.alias)]
+    ticks = transactions_of_coroutine()
+    transactions = [wrapper for wrapper in (*open_transactions(), *ticks) if alias in (None, wrapper.alias)]
     in_cluster = [
         wrapper
         for wrapper in transactions
         if isinstance(wrapper, ClusterWrapper) and wrapper.location.can_commit_queues_of(location)
     ]
-    blocks = [wrapper for wrapper in transactions if wrapper.in_atomic_block]
+    blocks = [wrapper for wrapper in transactions if wrapper.in_atomic_block or wrapper in ticks]
     chosen = next(iter(in_cluster + blocks), None) or connections[alias or DEFAULT_DB_ALIAS]
     others = []
     if alias is None:
         candidates = transactions + _manual_transactions()
         others = [wrapper for wrapper in candidates if wrapper is not chosen and not never_commits(wrapper)]
-    return TransactionChoice(chosen, bool(in_cluster), others)
+    return TransactionChoice(chosen, bool(in_cluster), others, ticks)
 
 
 def _manual_transactions() -> list[BaseDatabaseWrapper]:
@@ -67,10 +88,10 @@ def _manual_transactions() -> list[BaseDatabaseWrapper]:
     ]
 
 
-def warn_of_several(choice: TransactionChoice) -> None:
-    """Log once which transaction the tasks follow, and how to choose."""
-    others = " and ".join(repr(wrapper.alias) for wrapper in choice.others)
-    tickets.warn_once(
-        f"a task commits with the database {choice.wrapper.alias!r}, but a transaction is also open on {others}; it "
-        "runs even if that one rolls back later. To choose, call with_options(task, database=ALIAS).enqueue(…)"
-    )
+def warn_of_several(choice: TransactionChoice, remedy: str) -> None:
+    """Log once which transaction the tasks follow if several are open, and how to choose."""
+    if others := " and ".join(repr(wrapper.alias) for wrapper in choice.others):
+        tickets.warn_once(
+            f"a task commits with the database {choice.wrapper.alias!r}, but a transaction is also open on {others}; "
+            f"it runs even if that one rolls back later. To choose, {remedy}"
+        )

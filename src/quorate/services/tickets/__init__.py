@@ -2,8 +2,10 @@
 
 calls, marks, statements    what is stored in a ticket and in the cluster, and all SQL
 sources, grants, schemas    a database with tickets, as an adapter presents it; its roles, and its schemas
+drivers                     whether a connection of the application can take a statement of ours
 binding, destinations       the deployment to which a database belongs, and the one for which a ticket was written
 relay, visits, offers       from the table to the cluster
+lanes, holds                the order of a process's own offers; tickets that wait for a commit hook
 links, pruning              our own connections; the removal of receipts and marks
 gates, gate, search         how workers find a ticket or receipt
 jobs, evidence, witnesses   what a worker checks before a job or a step, and after a tick or an event
@@ -21,9 +23,11 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.tickets import calls, counters, duties, interruptions, links, marks, sources, statements
     from quorate.services.tickets.binding import bind
     from quorate.services.tickets.calls import NewTicket, PutCall, line_of
+    from quorate.services.tickets.drivers import finish_statement, is_busy
     from quorate.services.tickets.duties import Duty, current_duty, warn_once
     from quorate.services.tickets.gates import needs_sweeps
     from quorate.services.tickets.grants import Access, grant_for, probe_session
+    from quorate.services.tickets.holds import TicketHold, collected_tickets
     from quorate.services.tickets.interruptions import (
         READ_ONLY,
         Interruption,
@@ -60,16 +64,20 @@ __all__ = [
     "SourceError",
     "SourceLink",
     "ThreadLink",
+    "TicketHold",
     "TicketSource",
     "bind",
     "calls",
+    "collected_tickets",
     "count_tickets",
     "counters",
     "current_duty",
     "duties",
+    "finish_statement",
     "grant_for",
     "in_read_committed",
     "interruptions",
+    "is_busy",
     "is_own_timeout",
     "is_server_gone",
     "line_of",

@@ -80,6 +80,26 @@ class NewTicket(NamedTuple):
     line: str = ""
     # Empty for a random one.
     id: str = ""
+    # In seconds since 1970. If it is set, it replaces the delay of a put, which counts from the insert.
+    due_at: float = 0
+    # See `holds.py`.
+    is_held: bool = False
+
+    @property
+    def lane(self) -> str:
+        """See `lanes.py`."""
+        return lane_of(self.call)
+
+    def call_at(self, now: float) -> StoredCall:
+        """Return the call for an insert or an offer at a time."""
+        if not (self.due_at and isinstance(self.call, PutCall)):
+            return self.call
+        return msgspec.structs.replace(self.call, delay_ms=max(0, round((self.due_at - now) * 1000)))
+
+
+def lane_of(call: StoredCall) -> str:
+    """Return a name for the calls that have to wait for each other in their queue anyway."""
+    return f"{call.priority} {call.queue}" if isinstance(call, PutCall) else ""
 
 
 def line_of(*names: str | bytes) -> str:

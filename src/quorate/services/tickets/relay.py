@@ -7,7 +7,7 @@ import contextlib
 import math
 import threading
 import weakref
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -19,6 +19,8 @@ from quorate.services.running import RETRY_S
 from quorate.services.tickets import destinations, statements
 from quorate.services.tickets.binding import SourceBinding, TicketHome, bind, read_binding
 from quorate.services.tickets.calls import NewTicket
+from quorate.services.tickets.holds import HoldRenewal, TicketHold
+from quorate.services.tickets.lanes import OfferLanes
 from quorate.services.tickets.links import LimitedLink
 from quorate.services.tickets.pruning import prune_receipts, remove_marks
 from quorate.services.tickets.schemas import SchemaLink, ask_schemas, other_schemas
@@ -36,8 +38,6 @@ _EXIT_S: Final = 1.0
 _POLL_S: Final = 0.005
 _POLL_COUNT_MAX: Final = 2_000
 _REPORT_KEEP_S: Final = 86_400
-# More are left to the sweep.
-_WAITING_COUNT_MAX: Final = 20_000
 # A worker looks at the bindings of this many other schemas in a second, on average, and sweeps one of them.
 _SCHEMAS_PER_S: Final = 10
 
@@ -50,12 +50,12 @@ class TicketRelay:
         self.fork_count = fork_count()
         self._source = source
         self._loop = loop
-        self._link = LimitedLink(source)
+        self.link = LimitedLink(source)
         self._lock = threading.Lock()
-        self._waiting_ids: list[str] = []
+        self._waiting = OfferLanes()
+        self._renewal = HoldRenewal(source, self.link)
         # Those that can be offered without reading them, and when they have committed.
         self._own: dict[str, tuple[NewTicket, float]] = {}
-        self._offered_count = 0
         # Set while there is no reason to delay the end of the process.
         self._settled = threading.Event()
         self._settled.set()
@@ -71,18 +71,24 @@ class TicketRelay:
         self._list_schemas_at = -math.inf
         _relays.add(self)
 
-    def wake(self, ticket_ids: Sequence[str], committed: Sequence[NewTicket]) -> None:
+    def wake(self, lanes: Mapping[str, str], committed: Sequence[NewTicket]) -> None:
         """See `TicketSource.wake`."""
         with self._lock:
-            is_busy = bool(self._waiting_ids) and self._task is not None
-            self._waiting_ids += ticket_ids[: _WAITING_COUNT_MAX - len(self._waiting_ids)]
+            is_busy = bool(self._waiting) and self._task is not None
+            for ticket_id, lane in lanes.items():
+                self._waiting.add(lane, ticket_id)
             for ticket in committed[: PAGE_COUNT - len(self._own)]:
                 if not ticket.line and len(ticket.payload) <= statements.INLINE_BYTES_MAX:
                     self._own[ticket.id] = (ticket, self._loop.time())
-            if ticket_ids:
+            if lanes:
                 self._settled.clear()
         if not is_busy:
             self._loop.call_soon_threadsafe(self._start)
+
+    def renew(self, hold: TicketHold) -> None:
+        """See `TicketSource.renew`."""
+        if self._renewal.add(hold):
+            self._loop.call_soon_threadsafe(self._start_renewal)
 
     def finish(self, timeout_s: float) -> None:
         """Wait for the offers of this process, unless they are known to fail. A sweep makes those that are left."""
@@ -91,10 +97,11 @@ class TicketRelay:
 
     async def wait_for_offers(self) -> None:
         """Like `finish`, on any loop, and only for the tickets that have committed so far."""
-        with self._lock:
-            count = self._offered_count + len(self._waiting_ids)
+        added_count = self._waiting.added_count
         for _ in range(_POLL_COUNT_MAX):
-            if self._offered_count >= count or self._problem or self.db.is_closed:
+            with self._lock:
+                has_offered = self._waiting.has_offered(added_count)
+            if has_offered or self._problem or self.db.is_closed:
                 return
             await asyncio.sleep(_POLL_S)
 
@@ -127,10 +134,14 @@ class TicketRelay:
         if self._task is None and not self.db.is_closed:
             self._task = self.db.spawn(self._run(), f"offer the tickets of {self._source.title}")
 
+    def _start_renewal(self) -> None:
+        if not self.db.is_closed:
+            self.db.spawn(self._renewal.run(), f"hold tickets of {self._source.title}")
+
     async def _run(self) -> None:
         sweep_at = self._loop.time()
         try:
-            while self._waiting_ids or self._loop.time() < self._idle_at:
+            while self._waiting or self._loop.time() < self._idle_at:
                 self._woken.clear()
                 try:
                     async with self._turn:
@@ -145,24 +156,24 @@ class TicketRelay:
                     self._problem = str(error)
                     self._bind_at = -math.inf
                     await asyncio.sleep(RETRY_S)
-                if not self._waiting_ids:
+                if not self._waiting:
                     with contextlib.suppress(TimeoutError):
                         async with asyncio.timeout_at(sweep_at):
                             await self._woken.wait()
         finally:
             self._task = None
-            await self._link.close()
+            await self.link.close()
 
     async def _check_binding(self) -> None:
-        if self._binding is None and self._waiting_ids:  # the tables were made since the last look
+        if self._binding is None and self._waiting:  # the tables were made since the last look
             self._bind_at = -math.inf
         if self._loop.time() < self._bind_at:
             return
-        binding = await bind(self._source, self._link, self.db)
+        binding = await bind(self._source, self.link, self.db)
         wait_s: float = GRACE_S
         if binding is None or not binding.is_writable:
             binding = None
-            await self._link.close()
+            await self.link.close()
             if not self._source.is_postgresql:  # tickets get there only while the workers are stopped
                 wait_s = math.inf
         elif binding != self._binding and (refusal := binding.refusal(self._source)):
@@ -178,32 +189,32 @@ class TicketRelay:
         return self._binding is not None and self._binding.stored == self._binding.actual
 
     def _visit(self, binding: SourceBinding) -> TicketVisit:
-        return TicketVisit(self._source, self._link, self.db, binding.source_id, binding.schema)
+        return TicketVisit(self._source, self.link, self.db, binding.source_id, binding.schema)
 
     async def _offer_waiting(self) -> None:
         with self._lock:
-            ticket_ids = self._waiting_ids[:PAGE_COUNT]
+            page = self._waiting.next_page()
             own = self._own
             self._own = {}
+        ticket_ids = [ticket_id for lane in page.values() for ticket_id in lane]
         if not ticket_ids:
             return
         binding = self._binding
         if binding is not None and not self._is_bound and self._source.is_postgresql:
-            tables = SchemaLink(self._link, binding.schema)
+            tables = SchemaLink(self.link, binding.schema)
             await destinations.add_cluster_id(tables, ticket_ids, self._source.destination(self.db))
         elif binding is not None and self._is_bound:
             visit = self._visit(binding)
             recent = [ticket for ticket, at in own.values() if self._loop.time() - at < _SWEEP_S]
-            if [ticket.id for ticket in recent] == ticket_ids:
+            if {ticket.id for ticket in recent} == set(ticket_ids):
                 await visit.offer_own(recent)
             else:
                 await visit.run(statements.READ, ticket_ids)
         with self._lock:
-            del self._waiting_ids[: len(ticket_ids)]
-            self._offered_count += len(ticket_ids)
-            if not self._waiting_ids:
+            self._waiting.remove(page)
+            if not self._waiting:
                 self._settled.set()
-        if 0 < len(self._waiting_ids) < PAGE_COUNT:
+        if 0 < len(self._waiting) < PAGE_COUNT:
             await asyncio.sleep(_LINGER_S)
 
     async def _sweep(self) -> bool:
@@ -227,7 +238,7 @@ class TicketRelay:
 
     async def _prune(self, binding: SourceBinding) -> bool:
         """Remove a page of each kind of old rows, and judge refused tickets again. Return whether more are due."""
-        tables = SchemaLink(self._link, binding.schema)
+        tables = SchemaLink(self.link, binding.schema)
         refused_count = await self._visit(binding).run(statements.TAKE_DUE, TicketState.REFUSED.value)
         failed = await tables.fetch(statements.DELETE_DUE, TicketState.FAILED.value)
         ended = await tables.fetch(statements.DELETE_DUE, TicketState.ENDED.value)
@@ -245,7 +256,7 @@ class TicketRelay:
             return False
         schema = self._other_schemas[0]
         self._other_schemas.rotate(-1)
-        binding = await read_binding(source, self._link, self.db, schema)
+        binding = await read_binding(source, self.link, self.db, schema)
         if binding is None or binding.refusal(source):
             self._other_schemas.remove(schema)
             return False
@@ -253,8 +264,8 @@ class TicketRelay:
         return await self._prune(binding) or has_more
 
     async def _list_other_schemas(self) -> None:
-        schemas = await other_schemas(self._link, self._source.schema)
-        rows = await ask_schemas(self._link, schemas, statements.READ_BINDING)
+        schemas = await other_schemas(self.link, self._source.schema)
+        rows = await ask_schemas(self.link, schemas, statements.READ_BINDING)
         own = self._source.destination(self.db)
         known = set(self._other_schemas)
         for schema, (_, *stored) in rows.items():
@@ -263,11 +274,11 @@ class TicketRelay:
                 self._other_schemas.append(schema)
         self._list_schemas_at = self._loop.time() + max(_PRUNE_S, len(schemas) / _SCHEMAS_PER_S)
         if self._binding is None and not self._other_schemas:
-            await self._link.close()
+            await self.link.close()
 
     async def _report(self, binding: SourceBinding) -> None:
         key = binding.report_key
-        rows = await self._link.fetch(statements.READ_OLDEST, schema=binding.schema)
+        rows = await self.link.fetch(statements.READ_OLDEST, schema=binding.schema)
         with contextlib.suppress(Denied):  # tickets need no permission beyond those for their queues
             if rows and (rows[0][1] > 2 * GRACE_S or not self._is_bound):
                 ticket_id, age_s = rows[0]

@@ -2,12 +2,14 @@
 
 import abc
 import asyncio
+import contextlib
 import hashlib
 import logging
 import math
 import secrets
 import threading
-from collections.abc import Callable, Iterable, Sequence
+import time
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, Protocol, TypeAlias
 
 import msgspec
@@ -147,19 +149,43 @@ class TicketSource(abc.ABC):
         """Return the full name of a queue of Django's tasks."""
         raise UsageError(f"only Django can offer a task of the queue {name!r} of TASKS[{backend!r}]")
 
-    def wake(self, ticket_ids: Sequence[str], committed: Sequence[NewTicket] = ()) -> None:
+    def wake(self, ticket_ids: Collection[str], committed: Sequence[NewTicket] = ()) -> None:
         """Offer or check some tickets in the background, and sweep for a while. Any thread may call this.
 
-        `committed` are those among them that need not be read, because no savepoint can have undone them.
+        If the ids are a mapping, its values are their lanes. `committed` are those among them that need not be read,
+        because no savepoint can have undone them.
+        """
+        lanes = ticket_ids if isinstance(ticket_ids, Mapping) else dict.fromkeys(ticket_ids, "")
+        with self._left_to_sweeps():
+            self._current_relay().wake(lanes, committed)
+
+    def renew(self, hold: object) -> None:
+        """Keep the tickets of a `TicketHold` from the sweeps, until it is released or dropped."""
+        with self._left_to_sweeps():
+            self._current_relay().renew(hold)
+
+    @contextlib.contextmanager
+    def _left_to_sweeps(self) -> Iterator[None]:
+        """Log a closed client or a lack of threads. The caller has committed, and must not think otherwise.
+
+        Any other exception is the caller's own. A handler of a signal has raised it, as for a soft time limit.
         """
         try:
-            self._current_relay().wake(ticket_ids, committed)
-        except Exception as error:  # noqa: BLE001  (the caller has committed, and must not think otherwise)
+            yield
+        except (QuorateError, RuntimeError) as error:
             log.warning("the tickets of %s are left to the sweep of a worker: %s", self.title, error)
+
+    def shared_link(self) -> SourceLink:
+        """Return the connection of the relay. After using it, call `wake`, so that it is closed when it is idle."""
+        link: SourceLink = self._current_relay().link
+        return link
 
     def sweep(self) -> None:
         """Sweep for a while, also the other schemas that processes of this deployment use. Workers call this."""
-        self.wake(())
+        try:
+            self.wake(())
+        except Exception as error:  # noqa: BLE001  (of the settings; the other databases still need their sweeps)
+            log.warning("the tickets of %s are not swept: %s", self.title, error)
         if self._relay is not None:
             self._relay.sweeps_other_schemas = True
 
@@ -187,7 +213,8 @@ class Outbox:
         self.waiting: list[NewTicket] = []
         # The tickets of the last statement. Another one could be a rollback to a savepoint.
         self._latest: list[NewTicket] = []
-        self._ids: dict[str, None] = {}
+        # The lane of each ticket; None for one that is held.
+        self._ids: dict[str, str | None] = {}
         self._withdrawn_ids: dict[str, None] = {}
 
     def add(self, ticket: NewTicket) -> None:
@@ -195,7 +222,7 @@ class Outbox:
         if not ticket.id:
             ticket = ticket._replace(id=secrets.token_urlsafe(16))
         self.waiting.append(ticket)
-        self._ids[ticket.id] = None
+        self._ids[ticket.id] = None if ticket.is_held else ticket.lane
 
     def has_added(self, ticket_id: str) -> bool:
         """Return whether the transaction has added a ticket. A savepoint may have undone that."""
@@ -248,8 +275,9 @@ class Outbox:
         rows: list[tuple[object, ...]] = []
         size_bytes = 0
         for count, ticket in enumerate(tickets, 1):
-            call = encode_call(msgspec.structs.replace(ticket.call, destination=destination))
-            rows.append((len(rows) + 1, ticket.id, ticket.line, call, ticket.payload))
+            call = encode_call(msgspec.structs.replace(ticket.call_at(time.time()), destination=destination))
+            wait_s = statements.HOLD_S if ticket.is_held else statements.GRACE_S
+            rows.append((len(rows) + 1, ticket.id, ticket.line, call, ticket.payload, wait_s))
             size_bytes += len(ticket.payload)
             if count == len(tickets) or len(rows) == statements.PAGE_COUNT or size_bytes >= _INSERT_BYTES_MAX:
                 values = ", ".join([row_text] * len(rows))
@@ -263,9 +291,11 @@ class Outbox:
 
     def on_commit(self) -> None:
         """Offer the tickets in the background."""
-        if ticket_ids := [ticket_id for ticket_id in self._ids if ticket_id not in self._withdrawn_ids]:
-            self.source.wake(ticket_ids, [ticket for ticket in self._latest if ticket.id not in self._withdrawn_ids])
+        lanes = {key: lane for key, lane in self._ids.items() if lane is not None and key not in self._withdrawn_ids}
+        committed = [ticket for ticket in self._latest if ticket.id in lanes]
         self.forget()
+        if lanes:
+            self.source.wake(lanes, committed)
 
     def forget(self) -> None:
         """Handle the end of the transaction."""

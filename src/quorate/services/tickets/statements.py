@@ -29,6 +29,8 @@ class TicketState(enum.StrEnum):
 
 GRACE_S: Final = 3
 """For this time a ticket is left to its producer, or to the sweep that has taken it."""
+HOLD_S: Final = 10
+"""For this time after its insert or its renewal, a held ticket is left to its producer."""
 PAGE_COUNT: Final = 200
 INLINE_BYTES_MAX: Final = 16_384
 
@@ -89,7 +91,7 @@ LIST_SCHEMAS: Final = """SELECT CAST(nspname AS text) FROM pg_class JOIN pg_name
 # For producers.
 
 INSERT: Final = "INSERT INTO quorate_tickets (number, id, line, call, payload, state, error, made_at, due_at) VALUES "
-_VALUES: Final = f"%s, %s, %s, %s, 'new', '', {_NOW}, {_SOON}"
+_VALUES: Final = f"%s, %s, %s, %s, 'new', '', {_NOW}, {_LATER}"
 # Numbers only order tickets, and those of concurrent transactions may be equal. They do not come from a sequence,
 # because that would change `lastval()` for the application. A number is the time in ns, plus its place in the insert.
 _NOW_NS: Final = f"CAST(date_part('epoch', {_NOW}) * 1000000 AS bigint) * 1000"
@@ -140,6 +142,8 @@ _FREE: Final = f"ANY (ARRAY(SELECT id FROM quorate_tickets WHERE id = {_ANY} FOR
 # With `state = %s` and outdated statistics, PostgreSQL would read the index of all tickets in that state.
 CHANGE: Final = f"""UPDATE quorate_tickets SET state = %s, error = %s, due_at = {_LATER}
     WHERE state IS NOT DISTINCT FROM %s AND id = {_FREE}"""
+RENEW: Final = f"""UPDATE quorate_tickets SET due_at = {_NOW} + interval '{HOLD_S} seconds'
+    WHERE state IS NOT DISTINCT FROM 'new' AND id = {_FREE}"""
 DELETE_DONE: Final = f"""DELETE FROM quorate_tickets
     WHERE id = {_FREE} AND (SELECT true FROM quorate_receipts WHERE key = quorate_tickets.id)"""
 READ_OLDEST: Final = f"SELECT id, {_AGE} FROM quorate_tickets WHERE state = 'new' ORDER BY number LIMIT 1"

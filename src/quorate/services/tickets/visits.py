@@ -1,6 +1,7 @@
 """Takes some rows of tickets through their offers, in the order of their lines, and stores their next states."""
 
 import asyncio
+import time
 from collections import defaultdict
 from typing import Final
 
@@ -91,8 +92,9 @@ class TicketVisit:
 
     async def offer_own(self, tickets: list[NewTicket]) -> None:
         """Offer small jobs without a line that this process has just committed. That saves two round trips."""
+        now = time.time()
         rows = [
-            (number, one.id, TicketState.NEW.value, "", encode_call(one.call), 0.0, one.payload, False)
+            (number, one.id, TicketState.NEW.value, "", encode_call(one.call_at(now)), 0.0, one.payload, False)
             for number, one in enumerate(tickets)
         ]
         await self._visit(rows, are_own=True)

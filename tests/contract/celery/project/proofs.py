@@ -33,6 +33,16 @@ def has_invoices(count):
     return lambda: len(notes("invoice")) == count * len(notes("order"))
 
 
+@app.task
+def read_file():
+    assert notes("file") == ["file"]
+
+
+def upload_and_publish():
+    transaction.on_commit(lambda: write("file"))
+    read_file.delay_on_commit()
+
+
 class Proofs(TransactionTestCase):
     def setUp(self):
         connection.cursor().execute("CREATE TABLE IF NOT EXISTS notes (id serial PRIMARY KEY, text text)")
@@ -46,3 +56,9 @@ class Proofs(TransactionTestCase):
     def test_only_exactly_once_survives_every_crash(self):
         self.expect("held", crash(order((once_invoice.si() | once_invoice.si()).delay), invariant=has_invoices(2)))
         self.expect("refuted", crash(order(late_invoice.delay), invariant=has_invoices(1)))
+
+    def test_delay_on_commit_survives_every_crash_and_follows_the_earlier_hooks(self):
+        self.expect("held", crash(order(once_invoice.delay_on_commit), invariant=has_invoices(1)))
+        self.expect("held", race(order(upload_and_publish)))
+        in_a_hook = order(lambda: transaction.on_commit(once_invoice.delay))
+        self.expect("refuted", crash(in_a_hook, invariant=has_invoices(1)))

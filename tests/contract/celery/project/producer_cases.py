@@ -1,0 +1,247 @@
+"""However a task is sent, it follows its transaction, and leaves its caller alone. No worker runs."""
+
+import asyncio
+import contextlib
+import functools
+import signal
+import threading
+import time
+import unittest
+from unittest import mock
+
+import calls
+import psycopg
+from asgiref.sync import async_to_sync, sync_to_async
+from cases import queue, rolled_back
+from celery import Celery
+from celery.exceptions import SoftTimeLimitExceeded
+from django.db import connection, transaction
+from kombu.exceptions import EncodeError
+from shop import app, notes, record, write
+
+from quorate.celery import publish_now
+from quorate.kernel.errors import UsageError
+from quorate.services import tickets
+
+
+def sql(statement, *parameters):
+    with connection.cursor() as cursor:
+        cursor.execute(statement, parameters or None)
+        return cursor.fetchall() if cursor.description else []
+
+
+def take_all():
+    """Return the first argument of each task that this process has published so far."""
+    with app.connection() as broker:
+        channel = broker.default_channel
+        count = channel.queue_declare("celery", passive=True).message_count
+        return [channel.basic_get("celery", no_ack=True).payload[0][0] for _ in range(count)]
+
+
+def has_ticket(text):
+    """Ask another session, which sees only what has committed."""
+    with psycopg.connect(**connection.get_connection_params()) as other:
+        query = "SELECT count(*) FROM quorate_tickets WHERE position(%s::bytea IN payload) > 0"
+        return other.execute(query, [text.encode()]).fetchone()[0] > 0
+
+
+@contextlib.contextmanager
+def copying():
+    with connection.cursor() as cursor, cursor.copy("COPY (SELECT generate_series(1, 2)) TO STDOUT") as copy:
+        yield (number for (number,) in copy.rows())
+
+
+class Coroutines(unittest.TestCase):
+    def test_a_task_commits_and_rolls_back_with_the_rows_of_its_coroutine(self):
+        async def publish(text):
+            record.delay(text)
+            record.delay_on_commit(f"{text}, on commit")
+
+        with rolled_back():
+            async_to_sync(publish)("undone")
+        with transaction.atomic():
+            with rolled_back():
+                async_to_sync(publish)("savepoint")
+            async_to_sync(publish)("coroutine")
+            record.delay("later")
+            self.assertEqual(take_all(), [])
+        self.assertTrue(has_ticket("coroutine"))
+        self.assertEqual(take_all(), ["coroutine", "later", "coroutine, on commit"])
+
+    def test_a_coroutine_follows_a_transaction_that_it_has_begun_in_a_thread(self):
+        async def publish(text, error):
+            block = transaction.atomic()
+            await sync_to_async(block.__enter__)()
+            record.delay(text)
+            await sync_to_async(block.__exit__)(error, None, None)
+            await sync_to_async(lambda: connection.close())()
+
+        asyncio.run(publish("undone", ValueError))
+        asyncio.run(publish("kept", None))
+        self.assertEqual(take_all(), ["kept"])
+
+    def test_the_block_of_another_coroutine_does_not_undo_a_task(self):
+        async def publish(text):
+            has_begun, has_published = threading.Event(), threading.Event()
+
+            def fail():
+                with rolled_back():
+                    has_begun.set()
+                    has_published.wait(40)
+
+            sibling = asyncio.ensure_future(sync_to_async(fail)())
+            await asyncio.to_thread(has_begun.wait, 40)
+            record.delay(text)
+            has_published.set()
+            await sibling
+
+        async_to_sync(publish)("beside a transaction")
+        with transaction.atomic():
+            async_to_sync(publish)("beside a savepoint")
+        self.assertEqual(take_all(), ["beside a transaction", "beside a savepoint"])
+
+
+class CommitHooks(unittest.TestCase):
+    def test_the_ticket_commits_with_the_rows_and_waits_for_the_earlier_hooks(self):
+        seen = []
+
+        def look():
+            seen.append((has_ticket("in its place"), take_all()))
+
+        with transaction.atomic():
+            transaction.on_commit(look)
+            with rolled_back():
+                record.delay_on_commit("savepoint")
+            record.apply_async_on_commit(["in its place"])
+            transaction.on_commit(look)
+        self.assertEqual(seen, [(True, []), (True, ["in its place"])])
+
+    def test_no_sweep_passes_a_slow_hook(self):
+        seen = []
+
+        def upload():
+            due_at = "SELECT max(due_at) FROM quorate_tickets WHERE position('slow hook' IN payload) > 0"
+            first = sql(due_at)
+            calls.wait_until(lambda: sql(due_at) != first)
+            seen.append((sql(f"SELECT ({due_at}) > now() + interval '5 s'"), take_all()))
+
+        with transaction.atomic():
+            transaction.on_commit(upload)
+            record.delay_on_commit("slow hook")
+        self.assertEqual((seen, take_all()), ([([(True,)], [])], ["slow hook"]))
+
+    def test_the_task_runs_although_an_earlier_hook_fails(self):
+        with self.assertRaises(ZeroDivisionError), transaction.atomic():
+            transaction.on_commit(lambda: 1 / 0)
+            record.delay_on_commit("committed")
+        self.assertEqual(take_all(), ["committed"])
+
+    def test_the_call_is_made_at_the_commit_as_by_celery(self):
+        ids = []
+        with publish_now(), transaction.atomic():
+            record.delay_on_commit(ids)
+            ids.append(7)
+            self.assertEqual(take_all(), [])
+        with self.assertRaises(EncodeError), transaction.atomic():
+            record.delay_on_commit(object())
+            write("unserializable")
+        self.assertEqual((take_all(), notes("unserializable")), ([[7]], ["unserializable"]))
+
+    def test_an_eager_task_still_runs_after_the_commit(self):
+        self.addCleanup(app.conf.update, CELERY_TASK_ALWAYS_EAGER=False)
+        app.conf.update(CELERY_TASK_ALWAYS_EAGER=True)
+        with transaction.atomic():
+            transaction.on_commit(lambda: calls.record("before the eager task"))
+            record.delay_on_commit("eager")
+        self.assertEqual(calls.PATH.read_text().splitlines()[-2:], ["before the eager task", "eager"])
+
+    def test_each_place_that_publishes_from_a_hook_is_logged_once(self):
+        def in_a_lambda():
+            record.delay("hook")
+
+        with self.assertLogs("quorate.tickets") as logs:
+            for _ in range(2):
+                with transaction.atomic():
+                    transaction.on_commit(in_a_lambda)
+                    transaction.on_commit(functools.partial(record.delay, "hook"))
+                    record.delay_on_commit("hook")
+                transaction.on_commit(lambda: record.delay("hook"))  # it runs at once
+        first, second = logs.output
+        line = in_a_lambda.__code__.co_firstlineno
+        self.assertIn(f"producer_cases.py:{line + 1}: the task shop.record is published from an on_commit", first)
+        self.assertIn("record.delay_on_commit(…)", first)
+        self.assertIn(f"producer_cases.py:{line + 5} (where its transaction ends)", second)
+        self.assertEqual(take_all(), ["hook"] * 8)
+
+
+class RequiredTickets(unittest.TestCase):
+    def test_a_role_without_grants_is_refused_only_with_the_option(self):
+        strict = Celery(broker=app.conf.broker_url, set_as_current=False)
+        strict.conf.broker_transport_options = {"require_tickets": True}
+        mail = strict.task(name="mail", shared=False)(calls.record)
+        for publish in (mail.delay, mail.delay_on_commit):
+            with self.assertRaisesRegex(UsageError, "require_tickets is set.*GRANT"), transaction.atomic():
+                sql("SET LOCAL ROLE pg_monitor")
+                publish("refused")
+        with self.assertRaisesRegex(UsageError, "GRANT"), transaction.atomic():
+            write("lost its role")
+            mail.delay_on_commit("refused at the commit")
+            sql("SET LOCAL ROLE pg_monitor")
+        with transaction.atomic():
+            mail.delay("required")
+        self.assertEqual((take_all(), notes("lost its role")), (["required"], []))
+        with transaction.atomic():
+            record.delay_on_commit("first")
+            sql("SET LOCAL ROLE pg_monitor")
+            record.delay("second")
+        self.assertEqual(take_all(), ["first", "second"])
+
+
+class Caller(unittest.TestCase):
+    def test_a_task_is_published_while_its_connection_streams_rows(self):
+        with copying() as numbers:
+            for number in numbers:
+                record.delay(f"alone {number}")
+        for block in (rolled_back, transaction.atomic):
+            with block():
+                with copying() as numbers:
+                    for number in numbers:
+                        record.apply_async([f"block {number}"], countdown=0.001)
+                for (number,) in connection.connection.cursor().stream("SELECT 3"):
+                    record.delay(f"block {number}")
+                record.delay("last")
+        self.assertTrue(has_ticket("block 1"))
+        calls.wait_until(lambda: queue().counts().ready == 6)
+        self.assertEqual(sorted(take_all()), ["alone 1", "alone 2", "block 1", "block 2", "block 3", "last"])
+
+    def test_a_soft_time_limit_arrives_and_leaves_the_connection_usable(self):
+        def raise_limit(*_):
+            raise SoftTimeLimitExceeded
+
+        [source] = tickets.registry.sources
+        record.apply_async(["first"], queue="unserved")
+        with mock.patch.object(source._relay, "wake", raise_limit), self.assertRaises(SoftTimeLimitExceeded):
+            record.apply_async(["in wake"], queue="unserved")
+        self.addCleanup(signal.signal, signal.SIGALRM, signal.signal(signal.SIGALRM, raise_limit))
+        with psycopg.connect(**connection.get_connection_params()) as other:
+            other.execute("LOCK quorate_tickets IN SHARE MODE")
+            signal.setitimer(signal.ITIMER_REAL, 0.3)
+            threading.Timer(0.6, other.rollback).start()
+            self.assertRaises(SoftTimeLimitExceeded, record.apply_async, ["in a statement"], queue="unserved")
+        self.assertEqual(sql("SELECT 1"), [(1,)])
+
+    def test_a_process_without_an_idle_connection_publishes_on_that_of_its_offers(self):
+        record.delay("first")
+        thread = threading.Thread(target=record.delay, args=["in a thread"])
+        thread.start()
+        thread.join()
+        self.assertTrue(has_ticket("in a thread"))
+        self.assertEqual(take_all(), ["first", "in a thread"])
+        count = "SELECT count(*) FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()"
+        calls.wait_until(lambda: sql(f"{count} AND backend_type = 'client backend'") == [(1,)])
+
+    def test_a_countdown_begins_at_the_call_however_late_its_ticket_is_inserted(self):
+        with transaction.atomic():
+            record.apply_async(["countdown"], countdown=0.3)
+            time.sleep(0.3)
+        self.assertEqual(take_all(), ["countdown"])
