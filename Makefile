@@ -26,8 +26,8 @@ $(STAMP): requirements.lock pyproject.toml | $(BIN)/python
 	@touch $(STAMP) $(TEST_STAMP) $(DEMO_STAMP)
 
 # The core, the extra `demo`, the build backend, and all that they require. A test keeps the list exact.
-DEMO_PACKAGES := annotated-doc annotated-types anycrc apsw asgiref cronsim django django-stubs-ext django-tasks editables \
-  google-crc32c greenlet gunicorn h11 hatchling hiredis lmdb lupa markdown-it-py mdurl msgspec packaging \
+DEMO_PACKAGES := annotated-doc annotated-types anycrc apsw asgiref backports-zstd cronsim django django-stubs-ext django-tasks \
+  editables google-crc32c greenlet gunicorn h11 hatchling hiredis lmdb lupa markdown-it-py mdurl msgspec packaging \
   pathspec pluggy psycopg psycopg-binary pydantic pydantic-core pygments python-neo-lzf rich shellingham snowballstemmer \
   sortedcontainers sqlparse tomlkit trove-classifiers typer typing-extensions typing-inspection uvloop \
   xxhash

@@ -146,6 +146,7 @@ STEPS = Tier(
         "tests/contract/postgresql_port/",
         "tests/contract/supervisor/",
         "tests/contract/test_backup_buckets.py",
+        "tests/contract/test_bucket_troubles.py",
         "tests/contract/test_trial_postgresql.py",
         "tests/exhaustive/test_postgresql_",
         "tests/releases/test_postgresql_",

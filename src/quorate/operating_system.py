@@ -76,6 +76,12 @@ def prefetch(descriptor: int, offset: int, size_bytes: int) -> None:
         os.posix_fadvise(descriptor, offset, size_bytes, os.POSIX_FADV_WILLNEED)
 
 
+def begin_writeback(descriptor: int, offset: int, size_bytes: int) -> None:
+    """Have Linux begin to write a part of a file to the disk, so that unwritten pages do not fill the memory."""
+    if hasattr(os, "posix_fadvise"):
+        os.posix_fadvise(descriptor, offset, size_bytes, os.POSIX_FADV_DONTNEED)
+
+
 def open_unnamed_file() -> int:
     """Return the descriptor of a new file without a name. On Linux it needs no writable directory."""
     if hasattr(os, "memfd_create"):
@@ -160,6 +166,16 @@ def memory_limits(root: Path) -> Iterator[int]:
                 for one in (group, *group.parents):
                     with suppress(OSError, ValueError):  # "max" is no limit
                         yield int((root / "sys/fs/cgroup" / controller / one / _LIMIT_FILES[controller]).read_bytes())
+
+
+def available_memory_bytes() -> int:
+    """Return what programs can take without swapping. Within a limit, and on macOS, assume a quarter of the memory."""
+    machine_bytes = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
+    available_bytes = machine_bytes // 4
+    with suppress(OSError):
+        if found := re.search(rb"MemAvailable: *(\d+) kB", Path("/proc/meminfo").read_bytes()):
+            available_bytes = int(found[1]) << 10
+    return min([available_bytes, *(limit // 4 for limit in memory_limits(Path("/")))])
 
 
 def limit_memory(size_bytes: int) -> None:
@@ -259,6 +275,22 @@ def processor_s(process_id: int) -> float:
             return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
         parts = re.split("[-:]", _ps("time", "-p", str(process_id))[process_id])  # [[days-]hours:]minutes:seconds
         return sum(float(part) * unit_s for part, unit_s in zip(reversed(parts), (1, 60, 3_600, 86_400), strict=False))
+    return 0.0
+
+
+def core_count() -> int:
+    """Return how many cores this process may use, also within the quota of a container."""
+    count = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    with suppress(OSError, ValueError):  # "max" is no limit
+        quota_us, period_us = map(int, Path("/sys/fs/cgroup/cpu.max").read_bytes().split())
+        return max(1, min(count, quota_us // period_us))
+    return count
+
+
+def idle_processor_s() -> float:
+    """Return for how long the cores of the machine have been idle or have waited for a disk, in sum; 0 on macOS."""
+    with suppress(OSError, ValueError), open("/proc/stat", "rb") as file:
+        return sum(map(int, file.readline().split()[4:6])) / os.sysconf("SC_CLK_TCK")
     return 0.0
 
 

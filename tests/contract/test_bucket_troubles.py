@@ -229,3 +229,13 @@ def test_a_directory_scans_and_deletes_like_a_bucket(bucket, tmp_path):
             assert list(objects.scan_sizes("wal", after)) == [(name, len(name)) for name in names if name > after]
         objects.delete_all(f"wal/{name}" for name in ("absent", *names[1:]))
         assert (list(objects.scan("wal")), list(objects.scan("none"))) == (["1"], [])
+
+
+def test_an_overloaded_provider_is_not_taken_for_one_without_bulk_deletion(bucket):
+    objects, names = open_objects(URL, patience_s=0.1), fill(bucket, 50)
+    bucket.trouble = lambda kind, _name: (503, "SlowDown") if kind == "POST" else None
+    with pytest.raises(OSError, match="SlowDown"):
+        objects.delete_all(names)
+    bucket.trouble = lambda _kind, _name: None
+    objects.delete_all(names)
+    assert (bucket.objects, bucket.counts["DELETE"]) == ({}, 0)

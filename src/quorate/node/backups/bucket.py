@@ -103,7 +103,7 @@ class Bucket:
         except FileNotFoundError:
             return False
         except RequestFailed as failure:
-            if failure.error.is_unanswered:
+            if failure.error.is_temporary:
                 raise
             return False  # providers without this request answer with various codes, even with AccessDenied
         return True
