@@ -49,7 +49,8 @@ def test_release_0_4_0_reads_a_repository_without_postgresql_and_leaves_one_with
     # That release cannot open a store of this one, so it continues a repository of its own.
     place = tmp_path / "own-backups"
     create = f"import quorate.sync as q\nwith q.open('{tmp_path}/own') as db: q.create_backup(db, '{place}', keep='0s')"
-    run_python(tree, "-c", create)
+    for _ in range(2):
+        run_python(tree, "-c", create.replace("'0s'", "'7d'"))
     add_backup(Repository(open_objects(str(place))), 3, day=30_000)
     before = contents(place)
     for arguments, cause in (
