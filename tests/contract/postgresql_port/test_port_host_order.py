@@ -1,0 +1,116 @@
+"""Django and SQLAlchemy wait for a silent port once, and then go to the primary's port."""
+
+import asyncio
+import json
+import socket
+import subprocess
+import sys
+
+import pytest
+import sqlalchemy
+from sqlalchemy.ext.asyncio import create_async_engine
+
+from quorate.postgresql.urls import sqlalchemy_url
+from quorate.sqlalchemy import follow_primary, internals
+from tests.contract.postgresql_port.rig import HOST, PASSWORD, PATIENCE_S
+
+pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
+
+DJANGO = """
+import json, os, sys
+import django
+from django.conf import settings
+from django.db import connection
+
+settings.configure(DATABASES={"default": json.loads(sys.argv[1])}, INSTALLED_APPS=["quorate.django"])
+django.setup()
+for _child in range(2):
+    if os.fork() == 0:
+        for _task in range(2):
+            connection.ensure_connection()
+            print(connection.connection.info.port, flush=True)
+            connection.close()
+        os._exit(0)
+    os.wait()
+"""
+
+
+class Site:
+    """Three hosts: one that never answers, the port of a standby, and that of the primary."""
+
+    def __init__(self, make_port, silent):
+        self.primary = make_port().route(1)
+        self.standby = make_port().route(1, self.primary)
+        self.ports = [silent.getsockname()[1], self.standby.port, self.primary.port]
+        self.options = {"connect_timeout": 2, "tcp_user_timeout": 10_000, "keepalives_idle": 3}
+        self.options |= {"sslmode": "verify-full", "sslrootcert": str(self.primary.pair.authority)}
+        self._silent = silent
+
+    def url(self, driver):
+        addresses = [f"{HOST}:{port}" for port in self.ports]
+        return sqlalchemy_url(f"app:{PASSWORD}", addresses, "postgres", self.options).replace("psycopg", driver)
+
+    def wait_count(self):
+        """Return how many connections have waited for the silent host."""
+        self._silent.setblocking(False)
+        count = 0
+        while True:
+            try:
+                self._silent.accept()[0].close()
+            except BlockingIOError:
+                return count
+            count += 1
+
+
+@pytest.fixture
+def site(make_port):
+    with socket.create_server((HOST, 0)) as silent:
+        yield Site(make_port, silent)
+
+
+@pytest.mark.parametrize("is_in_options", [False, True])
+def test_the_children_of_a_django_process_wait_for_a_lost_machine_once(site, is_in_options):
+    place = {"HOST": ",".join([HOST] * 3), "PORT": ",".join(map(str, site.ports)), "OPTIONS": site.options}
+    if is_in_options:
+        place["OPTIONS"] |= {"port": place.pop("PORT")}
+    database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "app", "PASSWORD": PASSWORD}
+    command = [sys.executable, "-c", DJANGO, json.dumps(database | place)]
+
+    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=True)
+
+    assert [int(port) for port in done.stdout.split()] == [site.standby.port, *[site.primary.port] * 3], done.stderr
+    assert site.wait_count() == 1
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+def test_an_engine_waits_for_a_lost_machine_once(site, driver):
+    engine = sqlalchemy.create_engine(site.url(driver), poolclass=sqlalchemy.NullPool)
+    follow_primary(engine)
+    follow_primary(engine)
+    ports = []
+    for _ in range(3):
+        with engine.connect() as connection:
+            ports.append(connection.connection.driver_connection.info.port)
+
+    assert ports == [site.standby.port, site.primary.port, site.primary.port]
+    assert site.wait_count() == 1
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
+def test_an_asynchronous_engine_takes_the_same_url_and_its_timeouts(site, driver):
+    async def place_of(engine):
+        async with engine.connect() as connection:
+            inner = (await connection.get_raw_connection()).driver_connection
+            descriptor = internals.socket_of(inner).fileno() if driver == "asyncpg" else inner.fileno()
+            with socket.fromfd(descriptor, socket.AF_INET, socket.SOCK_STREAM) as own:
+                assert own.getsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT) == 10_000
+                assert own.getsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE) == 3
+                return own.getpeername()[1]
+
+    async def main():
+        engine = create_async_engine(site.url(driver), poolclass=sqlalchemy.NullPool)
+        follow_primary(engine)
+        return [await place_of(engine) for _ in range(3)]
+
+    assert asyncio.run(main()) == [site.standby.port, site.primary.port, site.primary.port]
+    assert site.wait_count() == 1
