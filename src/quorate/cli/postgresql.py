@@ -19,6 +19,7 @@ from quorate.cli.postgresql_access import (
     superuser_session,
 )
 from quorate.cli.postgresql_import import import_
+from quorate.cli.postgresql_sessions import sessions
 from quorate.cli.postgresql_settings import settings
 from quorate.cli.postgresql_status import status
 from quorate.cli.postgresql_upgrade import upgrade
@@ -32,6 +33,7 @@ app = typer.Typer(help="Create, import, configure and upgrade the real PostgreSQ
 
 
 app.command()(status)
+app.command()(sessions)
 
 
 @app.command()

@@ -19,6 +19,7 @@ from quorate.client.standby_check import newest_info
 
 # A new primary is measured and reported within this time.
 _MEASURING_S: Final = 2.0
+_SESSION_TITLES: Final = {"oldest_transaction": "the oldest transaction", "blocker": "the longest wait is behind"}
 
 
 def summary_of(found: Mapping[int, dict[str, Any]]) -> str:
@@ -80,6 +81,8 @@ def _show_nodes(newest: PostgresqlInfo, infos: Mapping[int, PostgresqlInfo]) -> 
     Console().print(table)
     if load := _load(newest):
         echo(load)
+    for what, (pid, host) in status_json.notable_sessions(newest, infos).items():
+        echo(f"{_SESSION_TITLES[what]}: process {pid}, from {host or 'an unknown machine'}")
 
 
 def _measured_statuses(access: Access) -> dict[int, dict[str, Any]]:

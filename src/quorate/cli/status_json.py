@@ -32,6 +32,15 @@ def of_cluster(statuses: Sequence[_Status], silent: Mapping[str, str], problems:
     return _to_text({"leader": leader or None, "nodes": nodes, "silent": silent}, archiver_among(statuses), problems)
 
 
+def notable_sessions(newest: PostgresqlInfo, infos: Mapping[int, PostgresqlInfo]) -> dict[str, tuple[int, str]]:
+    """Return the process and the machine of the oldest transaction, and of the one that blocks others longest."""
+    primary = infos.get(newest.primary, newest)
+    if (load := primary.load) is None:
+        return {}
+    pids = {"oldest_transaction": load.oldest_transaction_pid, "blocker": load.blocker_pid}
+    return {what: (pid, primary.client_hosts.get(pid, "")) for what, pid in pids.items() if pid}
+
+
 def of_postgresql(
     newest: PostgresqlInfo, infos: Mapping[int, PostgresqlInfo], archiver: _Status, problems: Sequence[Problem]
 ) -> str:
@@ -47,6 +56,7 @@ def of_postgresql(
                 "is_member": node in newest.members,
                 "release": info.release or None,
                 "port": port,
+                "port_refusal": info.port_refusal or None,
                 "replay_lag_bytes": lags.get(node),
                 "session_count": info.session_count if node in infos else None,
                 "free_bytes": info.free_bytes or None,
@@ -57,6 +67,9 @@ def of_postgresql(
         "version": newest.version or None,
         "can_commit": newest.can_commit,
         "nodes": nodes,
+        "sessions": {
+            what: {"pid": pid, "machine": host or None} for what, (pid, host) in notable_sessions(newest, infos).items()
+        },
     }
     return _to_text(fields, archiver, problems)
 

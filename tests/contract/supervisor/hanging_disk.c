@@ -1,12 +1,21 @@
-/* While the file that HANGING_DISK names exists, each sync waits, as on a disk that has stopped. */
+/* While the file that HANGING_DISK names exists, each sync waits, as on a disk that has stopped.
+   If that file is not empty, the disk is only slow: a sync takes a millisecond for each of its bytes. */
 #define _GNU_SOURCE
 #include <stdlib.h>
+#include <sys/stat.h>
 #include <sys/syscall.h>
 #include <unistd.h>
 
 static void wait_for_disk(void) {
     const char *flag = getenv("HANGING_DISK");
-    while (flag && access(flag, F_OK) == 0) usleep(20000);
+    struct stat found;
+    while (flag && stat(flag, &found) == 0) {
+        if (found.st_size > 0) {
+            usleep(found.st_size * 1000);
+            return;
+        }
+        usleep(20000);
+    }
 }
 
 int fsync(int file) {

@@ -4,6 +4,7 @@ import contextlib
 import ctypes
 import os
 import subprocess
+import time
 
 from quorate.lab.processes import program
 from quorate.lab.processes.programs import NotInstalled
@@ -41,6 +42,7 @@ class Host:
 
     def __init__(self, node):
         self.node, self.address = node, host_of(node)
+        self._bridge, self._helpers = "hub", []
         command = ["unshare", "--net", "--mount", "sh", "-c", "echo ready; exec cat"]
         self._holder = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE)
         assert self._holder.stdout.readline() == b"ready\n"
@@ -59,6 +61,38 @@ class Host:
 
     def mend(self):
         ip("neigh flush dev eth0 nud permanent", prefix=self.prefix)
+        ip(f"link set node{self.node} master {self._bridge}")
+
+    def unplug(self):
+        """Lose all frames in both directions, until `mend`."""
+        ip(f"link set node{self.node} nomaster")
+
+    def delay(self, delay_ms, directory):
+        """Delay each frame in both directions. Not every kernel has netem, so they pass through programs of VDE."""
+        inner, outer, bridge = (f"{kind}{self.node}" for kind in ("inner", "outer", "bridge"))
+        ip(*(f"tuntap add {tap} mode tap" for tap in (inner, outer)), f"link add {bridge} type bridge")
+        ip(f"link set {bridge} up", f"link set {inner} master {bridge} up", f"link set {outer} master hub up")
+        self._bridge = bridge
+        self.mend()
+        place = directory / f"switch-{self.node}"
+        self._run_beside(program("vde_switch", package="vde-switch"), "--hub", "--tap", inner, "--sock", place)
+        while not (place / "ctl").exists():
+            assert self._helpers[-1].poll() is None, "the switch has ended"
+            time.sleep(0.01)
+        wire = program("wirefilter", package="vde-wirefilter")
+        self._run_beside(wire, "-v", f"{place}:tap://{outer}", "-d", str(delay_ms))
+
+    def _run_beside(self, *command):
+        """These programs end with their standard input."""
+        self._helpers.append(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL))
+
+    def limit_rate(self, megabit_count):
+        """Limit what it sends in a second. No frame waits for long, so small messages still pass at once."""
+        limit = ("tbf", "rate", f"{megabit_count}mbit", "burst", "64k", "latency", "20ms")
+        self.run(program("tc", package="iproute2"), "qdisc", "replace", "dev", "eth0", "root", *limit)
 
     def close(self):
+        for helper in self._helpers:
+            helper.kill()
+            helper.communicate()
         self._holder.communicate()

@@ -24,6 +24,7 @@ from quorate.lab.processes import program
 from quorate.lab.processes.children import die_with_parent
 from quorate.node.process import provisioning
 from quorate.postgresql.programs import Programs
+from tests.contract.supervisor.names import name_of, own_names
 from tests.contract.supervisor.network import Host, host_of, own_network
 
 WAIT_S = 60
@@ -65,6 +66,7 @@ def title_of(process):
 class Machine:
     def __init__(self, rig, node):
         self.rig, self.node, self.host = rig, node, Host(node)
+        self.name = rig.name_of(node)
         self.config = rig.directory / f"node-{node}.toml"
         self.log = rig.directory / f"node-{node}.log"
         self.disk = rig.directory / f"disk-{node}"
@@ -117,6 +119,11 @@ class Machine:
             kill(self.processes())
             self.process.wait()
 
+    def switch_off(self):
+        """Its kernel gets no chance to close a connection."""
+        self.host.unplug()
+        self.kill()
+
     def stop(self):
         self.process.terminate()
         assert self.process.wait(WAIT_S) == 0
@@ -151,9 +158,10 @@ class Machine:
 
 
 class Rig:
-    def __init__(self, directory, programs, node_count, *, runs_postgresql=True):
+    def __init__(self, directory, programs, node_count, *, runs_postgresql=True, names=None):
         self.directory, self.programs, self.machines = directory, programs, {}
-        provisioning.write_cluster(directory, [host_of(node) for node in range(1, node_count + 1)], 6380)
+        self.names, self.name_of = names, name_of if names else host_of
+        provisioning.write_cluster(directory, [self.name_of(node) for node in range(1, node_count + 1)], 6380)
         for node in range(1, node_count + 1):
             self.machines[node] = Machine(self, node)
         if runs_postgresql:
@@ -167,7 +175,7 @@ class Rig:
     def new_machine(self, replaced=None):
         """Return a started node, and the commands that make it a member."""
         node = max(int(path.stem[5:]) for path in self.directory.glob("node-*.toml")) + 1
-        _node, commands = provisioning.write_next_node(self.directory, host_of(node), replaced)
+        _node, commands = provisioning.write_next_node(self.directory, self.name_of(node), replaced)
         config = self.directory / f"node-{node}.toml"
         config.write_text(re.sub(r"(?m)^data = .*", 'data = "/var/lib/quorate"', config.read_text()))
         machine = self.machines[node] = Machine(self, node)
@@ -180,7 +188,7 @@ class Rig:
         print(f"--- node {machine.node}\n{machine.log.read_text()}")
 
     def access(self, *machines):
-        at = ",".join(f"{machine.host.address}:6380" for machine in machines or self.running())
+        at = ",".join(f"{machine.name}:6380" for machine in machines or self.running())
         password = (self.directory / "admin-password").read_text()
         return Access(at, {"user": "admin", "password": password, "authority": str(self.directory / "ca.pem")})
 
@@ -205,7 +213,7 @@ class Rig:
 
     def url(self, database="app", *machines):
         password = (self.directory / "postgresql-password").read_text()
-        hosts = ",".join(f"{machine.host.address}:5432" for machine in machines or self.machines.values())
+        hosts = ",".join(f"{machine.name}:5432" for machine in machines or self.machines.values())
         options = f"sslmode=verify-full&sslrootcert={self.directory}/ca.pem&channel_binding=require&connect_timeout=8"
         return f"postgresql://app:{password}@{hosts}/{database}?{options}"
 
@@ -241,6 +249,12 @@ class Rig:
             return None
 
         return wait_until(find, f"a primary after epoch {after}")
+
+    def make_primary(self, machine):
+        self.heal()
+        self.cli(f"quorate postgresql switchover {machine.node}")
+        self.serving(among=[machine])
+        self.heal()
 
     def heal(self):
         """End all faults, wait until each node has a copy that replicates, and return the primary with its answer."""
@@ -282,15 +296,16 @@ class Rig:
 
 
 @contextlib.contextmanager
-def new_rig(node_count=3, programs=None, **options):
-    """Yield a cluster that has not started."""
+def new_rig(node_count=3, programs=None, *, has_names=False, **options):
+    """Yield a cluster that has not started. With names, `rig.names` is its name server."""
     programs = Programs(programs and Path(programs))
     directory = Path(tempfile.mkdtemp(prefix="quorate-supervisor-"))
     with contextlib.ExitStack() as stack:
         stack.callback(shutil.rmtree, directory, ignore_errors=True)
         directory.chmod(0o755)
         stack.enter_context(own_network())
-        rig = Rig(directory, programs, node_count, **options)
+        names = stack.enter_context(own_names()) if has_names else None
+        rig = Rig(directory, programs, node_count, names=names, **options)
         try:
             with rig.showing_logs():
                 yield rig

@@ -15,6 +15,7 @@ import pytest
 
 from quorate.lab.processes.programs import program
 from tests.contract.supervisor.mistakes import pause_supervisor
+from tests.contract.supervisor.network import host_of
 from tests.contract.supervisor.rig import send, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -58,7 +59,12 @@ def test_every_member_shows_the_load_of_the_primary(rig, primary):
         wait_until(lambda: numbers_of(standby).get("longest_block_seconds", 0) > 1)
         numbers, load = numbers_of(standby), standby.info().load
         printed = [rig.cli(command) for command in ("quorate status", "quorate postgresql status")]
+        sessions = rig.cli("COLUMNS=200 quorate postgresql sessions")
 
+    own = re.escape(host_of(100))
+    assert re.search(rf"the longest wait is behind: process {pid}, from {own}\n", printed[1])
+    assert re.search(rf"\n{pid} +{own} +app +app +idle in transaction +\d+ s +BEGIN; SELECT", sessions)
+    assert re.search(rf"\n\d+ +{own} +app +app +active +\d+ s +{pid} +SELECT", sessions)
     assert (load.blocker_pid, load.oldest_transaction_pid) == (pid, pid)
     expected = {"is_serving": 1, "primary_id": primary.node, "connections": 2, "connections_max": 200}
     assert numbers.items() >= (expected | {"blocked_queries": 1, "standbys_missing": 0, "problems": 0}).items()

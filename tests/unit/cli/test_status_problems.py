@@ -70,7 +70,8 @@ def postgresql(*, entry=None, record=None, lags=None, **load):
         removed=tuple,
         report=Report(activity="primary", session_count_max=200, load=load),
     )
-    return status(postgresql=describe_postgresql(stored, SimpleNamespace(node=1)))
+    config = SimpleNamespace(node=1, postgresql=SimpleNamespace(listen="db:5432"))
+    return status(postgresql=describe_postgresql(stored, config))
 
 
 # Alert, words, and the replies of the nodes; None for one that is down.

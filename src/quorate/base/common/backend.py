@@ -139,6 +139,11 @@ class PostgresqlInfo(msgspec.Struct, frozen=True, kw_only=True):
     is_short_of_space: bool = False
     # None if this node is not a member, or the primary does not answer it.
     load: PostgresqlLoad | None = None
+    # Why the port of this node takes no connections; empty if it serves or holds them, or the node has no port.
+    port_refusal: str = ""
+    # Only on the primary: the machines of the processes that `load` names. Every client asks for the status, so the
+    # machines of all sessions have a command of their own.
+    client_hosts: dict[int, str] = {}
 
     @property
     def missing_standbys(self) -> list[int]:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from quorate.base.common.backend import PostgresqlInfo
 from quorate.kernel import LogIndex, NodeId, seconds
 from quorate.node.doors.http import HttpConfig, HttpServer, RequestReader
 from quorate.node.store import KeyspaceInfo, NodeInfo, PeerInfo
@@ -74,6 +75,34 @@ def test_health_reports_a_short_disk_and_readiness_only_a_full_one(http):
     assert http(get("/ready")).startswith(b"HTTP/1.1 200 ")
     http.info[0] = node_info(counters={"disk_is_short": 1, "disk_is_full": 1}, write_refusal="no space")
     assert http(get("/ready")).endswith(b"\r\n\r\nno space\n")
+
+
+@pytest.mark.parametrize(
+    ("changes", "statuses"),
+    [
+        ({}, (200, 200)),
+        ({"primary": 2, "activity": "standby"}, (200, 503)),
+        ({"primary": 0, "is_serving": False}, (200, 503)),
+        ({"activity": "stopping"}, (200, 503)),
+        ({"port_refusal": "the cluster has no primary"}, (503, 503)),
+        ({"is_listening": False}, (503, 503)),
+        (None, (503, 503)),
+    ],
+)
+def test_the_probes_of_postgresql_follow_its_port_and_need_no_leader(http, changes, statuses):
+    fields = {"primary": 1, "is_serving": True, "activity": "primary", "is_listening": True}
+    postgresql = None if changes is None else PostgresqlInfo(**fields | changes)
+    http.info[0] = node_info(leader=None, role="candidate", postgresql=postgresql)
+
+    assert tuple(int(http(get(f"/postgresql/{name}")).split()[1]) for name in ("ready", "primary")) == statuses
+
+
+def test_health_names_a_port_of_postgresql_that_refuses_and_keeps_its_status(http):
+    http.info[0] = node_info(postgresql=PostgresqlInfo(is_listening=True, port_refusal="it is cut off"))
+
+    assert http(get("/health")).startswith(b"HTTP/1.1 200 ")
+    assert http(get("/health")).endswith(b"ok, but the port of PostgreSQL refuses connections, because it is cut off\n")
+    assert http(get("/ready")).endswith(b"\r\n\r\nok\n")
 
 
 def test_each_keyspace_has_its_own_readiness_and_leaderless_ones_need_no_leader(http):

@@ -26,7 +26,7 @@ def probe(path: str, info: NodeInfo) -> tuple[int, str] | None:
         problem = None
     elif path == "/health":
         problem = _joined(_faults(info)) or _joined(islice(_obstacles(info), 1))
-        risks = _joined(_risks(info))
+        risks = _joined([*_risks(info), *_refusing_port(info)])
         fine += risks and f", but {risks}"
     elif path == "/ready":
         lag_count = info.commit_index - info.applied_index
@@ -38,6 +38,10 @@ def probe(path: str, info: NodeInfo) -> tuple[int, str] | None:
         problem = "; ".join(info.ailments) or _problem(info) or full or late or slow
     elif path.startswith("/ready/"):
         problem = _keyspace_problem(info, path.removeprefix("/ready/"))
+    elif path == "/postgresql/ready":
+        problem = _port_problem(info)
+    elif path == "/postgresql/primary":
+        problem = _port_problem(info) or _primary_problem(info)
     else:
         return None
     if info.has_stopped:
@@ -87,6 +91,28 @@ def _risks(info: NodeInfo) -> Iterator[Problem]:
             yield Problem(f"node {peer.node} is not reachable", "QuoratePeerUnreachable")
     for node in info.behind:
         yield Problem(f"node {node} is not in sync, so it cannot take over", "QuorateReplicaBehind")
+
+
+def _refusing_port(info: NodeInfo) -> Iterator[Problem]:
+    """The node's other ports work meanwhile. `health_findings` leaves this to the problems of PostgreSQL."""
+    if info.postgresql is not None and info.postgresql.port_refusal:
+        yield Problem(f"the port of PostgreSQL refuses connections, because {info.postgresql.port_refusal}")
+
+
+def _port_problem(info: NodeInfo) -> str | None:
+    """A port that holds connections for the next primary is ready: a proxy without any ready port would fail them."""
+    if refusal := _joined(_refusing_port(info)):
+        return refusal
+    return None if info.postgresql and info.postgresql.is_listening else "this node has no port for PostgreSQL"
+
+
+def _primary_problem(info: NodeInfo) -> str | None:
+    own = info.postgresql
+    if own is None or not own.is_serving:
+        return "PostgreSQL has no primary now"
+    if own.primary != info.node:
+        return f"the primary is on node {own.primary}"
+    return None if own.activity == "primary" else f"the server of this node is {own.activity}"
 
 
 def _problem(info: NodeInfo) -> str | None:

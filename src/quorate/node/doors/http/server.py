@@ -41,7 +41,10 @@ _POLICY: Final = (
     "default-src 'self'; img-src data:; object-src 'none'; base-uri 'none'; form-action 'none'; "
     "frame-ancestors 'none'; require-trusted-types-for 'script'"
 )
-_NOT_FOUND: Final = "not found; available: /, /live, /ready[/KEYSPACE], /health, /status, /metrics, /services"
+_NOT_FOUND: Final = (
+    "not found; available: /, /live, /ready[/KEYSPACE], /health, /postgresql/ready, /postgresql/primary, /status, "
+    "/metrics, /services"
+)
 _DRILL_DURATION_S: Final = 30
 _LITERAL_HOST: Final = re.compile(rb"(localhost|[\d.]*|\[[\da-f:.]+\])(:\d+)?", re.IGNORECASE)
 _CONSOLE: Final = {

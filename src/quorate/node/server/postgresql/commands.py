@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
+import msgspec
 from msgspec.structs import replace
 
 from quorate.kernel import NodeId
@@ -39,6 +40,8 @@ class PostgresqlCommands:
                 return password_of(OPERATOR_ROLE, (await self._current()).secret).encode()
             case [b"SWITCHOVER", node] if node.isdigit():
                 return await self._switch_over(int(node))
+            case [b"SESSIONS"]:
+                return msgspec.json.encode(self.stored.report.client_hosts if self.stored.report else {})
             case [b"SETTINGS", *rest]:
                 return await run_settings(self.stored, rest)
             case [b"UPGRADE", *rest]:
@@ -46,7 +49,7 @@ class PostgresqlCommands:
             case [b"ADOPT"]:
                 await self.stored.update(partial(_adopted, voters=self._members.first.configuration.voters))
                 return OK
-        raise Refused("QUORATE.POSTGRESQL takes LOGIN, SWITCHOVER id, SETTINGS, UPGRADE and ADOPT")
+        raise Refused("QUORATE.POSTGRESQL takes LOGIN, SESSIONS, SWITCHOVER id, SETTINGS, UPGRADE and ADOPT")
 
     async def _current(self) -> Record:
         return await self.stored.update(lambda record: record)

@@ -26,6 +26,9 @@ def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlI
     removed = stored.removed()
     entries = {node: entry for node, entry in sorted(record.nodes.items()) if node not in removed}
     own_entry = entries.get(config.node)
+    load = msgspec.json.decode(report.load, type=PostgresqlLoad) if report.load else None
+    named_pids = (load.oldest_transaction_pid, load.blocker_pid) if load else ()
+    is_port_down = config.postgresql.listen and not report.is_listening
     info = PostgresqlInfo(
         version=record.version,
         epoch=record.epoch,
@@ -43,7 +46,9 @@ def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlI
         session_count_max=report.session_count_max,
         free_bytes=report.free_bytes,
         is_short_of_space=own_entry is not None and own_entry.is_short_of_space,
-        load=msgspec.json.decode(report.load, type=PostgresqlLoad) if report.load else None,
+        load=load,
+        port_refusal="its process is not running, or its supervisor is silent" if is_port_down else report.port_refusal,
+        client_hosts={pid: report.client_hosts[pid] for pid in named_pids if pid in report.client_hosts},
     )
     own = [*report.problems, *_of_settings(report)]
     if stored.report is None and config.postgresql.listen:
