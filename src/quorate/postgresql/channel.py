@@ -9,6 +9,8 @@ from quorate.postgresql.record import Upgrade
 
 LEASE_S: Final = 1.0
 """A primary may answer for this long after the beginning of a commit that a majority has acknowledged."""
+DRAIN_S: Final = 2.5
+"""The deadline of a drain. Together with the switch that follows, it must stay below the printed `connect_timeout`."""
 OPERATOR_SESSION_COUNT: Final = 3
 """The port admits this many sessions of the role `postgres` beyond its limit."""
 
@@ -198,6 +200,28 @@ class Reach(_Message, frozen=True):
     is_cut_off: bool = False
 
 
+class BeginDrain(_Message, frozen=True, kw_only=True):
+    """Let the sessions of this port leave. It holds new connections until the next route, and answers `Drained`."""
+
+    # It refuses new connections instead, and never listens again.
+    is_stopping: bool = False
+    # Otherwise the drain is abandoned at its deadline.
+    may_end_sessions: bool = True
+
+
+class Drained(_Message, frozen=True, kw_only=True):
+    """The end of a drain. The supervisor passes it on to its node.
+
+    The primary's port also sends one when it has drained the sessions of another port. That port's own has no details.
+    """
+
+    # The port whose sessions were drained.
+    port: str
+    is_abandoned: bool = False
+    # Sentences about the sessions that may have lost a request, or have prevented the end of the drain.
+    notes: tuple[str, ...] = ()
+
+
 class PortReport(_Message, frozen=True):
     """The state of the port, twice a second. The first one says that it listens."""
 
@@ -212,7 +236,21 @@ class PortReport(_Message, frozen=True):
 
 
 Message: TypeAlias = (
-    Setup | View | WalBytes | Stop | Put | Waiting | ReadWal | LogLine | Report | PortSetup | Route | Reach | PortReport
+    Setup
+    | View
+    | WalBytes
+    | Stop
+    | Put
+    | Waiting
+    | ReadWal
+    | LogLine
+    | Report
+    | PortSetup
+    | Route
+    | Reach
+    | BeginDrain
+    | Drained
+    | PortReport
 )
 _DECODER: Final[msgspec.msgpack.Decoder[Message]] = msgspec.msgpack.Decoder(Message)
 

@@ -17,7 +17,7 @@ import psycopg
 
 from quorate.base.runtime import authority
 from quorate.operating_system import first_ephemeral_port, is_port_taken
-from quorate.postgresql.channel import LogLine, PortSetup, Route, framed, read_message
+from quorate.postgresql.channel import BeginDrain, Drained, LogLine, PortReport, PortSetup, Route, framed, read_message
 from quorate.postgresql.port.messages import parse_backend_key
 from quorate.postgresql.scram import ScramLogin
 from quorate.postgresql.server import Server
@@ -125,7 +125,7 @@ class Port:
         self.port = listen_port or free_port()
         self.address = f"{HOST}:{self.port}"
         self.has_tls = has_tls
-        self.reports, self.lines = [], []
+        self.reports, self.lines, self.drains = [], [], []
         self.setup = PortSetup(
             listen=self.address,
             server=f"{HOST}:{pair.port}",
@@ -151,7 +151,7 @@ class Port:
     def _read(self):
         with self.channel.makefile("rb") as file:
             while (message := read_message(file)) is not None:
-                (self.lines if isinstance(message, LogLine) else self.reports).append(message)
+                {LogLine: self.lines, PortReport: self.reports, Drained: self.drains}[type(message)].append(message)
 
     def send(self, message):
         self.channel.sendall(framed(message))
@@ -162,6 +162,14 @@ class Port:
         self.send(route)
         wait_until(lambda: any(report.route == route for report in self.reports[count:]))
         return self
+
+    def begin_drain(self, **options):
+        """Return when the drain has begun, with a function that waits for its end."""
+        count = len(self.drains)
+        self.send(BeginDrain(**options))
+        self.next_report()
+        self.next_report()  # the first may have been on its way
+        return lambda: wait_until(lambda: self.drains[count:])[0]
 
     def next_report(self):
         count = len(self.reports)

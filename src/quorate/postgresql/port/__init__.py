@@ -5,6 +5,9 @@ forwarder  passes connections to the port of another node
 greetings  how such a connection begins (no I/O)
 primary    serves connections from the server of this node
 connection one of those connections
+dialogue   follows the messages of a session, with `frames` (no I/O)
+drain      decides when a session is closed before a switchover or a stop (no I/O)
+drains     runs those drains
 gate       decides when a reply may pass (no I/O)
 barriers   the port's own statements
 cuts       holds all replies for a backup

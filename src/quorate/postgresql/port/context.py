@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
 from quorate.operating_system import LEASE_CLOCK_ID, raise_file_limit
-from quorate.postgresql.channel import LogLine, PortSetup
+from quorate.postgresql.channel import LogLine, Message, PortSetup
 from quorate.postgresql.port.admission import Newcomers
 from quorate.postgresql.port.limits import Capacity, Limits
 from quorate.postgresql.port.link import Link
@@ -32,12 +32,13 @@ class Context:
     capacity: Capacity
     logs_connections: bool
 
-    def __init__(self, setup: PortSetup, limits: Limits, send: Callable[[LogLine], None]) -> None:
+    def __init__(self, setup: PortSetup, limits: Limits, send: Callable[[Message], None]) -> None:
         self.limits = limits
         self.newcomers: Newcomers[Link] = Newcomers()
         # Gets the exception of a background task, which is a bug and ends the process.
         self.failure: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._send = send
+        # To the supervisor.
+        self.send = send
         self._tasks: set[asyncio.Task[None]] = set()
         self._logged_at: dict[str, float] = {}
         self._loss = ""
@@ -81,11 +82,11 @@ class Context:
         """Log a sentence about the port, unless one with that topic was logged in the last seconds."""
         if now_s() >= self._logged_at.get(topic, -math.inf) + _LOG_INTERVAL_S:
             self._logged_at[topic] = now_s()
-            self._send(LogLine(level, f"the port of PostgreSQL {predicate}"))
+            self.send(LogLine(level, f"the port of PostgreSQL {predicate}"))
 
     def log_session(self, text: str) -> None:
         """Log a line about one session. Unlike `log`, it leaves out none."""
-        self._send(LogLine(logging.INFO, text))
+        self.send(LogLine(logging.INFO, text))
 
     def report_loss(self, reason: str) -> None:
         """Log that the port has ended sessions, and keep the reason for `recent_loss`."""

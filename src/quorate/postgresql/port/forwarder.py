@@ -6,7 +6,9 @@ A probe is a connection with only a greeting. Probes tell when to try again, and
 """
 
 import asyncio
+import contextlib
 import math
+from collections.abc import Callable
 from typing import Final
 
 from quorate.base.env import parse_address
@@ -21,6 +23,9 @@ _PROBE_INTERVAL_S: Final = 0.25
 _RETRY_INTERVAL_S: Final = 0.05
 # The kernel repeats a lost SYN at growing intervals, so a new attempt finds a healed network sooner.
 _CONNECT_S: Final = 2.0
+# Before and after a drain, for the bytes that are on their way.
+_SETTLE_S: Final = 0.5
+_POLL_S: Final = 0.005
 
 
 class Forwarder:
@@ -29,6 +34,8 @@ class Forwarder:
     def __init__(self, context: Context, route: Route) -> None:
         # When the other port last accepted a connection.
         self.usable_at = -math.inf
+        # Whether the other port has last answered that it serves only cancels.
+        self.is_draining = False
         self._context = context
         self._route = route
         self._address = parse_address(route.address, "the address of the primary")
@@ -55,9 +62,9 @@ class Forwarder:
         """Return whether a new connection should be tried now."""
         return not self._error and now_s() < self.usable_at + LEASE_S
 
-    async def serve(self, client: Link) -> bool:
+    async def serve(self, client: Link, purpose: Purpose) -> bool:
         """Forward a client until its end. Return False, with its bytes unread, if that cannot begin. Raise Refusal."""
-        if (remote := await self._connect(Purpose.CLIENT, client.host)) is None:
+        if (remote := await self._connect(purpose, client.host)) is None:
             return False
         if len(self._links) >= (count_max := self._context.capacity.forwarded_count):
             remote.close()
@@ -67,12 +74,23 @@ class Forwarder:
         try:
             self._context.newcomers.discard(client)
             self._links[client] = remote
-            client.relay_to(remote)
+            client.relay_to(remote, remote.write)
             await remote.pump(client.write)
         finally:
             self._links.pop(client, None)
             remote.abort()
         return True
+
+    async def drain(self) -> None:
+        """Have the other port drain the sessions of this one, which cannot read them. This port no longer listens."""
+        await _settle(lambda: not self._attempts)
+        if self._links and self._understands_greetings and not self._error:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(self._context.limits.drain_s + _SETTLE_S):
+                    if (remote := await self._connect(Purpose.DRAIN)) is not None:
+                        with contextlib.closing(remote):
+                            await remote.pump(lambda _data: None)
+            await _settle(lambda: not self._links)
 
     def end_sessions(self) -> None:
         """Close all forwarded connections."""
@@ -104,7 +122,7 @@ class Forwarder:
             async with asyncio.timeout(self._context.limits.hold_s) as attempt:
                 self._attempts.add(attempt)
                 try:
-                    remote = await self._greet(
+                    remote, answer = await self._greet(
                         Greeting(self._route.epoch, purpose, self._context.setup.address, client_host)
                     )
                 finally:
@@ -112,26 +130,24 @@ class Forwarder:
         except (OSError, UnicodeError) as cause:  # the latter for a malformed name of a host
             self._error = str(cause) or "it does not answer"
             return None
-        if self._is_closed:
+        self.is_draining = answer == greetings.DRAINING or (self.is_draining and purpose is Purpose.CANCEL)
+        if answer in (messages.ACCEPTED, greetings.DRAINING):
+            self._error, self.usable_at = "", now_s()
+        else:
+            self._error = f"it does not serve the epoch {self._route.epoch}"
+        if self._is_closed or answer != messages.ACCEPTED:
             remote.abort()
             return None
-        self._error, self.usable_at = "", now_s()
         return remote
 
-    async def _greet(self, greeting: Greeting) -> Link:
+    async def _greet(self, greeting: Greeting) -> tuple[Link, bytes]:
         if self._understands_greetings:
             remote, answer = await self._ask(greetings.encode_greeting(greeting, self._context.setup.password))
             if answer != greetings.NOT_UNDERSTOOD:
-                return self._if_accepted(remote, answer)
+                return remote, answer
             remote.abort()
             self._understands_greetings = False
-        return self._if_accepted(*await self._ask(messages.preamble(greeting.epoch)))
-
-    def _if_accepted(self, remote: Link, answer: bytes) -> Link:
-        if answer != messages.ACCEPTED:
-            remote.abort()
-            raise ConnectionError(f"it does not serve the epoch {self._route.epoch}")
-        return remote
+        return await self._ask(messages.preamble(greeting.epoch))
 
     async def _ask(self, packet: bytes) -> tuple[Link, bytes]:
         """Open a connection with a packet. Return it, and the first byte of the answer."""
@@ -143,3 +159,9 @@ class Forwarder:
         except BaseException:
             remote.abort()
             raise
+
+
+async def _settle(is_done: Callable[[], bool]) -> None:
+    deadline = now_s() + _SETTLE_S
+    while not is_done() and now_s() < deadline:  # noqa: ASYNC110
+        await asyncio.sleep(_POLL_S)

@@ -16,6 +16,7 @@ _HEADER_BYTES: Final = 8
 _SIGNATURE_BYTES: Final = 32
 
 # The answers, besides `messages.ACCEPTED` and `messages.DECLINED`.
+DRAINING: Final = b"D"
 NOT_UNDERSTOOD: Final = b"E"
 
 
@@ -26,6 +27,10 @@ class Purpose(enum.Enum):
     PROBE = "probe"
     # The bytes of a client follow.
     CLIENT = "client"
+    # The same for a client with a cancel request, which is also accepted during a drain.
+    CANCEL = "cancel"
+    # The node of the port stops. The connection is closed when the sessions of that port are drained.
+    DRAIN = "drain"
 
 
 class Greeting(msgspec.Struct, frozen=True):

@@ -2,7 +2,7 @@
 
 from typing import Final, NamedTuple
 
-from quorate.postgresql.channel import OPERATOR_SESSION_COUNT
+from quorate.postgresql.channel import DRAIN_S, OPERATOR_SESSION_COUNT
 
 # For the listener, the channel, the barriers and the event loop.
 _OWN_FILE_COUNT: Final = 64
@@ -26,6 +26,9 @@ class Limits(NamedTuple):
     protected_login_s: float = 2.0
     # How long a client may keep its cancel from taking effect.
     cancel_s: float = 5.0
+    # The deadline of a drain, and the silence outside a transaction after which it closes a session.
+    drain_s: float = DRAIN_S
+    drain_silence_s: float = 1.0
     # Connections that are neither logged in nor forwarded.
     newcomer_count_max: int = 1_024
     # Connections for replication. Each takes a WAL sender before the server checks its password, and the standbys and

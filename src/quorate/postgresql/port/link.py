@@ -27,6 +27,7 @@ class Pause(enum.Enum):
     UNREAD_BYTES = enum.auto()
     SLOW_RECEIVER = enum.auto()
     HELD_REPLIES = enum.auto()
+    WITHHELD_REQUEST = enum.auto()
 
 
 class Link(asyncio.Protocol):
@@ -87,11 +88,14 @@ class Link(asyncio.Protocol):
             self._changed.clear()
             await self._changed.wait()
 
-    def relay_to(self, server: "Link") -> None:
-        """Pass all further bytes of a client on, and their end. Each link pauses while the other cannot write."""
+    def relay_to(self, server: "Link", send: Callable[[bytes], None]) -> None:
+        """Pass all further bytes of a client to `send`, which writes them to a server, and pass their end on.
+
+        Each link pauses while the other cannot write.
+        """
         self._source, server._source = server, self
         self._follower = server
-        self._divert(server.write)
+        self._divert(send)
         self._tell_follower()
 
     def pause(self, reason: Pause) -> None:

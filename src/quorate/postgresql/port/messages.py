@@ -8,6 +8,7 @@ from quorate.kernel.errors import DefiniteError
 
 TOO_MANY_CONNECTIONS: Final = "53300"
 CANNOT_CONNECT_NOW: Final = "57P03"
+ADMIN_SHUTDOWN: Final = "57P01"
 PROTOCOL_VIOLATION: Final = "08P01"
 NOT_AUTHORIZED: Final = "28000"
 NOT_SUPPORTED: Final = "0A000"
@@ -39,6 +40,7 @@ MESSAGE_HEADER_BYTES: Final = 5
 AUTHENTICATION_OK: Final = b"R" + struct.pack("!II", 8, 0)
 BACKEND_KEY_DATA: Final = b"K"
 READY_FOR_QUERY: Final = b"Z"
+TERMINATE: Final = b"X" + struct.pack("!I", 4)
 
 
 class Refusal(DefiniteError):
@@ -133,6 +135,16 @@ def message(kind: bytes, body: bytes) -> bytes:
 def message_size(header: bytes) -> int:
     """Return the size of a message of the server, with its header."""
     return max(MESSAGE_HEADER_BYTES, 1 + int.from_bytes(header[1:MESSAGE_HEADER_BYTES]))
+
+
+def is_fatal(data: bytes) -> bool:
+    """Return whether a message of the server is an error that ends the session."""
+    return data.startswith(b"E") and b"\0VFATAL\0" in data
+
+
+def is_cancel(start: bytes) -> bool:
+    """Return whether the first bytes of a packet are those of a cancel request."""
+    return _PACKET_HEADER.unpack_from(start)[1] == _CANCEL_CODE
 
 
 def parse_backend_key(data: bytes) -> CancelKey:

@@ -58,6 +58,19 @@ async def read_request(client: Link, tls: Tls | None) -> Startup | CancelKey:
     return request
 
 
+async def is_plain_cancel(client: Link, tls: Tls | None) -> bool:
+    """Return whether a client sends a cancel request without encryption. Keep its request unread. Raise OSError.
+
+    An encrypted one looks like any other connection until after the handshake. A session cannot be held beyond that
+    point, because its login would be bound to the certificate of this node, and the next primary has another one.
+    """
+    for negotiation in (messages.GSS_REQUEST, messages.TLS_REQUEST) if tls is None else ():
+        if await client.peek(len(negotiation)) == negotiation:
+            await client.take(len(negotiation))
+            client.write(b"N")
+    return messages.is_cancel(await client.peek(messages.PACKET_BYTES_MIN))
+
+
 async def _accept_direct_tls(client: Link, tls: Tls | None) -> None:
     if tls is None:
         raise ConnectionError("the client would not understand an answer without TLS")

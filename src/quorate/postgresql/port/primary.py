@@ -16,6 +16,7 @@ from quorate.postgresql.port.admission import Places, Verdict
 from quorate.postgresql.port.barriers import look_and_commit
 from quorate.postgresql.port.connection import Connection, Delivery, Origin
 from quorate.postgresql.port.context import Context, expire, now_s
+from quorate.postgresql.port.drains import Drains
 from quorate.postgresql.port.gate import Cancel, Gate
 from quorate.postgresql.port.link import Link
 from quorate.postgresql.port.messages import CancelKey, Refusal, Startup
@@ -44,6 +45,7 @@ class Primary:
         # A connection for replication needs one of these first.
         self._senders: Places[Connection] = Places(context.limits.protected_login_s)
         self._connections: set[Connection] = set()
+        self.drains = Drains(context, self._connections)
         self._by_pid: dict[int, Connection] = {}
         # For each port that forwards to this one, the time of its last greeting.
         self._heard_at: dict[str, float] = {}
@@ -62,6 +64,11 @@ class Primary:
     def is_ready(self) -> bool:
         """Return whether a new connection should be served now. Slow barriers give no lease, but let replies pass."""
         return not self._error and now_s() < self.usable_at + LEASE_S
+
+    @property
+    def is_draining(self) -> bool:
+        """Whether only cancels are served now."""
+        return self.drains.holds_connections
 
     def client_hosts(self) -> dict[int, str]:
         """Return the machine of each session, by the process id of its backend."""
@@ -119,7 +126,7 @@ class Primary:
                 connection.server = await self._connect()
                 cleanup.callback(connection.server.close)
                 connection.server.write(request.packet)
-                connection.client.relay_to(connection.server)
+                connection.client.relay_to(connection.server, connection.on_request)
                 while (message := await self._pass_message(connection)) != messages.AUTHENTICATION_OK:
                     if not message:
                         await self._wait_for_replies(connection)
@@ -184,7 +191,7 @@ class Primary:
                 connection.reply(messages.parameter_status(PRIMARY_PARAMETER, self._context.setup.address))
                 if self._context.logs_connections:
                     self._context.log_session(f"a session of PostgreSQL has begun: {connection.description}")
-        await connection.server.pump(connection.reply)
+        await connection.server.pump(connection.on_reply)
         await self._wait_for_replies(connection)
 
     async def _pass_message(self, connection: Connection) -> bytes:
@@ -194,7 +201,7 @@ class Primary:
             message = await connection.server.take(messages.message_size(header))
         except ConnectionError:
             return b""
-        connection.reply(message)
+        connection.on_reply(message)
         return message
 
     async def _wait_for_replies(self, connection: Connection) -> None:

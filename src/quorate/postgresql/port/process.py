@@ -14,7 +14,18 @@ from typing import Final, NoReturn
 
 from quorate.base.env import parse_address
 from quorate.kernel.errors import ConfigError
-from quorate.postgresql.channel import HEADER, Message, PortReport, PortSetup, Reach, Route, decode_message, framed
+from quorate.postgresql.channel import (
+    HEADER,
+    BeginDrain,
+    Drained,
+    Message,
+    PortReport,
+    PortSetup,
+    Reach,
+    Route,
+    decode_message,
+    framed,
+)
 from quorate.postgresql.port import greetings, messages
 from quorate.postgresql.port.connection import Delivery, Origin
 from quorate.postgresql.port.context import Context, now_s, refuse
@@ -25,6 +36,7 @@ from quorate.postgresql.port.greetings import Purpose
 from quorate.postgresql.port.limits import Limits
 from quorate.postgresql.port.link import Link
 from quorate.postgresql.port.messages import Refusal
+from quorate.postgresql.port.opening import is_plain_cancel
 from quorate.postgresql.port.primary import Primary
 
 _TICK_S: Final = 0.1
@@ -66,6 +78,7 @@ class _Port:
         self._target: Primary | Forwarder | None = None
         self._gate: Gate[Delivery] = Gate()
         self._is_cut_off = False
+        self._is_stopping = False
         self._routed_at = now_s()
         # When any route was last usable. The start counts as that.
         self._usable_at = now_s()
@@ -96,6 +109,8 @@ class _Port:
                     self._is_cut_off = is_cut_off
                 case PortSetup() as setup:
                     self._configure(setup)
+                case BeginDrain() as order:
+                    self._context.start(self._drain(order))
 
     async def watch(self) -> None:
         """Follow the state of the primary, and report."""
@@ -112,6 +127,19 @@ class _Port:
         except OSError as cause:
             self._setup_problem = f"keeps its old certificate, because it cannot load {setup.certificate}: {cause}"
             self._context.log("certificate", self._setup_problem, logging.ERROR)
+
+    async def _drain(self, order: BeginDrain) -> None:
+        if order.is_stopping:
+            self._is_stopping = True
+            await self._review()
+            self._report()
+        target = self._target
+        if isinstance(target, Primary):
+            self._channel.send(await target.drains.drain_all(may_end_sessions=order.may_end_sessions))
+            return
+        if target is not None:
+            await target.drain()
+        self._channel.send(Drained(port=self._context.setup.address))
 
     def _change_route(self, route: Route) -> None:
         if self._target is not None:
@@ -148,7 +176,9 @@ class _Port:
                 if target.session_count and now_s() > max(target.usable_at, self._routed_at) + outage_s:
                     target.end_sessions()
                     self._context.report_loss(obstacle)
-            if now_s() > max(self._usable_at + hold_s, self._holds_for_route_until):
+            if self._is_stopping:
+                self._refuse("its node is stopping", logging.INFO)
+            elif now_s() > max(self._usable_at + hold_s, self._holds_for_route_until):
                 self._refuse(obstacle)
             elif self._listener is None:
                 try:
@@ -159,12 +189,12 @@ class _Port:
                     self._refusal = ""
                     self._context.log("listening", "accepts connections again", logging.INFO)
 
-    def _refuse(self, reason: str) -> None:
+    def _refuse(self, reason: str, level: int = logging.WARNING) -> None:
         self._refusal = reason
         if self._listener is not None:
             self._listener.close()
             self._listener = None
-            self._context.log("refusing", f"refuses connections, because {reason}")
+            self._context.log("refusing", f"refuses connections, because {reason}", level)
             self._context.announce_change()
 
     # -- one connection --------
@@ -213,39 +243,53 @@ class _Port:
         if greeting is None:
             remote.write(messages.DECLINED)
             return
-        primary = await self._admit_port(remote, greeting.epoch, greeting.port)
-        if primary is not None and greeting.purpose is Purpose.CLIENT:
-            await primary.serve(remote, Origin(greeting.client_host, greeting.port))
+        primary = await self._ready_primary(greeting.epoch, greeting.port)
+        if primary is None:
+            remote.write(messages.DECLINED)
+        elif primary.is_draining and greeting.purpose in (Purpose.PROBE, Purpose.CLIENT):
+            remote.write(greetings.DRAINING)
+        else:
+            remote.write(messages.ACCEPTED)
+            if greeting.purpose is Purpose.DRAIN:
+                self._context.newcomers.discard(remote)
+                self._channel.send(await primary.drains.drain_port(greeting.port))
+            elif greeting.purpose is not Purpose.PROBE:
+                await primary.serve(remote, Origin(greeting.client_host, greeting.port))
 
     async def _serve_older_port(self, remote: Link, preamble: bytes) -> None:
         epoch = int.from_bytes(preamble[len(messages.PREAMBLE_HEADER) :])
-        if (primary := await self._admit_port(remote, epoch, remote.host)) is not None:
+        while (primary := await self._ready_primary(epoch, remote.host)) is not None and primary.is_draining:
+            await self._context.wait_for_change()
+        remote.write(messages.DECLINED if primary is None else messages.ACCEPTED)
+        if primary is not None:
             await primary.serve(remote, Origin(f"unknown, behind {remote.host}", remote.host))
 
-    async def _admit_port(self, remote: Link, epoch: int, port: str) -> Primary | None:
-        """Answer another port. Return the primary of an epoch when it is ready, or None if this node has none."""
+    async def _ready_primary(self, epoch: int, port: str) -> Primary | None:
+        """For another port, return the primary of an epoch when it is ready; None if this node does not have it."""
         target = self._target
         if isinstance(target, Primary) and epoch == self._route.epoch:
             target.note_port(port)
             while self._target is target and not self._refusal:
                 if target.is_ready():
-                    remote.write(messages.ACCEPTED)
                     return target
                 await self._context.wait_for_change()
-        remote.write(messages.DECLINED)
         return None
 
     async def _serve(self, client: Link) -> None:
         """Hold a client until a primary takes it. Raise Refusal if none does."""
         gives_up_at = now_s() + 2 * self._context.limits.hold_s  # for a primary that passes only the probes
+        purpose = None  # only a drain needs to know it
         while not self._refusal and now_s() < gives_up_at:
             target = self._target
-            if target is None or not target.is_ready():
+            if target is None or not target.is_ready() or (target.is_draining and purpose is Purpose.CLIENT):
                 await self._context.wait_for_change()
+            elif target.is_draining and purpose is None:
+                async with asyncio.timeout(self._context.limits.login_s):
+                    purpose = Purpose.CANCEL if await is_plain_cancel(client, self._context.tls) else Purpose.CLIENT
             elif isinstance(target, Primary):
                 await target.serve(client, Origin(client.host))
                 return
-            elif await target.serve(client):
+            elif await target.serve(client, purpose or Purpose.CLIENT):
                 return
         reason = self._refusal or "the primary does not take the connection"
         await refuse(self._context, client, Refusal(messages.CANNOT_CONNECT_NOW, f"cannot connect now: {reason}"))

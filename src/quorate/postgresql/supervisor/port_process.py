@@ -7,9 +7,22 @@ import subprocess
 import sys
 import threading
 import time
+from collections.abc import Callable
 from typing import Final
 
-from quorate.postgresql.channel import LogLine, Message, PortReport, PortSetup, Reach, Route, framed, read_message
+from quorate.postgresql.channel import (
+    DRAIN_S,
+    BeginDrain,
+    Drained,
+    LogLine,
+    Message,
+    PortReport,
+    PortSetup,
+    Reach,
+    Route,
+    framed,
+    read_message,
+)
 from quorate.postgresql.supervisor.clock import AwakeClock
 
 log = logging.getLogger("quorate.postgresql")
@@ -18,16 +31,20 @@ _START_S_MAX: Final = 60.0
 _SILENCE_S_MAX: Final = 5.0
 _RESTART_PAUSE_S: Final = 1.0
 _CLOSE_S_MAX: Final = 1.0
+_DRAIN_S_MAX: Final = DRAIN_S + 1.5
 
 
 class PortProcess:
-    """Any thread may use it."""
+    """Any thread may use it. `on_drained` is called for each drain that the port has finished."""
 
-    def __init__(self, setup: PortSetup, clock: AwakeClock) -> None:
+    def __init__(self, setup: PortSetup, clock: AwakeClock, on_drained: Callable[[Drained], None]) -> None:
         # None while the port does not listen.
         self.report: PortReport | None = None
         self._setup, self._clock = setup, clock
         self._route, self._reach = Route(), Reach()
+        self._on_drained = on_drained
+        # The end of the last drain of this port's own sessions.
+        self._drained: Drained | None = None
         self._lock = threading.Lock()
         self._heard_s = clock.now_s
         self._process, self._connection = self._start()
@@ -55,6 +72,19 @@ class PortProcess:
                 self._process.kill()
                 return
             time.sleep(0.002)
+
+    def drain(self, order: BeginDrain) -> bool:
+        """Return whether the port has drained its sessions. If it has ended meanwhile, so have they."""
+        with self._lock:
+            self._drained, process, began_s = None, self._process, self._clock.now_s
+            self._send(order)
+        while (drained := self._drained) is None:
+            if self.report is None or self._process is not process:
+                return True
+            if self._clock.since(began_s) > _DRAIN_S_MAX:
+                return False
+            time.sleep(0.002)
+        return not drained.is_abandoned
 
     def set_setup(self, setup: PortSetup) -> None:
         """Give the port other limits, if they differ."""
@@ -85,6 +115,13 @@ class PortProcess:
         with contextlib.suppress(OSError):
             self._connection.sendall(framed(message))
 
+    def _note_drained(self, drained: Drained) -> None:
+        for note in drained.notes:
+            log.warning("the drain of the port at %s %s", drained.port, note)
+        self._on_drained(drained)
+        if drained.port == self._setup.address:
+            self._drained = drained
+
     def _run(self) -> None:
         while True:
             with self._connection, self._connection.makefile("rb") as messages:
@@ -93,6 +130,8 @@ class PortProcess:
                         self._heard_s, self.report = self._clock.now_s, message
                     elif isinstance(message, LogLine):
                         log.log(message.level, "%s", message.text)
+                    elif isinstance(message, Drained):
+                        self._note_drained(message)
             self._process.kill()
             log.warning("the port has ended with status %d, and is started again", self._process.wait())
             if self.report is None:

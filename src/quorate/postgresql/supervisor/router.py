@@ -20,7 +20,7 @@ class Router:
         self._is_closed = False
         self._closed_databases: dict[str, str] = {}
         self._lock = threading.Lock()
-        self.port = PortProcess(self._port_setup(), instance.clock)
+        self.port = PortProcess(self._port_setup(), instance.clock, link.send)
 
     def lead(self, epoch: int) -> None:
         """Note the epoch in which the server of this node is the primary; 0 if there is none."""

@@ -1,0 +1,94 @@
+"""Runs the drains of the primary's port: that of all sessions, and those for the ports of nodes that stop."""
+
+import asyncio
+import math
+from collections.abc import Callable, Collection, Iterator
+from typing import Final, assert_never
+
+from quorate.postgresql.channel import Drained
+from quorate.postgresql.port.connection import Connection
+from quorate.postgresql.port.context import Context, now_s
+from quorate.postgresql.port.drain import Action, Drain, Phase
+
+_REVIEW_INTERVAL_S: Final = 0.01
+_NAMED_COUNT_MAX: Final = 50
+
+
+class Drains:
+    """It is given the set in which the primary keeps its connections."""
+
+    def __init__(self, context: Context, connections: Collection[Connection]) -> None:
+        self._context, self._connections = context, connections
+        self._holds_until = -math.inf
+
+    @property
+    def holds_connections(self) -> bool:
+        """Whether new connections wait for the next route. They do not wait for a supervisor that never sends one."""
+        return now_s() < self._holds_until
+
+    async def drain_all(self, *, may_end_sessions: bool) -> Drained:
+        """Hold new connections, and drain all sessions."""
+        limits = self._context.limits
+        self._holds_until = now_s() + limits.drain_s + limits.hold_s
+        drain = await self._run(lambda _connection: True, may_end_sessions=may_end_sessions)
+        if drain.phase is Phase.ABANDONED:
+            self._holds_until = -math.inf
+            self._context.announce_change()
+        return _outcome(drain, self._context.setup.address)
+
+    async def drain_port(self, port: str) -> Drained:
+        """Drain the sessions that come through another port, which no longer takes new ones."""
+        return _outcome(await self._run(lambda connection: connection.origin.port == port, may_end_sessions=True), port)
+
+    async def _run(self, is_covered: Callable[[Connection], bool], *, may_end_sessions: bool) -> Drain[Connection]:
+        drain: Drain[Connection] = Drain(self._context.limits, now_s(), may_end_sessions=may_end_sessions)
+        while True:
+            sessions = {
+                connection: connection.dialogue
+                for connection in self._connections
+                if is_covered(connection) and not connection.is_dismissed
+            }
+            for dialogue in sessions.values():
+                dialogue.is_draining = True
+            for connection, action in drain.review(sessions, now_s()).items():
+                _take(action, connection)
+            if drain.phase is not Phase.RUNNING:
+                break
+            await asyncio.sleep(_REVIEW_INTERVAL_S)
+        if drain.phase is Phase.ABANDONED:
+            for connection in sessions:
+                if not connection.is_dismissed:
+                    connection.dialogue.is_draining = False
+                    connection.release()
+        return drain
+
+
+def _take(action: Action, connection: Connection) -> None:
+    match action:
+        case Action.INSPECT:
+            connection.server.write(connection.dialogue.inspect())
+        case Action.RELEASE:
+            connection.release()
+        case Action.DISMISS:
+            connection.dismiss()
+        case Action.END:
+            connection.end()
+        case _:
+            assert_never(action)
+
+
+def _outcome(drain: Drain[Connection], port: str) -> Drained:
+    return Drained(port=port, is_abandoned=drain.phase is Phase.ABANDONED, notes=tuple(_notes(drain)))
+
+
+def _notes(drain: Drain[Connection]) -> Iterator[str]:
+    verb = "was prevented by" if drain.phase is Phase.ABANDONED else "had to end"
+    sessions = [connection for connection in drain.remaining if connection.key is not None]
+    for session in sessions[:_NAMED_COUNT_MAX]:
+        yield f"{verb} a session ({session.description}), because {drain.remaining[session]}"
+    if len(sessions) > _NAMED_COUNT_MAX:
+        yield f"{verb} {len(sessions) - _NAMED_COUNT_MAX} further sessions"
+    if login_count := len(drain.remaining) - len(sessions):
+        yield f"{verb} connections that had not logged in yet: {login_count}"
+    if drain.silent_count:
+        yield f"has closed sessions that were silent outside a transaction: {drain.silent_count}"
