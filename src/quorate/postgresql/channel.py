@@ -8,7 +8,7 @@ import msgspec
 from quorate.postgresql.record import Upgrade
 
 LEASE_S: Final = 1.0
-"""A primary may answer for this long after the beginning of a commit that a majority has acknowledged."""
+"""A primary may answer for this long after the beginning of a commit or a question that a majority has answered."""
 DRAIN_S: Final = 2.5
 """The deadline of a drain. Together with the switch that follows, it must stay below the printed `connect_timeout`."""
 OPERATOR_SESSION_COUNT: Final = 3
@@ -155,6 +155,8 @@ class Report(_Message, frozen=True, kw_only=True):
     release: str = ""
     session_count_max: int = 0
     free_bytes: int = 0
+    # Rises while a checkpoint, a stop or a recovery makes progress.
+    work_count: int = 0
     # On a member: the last result of `supervisor/meter.py`.
     load: str = ""
     # Why the port refuses connections; empty while it serves or holds them. See also `is_listening`.
@@ -198,6 +200,20 @@ class Reach(_Message, frozen=True):
     """Whether the members that this node cannot reach are enough to elect a primary without it."""
 
     is_cut_off: bool = False
+
+
+class Lease(_Message, frozen=True):
+    """A majority has granted the primary of an epoch the lease, and makes progress; see `lease.py`."""
+
+    epoch: int
+    # On the clock `LEASE_CLOCK_ID`, which all processes of a machine share.
+    begun_at: float
+
+
+class KnownHosts(_Message, frozen=True):
+    """The last known addresses of the nodes' hosts, so that the port needs no name server."""
+
+    addresses: dict[str, list[str]] = {}
 
 
 class BeginDrain(_Message, frozen=True, kw_only=True):
@@ -248,6 +264,8 @@ Message: TypeAlias = (
     | PortSetup
     | Route
     | Reach
+    | Lease
+    | KnownHosts
     | BeginDrain
     | Drained
     | PortReport

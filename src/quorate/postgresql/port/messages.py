@@ -34,6 +34,7 @@ DECLINED: Final = b"N"
 # A backup begins with this header instead; see `cuts`.
 CUT_HEADER: Final = struct.pack("!I4s", 16, b"QRTC")
 NONCE_BYTES: Final = 16
+PROGRESS: Final = b"."
 HOLD_REQUEST: Final = struct.Struct("!I32s")
 
 MESSAGE_HEADER_BYTES: Final = 5
@@ -144,7 +145,7 @@ def is_fatal(data: bytes) -> bool:
 
 def is_cancel(start: bytes) -> bool:
     """Return whether the first bytes of a packet are those of a cancel request."""
-    return _PACKET_HEADER.unpack_from(start)[1] == _CANCEL_CODE
+    return int.from_bytes(start[4:PACKET_BYTES_MIN]) == _CANCEL_CODE
 
 
 def parse_backend_key(data: bytes) -> CancelKey:

@@ -31,6 +31,7 @@ _START_S_MAX: Final = 60.0
 _SILENCE_S_MAX: Final = 5.0
 _RESTART_PAUSE_S: Final = 1.0
 _CLOSE_S_MAX: Final = 1.0
+_POLL_S: Final = 0.05
 _DRAIN_S_MAX: Final = DRAIN_S + 1.5
 
 
@@ -45,6 +46,7 @@ class PortProcess:
         self._on_drained = on_drained
         # The end of the last drain of this port's own sessions.
         self._drained: Drained | None = None
+        self._is_drained = threading.Event()
         self._lock = threading.Lock()
         self._heard_s = clock.now_s
         self._process, self._connection = self._start()
@@ -76,15 +78,15 @@ class PortProcess:
     def drain(self, order: BeginDrain) -> bool:
         """Return whether the port has drained its sessions. If it has ended meanwhile, so have they."""
         with self._lock:
-            self._drained, process, began_s = None, self._process, self._clock.now_s
+            self._is_drained.clear()
+            process, began_s = self._process, self._clock.now_s
             self._send(order)
-        while (drained := self._drained) is None:
+        while not self._is_drained.wait(_POLL_S):
             if self.report is None or self._process is not process:
                 return True
             if self._clock.since(began_s) > _DRAIN_S_MAX:
                 return False
-            time.sleep(0.002)
-        return not drained.is_abandoned
+        return self._drained is not None and not self._drained.is_abandoned
 
     def set_setup(self, setup: PortSetup) -> None:
         """Give the port other limits, if they differ."""
@@ -121,6 +123,7 @@ class PortProcess:
         self._on_drained(drained)
         if drained.port == self._setup.address:
             self._drained = drained
+            self._is_drained.set()
 
     def _run(self) -> None:
         while True:
