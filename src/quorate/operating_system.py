@@ -294,6 +294,15 @@ def idle_processor_s() -> float:
     return 0.0
 
 
+def disk_wait_count(process_id: int) -> int | None:
+    """Return how often a process has begun to wait, if it waits for a disk now; otherwise, and on macOS, None."""
+    with suppress(OSError, LookupError):
+        status = Path(f"/proc/{process_id}/status").read_bytes()
+        if b"\nState:\tD" in status:
+            return int(status.partition(b"\nvoluntary_ctxt_switches:")[2].split()[0])
+    return None
+
+
 def thread_usage(process_id: int) -> dict[int, ThreadUsage] | None:
     """Return the threads of a process by their native ids, which only Linux shows; None if it is suspended."""
     if not _has_proc():

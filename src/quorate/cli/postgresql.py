@@ -4,7 +4,7 @@ import contextlib
 import os
 import secrets
 import shutil
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
@@ -29,6 +29,9 @@ from quorate.postgresql.programs import installed_directories
 from quorate.postgresql.scram import stored_password
 from quorate.postgresql.session import OPERATOR_ROLE, SqlFailed, quoted_name, quoted_text
 
+# The node answers earlier unless the checkpoint of the primary still makes progress.
+_SWITCHOVER_S: Final = 3_600.0
+
 app = typer.Typer(help="Create, import, configure and upgrade the real PostgreSQL.", no_args_is_help=True)
 
 
@@ -40,12 +43,12 @@ app.command()(sessions)
 @for_admin
 def switchover(
     access: Access,
-    node: Annotated[int | None, typer.Argument(help="Id of the new primary. Default: any standby.", min=1)] = None,
+    node: Annotated[int | None, typer.Argument(help="Id of the new primary. Default: the most current.", min=1)] = None,
 ) -> None:
     """Make a standby the primary. No commit is lost, but open sessions end."""
-    primary = access.ask(b"POSTGRESQL", b"SWITCHOVER", b"%d" % (node or 0))
+    primary = access.ask(b"POSTGRESQL", b"SWITCHOVER", b"%d" % (node or 0), timeout=_SWITCHOVER_S)
     if node not in (None, primary):
-        raise Refused(f"node {node} has failed during the switchover; node {primary} is now the primary")
+        raise Refused(f"node {node} has not taken over in time; node {primary} is now the primary")
     echo(f"node {primary} is now the primary")
 
 

@@ -59,7 +59,11 @@ from quorate.postgresql.steps import (
 
 # The best candidate waits this long for further votes, if one of those might be better. Others wait twice as long.
 _PATIENCE_S: Final = 0.5
-# The same for nodes that have not started at the founding, and for a founder that has.
+# The others wait this long for the successor of a handover, whose vote may be late on a busy machine.
+_SUCCESSOR_PATIENCE_S: Final = 3.0
+# A successor gets this long to replay what a burst has written.
+_REPLAY_PATIENCE_S: Final = 5.0
+# The founding waits this long for nodes that have not started, and for a founder that has.
 _FOUNDING_PATIENCE_S: Final = 15.0
 # A server that has the newest WAL gets this long to start, before another node fetches its files.
 _FETCH_PATIENCE_S: Final = 3.0
@@ -217,7 +221,10 @@ class Election:
             vote = record.votes[node]
             return record.nodes[node].fitness, node == record.preferred, vote.readiness, vote.position, -node
 
-        if max(candidates, key=merit) != self.node:
+        best, successor = max(candidates, key=merit), record.preferred
+        if successor not in (0, self.node) and (successor == best or successor not in record.votes):
+            return signs.waited_s > _SUCCESSOR_PATIENCE_S
+        if best != self.node:
             return signs.waited_s > 2 * _PATIENCE_S
         is_ideal = all(signs.entry.fitness) and signs.readiness is Readiness.READY
         if is_ideal and record.preferred in (0, self.node):
@@ -302,11 +309,14 @@ class Election:
             for node in signs.streaming
             if node in record.members and not _is_gone(node, record, signs) and not record.nodes[node].lacks
         ]
-        if record.preferred in successors:
+        current = [node for node in signs.current if node in successors]
+        if record.preferred in current:
             return HandOver()
+        if record.preferred in successors and signs.waited_s < _REPLAY_PATIENCE_S:
+            return None
         if record.preferred:
             return Change(replace(record, preferred=0), f"node {record.preferred} cannot take over")
-        best = max(successors, key=lambda node: record.nodes[node].fitness, default=0)
+        best = max(current, key=lambda node: record.nodes[node].fitness, default=0)
         if best and (_is_gone(self.node, record, signs) or record.nodes[best].fitness > signs.entry.fitness):
             return Change(replace(record, preferred=best), f"node {best} should take over")
         return None

@@ -144,7 +144,7 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     primary: int = 0
     # Random, and known to one run of the primary's server. It is a part of the names under which standbys count.
     claim: str = ""
-    # The primary raises it while its recovery makes progress.
+    # The primary raises it while its recovery, or the checkpoint before a handover, makes progress.
     beat: int = 0
     is_serving: bool = False
     # The members to which the primary seems to have failed.

@@ -2,6 +2,7 @@
 
 import mmap
 import re
+import sys
 from collections.abc import Mapping
 from functools import partial
 from typing import Final
@@ -122,7 +123,8 @@ def changeable_settings(setup: Setup, *, disk_bytes: int) -> dict[str, str]:
         "timezone": "UTC",
         "log_timezone": "UTC",
         "default_text_search_config": "pg_catalog.english",
-        "max_wal_size": share_of_disk(20, 32, 1_024),
+        # Each checkpoint has all pages written into the WAL again, so their time should begin them, and not their size.
+        "max_wal_size": share_of_disk(20, 32, 16_384),
         "min_wal_size": share_of_disk(100, 32, 80),
         # For standbys that are behind at a failover, because only the primary has their slots.
         "wal_keep_size": share_of_disk(50, 32, 256),
@@ -133,6 +135,9 @@ def changeable_settings(setup: Setup, *, disk_bytes: int) -> dict[str, str]:
         # A statement ends when the port has closed its session. A commit keeps waiting for the standbys.
         "client_connection_check_interval": "1s",
     }
+    if sys.platform == "linux":
+        # After a crash, the server would otherwise open and sync each of its files, which takes minutes for many.
+        defaults["recovery_init_sync_method"] = "syncfs"
     if not _may_generate_code():
         # Otherwise the first expensive query would end its session.
         defaults["jit"] = "off"

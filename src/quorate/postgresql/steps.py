@@ -81,7 +81,7 @@ class Signs(msgspec.Struct, frozen=True, kw_only=True):
     fault: Fault | None = None
     # The server works, but only a restart gives it its new settings.
     awaits_restart: bool = False
-    # The time since the last vote or the last new node.
+    # The time since the last vote, the last new node, or the last change of the preferred member.
     waited_s: float = 0.0
 
     # That of the record's primary, once it has been promoted.
@@ -92,6 +92,8 @@ class Signs(msgspec.Struct, frozen=True, kw_only=True):
 
     # Only on a primary: the standbys that stream under the names that count.
     streaming: tuple[int, ...] = ()
+    # Those of them that have nearly nothing to replay, the most advanced first.
+    current: tuple[int, ...] = ()
     # A lease that began before the claim has ended.
     has_lease_ended: bool = False
     # The databases have been examined since the promotion, so `entry.lacks` is current.

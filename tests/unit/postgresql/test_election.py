@@ -205,3 +205,27 @@ def test_a_standby_stops_for_a_clone_only_while_the_primary_answers():
 
     assert step_of(2, Following(4), SERVING, needs_clone=True) == steps.Wait()
     assert isinstance(step_of(2, Following(4), SERVING, needs_clone=True, history=history), steps.Restart)
+
+
+def test_a_primary_hands_over_only_to_a_standby_that_has_replayed_its_wal():
+    record, signs = replace(SERVING, preferred=2), {"streaming": (2, 3)}
+
+    assert step_of(1, LEADING, record, current=(3, 2), **signs) == steps.HandOver()
+    assert step_of(1, LEADING, record, current=(3,), waited_s=1, **signs) == steps.Wait()
+    assert step_of(1, LEADING, record, current=(3,), waited_s=6, **signs).record == SERVING
+
+
+def test_a_primary_that_must_leave_chooses_the_most_advanced_standby():
+    record = replace(SERVING, leaving=(1,))
+
+    assert step_of(1, LEADING, record, streaming=(2, 3), current=(3, 2)).record.preferred == 3
+    assert step_of(1, LEADING, record, streaming=(2, 3)) == steps.Wait()
+
+
+@pytest.mark.parametrize("node", [1, 3])
+def test_the_others_wait_for_the_late_vote_of_the_successor_but_not_forever(node):
+    vote = Vote(END, Readiness.READY, 77)
+    record = replace(electing(n1=vote, n3=vote), preferred=2)
+
+    assert step_of(node, FENCED, record, waited_s=2) == steps.Wait()
+    assert step_of(node, FENCED, record, waited_s=4).record.primary == node

@@ -341,6 +341,7 @@ class PostgresqlCluster(x.System[State, Choice]):
             history=_history_of(primary.wal) if primary is not None and primary.wal is not None else None,
             sightings={other: at for other, at in state.sightings.get(view.system_id, {}).items() if other != node},
             streaming=self._streaming(state, view.epoch),
+            current=self._streaming(state, view.epoch),
             has_lease_ended=machine.has_lease_ended,
             is_examined=True,
             conversion=machine.conversion,

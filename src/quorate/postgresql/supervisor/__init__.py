@@ -10,6 +10,8 @@ instance       the server with its settings, and the fence
 home           the files: the copy, its note, and the histories; wal_files reads the position
 high_water     how far the copies have once come, which an older copy cannot hide
 primary        promotion, the list of standbys, and their slots; unlogged_sequences repairs a bug of the promotion
+lags           which standbys keep up, and which could take over
+checkpoints    those before a stop; progress tells slow work from a hang
 subscriptions  their commits wait for the standbys too
 standby        following, and noticing that it is stuck
 repair         initdb, rewind and clone; wal_fetch gets the WAL of a member that cannot run

@@ -39,6 +39,10 @@ class Failures:
         if may_be_in_copy:
             self._end_count += 1
 
+    def note_stuck_standby(self) -> None:
+        """Handle a standby that needs a restart to go on."""
+        self._note("the standby does not replicate")
+
     def _note(self, problem: str) -> None:
         if problem != self.problem:
             log.warning("%s", problem)

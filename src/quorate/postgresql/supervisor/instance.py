@@ -10,7 +10,7 @@ import signal
 import ssl
 import stat
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -19,7 +19,7 @@ import msgspec
 
 from quorate.base.env import Address, parse_address
 from quorate.kernel.errors import TimedOut, UsageError
-from quorate.operating_system import command_lines, is_port_taken, processor_s
+from quorate.operating_system import command_lines, is_port_taken
 from quorate.postgresql.addresses import current_addresses
 from quorate.postgresql.channel import Setup, Tuned
 from quorate.postgresql.positions import parse_lsn
@@ -39,6 +39,7 @@ from quorate.postgresql.settings import (
 from quorate.postgresql.supervisor.clock import AwakeClock
 from quorate.postgresql.supervisor.high_water import HighWater
 from quorate.postgresql.supervisor.home import Control, Home
+from quorate.postgresql.supervisor.progress import Progress
 
 log = logging.getLogger("quorate.postgresql")
 
@@ -67,6 +68,10 @@ class Instance:
         self.may_be_primary = False
         self.server: Server | None = None
         self.release = ""
+        # Rises while a checkpoint, a stop or a recovery that the supervisor waits for makes progress.
+        self.work_count = 0
+        # What a running server had left to replay at the last fence; 0 if it did not say.
+        self.unreplayed_bytes = 0
         # `setup` has the settings for the next start. These are the ones that the server has read.
         self.loaded = setup
         self.tuned: Tuned | None = None
@@ -113,17 +118,21 @@ class Instance:
         """Return whether its copy was deleted or replaced. It would go on acknowledging WAL into deleted files."""
         return self.home.identity() != self._identity
 
-    def recovery_work_s(self) -> float:
-        """Return the processor time of the recovery; 0 while that waits for a missing file."""
-        return sum(map(processor_s, set(self._processes("startup")) - set(self._processes("startup waiting for"))))
+    def progress(self, *kinds: str, polls: bool = False) -> Progress:
+        """Begin to watch some processes, such as "checkpointer". A recovery that waits for a file does no work."""
 
-    def checkpoint_work_s(self) -> float:
-        """Return the processor time of the process that writes checkpoints."""
-        return sum(map(processor_s, self._processes("checkpointer")))
+        def find() -> list[int]:
+            return [*{*self._processes(*kinds)} - {*self._processes("startup waiting for")}]
 
-    def _processes(self, kind: str) -> list[int]:
+        return Progress(find, self.clock, self._count_work, polls=polls)
+
+    def _count_work(self) -> None:
+        self.work_count += 1
+
+    def _processes(self, *kinds: str) -> list[int]:
         """Return the children of any postmaster of this copy whose titles begin with a word, such as "startup"."""
-        return [pid for pid, line in command_lines().items() if line.startswith(f"postgres: {self._name}: {kind}")]
+        titles = tuple(f"postgres: {self._name}: {kind}" for kind in kinds)
+        return [pid for pid, line in command_lines().items() if line.startswith(titles)]
 
     def wait_until(self, is_so: Callable[[], object], timeout_s: float) -> bool:
         """Return whether a condition has become true in time."""
@@ -315,12 +324,26 @@ class Instance:
         self.tuned = self.tuned and msgspec.structs.replace(self.tuned, refusal=reason)
         return reason
 
-    def stop(self, timeout_s: float) -> None:
-        """End the server with a checkpoint, after which a primary sends all its WAL. Kill it if that takes too long."""
+    def stop(
+        self, idle_s_max: float, *, may_wait: Callable[[], bool] = lambda: True, slow_senders: Collection[int] = ()
+    ) -> None:
+        """End the server with a checkpoint, after which a primary sends all its WAL.
+
+        Args:
+            idle_s_max: it is killed after this time without progress.
+            may_wait: while this returns False, progress does not count.
+            slow_senders: the processes for standbys that a primary should not wait for.
+        """
         self.sql.close()
         if self.is_running:
             self._signal(signal.SIGINT)
-            self.wait_until(lambda: not self.is_running, timeout_s)
+            if slow_senders:
+                _send([pid for pid in self._processes("walsender") if pid in slow_senders], signal.SIGTERM)
+            progress, free_s = self.progress("checkpointer", "startup"), self.clock.now_s
+            while self.is_running and max(progress.idle_s(), self.clock.since(free_s)) < idle_s_max:
+                if may_wait():
+                    free_s = self.clock.now_s
+                time.sleep(_POLL_S)
         self.kill()
 
     def quit(self) -> None:
@@ -368,7 +391,8 @@ class Instance:
         if stops_server or self.may_be_primary or not self.is_running or not self._has_ended_receiver():
             self.kill()
         self._fenced_control = self.home.control()
-        copy = self.home.examine(self._replayed_lsn())
+        copy = self.home.examine(replayed_lsn := self._replayed_lsn())
+        self.unreplayed_bytes = copy.position.lsn - replayed_lsn if copy and copy.position and replayed_lsn else 0
         if copy is not None and (finding := self._why_untrusted(copy)):
             if is_only_member:
                 log.warning("this copy %s, but it is used, because there is no other", finding)
@@ -407,7 +431,7 @@ class Instance:
         return self.wait_until(has_none, _SIGNAL_S)
 
     def _replayed_lsn(self) -> int:
-        """Return 0 if the server does not say. It only saves reading."""
+        """Return 0 if the server does not say. The position does not depend on it."""
         if self.readiness() is not Readiness.READY:
             return 0
         with contextlib.suppress(SqlFailed, ValueError), Session(self.login, _SIGNAL_S) as session:

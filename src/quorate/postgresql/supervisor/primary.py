@@ -1,9 +1,7 @@
 """The server as the primary: its promotion, the standbys that its commits wait for, and their slots."""
 
-import contextlib
 import logging
 import signal
-import threading
 import time
 from collections.abc import Callable, Collection
 from typing import Final
@@ -15,8 +13,10 @@ from quorate.postgresql.damage_report import DAMAGE_SLOT
 from quorate.postgresql.positions import Position, parse_lsn
 from quorate.postgresql.record import Record, is_majority
 from quorate.postgresql.session import OWN_ROLE, Session, SqlFailed, quoted_text
+from quorate.postgresql.supervisor.checkpoints import Checkpoint, complete_checkpoint
 from quorate.postgresql.supervisor.home import SLOT_PREFIX
 from quorate.postgresql.supervisor.instance import Instance
+from quorate.postgresql.supervisor.lags import Lags, Sender
 from quorate.postgresql.supervisor.own_roles import OwnRoles, is_lockout
 from quorate.postgresql.supervisor.subscriptions import make_subscriptions_synchronous
 from quorate.postgresql.supervisor.unlogged_sequences import BlankSequences
@@ -28,22 +28,18 @@ _POLL_S: Final = 0.01
 _BEAT_S: Final = 1.0
 _CONFIRM_S: Final = 0.25
 _RELOAD_S: Final = 5.0
-_CHECKPOINT_S: Final = 600.0
+_CHECKPOINT_IDLE_S: Final = 60.0
 # The first checkpoint must not delay the first commits.
 _CHECKPOINT_DELAY_S: Final = 2.0
-# A standby still counts as streaming while it connects again.
-_ABSENCE_S_MAX: Final = 2.0
 # A commit is flushed only if it has a transaction id and has written WAL. This one needs no table and no lock.
 _LOCAL_COMMIT: Final = "SET synchronous_commit = local; SELECT pg_logical_emit_message(true, 'quorate', '')"
 # Before a wraparound, the server assigns no transaction ids. This record needs none, and is flushed within a second.
 _WITHOUT_COMMIT: Final = "SELECT pg_logical_emit_message(false, 'quorate', '')"
 _NO_TRANSACTION_ID: Final = "54000"
-_STANDBYS: Final = """SELECT application_name, pg_current_wal_flush_lsn() - flush_lsn, flush_lsn >= {}
+_STANDBYS: Final = """SELECT application_name, pid, flush_lsn, coalesce(replay_lsn, '0/0'), flush_lsn >= {}
 FROM pg_stat_replication WHERE state IN ('streaming', 'catchup') AND flush_lsn IS NOT NULL"""
 _HAS_DAMAGE: Final = f"""SELECT (SELECT sum(checksum_failures) > 0 FROM pg_stat_database)
   OR EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = '{DAMAGE_SLOT}')"""
-# A standby that is further behind would hold up commits if it became a member, and would be slow to take over.
-LAG_BYTES_MAX: Final = 64 << 20
 
 
 class Primary:
@@ -53,12 +49,11 @@ class Primary:
         self._instance, self._record = instance, record
         self._node = instance.setup.node
         self.claimed_s = instance.clock.now_s
-        self.lag_bytes: dict[int, int] = {}
+        self.lags = Lags()
         # Whether the standbys must take over, because this copy no longer has the last commits.
         self.has_lost_wal = False
         self.is_read_only = False
         self.own_roles = OwnRoles(instance.sql, instance.operator_sql, record.secret)
-        self._seen_s: dict[int, float] = {}
         # The end of the commit that `confirm` waits for.
         self._marker = ""
         self._may_skip_standbys = False
@@ -69,8 +64,7 @@ class Primary:
     @property
     def streaming(self) -> tuple[int, ...]:
         """The standbys that keep up."""
-        clock = self._instance.clock
-        return tuple(node for node, seen_s in sorted(self._seen_s.items()) if clock.since(seen_s) < _ABSENCE_S_MAX)
+        return self.lags.streaming(self._instance.clock.now_s)
 
     def _standby_list(self, members: tuple[int, ...]) -> str:
         names = [self._record.standby_name(node) for node in members if node != self._node]
@@ -95,7 +89,7 @@ class Primary:
         instance.configure(synchronous_standby_names=self._standby_list(members))
         self._may_skip_standbys = len(members) == 1
         # A server that starts beside the empty history files would take one of them for its target, and fail.
-        self._wait_for_work(self._has_begun_recovery, instance.recovery_work_s, is_wanted, beat)
+        self._wait_for_work(self._has_begun_recovery, "startup", is_wanted, beat)
         # Not earlier: from now on, a control file that is a primary's must be that of this promotion.
         home.save_note(replace(home.note(), promoted_timeline=epoch, promised=position, is_standby=False))
         history = read_history(home.wal, position.timeline)
@@ -104,7 +98,7 @@ class Primary:
         instance.may_be_primary = True
         home.write(home.data / "promote", "")  # as `pg_ctl` does; the server may accept no connection
         instance.server.signal(signal.SIGUSR1)
-        self._wait_for_work(self._is_promoted, instance.recovery_work_s, is_wanted, beat)
+        self._wait_for_work(self._is_promoted, "startup", is_wanted, beat)
         if not home.keeps_promise(epoch):
             home.mark_defect(f"its recovery has ended before {position}")
             raise Corrupt(f"the WAL is damaged: the promotion to timeline {epoch} has not reached {position}")
@@ -118,30 +112,26 @@ class Primary:
         if not sequences.paths:
             return
         log.info("a checkpoint comes first, because PostgreSQL has not reset some new unlogged sequences")
-        (checkpoint := threading.Thread(target=self.checkpoint, args=[_CHECKPOINT_S], daemon=True)).start()
+        checkpoint = Checkpoint(self._instance)
         self._wait_for_work(
-            lambda: sequences.can_be_repaired() or not checkpoint.is_alive(),
-            self._instance.checkpoint_work_s,
-            is_wanted,
-            beat,
+            lambda: sequences.can_be_repaired() or checkpoint.has_ended(), "checkpointer", is_wanted, beat
         )
         sequences.repair()
 
     def _wait_for_work(
         self,
         is_so: Callable[[], bool],
-        work_s: Callable[[], float],
+        process: str,
         is_wanted: Callable[[], bool],
         beat: Callable[[], None],
     ) -> None:
-        instance, looked_s, used_s = self._instance, self._instance.clock.now_s, 0.0
+        instance, looked_s, progress = self._instance, self._instance.clock.now_s, self._instance.progress(process)
         while not is_so():
             if not instance.is_running or not is_wanted():
                 raise Stopped("the promotion was not completed")
             if instance.clock.since(looked_s) > _BEAT_S:
                 looked_s = instance.clock.now_s
-                earlier_s, used_s = used_s, work_s()
-                if used_s > earlier_s:
+                if progress.has_advanced():
                     beat()
             time.sleep(_POLL_S if instance.clock.since(self.claimed_s) < _BEAT_S else 10 * _POLL_S)
 
@@ -181,8 +171,8 @@ class Primary:
             raise TimedOut("PostgreSQL has not read its settings again")
         if self._may_skip_standbys:
             # Commits skip the wait until the checkpointer has seen a list, which it does between two checkpoints.
-            with Session(instance.login, _CHECKPOINT_S) as patient:
-                patient.rows("CHECKPOINT; CHECKPOINT")
+            for _ in range(2):
+                complete_checkpoint(instance, _CHECKPOINT_IDLE_S)
         self._may_skip_standbys = len(members) == 1
         # Each sender releases commits by its own copy of the list. The standbys connect again at once.
         senders = instance.sql.rows("SELECT pid FROM pg_stat_replication WHERE starts_with(application_name, 'node_')")
@@ -208,16 +198,16 @@ class Primary:
     def _look_at_standbys(self) -> list[int]:
         """Note their lag, and return those that have the marker."""
         instance = self._instance
+        end_lsn = parse_lsn(instance.sql.value("SELECT pg_current_wal_flush_lsn()"))
         rows = instance.sql.rows(_STANDBYS.format(quoted_text(self._marker) if self._marker else "NULL"))
-        self.lag_bytes, holders = {}, []
-        for name, lag_bytes, has_marker in rows:
+        senders, holders = [], []
+        for name, pid, flushed, replayed, has_marker in rows:
             number = name.removeprefix("node_").partition("_")[0]
             if number.isdecimal() and name == self._record.standby_name(node := int(number)):
-                self.lag_bytes[node] = max(0, int(lag_bytes))
-                if self.lag_bytes[node] <= LAG_BYTES_MAX:
-                    self._seen_s[node] = instance.clock.now_s
+                senders.append(Sender(node, int(pid), parse_lsn(flushed), parse_lsn(replayed)))
                 if has_marker == "t":
                     holders.append(node)
+        self.lags.note(instance.clock.now_s, end_lsn, senders)
         return holders
 
     # -- routine --------
@@ -284,7 +274,7 @@ class Primary:
         """
         if self._needs_checkpoint and self._instance.clock.since(self.claimed_s) > _CHECKPOINT_DELAY_S:
             self._needs_checkpoint = False
-            threading.Thread(target=self.checkpoint, args=[_CHECKPOINT_S], daemon=True).start()
+            Checkpoint(self._instance)
 
     def _keep_slots(self, standbys: Collection[int], *, is_space_tight: bool) -> None:
         sql, wanted = self._instance.sql, {f"{SLOT_PREFIX}{node}" for node in standbys}
@@ -308,8 +298,3 @@ class Primary:
         self._instance.sql.rows(f"SELECT pg_terminate_backend(pid) {others}")
         if not self._instance.wait_until(lambda: not self._instance.sql.rows(f"SELECT pid {others}"), _RELOAD_S):
             raise TimedOut("a session of PostgreSQL does not end")
-
-    def checkpoint(self, timeout_s: float) -> None:
-        """Write the changed pages now, which also shortens a shutdown. Another thread may call this."""
-        with contextlib.suppress(SqlFailed), Session(self._instance.login, timeout_s) as patient:
-            patient.rows("CHECKPOINT")

@@ -27,8 +27,6 @@ APP_ROLE: Final = "app"
 """The first role for applications, and its database."""
 _POLL_S: Final = 0.05
 _STALL_S: Final = 5.0
-# A server that only retries uses less than this share of a processor.
-_WORKING_SHARE: Final = 0.02
 _CHECKPOINT_S: Final = 600.0
 
 
@@ -135,7 +133,8 @@ class Repairer:
     def _wait_for_replay(self, lsn: int) -> None:
         """Wait for as long as the recovery makes progress."""
         instance, clock = self._instance, self._instance.clock
-        replayed_lsn, moved_s, used_s = 0, clock.now_s, 0.0
+        replayed_lsn, moved_s = 0, clock.now_s
+        progress = instance.progress("startup", polls=True)
         while replayed_lsn < lsn:
             if not instance.is_running or not self._is_wanted():
                 raise Stopped("the server has ended")
@@ -143,8 +142,5 @@ class Repairer:
             with contextlib.suppress(SqlFailed, ValueError):
                 if (found := parse_lsn(instance.sql.value("SELECT pg_last_wal_replay_lsn()"))) > replayed_lsn:
                     replayed_lsn, moved_s = found, clock.now_s
-            if clock.since(moved_s) > _STALL_S:
-                earlier_s, used_s = used_s, instance.recovery_work_s()
-                if used_s - earlier_s < _WORKING_SHARE * _STALL_S:
-                    raise TimedOut("its recovery makes no progress")
-                moved_s = clock.now_s
+            if min(clock.since(moved_s), progress.idle_s()) > _STALL_S:
+                raise TimedOut("its recovery makes no progress")

@@ -88,6 +88,7 @@ class Routine:
                 self._failures.note_end_of_server(standby.error, may_be_in_copy=True)
                 standby.fault = Fault.REFUSES_SESSIONS
             case Condition.NEEDS_RESTART:
+                self._failures.note_stuck_standby()
                 standby.fault = Fault.STUCK
             case Condition.NEEDS_CLONE:
                 self._failures.lacks_wal = True

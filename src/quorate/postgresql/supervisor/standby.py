@@ -54,6 +54,7 @@ class Standby:
         self._instance, self._record, self._history = instance, record, history
         self._answered_s = self._moved_s = self._asked_s = instance.clock.now_s
         self._replayed = ""
+        self._recovery = instance.progress("startup", polls=True)
         self._may_have_logical_slots = True
         self.error = ""
         # Set by the routine, after a look.
@@ -87,8 +88,11 @@ class Standby:
                 return Condition.BROKEN if is_primary_up else Condition.WAITING
             replayed, receiver, pause = "", "", ""  # it accepts no connection yet
         self._answered_s = clock.now_s
+        is_recovering = False
         if receiver != "streaming":
             self._follow_addresses()
+            # The sync of all files after a crash, and some single records, take long without moving the position.
+            is_recovering = self._recovery.idle_s() < _STUCK_S
         if pause == "paused":
             return Condition.NEEDS_RESTART
         has_moved = replayed != self._replayed
@@ -102,7 +106,7 @@ class Standby:
             return Condition.STREAMING if has_moved and receiver == "streaming" else Condition.WAITING
         if min(clock.since(self._moved_s), clock.since(self._asked_s)) > _IDLE_S and self._lacks_wal():
             return Condition.NEEDS_CLONE
-        is_stuck = replayed and receiver != "streaming" and clock.since(self._moved_s) > _STUCK_S
+        is_stuck = replayed and receiver != "streaming" and not is_recovering and clock.since(self._moved_s) > _STUCK_S
         return Condition.NEEDS_RESTART if is_stuck else Condition.WAITING
 
     def _has_lost_segment(self, replayed_lsn: int) -> bool:

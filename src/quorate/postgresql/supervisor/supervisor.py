@@ -26,18 +26,20 @@ from quorate.postgresql.addresses import known_addresses
 from quorate.postgresql.channel import LEASE_S, Report, Waiting
 from quorate.postgresql.election import Election
 from quorate.postgresql.programs import Programs
-from quorate.postgresql.record import Entry, Record
+from quorate.postgresql.record import Entry, Readiness, Record
 from quorate.postgresql.settings import session_count_max
 from quorate.postgresql.steps import Fault, Fenced, Following, Leading, Role, Signs, Step, Unfenced
+from quorate.postgresql.supervisor.checkpoints import shorten_stop
 from quorate.postgresql.supervisor.clock import AwakeClock
 from quorate.postgresql.supervisor.damaged_pages import may_be_cloned
 from quorate.postgresql.supervisor.failures import Failures
 from quorate.postgresql.supervisor.home import Home
 from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.inventory import Inventory
+from quorate.postgresql.supervisor.lags import LAG_BYTES_MAX
 from quorate.postgresql.supervisor.meter import Meter
 from quorate.postgresql.supervisor.node_link import NodeLink, Seen
-from quorate.postgresql.supervisor.primary import LAG_BYTES_MAX, Primary
+from quorate.postgresql.supervisor.primary import Primary
 from quorate.postgresql.supervisor.repair import Repairer, create
 from quorate.postgresql.supervisor.router import Router
 from quorate.postgresql.supervisor.routine import LOOK_S, Routine
@@ -55,8 +57,10 @@ _TICK_S: Final = 0.05
 _PUT_S: Final = 0.5
 # The old primary's clock may run 10 % slower than ours.
 _LEASE_WAIT_S: Final = LEASE_S / 0.9 + 0.05
-_CHECKPOINT_S: Final = 60.0
-_SHUTDOWN_S: Final = 4.0
+# A checkpoint before a handover, and a stop, are given up after these times without progress.
+_CHECKPOINT_IDLE_S: Final = 10.0
+_STOP_IDLE_S: Final = 4.0
+_BEAT_S: Final = 2.0
 # A node that stops spends this long on its vote, which makes the failover quick.
 _LAST_VOTE_S: Final = 1.0
 
@@ -102,8 +106,7 @@ class Supervisor:
 
     def _leave(self) -> None:
         was_primary = isinstance(self._role, Leading)
-        if self._primary is not None:
-            self._primary.checkpoint(_SHUTDOWN_S)
+        self._shorten_stop()
         with contextlib.suppress(QuorateError, OSError):
             self._stop_in_order()
             self._instance.high_water.follow_files(self._home.examine())
@@ -186,7 +189,7 @@ class Supervisor:
 
     def _observe(self, record: Record, seen: Seen) -> Signs:
         clock, watch, primary = self._clock, self._watch_of(record, seen), self._primary
-        if (shape := (record.epoch, [*record.votes], [*record.nodes])) != self._last_shape:
+        if (shape := (record.epoch, [*record.votes], [*record.nodes], record.preferred)) != self._last_shape:
             self._last_shape, self._changed_s = shape, clock.now_s
         has_programs = self._programs(record) is not None or not self._version(record)
         is_able = has_programs and self._space.level < Space.FULL and not self._link.is_stopping
@@ -194,7 +197,7 @@ class Supervisor:
             entry=self._entry(record),
             voters=seen.voters,
             removed=seen.removed,
-            readiness=self._instance.readiness(),
+            readiness=self._readiness(),
             may_start=is_able and self._failures.may_try_again(),
             needs_clone=self._failures.needs_clone() or self._is_turn_of_damaged_copy(record),
             fault=self._fault(),
@@ -204,12 +207,20 @@ class Supervisor:
             suspects_primary=bool(watch and watch.suspicion()) and not seen.is_cut_off,
             sightings=self._instance.high_water.sightings(record.system_id),
             streaming=primary.streaming if primary else (),
+            current=primary.lags.current if primary else (),
             has_lease_ended=primary is not None and clock.since(primary.claimed_s) > _LEASE_WAIT_S,
             is_examined=self._inventory.is_current,
             conversion=self._upgrader.conversion,
             other_system_ids=self._upgrader.other_system_ids(record) if isinstance(self._role, Fenced) else (),
             upgrade_failure=self._upgrader.failure,
         )
+
+    def _readiness(self) -> Readiness:
+        """A standby with much to replay is promoted as slowly as a server after a crash."""
+        readiness = self._instance.readiness()
+        if isinstance(self._role, Fenced) and self._instance.unreplayed_bytes > LAG_BYTES_MAX:
+            return min(readiness, Readiness.RECOVERING)
+        return readiness
 
     def _is_turn_of_damaged_copy(self, record: Record) -> bool:
         if not self._failures.has_damaged_pages or (lags := self._meter.lag_bytes) is None:
@@ -284,7 +295,7 @@ class Supervisor:
             case steps.Start():
                 self._instance.start(self._inventory.versions[self._version(record)])
             case steps.Restart():
-                self._restart(step)
+                self._restart(step, signs)
             case steps.Create(major):
                 with self._long_step("creating the first copy"):
                     create(self._instance, self._inventory.versions[major], major, self._secret)
@@ -300,10 +311,7 @@ class Supervisor:
                 self._do_routine(record, signs)
                 self._become(replace(self._role, is_confirmed=self._primary.confirm(self._role.members)))
             case steps.HandOver():
-                assert self._primary is not None, "the role is Leading"
-                log.info("handing over to node %d", record.preferred)
-                self._primary.checkpoint(_CHECKPOINT_S)
-                self._stop_in_order()
+                self._hand_over(record, signs)
             case steps.Follow(history):
                 self._become(Unfenced())
                 standby = Standby(self._instance, record, history)
@@ -336,12 +344,13 @@ class Supervisor:
         log.info("%s", activity)
         yield
 
-    def _promote(self, step: steps.Promote, record: Record, signs: Signs) -> None:
-        def beat() -> None:
-            seen = self._link.seen
-            if seen.record is not None and seen.record.epoch == record.epoch:
-                self._link.put(replace(seen.record, beat=seen.record.beat + 1), seen.version)
+    def _beat(self, epoch: int) -> None:
+        seen = self._link.seen
+        if seen.record is not None and seen.record.epoch == epoch:
+            self._link.put(replace(seen.record, beat=seen.record.beat + 1), seen.version)
 
+    def _promote(self, step: steps.Promote, record: Record, signs: Signs) -> None:
+        beat = partial(self._beat, record.epoch)
         primary = Primary(self._instance, record)
         with self._long_step("being promoted"):
             try:
@@ -354,23 +363,65 @@ class Supervisor:
         self._inventory.request()
         self._routine.look_as_primary(primary, record, signs)
 
-    def _restart(self, step: steps.Restart) -> None:
+    def _restart(self, step: steps.Restart, signs: Signs) -> None:
         log.warning("PostgreSQL is restarted, because %s", step.reason)
         if step.is_immediate:
             self._become(Unfenced())
             self._instance.kill()
         else:
+            if signs.awaits_restart and signs.fault is None:
+                self._shorten_stop()
             self._stop_in_order()
         self._inventory.has_lost_shared_memory = False
 
+    def _hand_over(self, record: Record, signs: Signs) -> None:
+        """Stop after a checkpoint. If the successor has fallen behind meanwhile, the election decides again."""
+        primary, instance = self._primary, self._instance
+        assert primary is not None, "the role is Leading"
+        log.info("handing over to node %d", record.preferred)
+        beat_s, work_count = self._clock.now_s, instance.work_count
+
+        def goes_on() -> bool:
+            nonlocal beat_s, work_count
+            if self._clock.since(beat_s) > _BEAT_S and work_count != instance.work_count:
+                beat_s, work_count = self._clock.now_s, instance.work_count
+                self._beat(record.epoch)
+            self._do_routine_if_possible(record, signs)
+            newest = self._link.seen.record
+            return self._is_epoch(record.epoch) and newest is not None and newest.preferred == record.preferred
+
+        shorten_stop(instance, _CHECKPOINT_IDLE_S, goes_on)
+        if goes_on() and record.preferred in primary.lags.current:
+            self._stop_in_order()
+
+    def _shorten_stop(self) -> None:
+        """Write the changed pages while the server still has its place in the epoch."""
+        role, record = self._role, self._link.seen.record
+        if not isinstance(role, Leading | Following) or record is None:
+            return
+        signs = self._observe(record, self._link.seen)
+
+        def goes_on() -> bool:
+            self._do_routine_if_possible(record, signs)
+            return (newest := self._link.seen.record) is not None and newest.epoch == role.epoch
+
+        shorten_stop(self._instance, _STOP_IDLE_S, goes_on)
+
     def _stop_in_order(self) -> None:
+        slow_senders = self._primary.lags.slow_senders if self._primary else ()
+        stop = partial(self._instance.stop, _STOP_IDLE_S, may_wait=self._may_delay_vote, slow_senders=slow_senders)
         # First the port: a shutdown reveals the commits that wait for a standby.
         self._become(Unfenced())
         if self._instance.may_be_primary:
             with self._router.closed():
-                self._instance.stop(_SHUTDOWN_S)
+                stop()
         else:
-            self._instance.stop(_SHUTDOWN_S)
+            stop()
+
+    def _may_delay_vote(self) -> bool:
+        """A recovery after a crash is better than a cluster that has no primary while this server stops."""
+        record = self._link.seen.record
+        return self._link.is_stopping or record is None or bool(record.primary) or record.is_quorum(record.votes)
 
     def _repair(self, step: steps.Repair, record: Record) -> None:
         assert isinstance(self._role, Fenced), "the election has read its copy"
@@ -402,7 +453,7 @@ class Supervisor:
         read = partial(self._link.read_wal, step.donor)
         history = history_of_donor(read, role.copy.position, step.position)
         with self._long_step(f"fetching the newest WAL from node {step.donor}, whose server does not run"):
-            self._instance.stop(_SHUTDOWN_S)
+            self._instance.stop(_STOP_IDLE_S, may_wait=self._may_delay_vote)
             fetch_wal(self._home, read, history, role.copy.position, step.position)
 
     def _convert(self, record: Record, signs: Signs) -> None:
@@ -425,6 +476,11 @@ class Supervisor:
     def _do_routine(self, record: Record, signs: Signs) -> None:
         self._routine.run(self._primary or self._standby, record, signs)
 
+    def _do_routine_if_possible(self, record: Record, signs: Signs) -> None:
+        """A checkpoint may make the statements of the routine slow, which is no reason to give it up."""
+        with contextlib.suppress(QuorateError, OSError):
+            self._do_routine(record, signs)
+
     # -- in the thread of the reports --------
 
     def _report(self) -> None:
@@ -436,7 +492,7 @@ class Supervisor:
                 activity=self._activity,
                 is_listening=port is not None,
                 session_count=port.session_count if port else 0,
-                lag_bytes=dict(primary.lag_bytes) if primary else {},
+                lag_bytes=dict(primary.lags.lag_bytes) if primary else {},
                 problems=list(self._problems()),
                 bypasses=[*self._inventory.findings.bypasses, *primary.own_roles.notes] if primary else [],
                 tuned=self._instance.tuned,

@@ -1,6 +1,7 @@
 """What administrators ask of the real PostgreSQL: QUORATE.POSTGRESQL, and the removal of one of its members."""
 
-from collections.abc import AsyncIterator, Iterable
+import math
+from collections.abc import AsyncIterator, Callable, Iterable
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import Final
@@ -8,6 +9,7 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
+from quorate.base.common.backend import PostgresqlLoad
 from quorate.kernel import NodeId
 from quorate.kernel.errors import QuorateError, Refused, TimedOut
 from quorate.node.server.members import Members
@@ -55,7 +57,7 @@ class PostgresqlCommands:
         return await self.stored.update(lambda record: record)
 
     async def _switch_over(self, wanted: int) -> int:
-        """Return the new primary. With 0, any member that keeps up may become it."""
+        """Return the new primary. With 0, it is the standby that has the least WAL to replay."""
         before = await self._current()
         if not before.is_serving:
             raise Refused("PostgreSQL has no primary now; `quorate postgresql status` says why")
@@ -63,17 +65,43 @@ class PostgresqlCommands:
             return wanted
         if wanted and wanted not in before.members:
             raise Refused(f"node {wanted} has no copy that counts; the members are {list(before.members)}")
+        lags = self._replay_lags()
         others = [node for node in before.members if node != before.primary and wanted in (0, node)]
+        # A handover that has begun goes on, because a caller may repeat its request.
+        others.sort(key=lambda node: (node != before.preferred, lags.get(node, math.inf)))
         for node in (node for node in others if all(before.nodes[node].fitness)):
             await self.stored.update(partial(_preferring, node=node, epoch=before.epoch))
             await self.stored.read()  # so that this node has applied that change
-            after = await self.stored.wait_for(lambda record: record.is_serving and not record.preferred, _SWITCHOVER_S)
+            after = await self._wait_for(lambda record: record.is_serving and not record.preferred, _SWITCHOVER_S)
             if after is None:
                 raise TimedOut("the switchover has not completed yet; see `quorate postgresql status`")
-            if after.epoch != before.epoch:
+            if after.primary != before.primary:
                 return after.primary
+            if after.epoch != before.epoch:
+                raise Refused(
+                    f"node {node} has not taken over, and node {after.primary} was elected again. Open sessions have "
+                    f"ended, and no commit is lost; the log of node {node} says why"
+                )
         who = f"node {wanted} cannot take over" if wanted else "no standby can take over"
-        raise Refused(f"{who}, so node {before.primary} stays the primary; `quorate postgresql status` says why")
+        lags = self._replay_lags()
+        late = [f"node {node} has {lags[node] >> 20:,} MiB to replay" for node in others if lags.get(node, 0) >> 20]
+        why = ", and ".join(late) or "`quorate postgresql status` says why"
+        raise Refused(f"{who}, so node {before.primary} stays the primary; {why}")
+
+    def _replay_lags(self) -> dict[int, int]:
+        """Return the bytes that each standby has not replayed, if this node measures them."""
+        report = self.stored.report
+        return msgspec.json.decode(report.load, type=PostgresqlLoad).replay_lag_bytes if report and report.load else {}
+
+    async def _wait_for(self, is_so: Callable[[Record], bool], idle_s_max: float) -> Record | None:
+        """Wait for as long as the primary reports that its checkpoint or its recovery makes progress."""
+        while True:
+            before = self.stored.last_known()
+            if (found := await self.stored.wait_for(is_so, idle_s_max)) is not None:
+                return found
+            after = self.stored.last_known()
+            if before is None or after is None or after.beat in (0, before.beat):
+                return None
 
     @asynccontextmanager
     async def _releasing(self, node: NodeId, is_forced: bool) -> AsyncIterator[None]:  # noqa: FBT001  (a callback)
@@ -86,7 +114,7 @@ class PostgresqlCommands:
             raise Refused(f"node {node} has the only copy of PostgreSQL; run it on another node first, or use --force")
         try:
             await self.stored.update(lambda record: replace(record, leaving=tuple(sorted({*record.leaving, node}))))
-            is_out = await self.stored.wait_for(lambda record: node not in record.all_members, _RELEASE_S)
+            is_out = await self._wait_for(lambda record: node not in record.all_members, _RELEASE_S)
             if not is_out and not is_forced:
                 raise Refused(
                     f"node {node} stays a member, because PostgreSQL cannot do without it yet; "
