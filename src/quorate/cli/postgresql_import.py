@@ -17,7 +17,7 @@ from quorate.postgresql.imports.staging import Staging
 
 @for_new_database
 def import_(
-    url: Annotated[str, typer.Argument(help="The source, as postgresql://user@host/database. It is only read.")],
+    url: Annotated[str, typer.Argument(help="The source, as postgresql://user@host/database or key=value.")],
     access: Access,
     name: Annotated[str, typer.Option(help="The name of the new database. Default: that of the source.")] = "",
     owner: Annotated[str, typer.Option(help="The role that owns it, new or existing. Default: the same name.")] = "",
@@ -33,13 +33,11 @@ def import_(
     ] = False,
 ) -> None:
     """Copy a database from another PostgreSQL, compare the copy, and print the settings for an application."""
-    if not url.startswith(("postgresql://", "postgres://")):
-        advice = "the embedded tables move in with `quorate sql DATABASE --export URL`"
-        raise UsageError(f"the source must begin with postgresql://; {advice}")
+    source = source_at(url)
     status, info = ask_info(access)
     with superuser_session(access, info, "postgres") as session:
         superuser = session.login
-    installed, source = installed_clients(), source_at(url)
+    installed = installed_clients()
     facts = read_facts(installed[-1], source)
     if facts.version > info.version:
         raise Refused(

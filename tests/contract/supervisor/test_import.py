@@ -11,6 +11,7 @@ from msgspec.structs import replace
 
 from quorate.cli.postgresql_access import ask_info, superuser_session
 from quorate.kernel.errors import Refused
+from quorate.postgresql.imports import comparison
 from quorate.postgresql.imports.clients import Clients, choose_clients, installed_clients
 from quorate.postgresql.imports.copy import Import
 from quorate.postgresql.imports.source import read_facts, source_at
@@ -245,3 +246,18 @@ def test_the_programs_are_those_closest_to_the_cluster_that_can_read_the_source(
         return choose_clients(installed, source_version=source, target_version=target).version
 
     assert [chosen(12, 15), chosen(12, 17), chosen(16, 17)] == [15, 15, 18]
+
+
+def test_large_objects_are_compared_in_parts_and_the_source_may_be_a_list_of_keywords(provider, monkeypatch):
+    monkeypatch.setattr(comparison, "_PART_BYTES", 4)
+    url = new_source(provider, "objects", "SELECT lo_from_bytea(1, ''), lo_from_bytea(2, '12345678')")
+    source = source_at(f"host='{provider}' user=customer dbname=objects")
+    script = comparison.script_of(source_version=15, excluded_schemas=(), excluded_extensions=())
+    digests = []
+
+    with psycopg.connect(url, autocommit=True) as sql:
+        for change in ("SELECT", "SELECT lo_put(2, 7, 'x')", "SELECT lo_put(2, 8, 'x')", "SELECT lo_put(1, 0, 'x')"):
+            sql.execute(change)
+            digests.append(comparison.contents(installed_clients()[-1], source, script)["the large objects"].digest)
+
+    assert None not in digests and len({*digests}) == 4

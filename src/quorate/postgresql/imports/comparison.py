@@ -32,8 +32,13 @@ WHERE relkind IN ('r', 'S') AND nspname !~ '^pg_' AND nspname <> ALL (ARRAY[{sch
   AND (e.oid IS NULL OR c.oid = ANY (extconfig) AND extname <> ALL (ARRAY[{extensions}]::name[]))
 \gexec
 SELECT json_build_array('the large objects', count(*) || ' objects',
-  sum(('x' || left(md5(oid || md5(lo_get(oid))), 15))::bit(60)::bigint)) FROM pg_largeobject_metadata;
+  sum(('x' || left((WITH RECURSIVE parts (next_offset, digest) AS (SELECT 0::bigint, o.oid::text UNION ALL
+    SELECT CASE length(part) WHEN {part_bytes} THEN next_offset + {part_bytes} END, md5(digest || md5(part))
+    FROM parts, lo_get(o.oid, next_offset, {part_bytes}) AS part WHERE next_offset IS NOT NULL
+  ) SELECT digest FROM parts WHERE next_offset IS NULL), 15))::bit(60)::bigint)) FROM pg_largeobject_metadata o;
 """
+# A value has at most 1 GB, and a large object up to 4 TB. So it is read in parts.
+_PART_BYTES: Final = 1 << 20
 # Of some columns, inside a string of SQL.
 _HASH: Final = "sum((''x'' || left(md5(ROW(%s)::text), 15))::bit(60)::bigint)"
 
@@ -51,6 +56,7 @@ def script_of(*, source_version: int, excluded_schemas: Sequence[str], excluded_
     """Return the script that `contents` runs on both sides."""
     return _SCRIPT.format(
         hash=_HASH,
+        part_bytes=_PART_BYTES,
         # Before version 12, the same float has other digits beyond those that are certain.
         digit_count=3 if source_version >= 12 else 0,
         schemas=", ".join(map(quoted_text, ["information_schema", *excluded_schemas])),

@@ -6,10 +6,15 @@ from typing import Final
 
 import msgspec
 
+from quorate.kernel.errors import Refused, UsageError
 from quorate.postgresql.imports.clients import Clients, Place
 from quorate.postgresql.session import quoted_text
 
 _CONNECT_TIMEOUT_S: Final = 15
+# As libpq splits both forms. Source: "Connection Strings" in the manual of PostgreSQL.
+_URL: Final = re.compile(r"(?s)postgres(?:ql)?://(?:[^@/]*@)?(?P<hosts>[^/?]*)(?P<rest>.*)")
+_KEYWORDS: Final = re.compile(r"(?s)(?:\s*+[a-z_]++\s*+=\s*+(?:'(?:\\.|[^'\\])*+'|(?!')(?:\\.|\S)*+))++\s*")
+_ADVICE: Final = "In a password, write @ as %40, / as %2F and % as %25, or give it in PGPASSWORD instead"
 # `to_json` gives the columns of `pg_database` that this version has. Of the settings of the whole server, only those
 # count that change the results of statements.
 _FACTS: Final = """SET search_path = pg_catalog;
@@ -81,14 +86,32 @@ class Facts(msgspec.Struct, frozen=True):
     session_count: int
 
 
-def source_at(url: str) -> Place:
-    """Return the place of a URL. The user's own variables, such as PGPASSWORD, complete it."""
-    return Place("the source", url, {"PGCONNECT_TIMEOUT": str(_CONNECT_TIMEOUT_S), **os.environ})
+def source_at(connection: str) -> Place:
+    """Return the place of a URL, or of a list of key=value. The user's own variables, such as PGPASSWORD, complete it.
+
+    Raises:
+        UsageError: libpq would misread it. Its own message would show a part of the password.
+    """
+    if url := _URL.fullmatch(connection):
+        if "@" in url["hosts"] or re.search("%(?![0-9A-Fa-f]{2})", connection):
+            raise UsageError(f"the URL of the source is not valid. {_ADVICE}")
+    elif not _KEYWORDS.fullmatch(connection):
+        raise UsageError(
+            'the source must be a URL that begins with postgresql://, or a list such as "host=db user=me '
+            "password='two words'\"; the embedded tables move in with `quorate sql DATABASE --export URL`"
+        )
+    return Place("the source", connection, {"PGCONNECT_TIMEOUT": str(_CONNECT_TIMEOUT_S), **os.environ})
 
 
 def read_facts(clients: Clients, source: Place) -> Facts:
     """Ask the database. Raise Refused if that fails."""
-    return msgspec.json.decode(clients.query(source, _FACTS), type=Facts)
+    try:
+        return msgspec.json.decode(clients.query(source, _FACTS), type=Facts)
+    except Refused:
+        # After a bare / in the password, libpq takes its parts for the host, the port and the database, and names them.
+        if (url := _URL.fullmatch(source.connection)) and "@" in url["rest"].partition("=")[0]:
+            raise Refused(f"the source cannot be read, and its URL has an @ after the host. {_ADVICE}") from None
+        raise
 
 
 def locale_options(facts: Facts, *, has_utf8_locale: bool) -> tuple[str, str]:
