@@ -31,8 +31,12 @@ _ASK_S: Final = 5.0
 _POLL_S: Final = 1.0
 # A primary looks for new programs every 30 s.
 _NOTICE_S: Final = 40.0
-# For the WAL of the base backup, and the margins of the disk.
+# For the margins of the disk.
 _SPARE_BYTES: Final = 1 << 30
+# The copy of the rehearsal also holds the WAL that is written while it is taken, at this rate or faster.
+_COPY_BYTES_PER_S: Final = 50 << 20
+_SIZES: Final = """SELECT (SELECT sum(pg_database_size(oid)) FROM pg_database),
+  wal_bytes / greatest(60, extract(epoch FROM now() - stats_reset)) FROM pg_stat_wal"""
 _STAGES: Final = {
     Stage.REHEARSING: "rehearsing on a copy; PostgreSQL keeps serving",
     Stage.CONVERTING: "PostgreSQL has stopped serving; converting a copy with pg_upgrade",
@@ -139,12 +143,15 @@ def _check(access: Access, version: int) -> None:
     wait_for(check_programs, _NOTICE_S)
     info = wait_for_standbys(access, _NOTICE_S)
     with superuser_session(access, info, "postgres") as session:
-        needed_bytes = int(session.value("SELECT sum(pg_database_size(oid)) FROM pg_database")) + _SPARE_BYTES
+        [[size_text, wal_bytes_per_s]] = session.rows(_SIZES)
+    size_bytes = int(size_text)
+    wal_bytes = round(float(wal_bytes_per_s) * size_bytes / _COPY_BYTES_PER_S)
     for node, status in ask_all(access).items():
+        needed_bytes = size_bytes + _SPARE_BYTES + (wal_bytes if node == info.primary else 0)
         if node in info.members and (free_bytes := parsed_info(status["postgresql"]).free_bytes) < needed_bytes:
             raise Refused(
                 f"node {node} has {free_bytes >> 20:,} MiB free, but needs {needed_bytes >> 20:,} MiB, because "
-                "it keeps the old copy beside the new one"
+                "it keeps the old copy beside the new one and its WAL"
             )
 
 

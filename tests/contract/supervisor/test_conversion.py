@@ -2,6 +2,7 @@
 
 import contextlib
 import os
+import re
 import tempfile
 from pathlib import Path
 
@@ -12,6 +13,7 @@ from quorate.kernel.errors import UsageError
 from quorate.lab.processes.programs import NotInstalled
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.server import Server
+from quorate.postgresql.supervisor import conversion
 from quorate.postgresql.supervisor.conversion import Converter
 from quorate.postgresql.supervisor.home import Home
 from quorate.postgresql.versions import find_versions
@@ -38,8 +40,9 @@ class Original:
     def connect(self, database="postgres"):
         return psycopg.connect(self.source, dbname=database, autocommit=True, options="-c role=none")
 
-    def convert(self, folder):
-        converter = Converter(self.directory / folder, self.old, self.new, {"max_connections": "10"}, lambda: True)
+    def convert(self, folder, **settings):
+        settings["max_connections"] = "10"
+        converter = Converter(self.directory / folder, self.old, self.new, settings, lambda: True)
         converter.run(self.source, self.version)
         return converter.result
 
@@ -119,3 +122,23 @@ def test_indexes_find_their_rows_afterwards_whatever_is_set_for_the_database(ori
         )
         assert sql.execute(stemmed).fetchone() == (1,)
         assert sql.execute("SELECT count(*) FROM pg_stats WHERE tablename = 'streets'").fetchone() == (1,)
+
+
+@pytest.mark.long
+def test_more_tables_than_the_usual_locks_are_converted_by_several_jobs_and_raise_no_limit(original, monkeypatch):
+    monkeypatch.setattr(conversion, "core_count", lambda: 6)
+    files = "SELECT relname, relfilenode FROM pg_class WHERE relname ^@ 'computed_'"
+    with running(original.old, original.directory, original.directory / "data"):
+        with original.connect() as sql:
+            for n in range(3_000):
+                sql.execute(f"CREATE TABLE t{n} (n int)")
+            for n in range(7):
+                sql.execute(f"CREATE INDEX computed_{n} ON t{n} (abs(n))")
+            before = dict(sql.execute(files).fetchall())
+        converted = original.convert("converted", max_locks_per_transaction="10")
+
+    assert re.search(r"max_locks_per_xact setting: +10\n", original.new.run("pg_controldata", "-D", converted))
+    (converted / "pg_hba.conf").write_text("local all all trust\n")
+    with running(original.new, original.directory, converted), original.connect() as sql:
+        after = dict(sql.execute(files).fetchall())
+    assert after.keys() == before.keys() and not after.items() & before.items()

@@ -13,11 +13,12 @@ import signal
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
 from quorate.kernel.errors import Stopped, UsageError
-from quorate.operating_system import command_lines
+from quorate.operating_system import command_lines, core_count
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.server import Server, run_while
 from quorate.postgresql.session import NO_TIMEOUTS, OPERATOR_ROLE
@@ -26,6 +27,8 @@ from quorate.postgresql.supervisor.repair import initdb_options
 
 _POLL_S: Final = 0.2
 _OWN_SESSION_COUNT: Final = 30
+# Each job may use `maintenance_work_mem`, which is 5 % of the memory.
+_JOB_COUNT_MAX: Final = 8
 _DETAIL_LENGTH_MAX: Final = 600
 # The settings without which a server cannot open all databases, or `pg_dump` cannot lock all tables.
 _NEEDED: Final = re.compile(
@@ -42,20 +45,25 @@ _USED: Final = (
 _COLLATIONS: Final = f"""SELECT pg_database_collation_actual_version(oid) FROM pg_database
 WHERE datname = current_database()
 UNION ALL SELECT collname || pg_collation_actual_version(oid) {_USED} AND collversion IS NOT NULL ORDER BY 1"""
-_REINDEX: Final = rf"""SELECT format('REINDEX DATABASE %I', current_database())
-UNION ALL SELECT format('ALTER DATABASE %I REFRESH COLLATION VERSION', current_database())
+_REFRESH: Final = rf"""SELECT format('ALTER DATABASE %I REFRESH COLLATION VERSION', current_database())
 UNION ALL SELECT format('ALTER COLLATION %s REFRESH VERSION', oid::regcollation) {_USED} AND collversion IS NOT NULL
 \gexec
 """
+# Each job runs this with a number of its own, and takes every nth table.
+_REINDEX: Final = r"""SELECT format('REINDEX INDEX %s', indexrelid::regclass) FROM (
+  SELECT indexrelid, dense_rank() OVER (ORDER BY indrelid) AS place FROM pg_index JOIN pg_class c ON c.oid = indexrelid
+  WHERE relkind = 'i' AND indisvalid AND ({condition})
+) AS indexes WHERE place % {job_count} = {job}
+\gexec
+"""
+# The catalog itself sorts by bytes.
+_OF_USERS: Final = "relnamespace NOT IN ('pg_catalog'::regnamespace, 'pg_toast'::regnamespace)"
 # A function is immutable only within one version: the stemmers, the rules of `unaccent` and the tables of Unicode all
 # change, and an index on their results would miss rows in silence. So would one of pg_trgm, which from version 18 on
 # folds case by the locale of the database. Source of the latter: "Migration to Version 18" in the release notes.
-_REINDEX_COMPUTED: Final = r"""SELECT DISTINCT format('REINDEX INDEX %s', indexrelid::regclass)
-FROM pg_index JOIN pg_class c ON c.oid = indexrelid JOIN pg_opclass o ON o.oid = ANY (indclass)
-WHERE relkind = 'i' AND indisvalid AND (indexprs IS NOT NULL OR pg_get_expr(indpred, indrelid) ~ '[\w"]\('
-  OR opcname LIKE '%trgm_ops' AND (SELECT datlocprovider <> 'c' FROM pg_database WHERE datname = current_database()))
-\gexec
-"""
+_COMPUTED: Final = r"""indexprs IS NOT NULL OR pg_get_expr(indpred, indrelid) ~ '[\w"]\('
+  OR EXISTS (SELECT FROM pg_opclass o WHERE o.oid = ANY (indclass) AND opcname LIKE '%trgm_ops')
+    AND (SELECT datlocprovider <> 'c' FROM pg_database WHERE datname = current_database())"""
 # Before this version, `pg_upgrade` keeps neither the tables of a subscription nor its position. Its worker would then
 # confirm all changes and apply none. Source: "Logical Replication", "Upgrade" in the manual of version 18.
 _FIRST_VERSION_WITH_SUBSCRIPTIONS: Final = 17
@@ -102,6 +110,8 @@ class Converter:
         self._old_data, self.result = folder / "old", folder / "new"
         self._sockets = Path()
         self._options = _OPTIONS
+        # The rehearsal has to predict the time of the upgrade, and must leave the other cores to the applications.
+        self._job_count = min(max(1, core_count() // 2), _JOB_COUNT_MAX)
 
     def run(self, source: str, version: int) -> None:
         """Convert the server that a `conninfo` names. Raise QuorateError or OSError."""
@@ -118,13 +128,13 @@ class Converter:
             options = ["--checkpoint=fast", "--wal-method=stream", "--no-manifest", "--no-password", "--no-sync"]
             self._run(self._old, "pg_basebackup", "-D", str(self._old_data), "-d", source, *options)
             needed = {name: value for name, value in self._settings.items() if _NEEDED.fullmatch(name)}
-            self._configure(self._old, self._old_data, needed)
+            self._configure(self._old, self._old_data, needed | self._locks_for_dump())
             self._configure(self._new, self.result, needed)
 
             former_version = int((self._old_data / "PG_VERSION").read_bytes())
             with self._running(self._old, self._old_data):
                 self._refuse_subscriptions()
-                databases = self._new.run("psql", *self._psql("postgres"), "-c", _DATABASES).split()
+                databases = self._query("postgres", _DATABASES).split()
                 collations = {
                     name: self._collations(name) for name in (bytes.fromhex(text).decode() for text in databases)
                 }
@@ -141,6 +151,15 @@ class Converter:
                         self._run_script(name, script)
                 self._finish(collations, version)
             (self.result / "postgresql.conf").write_text(UNUSED_SETTINGS_FILE, encoding="ascii")
+
+    def _locks_for_dump(self) -> dict[str, str]:
+        """`pg_dump` locks all tables at once, and each has a file.
+
+        The new copy does not get this setting, because its control file would force the value on all nodes for good.
+        """
+        file_count = sum(len(os.listdir(folder)) for folder in (self._old_data / "base").iterdir())
+        usual_count = int(self._settings.get("max_locks_per_transaction", 64))
+        return {"max_locks_per_transaction": str(usual_count + file_count // int(self._settings["max_connections"]))}
 
     def _run(self, programs: Programs, name: str, *arguments: str) -> None:
         run_while(programs, [name, *arguments], self._is_wanted, directory=self._folder, session_options=self._options)
@@ -178,8 +197,11 @@ class Converter:
         login = ["-h", str(self._sockets), "-U", OPERATOR_ROLE, "-d", f"dbname='{name}' options='{options}'"]
         return [*login, "--no-psqlrc", "--no-align", "--tuples-only", "--set=ON_ERROR_STOP=1"]
 
+    def _query(self, database: str, query: str) -> str:
+        return self._new.run("psql", *self._psql(database), "-c", query)
+
     def _refuse_subscriptions(self) -> None:
-        if names := self._new.run("psql", *self._psql("postgres"), "-c", _SUBSCRIPTIONS).strip():
+        if names := self._query("postgres", _SUBSCRIPTIONS).strip():
             raise UsageError(
                 f"the subscriptions {names} are enabled, so the old version would confirm changes that the new one "
                 "lacks. Run ALTER SUBSCRIPTION … DISABLE before the upgrade, and enable them afterwards"
@@ -187,22 +209,22 @@ class Converter:
 
     def _subscription_states(self, database: str) -> str:
         """Return a script that lets the subscriptions of a database continue where they are; empty without any."""
-        if tables := self._new.run("psql", *self._psql(database), "-c", _UNFINISHED_TABLES).strip():
+        if tables := self._query(database, _UNFINISHED_TABLES).strip():
             raise UsageError(
                 f"a subscription of the database {database} has not finished its first copy of {tables}. Enable it "
                 "until pg_subscription_rel has the state r for each table, and then disable it again"
             )
-        return self._new.run("psql", *self._psql(database), "-c", _SUBSCRIPTION_STATES)
+        return self._query(database, _SUBSCRIPTION_STATES)
 
     def _collations(self, database: str) -> str:
-        return self._new.run("psql", *self._psql(database), "-c", _COLLATIONS)
+        return self._query(database, _COLLATIONS)
 
     def _upgrade(self) -> None:
         programs = [f"--old-bindir={self._old.directory}", f"--new-bindir={self._new.directory}"]
         data = [f"--old-datadir={self._old_data}", f"--new-datadir={self.result}"]
         login = [f"--username={OPERATOR_ROLE}", f"--socketdir={self._sockets}"]
         try:
-            self._run(self._new, "pg_upgrade", "--link", *programs, *data, *login)
+            self._run(self._new, "pg_upgrade", "--link", f"--jobs={self._job_count}", *programs, *data, *login)
         except UsageError as cause:
             raise UsageError(f"pg_upgrade has failed: {self._objection() or cause}") from cause
 
@@ -224,14 +246,24 @@ class Converter:
         records the new version for the collations of the catalog, so no later check would.
         """
         for database, former in collations.items():
-            self._run_script(database, _REINDEX if self._collations(database) != former else _REINDEX_COMPUTED)
+            is_sorted_alike = self._collations(database) == former
+            self._reindex(database, _COMPUTED if is_sorted_alike else _OF_USERS)
+            if not is_sorted_alike:
+                self._run_script(database, _REFRESH)
         only_missing = ["--missing-stats-only"] if version >= 18 else []  # from then on, `pg_upgrade` keeps most
         for database in collations:
             login = self._psql(database)[:6]
-            self._run(self._new, "vacuumdb", *login, "--analyze-only", *only_missing)
+            self._run(self._new, "vacuumdb", *login, "--analyze-only", f"--jobs={self._job_count}", *only_missing)
 
-    def _run_script(self, database: str, text: str) -> None:
-        script = self._folder / "script.sql"
+    def _reindex(self, database: str, condition: str) -> None:
+        def run(job: int) -> None:
+            self._run_script(database, _REINDEX.format(condition=condition, job_count=self._job_count, job=job), job)
+
+        with ThreadPoolExecutor(self._job_count) as threads:
+            list(threads.map(run, range(self._job_count)))
+
+    def _run_script(self, database: str, text: str, job: int = 0) -> None:
+        script = self._folder / f"script-{job}.sql"
         script.write_text(text, encoding="ascii")
         self._new.give(script)
         self._run(self._new, "psql", *self._psql(database), f"--file={script}")
