@@ -142,6 +142,7 @@ STEPS = Tier(
         "tests/unit/services/",
         # PostgreSQL.
         "tests/acceptance/deploy/",
+        "tests/contract/availability/",
         "tests/contract/drill/test_postgresql_",
         "tests/contract/postgresql_port/",
         "tests/contract/supervisor/",

@@ -4,12 +4,15 @@ import collections
 import contextlib
 import http.client
 import itertools
+import json
 import os
 import shutil
 import subprocess
 import sys
 import threading
+import time
 from pathlib import Path
+from typing import NamedTuple
 
 import psutil
 import psycopg
@@ -24,11 +27,33 @@ STOCK = 1_000_000
 PLACED, DECLINED, FAILED = 201, 402, 500
 
 
+class Call(NamedTuple):
+    """A request or a task. The times are those of `time.monotonic`, which all processes share."""
+
+    kind: str
+    began: float
+    ended: float
+    has_failed: bool
+
+
+def start_cluster(rig):
+    for machine in rig.machines.values():
+        machine.edit('repository = ""', f'repository = "{rig.directory}/backups"\nlog_every = "2s"')
+    rig.heal()
+
+
+def wait_for_tested_backup(rig):
+    def is_tested():
+        return "with PostgreSQL; restore tested" in json.loads(rig.access().ask(b"STATUS"))["backups"]
+
+    wait_until(is_tested, "a tested backup", PATIENCE_S)
+
+
 class Shop:
     def __init__(self, rig):
         self.folder = shutil.copytree(Path(__file__).with_name("project"), rig.directory / "project")
         printed = rig.cli("quorate postgresql create shop")
-        self._url = printed.splitlines()[0]
+        self.url = printed.splitlines()[0]
         password = (rig.directory / "password").read_text()
         broker = f"quorate://default:{password}@{rig.access().at}/shop?authority={rig.directory}/ca.pem"
         with (self.folder / "settings.py").open("a") as settings:
@@ -38,6 +63,17 @@ class Shop:
         self._numbers = itertools.count()
         # The status of each request, by the reference of its order.
         self.answers = {}
+        self._requests = []
+        # By thread: when its request in progress began.
+        self._open_requests = {}
+
+    def stock_up(self):
+        self.run("django migrate --run-syncdb")
+        self.column(f"INSERT INTO shop_product VALUES (1, {STOCK}) RETURNING id")
+
+    def cure_the_race(self):
+        views = self.folder / "shop/views.py"
+        views.write_text(views.read_text().replace("objects.get(", "objects.select_for_update().get(", 1))
 
     def run(self, line, status=0):
         command = [sys.executable, "-m", *line.split()]
@@ -59,14 +95,23 @@ class Shop:
         return self._running("celery --quiet --app=shop worker --concurrency=2")
 
     @contextlib.contextmanager
-    def customers(self):
-        def keep_buying():
-            while not is_over.wait(0.2):
-                self._buy(next(self._numbers))
+    def customers(self, *, has_visitors=False):
+        """Run the site with two buyers. Visitors also read pages, and start tasks outside of transactions."""
 
+        def repeat(action, period_s):
+            """The pace does not depend on the time of a request, unless that exceeds the period."""
+            due = time.monotonic()
+            while not is_over.wait(max(0, due - time.monotonic())):
+                due = time.monotonic() + period_s
+                action()
+
+        habits = [(self._buy, 0.5 if has_visitors else 0.25)] * 2
+        if has_visitors:
+            habits += [(lambda: self._send("page", "GET", "/show/1"), 0.2)] * 2
+            habits += [(lambda: self._send("start", "POST", "/count"), 0.5)]
         is_over = threading.Event()
-        threads = [threading.Thread(target=keep_buying, daemon=True) for _ in range(2)]
-        with self._running(f"gunicorn --bind={SITE} --threads=2 django.core.wsgi:get_wsgi_application()"):
+        threads = [threading.Thread(target=repeat, args=habit, daemon=True) for habit in habits]
+        with self._running(f"gunicorn --bind={SITE} --threads={len(habits)} django.core.wsgi:get_wsgi_application()"):
             for thread in threads:
                 thread.start()
             try:
@@ -76,15 +121,30 @@ class Shop:
         for thread in threads:
             thread.join()
 
-    def _buy(self, number):
+    def _buy(self):
+        number = next(self._numbers)
         form = f"reference={number}&card={'good' if number % 5 else 'declined'}"
+        self.answers[str(number)] = self._send("order", "POST", "/buy/1", form)
+
+    def _send(self, kind, method, path, form=None):
         status = FAILED
+        began = self._open_requests[threading.current_thread()] = time.monotonic()
         site = http.client.HTTPConnection(SITE, timeout=PATIENCE_S)
         with contextlib.closing(site), contextlib.suppress(OSError, http.client.HTTPException):
-            site.request("POST", "/buy/1", form, {"Content-Type": "application/x-www-form-urlencoded"})
+            site.request(method, path, form, {"Content-Type": "application/x-www-form-urlencoded"})
             with site.getresponse() as response:
                 status = response.status
-        self.answers[str(number)] = status
+        self._requests.append(Call(kind, began, time.monotonic(), status not in (200, PLACED, 202, DECLINED)))
+        del self._open_requests[threading.current_thread()]
+        return status
+
+    def calls(self, since):
+        """Return the requests and tasks that have ended after a time. Wait for the requests in progress."""
+        now = time.monotonic()
+        wait_until(lambda: min(self._open_requests.copy().values(), default=now) >= now, "requests", PATIENCE_S + 5)
+        lines = map(str.split, (self.folder / "tasks.log").read_text().splitlines())
+        tasks = [Call("task", float(began), float(ended), state == "FAILURE") for began, ended, state in lines]
+        return [call for call in self._requests + tasks if call.ended > since]
 
     def answered(self, status):
         return {reference for reference, found in self.answers.copy().items() if found == status}
@@ -94,7 +154,7 @@ class Shop:
         wait_until(lambda: len(self.answered(PLACED)) >= goal, "further orders", PATIENCE_S)
 
     def column(self, statement):
-        with psycopg.connect(self._url, connect_timeout=30) as sql:
+        with psycopg.connect(self.url, connect_timeout=30) as sql:
             return [value for (value,) in sql.execute(statement)]
 
     def orders(self):

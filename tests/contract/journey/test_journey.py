@@ -11,7 +11,7 @@ import pytest
 
 import quorate.sync
 from tests.contract.drill.postgresql_rig import PATIENCE_S, wait_for_archive
-from tests.contract.journey.deployment import DECLINED, PLACED, STOCK, Shop
+from tests.contract.journey.deployment import DECLINED, PLACED, STOCK, Shop, start_cluster, wait_for_tested_backup
 from tests.contract.supervisor.rig import new_rig, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -19,17 +19,10 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 SEARCH = "pytest shop/suite.py --find-races --races-budget=inf"
 
 
-def start_cluster(rig):
-    for machine in rig.machines.values():
-        machine.edit('repository = ""', f'repository = "{rig.directory}/backups"\nlog_every = "2s"')
-    rig.heal()
-
-
 def find_and_cure_the_race(shop):
     """Customers buy at the same time, so the stock at the end shows whether the cure works."""
     assert "race POST /buy/<int:product_id> -> shop_product" in shop.run(SEARCH, status=1)
-    views = shop.folder / "shop/views.py"
-    views.write_text(views.read_text().replace("objects.get(", "objects.select_for_update().get("))
+    shop.cure_the_race()
 
 
 def lose_a_worker_within_a_task(shop):
@@ -81,10 +74,9 @@ def test_a_shop_is_searched_loses_a_worker_and_the_primary_and_is_restored_with_
     with new_rig(3) as rig:
         start_cluster(rig)
         shop = Shop(rig)
-        shop.run("django migrate --run-syncdb")
-        shop.column(f"INSERT INTO shop_product VALUES (1, {STOCK}) RETURNING id")
+        shop.stock_up()
         find_and_cure_the_race(shop)
-        wait_until(lambda: "with PostgreSQL; restore tested" in status()["backups"], "a tested backup", PATIENCE_S)
+        wait_for_tested_backup(rig)
 
         with shop.customers():
             lose_a_worker_within_a_task(shop)

@@ -68,7 +68,7 @@ class Host:
         ip(f"link set node{self.node} nomaster")
 
     def delay(self, delay_ms, directory):
-        """Delay each frame in both directions. Not every kernel has netem, so they pass through programs of VDE."""
+        """Delay what it sends by whole milliseconds. Not every kernel has netem, so frames pass programs of VDE."""
         inner, outer, bridge = (f"{kind}{self.node}" for kind in ("inner", "outer", "bridge"))
         ip(*(f"tuntap add {tap} mode tap" for tap in (inner, outer)), f"link add {bridge} type bridge")
         ip(f"link set {bridge} up", f"link set {inner} master {bridge} up", f"link set {outer} master hub up")
@@ -80,11 +80,12 @@ class Host:
             assert self._helpers[-1].poll() is None, "the switch has ended"
             time.sleep(0.01)
         wire = program("wirefilter", package="vde-wirefilter")
-        self._run_beside(wire, "-v", f"{place}:tap://{outer}", "-d", str(delay_ms))
+        self._run_beside(wire, "-v", f"{place}:tap://{outer}", "-d", f"LR{delay_ms}")
 
     def _run_beside(self, *command):
-        """These programs end with their standard input."""
+        """These programs end with their standard input. They have priority, because a wire waits for no processor."""
         self._helpers.append(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL))
+        os.setpriority(os.PRIO_PROCESS, self._helpers[-1].pid, -10)
 
     def limit_rate(self, megabit_count):
         """Limit what it sends in a second. No frame waits for long, so small messages still pass at once."""

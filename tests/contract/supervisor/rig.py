@@ -251,10 +251,10 @@ class Rig:
         return wait_until(find, f"a primary after epoch {after}")
 
     def make_primary(self, machine):
-        self.heal()
-        self.cli(f"quorate postgresql switchover {machine.node}")
-        self.serving(among=[machine])
-        self.heal()
+        if self.heal()[0] is not machine:
+            self.cli(f"quorate postgresql switchover {machine.node}")
+            self.serving(among=[machine])
+            self.heal()
 
     def heal(self):
         """End all faults, wait until each node has a copy that replicates, and return the primary with its answer."""

@@ -7,3 +7,9 @@ DEFAULT_AUTO_FIELD = "django.db.models.BigAutoField"
 INSTALLED_APPS = ["quorate.django", "shop"]
 CELERY_BROKER_TRANSPORT = "quorate.celery:Transport"
 CELERY_BROKER_TRANSPORT_OPTIONS = {"lease": 6}
+LOGGING = {
+    "version": 1,
+    "disable_existing_loggers": False,
+    "handlers": {"errors": {"class": "logging.StreamHandler", "level": "ERROR"}},
+    "loggers": {"django.request": {"handlers": ["errors"], "propagate": False}},
+}

@@ -1,9 +1,11 @@
 import time
 from pathlib import Path
 
+from celery import signals
+
 from quorate.django import exactly_once
 from shop import app
-from shop.models import Invoice
+from shop.models import Invoice, Product
 
 
 @app.task
@@ -13,3 +15,20 @@ def write_invoice(reference):
     while Path("hold").exists():
         Path("held").touch()
         time.sleep(0.1)
+
+
+@app.task
+def count_stock():
+    """Nothing repeats this task, so it fails if it loses its connection."""
+    return sum(Product.objects.get(id=number).stock for number in Product.objects.values_list("id", flat=True))
+
+
+@signals.task_prerun.connect
+def note_start(task, **_signal):
+    task.request.began = time.monotonic()
+
+
+@signals.task_postrun.connect
+def note_end(task, state, **_signal):
+    with Path("tasks.log").open("a") as log:
+        log.write(f"{task.request.began} {time.monotonic()} {state}\n")

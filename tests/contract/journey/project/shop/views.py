@@ -3,7 +3,7 @@ from django.http import HttpResponse
 from django.urls import path
 
 from shop.models import Order, Product
-from shop.tasks import write_invoice
+from shop.tasks import count_stock, write_invoice
 
 
 @transaction.atomic
@@ -19,4 +19,14 @@ def buy(request, product_id):
     return HttpResponse(status=201)
 
 
-urlpatterns = [path("buy/<int:product_id>", buy)]
+def show(_request, product_id):
+    stock = Product.objects.get(id=product_id).stock
+    return HttpResponse(f"{stock} of {Product.objects.count()} products")
+
+
+def count(_request):
+    count_stock.delay()
+    return HttpResponse(status=202)
+
+
+urlpatterns = [path("buy/<int:product_id>", buy), path("show/<int:product_id>", show), path("count", count)]

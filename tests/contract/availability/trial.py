@@ -1,0 +1,88 @@
+"""The journey's shop on three machines with names, TLS, backups, 2 ms and limited bandwidth between them."""
+
+import contextlib
+import time
+
+import psycopg
+
+from tests.contract.availability.bounds import sight_of
+from tests.contract.availability.events import MEGABIT_COUNT
+from tests.contract.journey.deployment import DECLINED, PLACED, Shop, start_cluster, wait_for_tested_backup
+from tests.contract.supervisor.rig import new_rig
+
+# Each of the two machines of a round trip adds this.
+LINK_DELAY_MS = 1
+RATE_S = 6
+
+
+class Site:
+    def __init__(self, rig, shop):
+        self.rig, self.shop = rig, shop
+
+    def watch(self, event):
+        """Cause an event, and return what the site has seen until the cluster was whole again."""
+        with contextlib.closing(event.action(self.rig, self.shop)) as steps:
+            try:
+                next(steps)
+                self.shop.wait_for_invoices()
+                epoch = self.rig.serving()[1].epoch
+                before = _span()
+                next(steps)
+                time.sleep(event.wait_s)
+                during = _span()
+                closed_port_count = sum(map(_is_closed, self.rig.running()))
+                next(steps, None)
+            finally:
+                steps.close()
+                _primary, info = self.rig.heal()
+        self._check_books()
+        counts = {"election_count": info.epoch - epoch, "closed_port_count": closed_port_count}
+        return sight_of(self.shop.calls(before[0]), before=before, during=during, **counts)
+
+    def _check_books(self):
+        shop = self.shop
+        shop.wait_for_orders()
+        shop.wait_for_invoices()
+        placed, declined, invoices = shop.answered(PLACED), shop.answered(DECLINED), shop.invoices()
+        orders = shop.orders()
+        assert placed - orders == set(), "acknowledged orders are lost"
+        assert declined & orders == set(), "declined orders exist"
+        assert invoices.keys() - orders == set(), "invoices have no order"
+        assert set(invoices.values()) == {1}, "an order has two invoices"
+
+
+def _is_closed(machine):
+    """A node whose disk hangs has stopped working itself."""
+    if machine.hanging.exists() and not machine.hanging.stat().st_size:
+        return False
+    try:
+        with psycopg.connect(machine.url()) as sql:
+            sql.execute("SELECT 1")
+    except psycopg.OperationalError as error:
+        print(f"node {machine.node}: {error}")
+        return True
+    return False
+
+
+def _span():
+    began = time.monotonic()
+    time.sleep(RATE_S)
+    return began, time.monotonic()
+
+
+@contextlib.contextmanager
+def running_site(programs=None):
+    with new_rig(3, programs, has_names=True) as rig:
+        rig.allow_hanging_disks()
+        for machine in rig.machines.values():
+            machine.host.delay(LINK_DELAY_MS, rig.directory)
+            machine.host.limit_rate(MEGABIT_COUNT)
+        start_cluster(rig)
+        rig.connect().close()
+        shop = Shop(rig)
+        shop.cure_the_race()
+        shop.stock_up()
+        with shop.worker(), shop.customers(has_visitors=True):
+            wait_for_tested_backup(rig)
+            shop.wait_for_orders()
+            yield Site(rig, shop)
