@@ -16,6 +16,7 @@ from quorate.kernel.errors import Conflict, Corrupt, Fenced, HistoryCollected, R
 from quorate.lab.simulated import SimCluster
 from quorate.node.backups import Archiver, Repository, Timeline, archiver, images, range_backup
 from quorate.node.backups.joining import member_addresses
+from quorate.node.backups.pruning import remove_before
 from quorate.node.backups.repository import Segment
 from quorate.node.backups.timeline import Point
 from quorate.node.server import SYSTEM_DB, Keyspace, Placement, Replication, exports, founding_mark, unarchived
@@ -60,8 +61,14 @@ class Memory(dict[str, bytes]):
         self.pop(name, None)
 
     def delete_all(self, names):
+        errors = []
         for name in names:
-            self.delete(name)
+            try:
+                self.delete(name)
+            except OSError as error:
+                errors.append(error)
+        if errors:
+            raise errors[0]
 
 
 class Bed:
@@ -80,6 +87,11 @@ class Bed:
     @property
     def timeline(self) -> Timeline:
         return Timeline(self.repository)
+
+    def prune(self, before_us):
+        """Remove what no restore to this time or a later one needs."""
+        earlier = (one.number for one in self.repository.newest_first() if one.cluster.time_us <= before_us)
+        return remove_before(self.repository, next(earlier, 0))
 
     async def run(self, line: str, count: int = 1) -> int:
         """Return a time just after some writes."""
@@ -145,7 +157,7 @@ async def test_every_time_is_restored_across_crashes_and_overlapping_runs(bed: B
     assert {time: await bed.keys(bed.timeline.before(time)) for time in expected} == expected
     assert await bed.keys() == {"s3": 9}
     assert await bed.keys(bed.timeline.of_backup(2)) == {"a": 1, "b": 1, "s1": 1}
-    assert [bed.repository.prune(time) for time in expected] == [0, 1, 0]
+    assert [bed.prune(time) for time in expected] == [0, 1, 0]
     assert await bed.keys(bed.timeline.before(max(expected))) == expected[max(expected)]
     for time in (min(expected), await bed.run("INCR a")):
         with pytest.raises(UsageError, match="does not cover"):
@@ -179,7 +191,7 @@ async def test_gaps_are_reported_and_never_bridged(bed: Bed, monkeypatch: pytest
     assert [await bed.keys(bed.timeline.before(time)) for time in (early, late)] == [{"a": 1}, {"a": 72}]
     assert "gap" in str(bed.lines)
     assert "gap" in str(list(bed.timeline.describe()))
-    del bed.objects[str([one for one in bed.repository.segments() if one.row_count][-1])]
+    del bed.objects[str(next(one for one in bed.repository.segments() if one.time_us > late))]
     for time in (lost, late):
         with pytest.raises(UsageError, match="does not cover"):
             bed.timeline.before(time)
@@ -236,10 +248,10 @@ async def test_killed_and_competing_runs_leave_a_sound_repository(bed: Bed, monk
     await bed.run("INCR a")
     runs = asyncio.gather(bed.archiver().create(), bed.archiver().create(), return_exceptions=True)
     while not runs.done():
-        bed.repository.prune(2**62)
+        bed.prune(2**62)
         await asyncio.sleep(0.0001)
     assert [isinstance(result, Conflict) for result in runs.result()].count(True) == 1
-    bed.repository.prune(2**62)
+    bed.prune(2**62)
     assert await bed.keys() == {"a": 13}
     assert set(bed.objects.names("blocks")) == set(bed.timeline.latest().backup.blocks)
 
@@ -311,7 +323,7 @@ async def test_pruning_keeps_the_log_written_during_a_backup_and_hides_late_runs
     index, time_us = second.images[0].position, second.cluster.time_us
     old, needed = [Segment(end, time_us - 1, end - 1, 0, 1, "group.1") for end in (index, index + 1)]
     bed.objects.update({str(old): b"", str(needed): b""})
-    bed.repository.prune(time_us)
+    bed.prune(time_us)
     bed.repository.write("backups/1", first)
     assert (bed.repository.numbers(), bed.repository.segments()) == ([2], [needed])
 

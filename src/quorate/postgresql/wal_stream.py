@@ -5,6 +5,8 @@
 
 import struct
 import time
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import replace
 from typing import Final
 
@@ -23,29 +25,50 @@ class WalSession(Session):
 
     def __init__(self, login: Login) -> None:
         super().__init__(replace(login, is_replication=True), _SILENCE_S)
+        # The position of the next byte to return, and the bytes from there that have already arrived.
+        self._lsn, self._ahead = 0, b""
 
     def read(self, system_id: int, timeline: int, start_lsn: int, end_lsn: int) -> bytes:
         """Return some bytes from the files of a timeline. Raise SqlFailed."""
-        if int(self.value("IDENTIFY_SYSTEM")) != system_id:
-            raise SqlFailed(f"PostgreSQL at {self.login.address} has another system identifier")
-        try:
-            self._send(b"Q", f"START_REPLICATION PHYSICAL {lsn_text(start_lsn)} TIMELINE {timeline}\0".encode())
-            content = self._receive(start_lsn, end_lsn)
-            self._send(b"c", b"")
-            self._read_rows()
-        except (OSError, ValueError, struct.error) as cause:
-            raise SqlFailed(f"PostgreSQL at {self.login.address}: {cause}") from cause
+        self.begin(system_id, timeline, start_lsn)
+        content = self.receive(end_lsn)
+        self.end()
         return content
 
-    def _receive(self, start_lsn: int, end_lsn: int) -> bytes:
-        parts, lsn, received_s = [], start_lsn, time.monotonic()
-        while lsn < end_lsn:
-            kind, body = self._next_message()
-            if kind == b"d" and body.startswith(b"w"):
-                if _DATA_HEADER.unpack_from(body)[1] != lsn:
-                    raise ValueError(f"it has not sent the WAL at {lsn_text(lsn)}")
-                parts.append(body[_DATA_HEADER.size : _DATA_HEADER.size + end_lsn - lsn])
-                lsn, received_s = lsn + len(parts[-1]), time.monotonic()
-            elif kind in (b"c", b"Z") or time.monotonic() - received_s > _SILENCE_S:
-                raise ValueError(f"its WAL ends at {lsn_text(lsn)}")
-        return b"".join(parts)
+    def begin(self, system_id: int, timeline: int, start_lsn: int) -> None:
+        """Make the server send the files of a timeline from a position on. Raise SqlFailed."""
+        if int(self.value("IDENTIFY_SYSTEM")) != system_id:
+            raise SqlFailed(f"PostgreSQL at {self.login.address} has another system identifier")
+        self._lsn, self._ahead = start_lsn, b""
+        with self._as_sql_failure():
+            self._send(b"Q", f"START_REPLICATION PHYSICAL {lsn_text(start_lsn)} TIMELINE {timeline}\0".encode())
+
+    def receive(self, end_lsn: int) -> bytes:
+        """Return the next bytes, up to a position. Raise SqlFailed."""
+        parts, lsn, received_s = [memoryview(self._ahead)], self._lsn + len(self._ahead), time.monotonic()
+        with self._as_sql_failure():
+            while lsn < end_lsn:
+                kind, body = self._next_message()
+                if kind == b"d" and body.startswith(b"w"):
+                    if _DATA_HEADER.unpack_from(body)[1] != lsn:
+                        raise ValueError(f"it has not sent the WAL at {lsn_text(lsn)}")
+                    parts.append(memoryview(body)[_DATA_HEADER.size :])
+                    lsn, received_s = lsn + len(parts[-1]), time.monotonic()
+                elif kind in (b"c", b"Z") or time.monotonic() - received_s > _SILENCE_S:
+                    raise ValueError(f"its WAL ends at {lsn_text(lsn)}")
+        used_bytes = len(parts[-1]) - (lsn - end_lsn)
+        self._lsn, self._ahead = end_lsn, bytes(parts[-1][used_bytes:])
+        return b"".join([*parts[:-1], parts[-1][:used_bytes]])
+
+    def end(self) -> None:
+        """Make the server stop sending. Raise SqlFailed."""
+        with self._as_sql_failure():
+            self._send(b"c", b"")
+            self._read_rows()
+
+    @contextmanager
+    def _as_sql_failure(self) -> Iterator[None]:
+        try:
+            yield
+        except (OSError, ValueError, struct.error) as cause:
+            raise SqlFailed(f"PostgreSQL at {self.login.address}: {cause}") from cause

@@ -2,6 +2,7 @@
 
 import asyncio
 import collections
+import math
 import os
 import tempfile
 from pathlib import Path
@@ -22,8 +23,6 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 # Two other nodes try their login every two hours, with two requests.
 OF_OTHER_NODES = 2 * 12 * 2
-# With a week of moments, a listing of `moments` or `wal` takes a second request.
-PAGED = ("moments", "wal")
 
 
 class Counted:
@@ -32,7 +31,11 @@ class Counted:
 
     def __getattr__(self, method):
         def call(name, *arguments):
-            self.counts[method, name.partition("/")[0]] += 2 if method == "names" and name in PAGED else 1
+            if method == "delete_all":
+                name = list(name)
+                self.counts[method, ""] += math.ceil(len(name) / 1_000)
+            else:
+                self.counts[method, name.removeprefix("archive/").partition("/")[0]] += 1
             return getattr(self.objects, method)(name, *arguments)
 
         return call
@@ -40,13 +43,15 @@ class Counted:
 
 async def count_six_hours(db, repository, programs, skip):
     """Return the requests from the end of one backup to the end of the next, which prunes the first."""
-    outcomes, counts = asyncio.Queue(), repository.objects.counts
+    outcomes, pruned, counts = asyncio.Queue(), asyncio.Event(), repository.objects.counts
     archiver = backups.Archiver(
         db.executor,
         repository,
         print,
         0,
-        on_outcome=lambda work, cause: work == "log" and outcomes.put_nowait(cause),
+        on_outcome=lambda work, cause: (
+            outcomes.put_nowait(cause) if work == "log" else work == "prune" and pruned.set()
+        ),
         files=backups.LocalFiles(str(programs.directory)),
     )
 
@@ -66,8 +71,10 @@ async def count_six_hours(db, repository, programs, skip):
         skip(QUIET_S_MAX + 1)
         await settle()
         if step % (3_600 // QUIET_S_MAX) == 0:
-            archiver._take_inventory()
+            await archiver._take_inventory()
+    pruned.clear()
     await archiver._add_and_try_to_prune()
+    await asyncio.wait_for(pruned.wait(), PATIENCE_S)
     await settle()
     following.cancel()
     return counts.copy()

@@ -65,7 +65,7 @@ class Original:
         return wait_for_archive(self.node.status)
 
     def names(self, folder):
-        return set(os.listdir(self.repository / folder))
+        return {path.name for path in (self.repository / folder).rglob("*") if "-" in path.name or path.is_file()}
 
     def superuser(self):
         address = parse_address(load_config(self.node.config).postgresql.server, "the server")
@@ -156,20 +156,25 @@ def test_a_private_copy_has_the_rows_of_a_time_and_can_neither_write_nor_run_tas
 
 def test_barriers_and_beats_alone_add_no_moment_but_the_commit_of_earlier_rows_does(original):
     def is_quiet():
-        names = original.names("moments")
+        names = original.names("archive/moments")
         time.sleep(3)  # six rounds
-        return original.names("moments") == names and names
+        return original.names("archive/moments") == names and names
 
     with original.site.sql() as sql:
         with sql.transaction():
             sql.execute("UPDATE reviews SET text = 'late' WHERE id = 1")
             names = wait_until(is_quiet, "an archive at rest", PATIENCE_S)
-        assert wait_until(lambda: original.names("moments") - names, "a moment with the commit")
+        assert wait_until(lambda: original.names("archive/moments") - names, "a moment with the commit")
 
 
 def test_a_later_backup_stores_only_the_changed_blocks(original):
-    original.backup("create")
+    assert "a new base backup" not in original.backup("create")
     total_bytes, new_bytes = sizes_in(original.backup("create"))
+    assert new_bytes < total_bytes / 20
+    assert "from the base of backup" in original.backup("list")
+    printed = original.backup("create", "--keep", "0s")
+    total_bytes, new_bytes = sizes_in(printed)
+    assert "a new base backup of PostgreSQL begins, because the last one is older than half" in printed
     assert new_bytes < total_bytes / 2
     assert "all checksums match" in original.backup("verify")
 
@@ -201,12 +206,12 @@ def test_the_slot_releases_only_archived_wal_and_goes_only_for_a_reason(original
             sql.value("UPDATE public.reviews SET id = 2 WHERE id = 2 RETURNING pg_current_wal_insert_lsn()")
         )
         wait_until(lambda: restart_lsn() > lsn, "the advance of the slot")
-        archived_lsn = max(int(name.split("-")[2]) for name in original.names("moments"))
+        archived_lsn = max(int(name.split("-")[2]) for name in original.names("archive/moments"))
         assert restart_lsn() <= archived_lsn
         # Neither an unknown position nor a tight disk moves a slot that holds no more than PostgreSQL keeps anyway.
         keep_slot(sql, is_wanted=True, is_space_tight=True, lsn=None)
         keep_slot(sql, is_wanted=True, is_space_tight=False, lsn=1)
-        assert lsn < restart_lsn() <= max(int(name.split("-")[2]) for name in original.names("moments"))
+        assert lsn < restart_lsn() <= max(int(name.split("-")[2]) for name in original.names("archive/moments"))
 
 
 def test_text_search_and_trigrams_know_letters_beyond_ascii(original):
@@ -241,7 +246,7 @@ def test_a_backup_says_that_no_slot_is_free(original):
     with original.superuser() as sql:
         sql.rows(f"SELECT pg_create_physical_replication_slot('tool_' || n) FROM {free} AS n")
         try:
-            printed = original.backup("create", status=1)
+            printed = original.backup("create", "--full", status=1)
         finally:
             sql.rows("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name ^@ 'tool_'")
     assert "all of the primary's are in use" in printed

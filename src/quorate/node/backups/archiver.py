@@ -1,11 +1,14 @@
-"""Writes backups and the committed log of a running cluster to a repository."""
+"""Writes backups and the committed log of a running cluster to a repository.
+
+The rounds, the backups, the prunes and the inventories are separate tasks, and each waits for the repository in a
+thread. So none of them delays the rounds, which are what keeps the restorable time recent.
+"""
 
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import closing, contextmanager, nullcontext, suppress
 from functools import partial
-from itertools import count
 from typing import Final, TypeAlias
 
 import msgspec
@@ -18,7 +21,6 @@ from quorate.kernel.errors import (
     Fenced,
     HistoryCollected,
     OperationError,
-    QuorateError,
     Refused,
     TooLarge,
     Unreachable,
@@ -27,26 +29,31 @@ from quorate.kernel.errors import (
 from quorate.node.backups.expiry import remove_expired
 from quorate.node.backups.images import add_backup, readable, store_pairs
 from quorate.node.backups.log_pieces import pieces_after
-from quorate.node.backups.objects import Unreadable
 from quorate.node.backups.ownership import Ownership
 from quorate.node.backups.pacing import CLOCK_ERROR_US_MAX, ClusterTime, Stopwatch, is_own_report, quiet_s
-from quorate.node.backups.postgresql.archiver import PendingBase, PostgresqlArchiver
+from quorate.node.backups.postgresql.archive import Archive
+from quorate.node.backups.postgresql.archiver import PostgresqlArchiver
+from quorate.node.backups.postgresql.bases import NewBase, SharedBase
 from quorate.node.backups.postgresql.primary import LocalFiles
 from quorate.node.backups.postgresql.rounds import PostgresqlRounds
-from quorate.node.backups.repository import Backup, Image, Repository, Segment, is_group, to_date
+from quorate.node.backups.repository import CONTINUOUS, FLAT, Backup, Image, Repository, Segment, is_group, to_date
 from quorate.node.backups.source import Relay, Source
 from quorate.node.backups.tails import Tails
-from quorate.node.backups.timeline import Timeline
+from quorate.node.backups.upkeep import Pruner, find_loss
+from quorate.node.backups.waiting import answer_of, in_thread
 from quorate.node.server import copies_of_all, exports, load_share
 from quorate.node.storage import MemoryBase
 from quorate.node.store import decisions, range_calls
 
 _REPORT_INTERVAL_US: Final = 60_000_000
 _RETRY_S: Final = 30.0
+_LOOK_INTERVAL_S: Final = 1.0
 _INVENTORY_INTERVAL_S: Final = 300
 # Where requests cost money: the time between two inventories, and between two checks while the cluster is idle.
 _METERED_INTERVAL_S: Final = 3_600
 _GAP_SHOWN_S: Final = 3_600
+# For the age of a base backup, where this archiver does not prune.
+_USUAL_KEEP_S: Final = 7 * 86_400
 _Claim: TypeAlias = Callable[[Source, exports.Description], Awaitable[None]]
 
 
@@ -73,10 +80,13 @@ class Archiver:
         self.ownership = Ownership(repository, report)
         self._report = report
         self._keep_s = keep_s
+        self._pruner = Pruner(keep_s, self._note_prune)
         # The log has its own connections, so that it is archived during a backup.
         self._source, self._log_source = Source(executor), Source(executor)
         self._lock = asyncio.Lock()
         self._newest: Backup | None = None
+        # The highest number of a backup, under which the log is filed. That backup may be of no use.
+        self._highest = 0
         # Whether the archived log may have commits after its last cut.
         self._lacks_cut = True
         # Where the log must continue the groups of the backup in progress.
@@ -86,6 +96,7 @@ class Archiver:
         clock = executor.env.clock
         self._time = ClusterTime(clock)
         self._published_us = 0
+        self._published_wal: dict[str, int] = {}
         self._tested_us = 0
         self._since_check = Stopwatch(clock)
         self._since_gap = Stopwatch(clock)
@@ -107,8 +118,18 @@ class Archiver:
             self._report(f"warning: PostgreSQL is not archived: {cause}")
         self._postgresql_problem = cause
         if work == "gap":
-            self._since_gap.start()
-        self._on_outcome(work, cause)
+            self._note_gap(cause)
+        else:
+            self._on_outcome(work, cause)
+
+    def _note_gap(self, cause: str) -> None:
+        self._since_gap.start()
+        self._on_outcome("gap", cause)
+
+    def _note_prune(self, cause: str) -> None:
+        if cause:
+            self._report(f"warning: old backups were not removed: {cause}")
+        self._on_outcome("prune", cause)
 
     @property
     def _repository(self) -> Repository:
@@ -123,46 +144,34 @@ class Archiver:
     @contextmanager
     def testing(self) -> Iterator[None]:
         """Prune nothing during a restore test, and tell the nodes soon after it."""
-        keep_s, self._keep_s = self._keep_s, None
+        self._pruner.is_paused = True
         try:
             yield
         finally:
-            self._keep_s, self._untold_count = keep_s, 1
+            self._pruner.is_paused, self._untold_count = False, 1
 
     async def create(self, *, is_full: bool = False) -> Backup:
         """Add a backup. After an error, the repository has the complete backup or only unused blocks."""
         backup = await self._add(self.ownership.claim, is_full=is_full, needs_postgresql=True)
         if self._keep_s is not None:
-            remove_expired(self._repository, backup.cluster.time_us, self._keep_s)
+            await in_thread(remove_expired, self._repository, backup.cluster.time_us, self._keep_s)
         return backup
 
     async def _add_and_try_to_prune(self) -> None:
         # While an earlier backup and the log have the keys, a backup without PostgreSQL would add nothing.
         backup = await self._add(self.ownership.renew, is_full=False, needs_postgresql=self._newest is not None)
-        if self._keep_s is None:
-            return
-        try:
-            remove_expired(self._repository, backup.cluster.time_us, self._keep_s)
-        except (QuorateError, OSError) as cause:
-            self._report(f"warning: old backups were not removed: {cause}")
-            self._on_outcome("prune", str(cause))
-        else:
-            self._on_outcome("prune", "")
+        self._pruner.request(backup.cluster.time_us)
 
     async def _add(self, claim: _Claim, *, is_full: bool, needs_postgresql: bool) -> Backup:
         async with self._lock:
             with closing(self._source):
                 await claim(self._source, cluster := await self._source.describe())
                 try:
-                    backup = self._newest = await self._create(
-                        cluster, is_full=is_full, needs_postgresql=needs_postgresql
-                    )
+                    backup = await self._create(cluster, is_full=is_full, needs_postgresql=needs_postgresql)
                 finally:
                     self._begun = {}
-                self._time.has_gone_back = False
-                self._time.note(backup.cluster.time_us)
                 self._report(str(backup))
-                self._look_for_test(backup.cluster)
+                await self._look_for_test(backup.cluster)
                 if backup.postgresql is not None:
                     await self._publish(self._source, "backup", backup.postgresql.moment.time_us)
                     self._since_idle_round.forget()
@@ -173,29 +182,54 @@ class Archiver:
 
     async def _create(self, cluster: exports.Description, *, is_full: bool, needs_postgresql: bool) -> Backup:
         repository = self._repository
-        number = repository.highest("backups") + 1
-        parent = readable(repository, number - 1, self._report)
-        parent, warnings = None if is_full else parent, []
+        number = await answer_of(repository.highest, "backups") + 1
+        parent, warnings = None if is_full else await self._readable(number - 1), []
         if cluster.postgresql_id:
-            tested_us, failed_us = repository.last_tests_us(cluster.time_us)
-            shared = None if failed_us > tested_us else parent  # its blocks are not read, and one may be damaged
             try:
-                async with self._postgresql.base_backup(self._source, repository, number, shared) as base:
-                    # An upgrade may have changed it since the description.
-                    saved = msgspec.structs.replace(cluster, postgresql_id=base.primary.system.id)
-                    save = partial(self._save, Backup(number, saved, [], []), base)
-                    return await add_backup(repository, parent, save, self._report)
+                return await self._create_with_postgresql(Backup(number, cluster, [], []), parent)
             except OperationError as cause:
                 if needs_postgresql or isinstance(cause, Fenced):
                     raise
                 warnings.append(f"it lacks PostgreSQL: {cause}")
-        save = partial(self._save, Backup(number, cluster, [], warnings), None)
-        return await add_backup(repository, parent, save, self._report)
+        return await self._save_and_add(Backup(number, cluster, [], warnings), parent, None)
 
-    def _ends(self) -> dict[str, Segment]:
-        return {segment.part: segment for segment in self._repository.segments()}
+    async def _readable(self, number: int) -> Backup | None:
+        lines: list[str] = []
+        backup = await answer_of(readable, self._repository, number, lines.append)
+        for line in lines:  # not from that thread
+            self._report(line)
+        return backup
 
-    async def _save(self, empty: Backup, base: PendingBase | None, parents: list[Image]) -> Backup:
+    async def _create_with_postgresql(self, empty: Backup, parent: Backup | None) -> Backup:
+        repository, time_us = self._repository, empty.cluster.time_us
+        tested_us, failed_us = await answer_of(repository.last_tests_us, time_us)
+        trusted = None if failed_us > tested_us else parent  # its blocks are not read, and one may be damaged
+        if trusted is not None and repository.format >= CONTINUOUS:
+            keep_s = _USUAL_KEEP_S if self._keep_s is None else self._keep_s
+            shared = await self._postgresql.shared_base(self._source, repository, trusted, time_us, keep_s)
+            if isinstance(shared, SharedBase):
+                try:
+                    return await self._save_and_add(empty, parent, shared)
+                except HistoryCollected as cause:
+                    if not shared.has_gap:
+                        raise
+                    self._note_gap(str(cause))
+                    shared = str(cause)
+            self._report(f"a new base backup of PostgreSQL begins, because {shared}")
+        async with self._postgresql.new_base(self._source, repository, empty.number, trusted) as base:
+            return await self._save_and_add(empty, parent, base)
+
+    async def _save_and_add(self, empty: Backup, parent: Backup | None, base: NewBase | SharedBase | None) -> Backup:
+        if base is not None:  # an upgrade may have changed it since the description
+            empty.cluster = msgspec.structs.replace(empty.cluster, postgresql_id=base.primary.system.id)
+        backup = await add_backup(self._repository, parent, partial(self._save, empty, base), self._report)
+        self._newest, self._highest = backup, backup.number
+        self._time.has_gone_back = False
+        self._time.note(backup.cluster.time_us)
+        self._postgresql.continue_from(self._repository, backup, backup.cluster.postgresql_id)
+        return backup
+
+    async def _save(self, empty: Backup, base: NewBase | SharedBase | None, parents: list[Image]) -> Backup:
         source, number, cluster = self._source, empty.number, empty.cluster
         backup, has_tails = Backup(number, cluster, [], list(empty.warnings)), cluster.needs_cut or base is not None
         tails = Tails(source, self._repository, number)
@@ -222,7 +256,8 @@ class Archiver:
         for part in (f"keyspace.{name}" for name, one in keyspaces if one.is_leaderless):
             backup.images += await self._shares(backup, parents, part)
         if base is not None and moment is not None:
-            backup.postgresql = await asyncio.to_thread(base.complete, moment)
+            backup.postgresql = await base.complete(moment)
+            await in_thread(Archive(self._repository).pieces, backup, moment)  # no backup is added without its WAL
         after = await source.describe()
         if after.needs_cut and not cluster.needs_cut:  # the upgrade was finalized meanwhile
             return await self._save(msgspec.structs.replace(empty, cluster=after), base, parents)
@@ -254,9 +289,10 @@ class Archiver:
         image.meta = self._source.meta
         return image
 
-    def _look_for_test(self, cluster: exports.Description) -> None:
+    async def _look_for_test(self, cluster: exports.Description) -> None:
         with suppress(OSError):  # only the status needs it
-            self._tested_us, failed_us = self._repository.last_tests_us(cluster.time_us, cluster.postgresql_id)
+            tests = await answer_of(self._repository.last_tests_us, cluster.time_us, cluster.postgresql_id)
+            self._tested_us, failed_us = tests
             cause = "the last restore test has failed; `quorate backup test` shows why"
             self._on_outcome("damage", cause if failed_us > self._tested_us else "")
 
@@ -265,7 +301,8 @@ class Archiver:
         times = (f"backup:{name}", time_us // 1_000, "backup:restore_test", self._tested_us // 1_000)
         positions = {head.part: head.position for head in heads}
         if positions:
-            positions |= self._moments.positions
+            self._published_wal = self._postgresql.positions
+            positions |= self._published_wal
 
         async def tell(at: Address) -> None:
             if positions:
@@ -278,6 +315,13 @@ class Archiver:
             await source.on_any(tell)
         except OperationError as cause:
             self._report(f"warning: the metrics of the nodes were not updated: {cause}")
+
+    async def _release_wal(self) -> None:
+        """During a first base backup, let the nodes release the WAL that it has stored. No time is restorable yet."""
+        if (positions := self._postgresql.positions) and positions != self._published_wal:
+            source, self._published_wal = self._log_source, positions
+            with suppress(OperationError):  # the WAL only stays longer
+                await source.ask(source.addresses[0], "DONE", source.history, "backup:archived", json.dumps(positions))
 
     async def follow(self, next_backup: Callable[[float], float], interval_s: float) -> None:
         """Archive the log forever. Outages are reported and retried; only another cluster ends it with an error.
@@ -303,27 +347,30 @@ class Archiver:
 
     async def _follow_history(self, next_backup: Callable[[float], float], interval_s: float) -> None:
         with closing(self._log_source):
-            self._newest = readable(self._repository, self._repository.highest("backups"), self._report)
-            if self._newest is not None and not self._repository.is_metered:
-                self._take_inventory()  # a directory may have been unmounted for a part of the log
-            tasks = [asyncio.create_task(self._archive(interval_s)), asyncio.create_task(self._log_source.watch())]
-            tasks.append(asyncio.create_task(self.ownership.watch(self._log_source.fork())))
+            repository = self._repository
+            self._highest = await answer_of(repository.highest, "backups")
+            self._newest = await self._readable(self._highest)
+            if not repository.is_metered:
+                await self._take_inventory()  # a directory may have been unmounted for a part of the log
+            self._postgresql.continue_from(repository, None, 0)  # it may have been another history
+            self._postgresql.continue_from(repository, self._newest, self.postgresql_id)
+            await self._postgresql.resume()
+            jobs = [self._archive(interval_s), self._back_up(next_backup, interval_s), self._take_inventories()]
+            jobs += [self._pruner.run(repository), self._log_source.watch()]
+            tasks = [*map(asyncio.create_task, [*jobs, self.ownership.watch(self._log_source.fork())])]
             try:
-                if self._newest is None:
-                    await self._add_and_try_to_prune()
-                self._report(f"archiving the log every {interval_s:g} s")
-                tasks.append(asyncio.create_task(self._schedule(next_backup)))
                 await asyncio.gather(*tasks)
             finally:
+                self._moments.stop()
                 for task in tasks:
                     task.cancel()
 
-    async def _schedule(self, next_backup: Callable[[float], float]) -> None:
-        inventory_s = _METERED_INTERVAL_S if self._repository.is_metered else _INVENTORY_INTERVAL_S
-        for second in count(1):
-            await asyncio.sleep(1)
-            if second % inventory_s == 0:
-                self._take_inventory()
+    async def _back_up(self, next_backup: Callable[[float], float], interval_s: float) -> None:
+        if self._newest is None:
+            await self._add_and_try_to_prune()
+        self._report(f"archiving the log every {interval_s:g} s")
+        while True:
+            await asyncio.sleep(_LOOK_INTERVAL_S)
             newest, key = self._newest, self._repository.keys.current
             due_s = next_backup(newest.cluster.time_us / 1e6) if newest and newest.key == key else 0
             if due_s <= self._time.now_s() or self._time.has_gone_back or self._moments.needs_base(newest):
@@ -339,19 +386,27 @@ class Archiver:
                     continue
             self._on_outcome("backup", "")
 
-    def _take_inventory(self) -> None:
+    async def _take_inventories(self) -> None:
+        while True:
+            await asyncio.sleep(_METERED_INTERVAL_S if self._repository.is_metered else _INVENTORY_INTERVAL_S)
+            await self._take_inventory()
+
+    async def _take_inventory(self) -> None:
         """Make a backup due if files were deleted, as by the expiry rule of a bucket. The later log is of no use."""
+        if (newest := self._newest) is None:
+            return
         try:
-            Timeline(self._repository).require_complete()
-        except (Corrupt, Unreadable) as cause:
-            self._report(f"warning: a new backup begins, because the last one cannot be restored: {cause}")
-            self._newest = None
+            loss = await in_thread(find_loss, self._repository)
         except (OSError, UsageError):
             self._since_idle_round.forget()  # the next round reports an absent repository
             self._since_check.forget()
+            return
+        if loss and self._newest is newest:
+            self._report(f"warning: a new backup begins, because the last one cannot be restored: {loss}")
+            self._newest = None
 
     async def _archive(self, interval_s: float) -> None:
-        heads = self._ends()
+        heads = await in_thread(self._repository.log_ends)
         self._since_gap.start()  # the previous archiver may just have reported one
         if self._newest is not None:
             dates = [head.time_us for head in heads.values() if is_group(head.part)]
@@ -359,13 +414,14 @@ class Archiver:
         while True:
             on_archived, self._on_archived = self._on_archived, None
             self._is_hurried.clear()
+            self._moments.waited_s = 0
             try:
                 if await self._round(heads):
                     if self._moments.needs_base(self._newest):
                         self.is_following.clear()
                     else:
                         self.is_following.set()
-                    if on_archived is not None:
+                    if on_archived is not None and not self._moments.is_storing:
                         on_archived()
                     if not self._since_gap.is_within(_GAP_SHOWN_S):
                         self._on_outcome("gap", "")
@@ -379,7 +435,7 @@ class Archiver:
                 self._on_outcome("log", str(cause))
                 await asyncio.sleep(min(1, interval_s))  # also in a hurry
             with suppress(TimeoutError):
-                async with asyncio.timeout(interval_s):
+                async with asyncio.timeout(max(0, interval_s - self._moments.waited_s)):
                     await self._is_hurried.wait()
 
     async def _round(self, heads: dict[str, Segment]) -> bool:
@@ -393,17 +449,21 @@ class Archiver:
         self._since_idle_round.forget()
         if not (is_metered and is_idle and self._since_check.is_within(_METERED_INTERVAL_S)):
             await self._check_repository(cluster, heads)
-            self._look_for_test(cluster)
+            await self._look_for_test(cluster)
             self._since_check.start()
         await self.ownership.confirm(self._log_source, cluster)
         if has_postgresql:
-            await self._moments.begin(self._repository, self._newest, cluster, is_idle=is_idle)
+            self._postgresql.continue_from(self._repository, self._newest, cluster.postgresql_id)
+            await self._moments.begin(self._repository, cluster, is_idle=is_idle)
         if not await self._poll(cluster, heads):
+            await self._release_wal()
             return False
-        has_moment = has_postgresql and await self._moments.finish(self._repository)
+        has_moment = has_postgresql and await self._moments.finish()
+        has_wal = self._postgresql.positions != self._published_wal
         if self._untold_count <= 0:
             self._since_idle_round.start()
-        if self._untold_count > 0 or has_moment or abs(cluster.time_us - self._published_us) > _REPORT_INTERVAL_US:
+        is_overdue = abs(cluster.time_us - self._published_us) > _REPORT_INTERVAL_US
+        if self._untold_count > 0 or has_moment or has_wal or is_overdue:
             self._untold_count = -1
             self._published_us = cluster.time_us
             time_us = self._moments.restorable_us if has_postgresql else cluster.time_us
@@ -434,12 +494,18 @@ class Archiver:
         return False
 
     async def _check_repository(self, cluster: exports.Description, heads: dict[str, Segment]) -> None:
-        self._repository.claim(cluster)
-        highest = self._repository.highest("backups") if self._newest else 0
-        if self._newest and highest > self._newest.number and cluster.postgresql_id:
+        newest = self._newest
+        await answer_of(self._repository.claim, cluster)
+        highest = await answer_of(self._repository.highest, "backups") if newest else 0
+        if newest is None or self._newest is not newest:  # the answer may be from before a backup of this archiver
+            return
+        self._highest = highest
+        if highest > newest.number and cluster.postgresql_id:
             # `backup create` has added one. A restore takes that, so the next moments must continue it.
-            self._newest = readable(self._repository, highest, self._report)
-        elif self._newest and highest < self._newest.number:
+            added = await self._readable(highest)
+            if self._newest is newest:
+                self._newest = added
+        elif highest < newest.number:
             self._report("warning: backups were removed from the repository, or it is no longer mounted")
             self._newest = None
             heads.clear()
@@ -484,17 +550,16 @@ class Archiver:
                 gap = f"{part} after {to_date(head.time_us)}: {cause}"
                 self._report(f"warning: gap in the log of {gap}")
                 if heads.pop(part, None) is not None:  # otherwise the archive only begins
-                    self._on_outcome("gap", gap)
-                    self._since_gap.start()
+                    self._note_gap(gap)
                 if start.position <= head.position:
                     self._newest = None
 
     async def _copy(self, start: Segment, heads: dict[str, Segment], at: Address) -> None:
         head = heads.get(start.part, start)
         async for view, rows in pieces_after(head, self._log_source, at):
-            head = heads[start.part] = self._store(head, view, rows)
+            head = heads[start.part] = await self._store(head, view, rows)
 
-    def _store(self, head: Segment, view: exports.Opened, rows: list[msgspec.Raw]) -> Segment:
+    async def _store(self, head: Segment, view: exports.Opened, rows: list[msgspec.Raw]) -> Segment:
         self._lacks_cut |= any(not is_group(head.part) or decisions.DECIDE in bytes(row) for row in rows)
         if not self._moments.has_later_entries:
             self._moments.has_later_entries = any(
@@ -502,12 +567,14 @@ class Archiver:
             )
         # An empty segment is replaced by the next one, so that an idle cluster adds no objects.
         since = head.position if head.row_count else head.since
-        segment = Segment(view.position, view.time_us, since, view.checksum, len(rows), head.part)
+        folder = self._highest if self._repository.format >= CONTINUOUS else FLAT
+        segment = Segment(view.position, view.time_us, since, view.checksum, len(rows), head.part, folder)
         writes = (msgspec.msgpack.decode(row)[::2] for row in rows if not is_group(head.part))
-        self._repository.write(str(segment), rows, has_pages=any(range_calls.rows.needs_format(*one) for one in writes))
+        has_pages = any(range_calls.rows.needs_format(*one) for one in writes)
+        await answer_of(partial(self._repository.write, str(segment), rows, has_pages=has_pages))
         # Not after a jump back of the clock: its date tells a restore that the rows which follow are later.
         if not head.row_count and head != segment and head.time_us < segment.time_us + CLOCK_ERROR_US_MAX:
-            self._repository.discard([str(head)])
+            await answer_of(self._repository.discard, [str(head)])
         self._untold_count += len(rows)
         return segment
 

@@ -12,6 +12,7 @@ from typing import Final
 
 from quorate.kernel.errors import Corrupt, UsageError
 from quorate.node.backups.objects import Unreadable
+from quorate.node.backups.pruning import remove_before
 from quorate.node.backups.repository import Repository
 
 # Backups by hand have no usual step, and little is lost if a step as short as this is wrong.
@@ -43,14 +44,19 @@ def _usual_step_us(steps: list[int]) -> int:
     return median_low(believed)
 
 
-def remove_expired(repository: Repository, now_us: int, keep_s: float) -> int:
-    """Remove what is not needed to restore this much of the past; return the number of removed backups."""
-    numbers = repository.numbers()
-    dates = {}
+def remove_expired(repository: Repository, now_us: int, keep_s: float, known: dict[int, int] | None = None) -> int:
+    """Remove what is not needed to restore this much of the past; return the number of removed backups.
+
+    `known` keeps the dates of backups between calls, so that each is read only once for that.
+    """
+    numbers, known = repository.numbers(), {} if known is None else known
+    for number in known.keys() - numbers:
+        del known[number]
     for number in numbers:
         with suppress(Corrupt, Unreadable, UsageError):  # it is removed when a later one is old enough
-            dates[number] = repository.backup(number).cluster.time_us
-    oldest = oldest_needed(dates, now_us, round(keep_s * 1e6)) or numbers[0]
-    if oldest == numbers[0] and len(dates) < len(numbers):  # none has expired, and any block may be in use
+            if number not in known:
+                known[number] = repository.backup(number).cluster.time_us
+    oldest = oldest_needed(dict(sorted(known.items())), now_us, round(keep_s * 1e6)) or 0
+    if oldest <= numbers[0] and len(known) < len(numbers):  # none has expired, and any block may be in use
         return 0
-    return repository.prune_below(oldest)
+    return remove_before(repository, oldest)

@@ -80,9 +80,10 @@ class Histories:
         numbers = sorted(int(name) for name in self.root.objects.names("writers") if name.isdecimal())
         for number in reversed(numbers):
             with suppress(Corrupt, Unreadable):
-                if self._last is None or self._last[0] != number:
-                    self._last = (number, self.root.read(f"writers/{number}", msgspec.Raw))
-                record = msgspec.msgpack.decode(self._last[1], type=Record)
+                last = self._last  # another thread may replace it
+                if last is None or last[0] != number:
+                    last = self._last = (number, self.root.read(f"writers/{number}", msgspec.Raw))
+                record = msgspec.msgpack.decode(last[1], type=Record)
                 record.number = numbers[-1]
                 return record
         return Record(max(numbers, default=0), [])

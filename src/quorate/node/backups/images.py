@@ -1,11 +1,13 @@
 """Stores the pairs of an image as their differences from the previous backup."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from functools import partial
 from typing import Final
 
 from quorate.kernel.errors import Corrupt
 from quorate.node.backups.objects import Unreadable
 from quorate.node.backups.repository import Backup, Change, Digest, Image, Pair, Repository, is_group
+from quorate.node.backups.waiting import in_thread
 from quorate.node.store import range_calls
 
 BLOCK_BYTES: Final = 1 << 20
@@ -34,7 +36,7 @@ async def add_backup(
         report(f"warning: {cause}; saving a full backup")
         backup = await save([])
     backup.key = repository.keys.current
-    repository.add(backup)
+    await in_thread(repository.add, backup)
     return backup
 
 
@@ -44,9 +46,10 @@ async def store_pairs(
     """Write the blocks of an image of a backup, and set its layers and its digest."""
     parent = next((one for one in parents if (one.part, one.node) == (image.part, image.node) and _is_short(one)), None)
     digest, layer, is_in_ranges = Digest(), [], not (is_group(image.part) or image.node)
-    async for block in _blocks(_differences(repository.pairs(parent) if parent else iter(()), pairs, digest)):
+    old = _read_in_threads(repository.pairs(parent) if parent else iter(()))
+    async for block in _blocks(_differences(old, pairs, digest)):
         has_pages = is_in_ranges and any(range_calls.rows.needs_format(*one) for one in block)
-        layer.append(repository.write_block(number, block, has_pages=has_pages))
+        layer.append(await in_thread(partial(repository.write_block, number, block, has_pages=has_pages)))
     image.digest, image.layers = bytes(digest), (parent.layers if parent else []) + ([layer] if layer else [])
 
 
@@ -56,21 +59,35 @@ def _is_short(image: Image) -> bool:
     return len(sizes) < LAYER_COUNT_MAX and sum(sizes[1:]) <= sum(sizes[:1])
 
 
-async def _differences(old: Iterator[Pair], new: AsyncIterator[Pair], digest: Digest) -> AsyncIterator[Change]:
+async def _read_in_threads(pairs: Iterator[Pair]) -> AsyncIterator[Pair]:
+    def next_portion() -> list[Pair]:
+        portion, size_bytes = [], 0
+        for key, value in pairs:
+            portion.append((key, value))
+            if (size_bytes := size_bytes + len(key) + len(value)) >= BLOCK_BYTES:
+                break
+        return portion
+
+    while portion := await in_thread(next_portion):
+        for pair in portion:
+            yield pair
+
+
+async def _differences(old: AsyncIterator[Pair], new: AsyncIterator[Pair], digest: Digest) -> AsyncIterator[Change]:
     """Yield the changes between two sorted sequences, and add the new one to a digest."""
-    known = next(old, None)
+    known = await anext(old, None)
     async for pair in new:
         digest.add(pair)
         while known and known[0] < pair[0]:
             yield known[0], None
-            known = next(old, None)
+            known = await anext(old, None)
         if known != pair:
             yield pair
         if known and known[0] == pair[0]:
-            known = next(old, None)
+            known = await anext(old, None)
     while known:
         yield known[0], None
-        known = next(old, None)
+        known = await anext(old, None)
 
 
 async def _blocks(changes: AsyncIterator[Change]) -> AsyncIterator[list[Change]]:

@@ -111,7 +111,11 @@ class _Directory:
                 yield name, (self._root / folder / name).stat().st_size
 
     def delete(self, name: str) -> None:
-        (self._root / name).unlink(missing_ok=True)
+        path = self._root / name
+        path.unlink(missing_ok=True)
+        if "/" in name and path.parent.name.isdecimal():  # each backup adds such folders
+            with suppress(OSError):  # it is not empty yet
+                path.parent.rmdir()
 
     def delete_all(self, names: Iterable[str]) -> None:
         errors: list[OSError] = []

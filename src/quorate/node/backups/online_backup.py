@@ -23,7 +23,7 @@ async def create_backup(
 
     Args:
         db: An embedded store, a member, or the connection of an administrator.
-        repository: A directory, or s3://bucket/prefix. The event loop waits while each object is written.
+        repository: A directory, or s3://bucket/prefix.
         keep: Remove what is not needed to restore this much of the past, such as "7d".
         full: Share no data with earlier backups.
         key: The key file that encrypts it, from `quorate backup key`.

@@ -37,6 +37,7 @@ from quorate.kernel.errors import (
 from quorate.node.backups.histories import FIRST, Histories, History, Record, Standing
 from quorate.node.backups.repository import Backup, Image, Repository, Segment, is_group
 from quorate.node.backups.source import Source
+from quorate.node.backups.waiting import answer_of
 from quorate.node.server import exports
 
 # How earlier releases refuse WRITER.
@@ -64,13 +65,13 @@ class Ownership:
         """Set `repository`. Raise Fenced if only the log speaks against a history; the next claim then leaves it."""
         self.number = await self._take(source, cluster)
         self.repository = self._histories.repository(self.number)
-        self.repository.claim(cluster)
+        await answer_of(self.repository.claim, cluster)
 
     async def _take(self, source: Source, cluster: exports.Description) -> int:
         """Record the cluster as the writer of a history, and return its number."""
-        self._histories.root.require_cluster(cluster)
+        await answer_of(self._histories.root.require_cluster, cluster)
         while True:
-            record = self._read()
+            record = await answer_of(self._read)
             writer = await _ask_any(source, record)
             if writer is None:
                 await _require_same_log(source, self.repository)
@@ -78,13 +79,14 @@ class Ownership:
             places = await _places(source, writer)
             history = self._continued(record, writer, places)
             if history is None:
-                history = History(self._histories.unused_number(record), _standing(record, places), [])
+                number = await answer_of(self._histories.unused_number, record)
+                history = History(number, _standing(record, places), [])
                 record.histories.append(history)
                 await _add_mark(source, history)
             else:
                 await self._continue(source, history)
             _note_members(history, cluster, places)
-            if self._store(record):
+            if await answer_of(self._store, record):
                 self._members = history.members
                 await self._tell(source, record, writer, history)
                 return history.number
@@ -93,7 +95,7 @@ class Ownership:
         """Claim the same history again. Raise Fenced if it has become another one."""
         if await self._take(source, cluster) != self.number:
             raise Fenced(f"this cluster can no longer continue history {self.number}, and begins another one")
-        self.repository.claim(cluster)
+        await answer_of(self.repository.claim, cluster)
 
     async def watch(self, source: Source) -> None:
         """Record each move of a member before the next one moves. Until one does, this asks only the nodes."""
@@ -113,7 +115,7 @@ class Ownership:
 
     async def confirm(self, source: Source, cluster: exports.Description) -> None:
         """Like `renew`, but write nothing unless the writers or the members have changed."""
-        record = self._histories.read()
+        record = await answer_of(self._histories.read)
         writer = await _ask_any(source, record)
         if writer is None:
             return
@@ -298,12 +300,16 @@ def _newest(repository: Repository) -> Backup | None:
     return None
 
 
-async def _require_same_log(source: Source, repository: Repository) -> None:
-    """Raise Fenced if the cluster lacks the end of a history. After a gap, that may be the backup or the log."""
-    ends: list[Image | Segment] = list({one.part: one for one in repository.segments()}.values())
+def _ends_of(repository: Repository) -> list[Image | Segment]:
+    ends: list[Image | Segment] = list(repository.log_ends().values())
     if backup := _newest(repository):
         ends += backup.logged
-    for end in ends:
+    return ends
+
+
+async def _require_same_log(source: Source, repository: Repository) -> None:
+    """Raise Fenced if the cluster lacks the end of a history. After a gap, that may be the backup or the log."""
+    for end in await answer_of(_ends_of, repository):
         if is_group(end.part):
             with suppress(HistoryCollected):
                 await source.on_any(partial(source.open_log, part=end.part, since=end.position, checksum=end.checksum))

@@ -3,10 +3,10 @@
     cluster/identity   name and history of the cluster
     identity/HISTORY   empty; in S3, it tells the history while `cluster/identity` is in cold storage
     backups/N          a `Backup`, written after its blocks
-    blocks/N-SHA256    sorted pairs, or rows of the tail of an image; first written for backup N
-    log/SEGMENT        rows of the committed log; the name is a `Segment`
+    blocks/N/SHA256    pairs, rows of the tail of an image, or part of a base backup; first written for backup N
+    archive/log/N/SEGMENT   rows of the committed log, archived while N was the newest backup; the name is a `Segment`
+    archive/wal/, archive/moments/   the same for a real PostgreSQL; see `postgresql/formats.py`
     keys/N-ID          the Nth key that has encrypted objects; no run may use an earlier one, or none
-    moments/, wal/     with the blocks of a base backup, a real PostgreSQL; see `postgresql/formats.py`
     nodes/ID           empty; by it, nodes of 0.3.0 see that they share a directory with the one that writes
     nodes/label-N      empty; it tells a directory from any other at the same path, such as a bare mount point
     pruned/N           backups below N no longer exist
@@ -15,12 +15,15 @@
     tested/postgresql-ID   a successful one has had the PostgreSQL with this system identifier
     writers/N          who writes here, and who below `histories/`; see that module
 
+That is format 5, which only a cluster with PostgreSQL writes, and only when none of its nodes can return to 0.5.0.
+Earlier formats have `blocks/N-SHA256`, `log/SEGMENT`, `wal/` and `moments/`. One repository may have both kinds.
+
 Every object is MAGIC, the SHA-256 of its name and body, and the body: compressed MessagePack. With a key, the
 body is sealed with the name as its context (`base/runtime/encryption.py`), and blocks are named by a keyed hash. The
 checksum tells damage from a wrong key. The identity and objects without content stay readable, and need no old key.
 
 There are no locks. Backup N uses only its own blocks and those of backup N-1, and only one run can create it. `prune`
-keeps the newest backup and all blocks with a higher number, so it removes nothing from a run that can still succeed.
+keeps the newest backup and all that has a higher number, so it removes nothing from a run that can still succeed.
 Segments hold committed entries, so those of two runs may overlap but cannot disagree.
 """
 
@@ -28,13 +31,13 @@ import heapq
 import re
 import zlib
 from collections import deque
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from io import BytesIO
-from itertools import groupby, islice
+from itertools import groupby, islice, takewhile
 from operator import itemgetter
 from typing import Final, NamedTuple, TypeAlias, TypeVar
 
@@ -42,13 +45,15 @@ import msgspec
 
 from quorate.base.runtime.encryption import KEY_ID_BYTES, KeyRing
 from quorate.kernel.errors import Conflict, Corrupt, UsageError
+from quorate.node.backups import folders
 from quorate.node.backups.bucket import Bucket
+from quorate.node.backups.compression import compress, decompress
 from quorate.node.backups.objects import Objects, Unreadable
 from quorate.node.backups.pacing import CLOCK_ERROR_US_MAX
 from quorate.node.backups.postgresql.formats import BaseBackup
 from quorate.node.backups.progress import Progress
 from quorate.node.backups.range_backup import Row
-from quorate.node.process.backup_process import FORMAT_MARK
+from quorate.node.process.backup_process import FORMAT_4_MARK, FORMAT_5_MARK
 from quorate.node.server import exports
 
 T = TypeVar("T")
@@ -62,12 +67,19 @@ SEALED_MAGIC: Final = b"quorate repository 3\n"
 """The body is sealed, or follows `_NO_KEY`."""
 POSTGRESQL_MAGIC: Final = b"quorate repository 4\n"
 """Marks a backup of a cluster with PostgreSQL, which older versions would restore without its rows."""
-_MAGICS: Final = (MAGIC, PAGED_MAGIC, SEALED_MAGIC, POSTGRESQL_MAGIC)
+CONTINUOUS_MAGIC: Final = b"quorate repository 5\n"
+"""Like format 4, with zstd in place of zlib."""
+CONTINUOUS: Final = 5
+"""The format in which the WAL is one archive, and backups share their base backups."""
+_CLUSTER_FORMAT_OF_CONTINUOUS: Final = 6
+_MAGICS: Final = (MAGIC, PAGED_MAGIC, SEALED_MAGIC, POSTGRESQL_MAGIC, CONTINUOUS_MAGIC)
+_HEADER_BYTES: Final = len(MAGIC) + sha256().digest_size
 _NO_KEY: Final = bytes(KEY_ID_BYTES)
-_SECRET: Final = ("backups/", "blocks/", "log/", "moments/", "wal/")
-_DAY_US: Final = 86_400_000_000
+_SECRET: Final = ("backups/", "blocks/", "archive/", "log/", "moments/", "wal/")
+_SEGMENT_NAME: Final = re.compile(r"(\d+)-" * 5 + r"(group\.\d+|keyspace\.[\w-]+)")
+# The `Segment.folder` of formats before 5.
+FLAT: Final = -1
 _READ_AHEAD_COUNT: Final = 6
-_REFUSED_COUNT_MAX: Final = 20
 
 
 class Image(msgspec.Struct):
@@ -116,9 +128,15 @@ class Backup(msgspec.Struct):
         layers += [self.postgresql.blocks] if self.postgresql else []
         return {name: size for layer in layers for name, size in layer}
 
+    @property
+    def base_number(self) -> int:
+        """The backup that has taken its base backup of PostgreSQL; its own number if it has none."""
+        return (self.postgresql.base_number if self.postgresql else 0) or self.number
+
     def __str__(self) -> str:
-        new_bytes = sum(size for name, size in self.blocks.items() if name.startswith(f"{self.number}-"))
-        sizes = f"{sum(self.blocks.values()):,} bytes, {new_bytes:,} of them new"
+        blocks = self.blocks
+        new_bytes = sum(size for name, size in blocks.items() if folders.split_name(name)[0] == self.number)
+        sizes = f"{sum(blocks.values()):,} bytes, {new_bytes:,} of them new"
         sizes += f", with PostgreSQL {self.postgresql.moment.system.version}" if self.postgresql else ""
         sizes += f", encrypted with key {self.key}" if self.key else ""
         return "\n  warning: ".join(
@@ -135,9 +153,18 @@ class Segment(NamedTuple):
     checksum: int
     row_count: int
     part: str
+    # The backup under which it is filed. Any backup may need it.
+    folder: int = FLAT
+
+    @classmethod
+    def parse(cls, name: str, folder: int = FLAT) -> "Segment | None":
+        """Return None for another file, such as a copy that ends in `.bak`."""
+        match = _SEGMENT_NAME.fullmatch(name)
+        return cls._make([*map(int, match.groups()[:5]), match[6], folder]) if match else None
 
     def __str__(self) -> str:
-        return "log/" + "-".join(map(str, self))
+        name = "-".join(map(str, self[:-1]))
+        return f"log/{name}" if self.folder == FLAT else f"{folders.LOG}/{folders.filed_name(self.folder, name)}"
 
 
 class Digest:
@@ -169,30 +196,50 @@ class Repository:
         self.keys = keys or KeyRing()
         # How many objects with data were read that are not encrypted.
         self.plain_count = 0
+        # The highest format that is written; `claim` and `numbers` learn it. Readers accept all formats.
+        self.format = 4
 
     def write(self, name: str, value: object, *, has_pages: bool = False, has_postgresql: bool = False) -> int:
         """Create an object; return its size. Raise Conflict if it exists with another content."""
-        body = plain = zlib.compress(msgspec.msgpack.encode(value), 1)
-        if self.keys:
-            body = b"".join(self.keys.seal([plain], name.encode())) if name.startswith(_SECRET) else _NO_KEY + plain
-        magic = SEALED_MAGIC if self.keys else PAGED_MAGIC if has_pages else MAGIC
-        if has_postgresql:
-            magic, body = POSTGRESQL_MAGIC, body if self.keys else _NO_KEY + plain
-        data = magic + sha256(name.encode() + body).digest() + body
-        if not self.objects.create(name, data) and not self._has(name, plain):
-            raise Conflict(f"another run has written {name} first; this one saved nothing")
-        return len(data)
+        content = msgspec.msgpack.encode(value)
+        magic = self._magic_of(name, has_pages=has_pages, has_postgresql=has_postgresql)
+        body = [compress(content) if magic == CONTINUOUS_MAGIC else zlib.compress(content, 1)]
+        if self.keys and name.startswith(_SECRET):
+            body = list(self.keys.seal(body, name.encode()))
+        elif magic not in (MAGIC, PAGED_MAGIC):
+            body.insert(0, _NO_KEY)
+        data = b"".join([magic, _checksum(name, body), *body])
+        if self.objects.create(name, data):
+            return len(data)
+        with suppress(Corrupt):
+            # Another version of a library may have compressed the same content to another size.
+            if self._content(name, stored := self._fetch(name)) == content:
+                return len(stored)
+        raise Conflict(f"another run has written {name} first; this one saved nothing")
 
-    def _has(self, name: str, plain: bytes) -> bool:
-        try:
-            return self._body(name) == plain
-        except Corrupt:
-            return False
+    def _magic_of(self, name: str, *, has_pages: bool, has_postgresql: bool) -> bytes:
+        if self.format >= CONTINUOUS and name.startswith(_SECRET):
+            return CONTINUOUS_MAGIC
+        if has_postgresql:
+            return POSTGRESQL_MAGIC
+        if self.keys:
+            return SEALED_MAGIC
+        return PAGED_MAGIC if has_pages else MAGIC
 
     def write_block(self, number: int, block: object, *, has_pages: bool = False) -> tuple[str, int]:
         """Create a block for a backup; return its name and size."""
-        name = f"{number}-{self.digest(msgspec.msgpack.encode(block))}"
+        name = self.block_name(number, self.digest(msgspec.msgpack.encode(block)))
         return name, self.write(f"blocks/{name}", block, has_pages=has_pages)
+
+    def block_name(self, number: int, digest: str) -> str:
+        """Return the name of a new block below `blocks/`."""
+        return folders.filed_name(number, digest) if self.format >= CONTINUOUS else f"{number}-{digest}"
+
+    def blocks_of(self, number: int) -> dict[str, int]:
+        """Return the names and sizes of the blocks that any run has written for a backup."""
+        prefix = self.block_name(number, "")
+        found = takewhile(lambda entry: entry[0].startswith(prefix), self.objects.scan_sizes("blocks", prefix))
+        return {name: size for name, size in found if name.removeprefix(prefix).isalnum()}
 
     def digest(self, data: bytes) -> str:
         """Return the hash in the name of a block."""
@@ -201,40 +248,50 @@ class Repository:
     def add(self, backup: Backup) -> None:
         """Store a backup whose blocks are written. Raise Conflict if another run was faster."""
         if has_postgresql := bool(backup.cluster.postgresql_id):
-            self.objects.create(f"keys/{FORMAT_MARK}", b"")
+            self.objects.create(f"keys/{FORMAT_4_MARK}", b"")
         self.write(f"backups/{backup.number}", backup, has_pages=bool(backup.cut_us), has_postgresql=has_postgresql)
         if backup.number < self.highest("pruned"):
             raise Conflict("other runs have saved newer backups; this one saved nothing")
 
     def read(self, name: str, kind: type[T]) -> T:
         """Return the content of an object. Raise UsageError if its key is missing."""
-        return msgspec.msgpack.decode(zlib.decompress(self._body(name)), type=kind)
+        return msgspec.msgpack.decode(self._content(name, self._fetch(name)), type=kind)
 
-    def _body(self, name: str) -> bytes:
+    def _fetch(self, name: str) -> bytes:
         try:
-            data = self.objects.read(name)
+            return self.objects.read(name)
         except FileNotFoundError:
             raise Corrupt(f"{name} is missing from the repository") from None
         except OSError as cause:
             raise Unreadable(f"{name} cannot be read: {cause}") from cause
-        body = data[len(MAGIC) + 32 :]
-        digest = sha256(name.encode() + body).digest()
-        if not data.startswith(tuple(magic + digest for magic in _MAGICS)):
+
+    def _content(self, name: str, data: bytes) -> bytes:
+        magic, body = data[: len(MAGIC)], memoryview(data)[_HEADER_BYTES:]
+        if magic not in _MAGICS or data[len(MAGIC) : _HEADER_BYTES] != _checksum(name, [body]):
             raise Corrupt(f"{name} in the repository is damaged, or was written by a newer version")
-        if data.startswith(POSTGRESQL_MAGIC) and body.startswith(_NO_KEY):
-            self.plain_count += 1
-            return body.removeprefix(_NO_KEY)
-        if not data.startswith((SEALED_MAGIC, POSTGRESQL_MAGIC)):
+        if magic in (MAGIC, PAGED_MAGIC):
             self.plain_count += name.startswith(_SECRET)
-            return body
+            return decompress(body)
         if not name.startswith(_SECRET):
-            return body.removeprefix(_NO_KEY)
-        return b"".join(self.keys.unseal(BytesIO(body), name.encode(), f"{name} in the repository"))
+            return decompress(body[len(_NO_KEY) :])
+        if magic != SEALED_MAGIC and body[: len(_NO_KEY)] == _NO_KEY:
+            self.plain_count += 1
+            return decompress(body[len(_NO_KEY) :])
+        sealed = BytesIO(data)  # it copies no `bytes`
+        sealed.seek(_HEADER_BYTES)
+        return decompress(b"".join(self.keys.unseal(sealed, name.encode(), f"{name} in the repository")))
 
     def claim(self, cluster: exports.Description) -> None:
         """Assign a new repository to a cluster. Raise UsageError if it belongs to another one, or has a newer key."""
         self.require_cluster(cluster)
-        self._require_newest_key()
+        names = self.objects.names("keys")
+        self._require_newest_key(names)
+        if FORMAT_5_MARK in names:
+            self.format = CONTINUOUS
+        elif cluster.postgresql_id and cluster.format >= _CLUSTER_FORMAT_OF_CONTINUOUS:
+            for folder in ("pruned", "keys"):  # the next claim repeats both unless it finds the second
+                self.objects.create(f"{folder}/{FORMAT_5_MARK}", b"")
+            self.format = CONTINUOUS
 
     def require_cluster(self, cluster: exports.Description) -> None:
         """Like `claim`, but leave the keys alone. A copy of the cluster passes too; see `ownership`."""
@@ -259,16 +316,15 @@ class Repository:
                 "and backups of stopped nodes need their own"
             )
 
-    def _require_newest_key(self) -> None:
-        number, newest = max((key for key in self._numbered("keys") if key[1] != FORMAT_MARK), default=(0, ""))
+    def _require_newest_key(self, names: list[str]) -> None:
+        number, newest = max(_numbers_in(names), default=(0, ""))
         if key_id := newest.partition("-")[2]:
             self.keys.require(key_id, "the repository")
         if key_id != self.keys.current:
             self.write(f"keys/{number + 1}-{self.keys.current}", None)
 
     def _numbered(self, folder: str) -> list[tuple[int, str]]:
-        matches = (re.fullmatch(r"(\d+)(-\w+)?", name) for name in self.objects.names(folder))
-        return sorted((int(match[1]), match[0]) for match in matches if match)
+        return _numbers_in(self.objects.names(folder))
 
     def highest(self, folder: str) -> int:
         """Return the highest number in a folder, or 0."""
@@ -310,32 +366,23 @@ class Repository:
     def advance(self, folder: str, number: int) -> None:
         """Add a number to a folder, and try to remove the lower ones."""
         self.write(f"{folder}/{number}", None)
-        self.discard(self._below(folder, number))
+        self.discard(self.below(folder, number))
 
     def discard(self, names: Iterable[str]) -> None:
         """Try to remove objects that do no harm if they stay."""
         with suppress(OSError):
-            self._delete(names)
+            self.objects.delete_all(names)
 
-    def _delete(self, names: Iterable[str]) -> None:
-        """Remove objects, and raise the first error afterwards. Give up if the storage seems to refuse all."""
-        errors: list[OSError] = []
-        for name in names:
-            try:
-                self.objects.delete(name)
-            except OSError as cause:
-                errors.append(cause)
-                if len(errors) >= _REFUSED_COUNT_MAX:
-                    break
-        if errors:
-            raise errors[0]
-
-    def _below(self, folder: str, limit: int, kept: Container[str] = ()) -> list[str]:
-        return [f"{folder}/{name}" for number, name in self._numbered(folder) if number < limit and name not in kept]
+    def below(self, folder: str, limit: int) -> list[str]:
+        """Return the objects in a folder whose names begin with a lower number."""
+        return [f"{folder}/{name}" for number, name in self._numbered(folder) if number < limit]
 
     def numbers(self) -> list[int]:
         """Return the numbers of the backups, oldest first. Raise UsageError if there are no backups."""
-        lowest = self.highest("pruned")
+        marks = self.objects.names("pruned")
+        if FORMAT_5_MARK in marks:
+            self.format = CONTINUOUS
+        lowest, _name = max(_numbers_in(marks), default=(0, ""))
         if numbers := [number for number, _ in self._numbered("backups") if number >= lowest]:
             return numbers
         raise UsageError("the repository has no backups; check its location")
@@ -366,10 +413,22 @@ class Repository:
             raise Corrupt(f"{image.part} in the repository differs from what the cluster sent")
 
     def segments(self) -> list[Segment]:
-        """Return all segments, ordered by position. Ignore other files, such as a copy that ends in `.bak`."""
-        pattern = re.compile(r"(\d+)-" * 5 + r"(group\.\d+|keyspace\.[\w-]+)")
-        matches = (pattern.fullmatch(name) for name in self.objects.names("log"))
-        return sorted(Segment._make([*map(int, match.groups()[:5]), match[6]]) for match in matches if match)
+        """Return all segments, ordered by position."""
+        return sorted([*self.flat_segments(), *self.segments_from(0)])
+
+    def flat_segments(self) -> list[Segment]:
+        """Return the segments of formats before 5, ordered by position."""
+        return sorted(filter(None, map(Segment.parse, self.objects.names("log"))))
+
+    def segments_from(self, number: int) -> list[Segment]:
+        """Return the segments that are filed under a backup or a later one, ordered by position."""
+        names = folders.filed(self.objects, folders.LOG, number)
+        return sorted(filter(None, (Segment.parse(name, folder) for folder, name in names)))
+
+    def log_ends(self) -> dict[str, Segment]:
+        """Return the last segment of each part. In format 5, this lists only the log of the last two backups."""
+        segments = self.segments_from(self.highest("backups") - 1) or self.segments()
+        return {segment.part: segment for segment in segments}
 
     def rows(self, chain: Iterable[Segment], since: int) -> Iterator[tuple[int, Row]]:
         """Yield each row of one part's segments after a position once, with its own position."""
@@ -395,51 +454,17 @@ class Repository:
                 yield ahead.popleft().result()
                 ahead.extend(islice(begun, 1))
 
-    def prune(self, before_us: int) -> int:
-        """Remove what no restore to this time or a later one needs; return the number of removed backups."""
-        for oldest in self.newest_first():
-            if oldest.cluster.time_us <= before_us:
-                break
-        return self.prune_below(oldest.number)
 
-    def prune_below(self, number: int) -> int:
-        """Remove the backups before one, and all that only they need; return how many those are."""
-        numbers = self.numbers()
-        number = self._with_last_base(number, numbers)
-        kept = [one for one in numbers if one >= number]
-        blocks: set[str] = set()
-        positions: dict[str, int] = {}
-        runs_postgresql = False
-        for oldest in map(self.backup, reversed(kept)):
-            blocks.update(oldest.blocks)
-            positions.update({image.part: image.position for image in oldest.logged})
-            runs_postgresql |= bool(oldest.cluster.postgresql_id)
-        if self.highest("pruned") < oldest.number:
-            self.advance("pruned", oldest.number)
-        expired = self._below("backups", oldest.number)
-        unused = self._below("blocks", numbers[-1] + 1, blocks)
-        for folder in ("moments", "wal") if runs_postgresql else ():
-            names = ((name.partition("-")[0], name) for name in self.objects.names(folder))
-            unused += [f"{folder}/{name}" for owner, name in names if owner.isdecimal() and int(owner) < oldest.number]
-        unused += self._below("unfinished", oldest.cluster.time_us - _DAY_US)
-        for one in self.segments():
-            start = positions.get(one.part, one.position)
-            if (one.position, one.time_us) < (start, oldest.cluster.time_us):
-                unused.append(str(one))
-        if expired:
-            self._delete(expired + unused)
-        else:  # only the remains of interrupted runs, which a login without the right to delete may leave
-            self.discard(unused)
-        return len(numbers) - len(kept)
+def _checksum(name: str, body: Iterable[bytes | memoryview]) -> bytes:
+    checksum = sha256(name.encode())
+    for part in body:
+        checksum.update(part)
+    return checksum.digest()
 
-    def _with_last_base(self, number: int, numbers: list[int]) -> int:
-        """Lower the number of the oldest backup to keep, if PostgreSQL could not be saved in it or any later one."""
-        if FORMAT_MARK not in self.objects.names("keys"):
-            return number
-        for backup in map(self.backup, reversed(numbers)):
-            if backup.postgresql is not None:
-                return min(number, backup.number)
-        return number
+
+def _numbers_in(names: Iterable[str]) -> list[tuple[int, str]]:
+    matches = (re.fullmatch(r"(\d+)(-\w+)?", name) for name in names if name not in (FORMAT_4_MARK, FORMAT_5_MARK))
+    return sorted((int(match[1]), match[0]) for match in matches if match)
 
 
 def overlay(*layers: Iterable[Change]) -> Iterator[Pair]:

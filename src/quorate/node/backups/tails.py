@@ -16,6 +16,7 @@ from quorate.base.env import Address
 from quorate.kernel.errors import HistoryCollected, OperationError
 from quorate.node.backups.repository import Image, Repository
 from quorate.node.backups.source import Source
+from quorate.node.backups.waiting import in_thread
 
 _INTERVAL_S: Final = 1.0
 
@@ -64,6 +65,6 @@ class Tails:
     async def _extend(self, source: Source, image: Image, at: Address) -> None:
         view, rows = await source.log(at, image.part, image.position, image.checksum)
         if rows:
-            image.tail.append(self._repository.write_block(self._number, rows))
+            image.tail.append(await in_thread(self._repository.write_block, self._number, rows))
         image.tail_count += len(rows)
         image.position, image.checksum, image.time_us = view.position, view.checksum, view.time_us

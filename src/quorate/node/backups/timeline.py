@@ -11,7 +11,8 @@ from collections.abc import Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from functools import cached_property
-from itertools import takewhile
+from itertools import chain as chained
+from itertools import pairwise, takewhile
 from typing import Final, NamedTuple
 
 from msgspec.msgpack import decode
@@ -19,12 +20,23 @@ from msgspec.msgpack import decode
 from quorate.kernel import Malformed
 from quorate.kernel.errors import Corrupt, UsageError
 from quorate.node.backups.chains import require_one_history
+from quorate.node.backups.folders import missing_blocks
 from quorate.node.backups.objects import Unreadable
 from quorate.node.backups.pacing import CLOCK_ERROR_US_MAX, QUIET_S_MAX
 from quorate.node.backups.postgresql.archive import Archive
 from quorate.node.backups.postgresql.formats import Moment
 from quorate.node.backups.range_backup import Row
-from quorate.node.backups.repository import Backup, Image, Pair, Repository, Segment, is_group, overlay, to_date
+from quorate.node.backups.repository import (
+    CONTINUOUS,
+    Backup,
+    Image,
+    Pair,
+    Repository,
+    Segment,
+    is_group,
+    overlay,
+    to_date,
+)
 from quorate.node.replication import STAMP
 from quorate.node.server import SYSTEM_DB, apply_tail, open_state, parts_of
 from quorate.node.storage import Base, chunks_of, restore_chunks
@@ -72,14 +84,26 @@ class Point(NamedTuple):
 
 
 class Timeline:
-    """The backups of a repository, and the log that it had when this object was created."""
+    """The backups of a repository, and the log that it had when this object was created.
+
+    In format 5, the log of earlier backups is listed only when a question needs it.
+    """
 
     def __init__(self, repository: Repository) -> None:
-        repository.numbers()  # reports a wrong location
+        newest = repository.numbers()[-1]  # reports a wrong location
         self.repository = repository
-        self._segments: dict[str, list[Segment]] = {}
-        for segment in repository.segments():
-            self._segments.setdefault(segment.part, []).append(segment)
+        self._has_all_segments = repository.format < CONTINUOUS
+        # A restore test compares the newest backup with the previous one, whose log begins under the one before.
+        listed = repository.flat_segments() if self._has_all_segments else repository.segments_from(newest - 2)
+        self._segments = _by_part(listed)
+
+    def _list_all(self) -> None:
+        """Add the older segments. Newer ones are left out, so that all answers have the same end."""
+        if not self._has_all_segments:
+            ends = {part: segments[-1] for part, segments in self._segments.items()}
+            older = [one for one in self.repository.segments() if one <= ends.get(one.part, one)]
+            known = (segment for segments in self._segments.values() for segment in segments)
+            self._segments, self._has_all_segments = _by_part(sorted({*known, *older})), True
 
     @cached_property
     def archive(self) -> Archive:
@@ -93,6 +117,9 @@ class Timeline:
             if segment.since <= position:
                 chain.append(segment)
                 position = segment.position
+        if not self._has_all_segments and (not chain or chain[-1] != segments[-1]):
+            self._list_all()
+            return self.chain(image)
         return chain
 
     def reach(self, image: Image) -> Image | Segment:
@@ -125,8 +152,8 @@ class Timeline:
     def require_complete(self) -> None:
         """Raise Corrupt if an object is missing that the latest state needs, or its log is from two clusters."""
         self._require_no_gap(backup := next(self.repository.newest_first()))
-        if missing := backup.blocks.keys() - self.repository.objects.names("blocks"):
-            raise Corrupt(f"blocks/{min(missing)} is missing from the repository")
+        if missing := missing_blocks(self.repository.objects, backup.blocks):
+            raise Corrupt(f"blocks/{missing[0]} is missing from the repository, or has another size")
         for image in backup.logged:
             require_one_history(self.repository, self.chain(image))
         if backup.postgresql is not None:
@@ -177,6 +204,7 @@ class Timeline:
     def before_index(self, group: int, index: int) -> Point:
         """Return the state of a group before an entry, and that of other parts before the time of the entry."""
         part = f"group.{group}"
+        self._list_all()
         for segment in self._segments.get(part, ()):
             if segment.since < index <= segment.position:
                 times = (row[1] for _index, row in self.repository.rows([segment], index - 1))
@@ -326,13 +354,12 @@ class Timeline:
 
     def describe(self) -> Iterator[str]:
         """Yield lines about the backups and the times between them."""
-        backups = []
-        for number in self.repository.numbers():
-            try:
-                backups.append(self.repository.backup(number))
-            except (Corrupt, Unreadable) as cause:
-                yield f"warning: {cause}"
-        for backup, next_us in zip(backups, [*(one.cluster.time_us for one in backups[1:]), None], strict=False):
+        self._list_all()
+        warnings: list[str] = []
+        # One at a time, because each has the names of all blocks of its base backup.
+        for backup, following in pairwise(chained(self._readable_backups(warnings), [None])):
+            assert backup is not None, "only the last one is"
+            next_us = following.cluster.time_us if following else None
             yield str(backup)
             end_us = max(self.end_of(backup), backup.cluster.time_us)
             if end_us > backup.cluster.time_us:
@@ -341,11 +368,20 @@ class Timeline:
                 yield f"  with PostgreSQL: {self.archive.describe(backup)}"
             if self._segments and next_us and end_us < next_us:
                 yield f"  gap: no log from {to_date(end_us)} to {to_date(next_us)}"
+        yield from warnings
         tested_us = self.repository.highest("tested")
         yield f"last successful restore test: {to_date(tested_us) if tested_us else 'never'}"
 
+    def _readable_backups(self, warnings: list[str]) -> Iterator[Backup]:
+        for number in self.repository.numbers():
+            try:
+                yield self.repository.backup(number)
+            except (Corrupt, Unreadable) as cause:
+                warnings.append(f"warning: {cause}")
+
     def search(self, word: bytes) -> Iterator[str]:
         """Yield a line for each archived command, and each write to a key in ranges, that has a word in any case."""
+        self._list_all()
         for part in filter(is_group, sorted(self._segments)):
             for index, (_key, time_us, data) in self.repository.rows(self._segments[part], 0):
                 if time_us and data and word.lower() in data.lower():
@@ -362,6 +398,7 @@ class Timeline:
     def problems(self) -> Iterator[str]:
         """Read every object that a restore may need once, and yield what is damaged or missing."""
         repository, sound = self.repository, set[str]()
+        self._list_all()
         for number in repository.numbers():
             try:
                 backup = repository.backup(number)
@@ -369,7 +406,7 @@ class Timeline:
                     repository.read(f"blocks/{name}", object)
                     sound.add(name)
                 if backup.postgresql is not None:
-                    self.archive.verify(backup)
+                    self.archive.verify(backup, sound)
             except Corrupt as cause:
                 yield f"backup {number}: {cause}"
         for segment in (one for segments in self._segments.values() for one in segments if one.row_count):
@@ -383,6 +420,13 @@ class Timeline:
                 require_one_history(repository, [image, *self.chain(image)])
         except Corrupt as cause:
             yield str(cause)
+
+
+def _by_part(segments: list[Segment]) -> dict[str, list[Segment]]:
+    by_part: dict[str, list[Segment]] = {}
+    for segment in segments:
+        by_part.setdefault(segment.part, []).append(segment)
+    return by_part
 
 
 def _commands(data: bytes | None) -> list[Command]:

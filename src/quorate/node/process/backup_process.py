@@ -35,9 +35,12 @@ _PACKAGE = "quorate.backups"
 # The child gets these as variables, because its first message must stay that of earlier releases.
 PROGRAMS_VARIABLE: Final = "QUORATE_POSTGRESQL_PROGRAMS"
 AUTHORITY_VARIABLE: Final = "QUORATE_AUTHORITY"
-FORMAT_MARK: Final = "999999999-of_format_4_which_needs_version_0_5"
+FORMAT_4_MARK: Final = "999999999-of_format_4_which_needs_version_0_5"
 """A name in the folder `keys` of a repository with PostgreSQL. Older versions take it for a key that they lack. So they
 add no backup without PostgreSQL, after which they would prune those with it."""
+FORMAT_5_MARK: Final = "999999999-of_format_5_which_needs_version_0_6"
+"""The same for 0.5.0, and also a name in the folder `pruned`. Older versions then find no backup that they could prune.
+They do not know that a backup needs the WAL of earlier ones."""
 
 _SILENCE_S_MAX: Final = 300
 _CHECK_INTERVAL: Final = seconds(5)
@@ -98,7 +101,7 @@ class _Readiness:
             return
         else:
             names = self._keys_in_bucket(settings, keys.current)
-        names = [name for name in names if name != FORMAT_MARK]
+        names = [name for name in names if name not in (FORMAT_4_MARK, FORMAT_5_MARK)]
         used = [(int(match[1]), match[2]) for name in names if (match := re.fullmatch(r"(\d+)-(\w+)", name))]
         if used:
             keys.require(max(used)[1], "the repository")

@@ -91,8 +91,9 @@ class BackupDuty:
         return DirectoryLabel()
 
     def archived_lsn(self, system_id: int) -> int | None:
-        """Return how far the archive has the WAL of a PostgreSQL; None if it has no base backup of it."""
-        return _archived_lsn(self._members, system_id)
+        """Return how far the archive has the WAL of a PostgreSQL, which may be beyond its last moment; or None."""
+        lsn = _archived_lsn(self._members, system_id, "wal")
+        return _archived_lsn(self._members, system_id) if lsn is None else lsn  # a keeper of 0.5.0 reports only that
 
     async def note_label(self, repository: str, name: str) -> None:
         """Tell all nodes to which directory this one writes. Repeat the call, because it does not report failures."""
@@ -270,11 +271,12 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
     info.backups = "; ".join(facts) if settings.repository or info.restorable_ms else ""
 
 
-def _archived_lsn(members: Members, system_id: int) -> int | None:
+def _archived_lsn(members: Members, system_id: int, kind: str = "postgresql") -> int | None:
+    """By default, return the position of the last moment; None if the archive has no base backup of a PostgreSQL."""
     text = members.query([b"GET", b"backup:archived"])
     with suppress(ValueError, TypeError, KeyError):
         if isinstance(text, bytes):
-            return int(json.loads(text)[f"postgresql.{system_id}"])
+            return int(json.loads(text)[f"{kind}.{system_id}"])
     return None
 
 

@@ -6,7 +6,10 @@ formats    moments, base backups, and the names of their objects
 primary    the running PostgreSQL: a cut, its WAL, and `pg_basebackup`
 blocks     stores the stream of a base backup by the hashes of its blocks
 threads    works on a few blocks or pieces at a time
-archiver   takes base backups, and adds moments with their WAL; rounds decides when
+wal_writer   copies WAL to the repository
+continuation   adds moments with their WAL to a backup; rounds decides when
+bases      takes a base backup, or shares the last one; base_rule decides which
+archiver   joins those for one archiver
 stopped    takes the copy of a stopped node instead
 archive    reads the moments and the WAL of a backup
 recovery   turns a moment into a data directory, runs its server, and checks it

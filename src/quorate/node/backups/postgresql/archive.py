@@ -1,18 +1,22 @@
 """Reads the moments and the WAL of a repository."""
 
 import math
-from collections.abc import Iterator
-from typing import Final
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from typing import Final, TypeAlias
 
 from quorate.kernel.errors import Corrupt, UsageError
+from quorate.node.backups.folders import MOMENTS, WAL, filed, flat_of
 from quorate.node.backups.pacing import CLOCK_ERROR_US_MAX
-from quorate.node.backups.postgresql.formats import Moment, MomentName, WalPiece, numbers_in
+from quorate.node.backups.postgresql.formats import Moment, MomentName, WalPiece
 from quorate.node.backups.postgresql.threads import in_threads
-from quorate.node.backups.repository import Backup, Repository, to_date
+from quorate.node.backups.repository import CONTINUOUS, Backup, Repository, to_date
 from quorate.postgresql.positions import History, lsn_text
 from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES
 
 _THREAD_COUNT: Final = 3
+Needed: TypeAlias = tuple[WalPiece, int, int]
+"""A piece, and the span of it that a recovery uses."""
 
 
 def timeline_of_file(history: History, lsn: int) -> int:
@@ -21,23 +25,51 @@ def timeline_of_file(history: History, lsn: int) -> int:
     return next((fork.timeline for fork in history.forks if fork.lsn >= next_start), history.timeline)
 
 
-def moment_names(repository: Repository) -> list[MomentName]:
-    """Return all, ordered by their backup and their position."""
-    return [*map(MomentName._make, numbers_in(repository.objects.names("moments"), len(MomentName._fields)))]
+def _chain(pieces: Iterable[WalPiece], moment: Moment, start_lsn: int, end_lsn: float) -> list[Needed]:
+    """Return the pieces of the history of a moment that follow a position without a gap, at most up to another one."""
+    # A piece of an ancestor counts only up to its fork.
+    ends = {fork.timeline: min(fork.lsn, end_lsn) for fork in moment.history.forks} | {moment.history.timeline: end_lsn}
+    own = [piece for piece in pieces if (piece.system_id, piece.version) == moment.system]
+    chain, lsn = [], start_lsn
+    # A later backup may have a newer key, so its pieces are preferred.
+    for piece in sorted(own, key=lambda piece: (piece.start_lsn, -piece.end_lsn, -piece.backup)):
+        next_lsn = min(piece.end_lsn, ends.get(piece.timeline, 0))
+        if piece.start_lsn <= lsn < next_lsn:
+            chain.append((piece, lsn, int(next_lsn)))
+            lsn = int(next_lsn)
+    return chain
+
+
+def _end_of(chain: list[Needed], start_lsn: int) -> int:
+    return chain[-1][2] if chain else start_lsn
 
 
 class Archive:
-    """The moments that a repository had when this object was created."""
+    """The moments and the WAL of a repository. It lists only what a question needs, and keeps the last listings."""
 
     def __init__(self, repository: Repository) -> None:
         self.repository = repository
-        # In this order, because a moment is written after its WAL.
-        self._names = moment_names(repository)
-        self._pieces = [*map(WalPiece._make, numbers_in(repository.objects.names("wal"), len(WalPiece._fields)))]
+        self._moments: tuple[int, list[MomentName]] | None = None
+        self._chain: tuple[tuple[int, Moment], list[Needed]] | None = None
+        self._highest_timeline = 0
 
     def names(self, backup: Backup) -> list[MomentName]:
         """Return the later moments of a backup, in order."""
-        return [name for name in self._names if name.backup == backup.number]
+        if backup.postgresql is None:
+            return []
+        if self._moments is None or self._moments[0] != backup.number:
+            objects, number, first = self.repository.objects, backup.number, backup.postgresql.moment
+            found = [MomentName.parse(number, name, 4) for name in flat_of(objects, "moments", number)]
+            found += [MomentName.parse(*entry, CONTINUOUS) for entry in filed(objects, MOMENTS, number - 1, number)]
+            later = [name for name in found if name is not None and name.is_after(first)]
+            self._moments = number, sorted(later, key=lambda name: (name.timeline, name.lsn))
+        return self._moments[1]
+
+    def last_moment(self, backup: Backup) -> Moment:
+        """Return the last moment of a backup with PostgreSQL."""
+        assert backup.postgresql is not None, "it has moments"
+        names = self.names(backup)
+        return self.read(names[-1]) if names else backup.postgresql.moment
 
     def read(self, name: MomentName) -> Moment:
         """Return a moment."""
@@ -47,69 +79,103 @@ class Archive:
         """Return the moments of a backup in words."""
         assert backup.postgresql is not None, "it has moments"
         first = backup.postgresql.moment
+        base = "" if backup.base_number == backup.number else f"; from the base of backup {backup.base_number}"
         if not (names := self.names(backup)):
-            return f"the moment {to_date(first.time_us)}, on timeline {first.history.timeline}"
+            return f"the moment {to_date(first.time_us)}, on timeline {first.history.timeline}{base}"
         span = f"from {to_date(first.time_us)} to {to_date(names[-1].time_us)}"
-        return f"{1 + len(names):,} moments {span}, the last on timeline {names[-1].timeline}"
+        return f"{1 + len(names):,} moments {span}, the last on timeline {names[-1].timeline}{base}"
+
+    def _listed(self, first: int, last: float) -> list[WalPiece]:
+        """Return the pieces of format 5 that are filed under a span of numbers."""
+        found = (WalPiece.parse(*entry, CONTINUOUS) for entry in filed(self.repository.objects, WAL, first, last))
+        return self._noted(found)
+
+    def _owned(self, number: int) -> list[WalPiece]:
+        """Return the pieces of a backup in format 4."""
+        return self._noted(WalPiece.parse(number, name, 4) for name in flat_of(self.repository.objects, "wal", number))
+
+    def _noted(self, found: Iterable[WalPiece | None]) -> list[WalPiece]:
+        pieces = [piece for piece in found if piece is not None]
+        self._highest_timeline = max([self._highest_timeline, *(piece.timeline for piece in pieces)])
+        return pieces
 
     def highest_timeline(self) -> int:
-        """Return the highest number that any WAL in the repository has."""
-        return max((piece.timeline for piece in self._pieces), default=0)
+        """Return the highest number in the newest WAL of the repository, and in the WAL that `pieces` has seen."""
+        for number in range(self.repository.highest("backups") + 1, self.repository.highest("pruned") - 2, -2):
+            if [*self._listed(number - 1, number), *self._owned(number), *self._owned(number - 1)]:
+                break
+        return self._highest_timeline
 
-    def pieces(self, backup: Backup, moment: Moment) -> list[tuple[WalPiece, int, int]]:
-        """Return the pieces up to a moment, each with the span of it that is needed. Raise Corrupt for a gap."""
+    def pieces(self, backup: Backup, moment: Moment) -> list[Needed]:
+        """Return the pieces from the base of a backup up to a moment. Raise Corrupt for a gap."""
         assert backup.postgresql is not None, "it has moments"
-        # A piece of an ancestor counts only up to its fork.
-        ends = {fork.timeline: fork.lsn for fork in (*moment.history.forks, moment.position)}
-        own = [piece for piece in self._pieces if piece[:3] == (backup.number, *moment.system)]
-        chain, lsn = [], backup.postgresql.first_lsn
-        for piece in sorted(own, key=lambda piece: (piece.start_lsn, -piece.end_lsn)):
-            end_lsn = min(piece.end_lsn, ends.get(piece.timeline, 0))
-            if piece.start_lsn <= lsn < end_lsn:
-                chain.append((piece, lsn, end_lsn))
-                lsn = end_lsn
-        if lsn < moment.lsn:
-            raise Corrupt(
-                f"the WAL of backup {backup.number} is missing from the repository at {lsn_text(lsn)}. Create a "
-                "backup, or restore with --before or --backup"
-            )
-        return chain
+        if self._chain is None or self._chain[0] != (backup.number, moment):
+            first_lsn, base = backup.postgresql.first_lsn, backup.base_number
+            # `around` may choose the moment of the next backup.
+            found = [*self._owned(base), *self._listed(base - 1, backup.number + 1)]
+            chain = _chain(found, moment, first_lsn, moment.lsn)
+            if (lsn := _end_of(chain, first_lsn)) < moment.lsn:
+                raise Corrupt(
+                    f"the WAL of backup {backup.number} is missing from the repository at {lsn_text(lsn)}. Create a "
+                    "backup, or restore with --before or --backup"
+                )
+            self._chain = (backup.number, moment), chain
+        return self._chain[1]
+
+    def end_lsn(self, backup: Backup, moment: Moment) -> int:
+        """Return how far the WAL after the moment of a backup is stored, in the history of a later moment."""
+        assert backup.postgresql is not None, "it has moments"
+        found = [*self._owned(backup.number), *self._listed(backup.number - 1, backup.number)]
+        start_lsn = backup.postgresql.moment.lsn
+        return _end_of(_chain(found, moment, start_lsn, math.inf), start_lsn)
+
+    def read_piece(self, needed: Needed) -> tuple[int, bytes]:
+        """Return the position and the bytes of an entry of `pieces`. Several threads may call this."""
+        piece, start_lsn, end_lsn = needed
+        content = self.repository.read(str(piece), bytes)
+        return start_lsn, content[start_lsn - piece.start_lsn : end_lsn - piece.start_lsn]
 
     def wal(self, backup: Backup, moment: Moment) -> Iterator[tuple[int, bytes]]:
         """Yield the WAL up to a moment in order, as positions with the bytes there. Each is within one segment."""
-
-        def read(needed: tuple[WalPiece, int, int]) -> tuple[int, bytes]:
-            piece, start_lsn, end_lsn = needed
-            content = self.repository.read(str(piece), bytes)
-            return start_lsn, content[start_lsn - piece.start_lsn : end_lsn - piece.start_lsn]
-
         chain = self.pieces(backup, moment)
-        found = in_threads(read, chain, _THREAD_COUNT)
+        found = in_threads(self.read_piece, chain, _THREAD_COUNT)
         return self.repository.progress.each("reading the WAL of PostgreSQL", found, len(chain), "pieces")
 
     def require_complete(self, backup: Backup) -> None:
         """Raise Corrupt if a piece is missing that the last moment of a backup needs."""
         if backup.postgresql is not None:
-            names = self.names(backup)
-            self.pieces(backup, self.read(names[-1]) if names else backup.postgresql.moment)
+            self.pieces(backup, self.last_moment(backup))
 
-    def verify(self, backup: Backup) -> None:
-        """Like `require_complete`, and read all moments and WAL of the backup."""
-        self.require_complete(backup)
-        for name in (*self.names(backup), *(piece for piece in self._pieces if piece.backup == backup.number)):
-            self.repository.read(str(name), object)
+    def verify(self, backup: Backup, sound: set[str]) -> None:
+        """Like `require_complete`, and read the moments and the WAL of the backup that are not yet known as sound."""
+        assert backup.postgresql is not None, "it has moments"
+        # The last moment may be on a timeline that has left the pieces of an earlier one behind.
+        last_by_timeline = {name.timeline: name for name in self.names(backup)}
+        moments = [backup.postgresql.moment, *map(self.read, last_by_timeline.values())]
+        pieces = [piece for moment in moments for piece, _start_lsn, _end_lsn in self.pieces(backup, moment)]
+        names = sorted({*map(str, self.names(backup)), *map(str, pieces)} - sound)
+        for _content in in_threads(lambda name: self.repository.read(name, object), names, _THREAD_COUNT):
+            pass
+        sound.update(names)
 
     def around(self, before_us: int | None) -> tuple[Backup, Moment]:
         """Return the first moment whose WAL has all commits before a time, or else the last one before that time."""
         time_us = math.inf if before_us is None else before_us
+        following: Backup | None = None
         for backup in self.repository.newest_first():
-            # A recovery can stop only after the end of its base backup, which is before its first moment.
+            # A recovery can stop only after the end of its base backup, which is before the moment of the backup.
             if backup.postgresql is not None and backup.postgresql.moment.commit_us <= time_us:
                 names, moment = self.names(backup), backup.postgresql.moment
                 near = [name for name in names if name.time_us >= time_us - CLOCK_ERROR_US_MAX] or names[-1:]
                 for moment in map(self.read, near):
                     if moment.commit_us >= time_us:
                         break
+                if moment.commit_us < time_us and following and following.postgresql:
+                    with suppress(Corrupt):  # there is a gap between the two backups
+                        if following.postgresql.moment.follows(moment):
+                            self.pieces(backup, following.postgresql.moment)
+                            moment = following.postgresql.moment
                 return backup, moment
+            following = backup
         when = "" if before_us is None else f" as of {to_date(before_us)}"
         raise UsageError(f"no backup has PostgreSQL{when}; see `quorate backup list`")

@@ -10,6 +10,7 @@ from typing import IO, Final
 from zlib import crc32
 
 from quorate.kernel.errors import Corrupt
+from quorate.node.backups.folders import missing_blocks, split_name
 from quorate.node.backups.objects import Unreadable
 from quorate.node.backups.postgresql.threads import in_threads
 from quorate.node.backups.repository import Backup, Repository
@@ -48,16 +49,25 @@ def reusable_blocks(repository: Repository, parent: Backup | None) -> dict[str, 
     """Return the blocks of a backup by their hashes; none if they have another key, or seem to be unreadable."""
     if parent is None or parent.postgresql is None or parent.key != repository.keys.current:
         return {}
-    present = set(repository.objects.names("blocks"))
-    blocks = [(name, size) for name, size in parent.postgresql.blocks if name in present]
-    if not blocks:
+    sizes = dict(parent.postgresql.blocks)
+    for name in missing_blocks(repository.objects, sizes):
+        del sizes[name]
+    if not sizes:
         return {}
     try:  # cold storage takes the oldest objects first
-        oldest, _size = min(blocks, key=lambda block: int(block[0].partition("-")[0]))
-        repository.read(f"blocks/{oldest}", bytes)
+        repository.read(f"blocks/{min(sizes, key=split_name)}", bytes)
     except (Corrupt, Unreadable):
         return {}
-    return {name.partition("-")[2]: (name, size) for name, size in blocks}
+    return _by_hash(sizes)
+
+
+def arrived_blocks(repository: Repository, number: int) -> dict[str, tuple[str, int]]:
+    """Return what interrupted runs have stored for a backup. The hashes of another key match no block."""
+    return _by_hash(repository.blocks_of(number))
+
+
+def _by_hash(sizes: dict[str, int]) -> dict[str, tuple[str, int]]:
+    return {split_name(name)[1]: (name, size) for name, size in sizes.items()}
 
 
 def store_blocks(
@@ -68,12 +78,12 @@ def store_blocks(
     def store(block: bytes) -> tuple[tuple[str, int], int]:
         digest = repository.digest(block)
         if digest not in known:
-            name = f"{number}-{digest}"
+            name = repository.block_name(number, digest)
             known[digest] = name, repository.write(f"blocks/{name}", block)
         return known[digest], len(block)
 
     stored, total_bytes = [], 0
-    for entry, size_bytes in in_threads(store, blocks, _THREAD_COUNT):
+    for entry, size_bytes in in_threads(store, blocks):
         stored.append(entry)
         total_bytes += size_bytes
         repository.progress.tell("saving PostgreSQL", total_bytes, 0, "bytes")

@@ -7,8 +7,9 @@ import ssl
 import subprocess
 import tempfile
 import threading
-from collections.abc import Iterator
-from typing import IO, Final, NamedTuple
+import time
+from collections.abc import Generator, Iterator
+from typing import IO, Final, NamedTuple, Self
 
 from quorate.base.env import parse_address
 from quorate.kernel.errors import HistoryCollected, Refused, Unreachable
@@ -28,6 +29,8 @@ RECOVERY_SETTINGS: Final = (
     "max_active_replication_origins",  # from version 18 on
 )
 _TIMEOUT_S: Final = 5.0
+# A reader sends no replies, and a server ends such a connection after `wal_sender_timeout`.
+_STREAM_S_MAX: Final = 4.0
 _NO_FREE_SLOT: Final = "53400"
 # The commit gives a recovery to a time a place to stop. Without the first setting, each restore point is logged.
 _BEFORE_CUT: Final = f"""SET log_min_messages = fatal; SET synchronous_commit = local;
@@ -48,6 +51,14 @@ class LocalFiles(NamedTuple):
         if (programs := find_versions(self.programs).get(version)) is None:
             raise Refused(f"on this machine, {why_missing(self.programs, version)}")
         return programs
+
+
+class Span(NamedTuple):
+    """A part of a segment, in the files of a timeline."""
+
+    timeline: int
+    start_lsn: int
+    end_lsn: int
 
 
 class Primary:
@@ -71,20 +82,6 @@ class Primary:
     def session(self) -> Session:
         """Return a session at its server, which does not pass the port."""
         return Session(self._logins[0], _TIMEOUT_S)
-
-    def hold_wal(self, holder: Session) -> None:
-        """Keep the WAL from now on, for as long as a session is open."""
-        try:
-            holder.rows(
-                f"SELECT pg_create_physical_replication_slot('quorate_backup_{secrets.token_hex(4)}', true, true)"
-            )
-        except SqlFailed as cause:
-            if cause.state != _NO_FREE_SLOT:
-                raise
-            raise Refused(
-                "a base backup needs a replication slot, but all of the primary's are in use; find an unused one in "
-                "pg_replication_slots, and drop it with pg_drop_replication_slot"
-            ) from cause
 
     def history(self) -> History:
         """Return that of its timeline."""
@@ -114,6 +111,28 @@ class Primary:
         if failures[0].state == WAL_REMOVED:
             raise HistoryCollected(f"PostgreSQL no longer has its WAL at {lsn_text(start_lsn)}")
         raise failures[0]
+
+    def read_spans(self, spans: Iterator[Span]) -> Generator[tuple[Span, bytes], None, None]:
+        """Like `read_wal` for spans that follow each other.
+
+        They share a connection, because a server sends ahead, and what is on its way at the end is wasted.
+        """
+        span = next(spans, None)
+        while span is not None:
+            timeline, deadline_s = span.timeline, time.monotonic() + _STREAM_S_MAX
+            try:
+                with WalSession(self._logins[0]) as session:
+                    session.begin(self.system.id, timeline, span.start_lsn)
+                    while span is not None and span.timeline == timeline:
+                        yield span, session.receive(span.end_lsn)
+                        span = next(spans, None)
+                        if time.monotonic() > deadline_s:
+                            break
+                    session.end()
+            except SqlFailed:
+                if span is not None:
+                    yield span, self.read_wal(*span)
+                    span = next(spans, None)
 
     @contextlib.contextmanager
     def base_backup(self, is_unwanted: threading.Event) -> Iterator[IO[bytes]]:
@@ -151,6 +170,44 @@ class Primary:
                 lines = [line for line in errors.read().decode(errors="replace").splitlines() if "NOTICE" not in line]
                 maybe_report_damage(login, " ".join(lines))
                 raise Unreachable(f"pg_basebackup failed: {' '.join(lines[-3:]) or 'it was interrupted'}")
+
+
+class WalHold:
+    """A temporary slot, which keeps the WAL of a base backup until it is stored."""
+
+    def __init__(self, primary: Primary) -> None:
+        self._session = primary.session()
+        self._name = f"quorate_backup_{secrets.token_hex(4)}"
+        self._lsn = 0
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self._session.interrupt()  # a thread may still wait for it
+        self._session.close()
+
+    def begin(self) -> None:
+        """Keep the WAL from now on."""
+        try:
+            self._session.rows(f"SELECT pg_create_physical_replication_slot('{self._name}', true, true)")
+        except SqlFailed as cause:
+            if cause.state != _NO_FREE_SLOT:
+                raise
+            raise Refused(
+                "a base backup needs a replication slot, but all of the primary's are in use; find an unused one in "
+                "pg_replication_slots, and drop it with pg_drop_replication_slot"
+            ) from cause
+
+    def advance(self, lsn: int) -> None:
+        """Release the WAL before a position. A slot that has gone, with its session, is made again."""
+        if lsn <= self._lsn:
+            return
+        own, text = f"FROM pg_replication_slots WHERE slot_name = '{self._name}'", lsn_text(lsn)
+        if not self._session.rows(f"SELECT 1 {own}"):
+            self.begin()
+        self._session.rows(f"SELECT pg_replication_slot_advance(slot_name, '{text}') {own} AND restart_lsn < '{text}'")
+        self._lsn = lsn
 
 
 class Cut:

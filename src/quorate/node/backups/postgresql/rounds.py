@@ -1,9 +1,12 @@
 """PostgreSQL's part in each round of the archiver: a cut before the log is archived, and its WAL afterwards.
 
-A failure here never stops the archive of the log.
+A failure here never stops the archive of the log. Nor does a backlog of WAL: a round waits for it only briefly, and
+its moment is stored when the WAL has arrived.
 """
 
+import asyncio
 from collections.abc import Callable
+from contextlib import closing
 from typing import Final
 
 from quorate.base.env import Clock
@@ -17,6 +20,7 @@ from quorate.node.server import exports
 
 # A failover or a first base backup is reported as a problem only after this time.
 _PATIENCE_S: Final = 15
+_WAIT_S_MAX: Final = 10.0
 
 
 class PostgresqlRounds:
@@ -29,7 +33,11 @@ class PostgresqlRounds:
         self.restorable_us = 0
         # Whether the archived log has entries that may be later than the last cut.
         self.has_later_entries = True
-        self._archiver, self._source, self._on_problem = archiver, source, on_problem
+        # How long the last round has waited for its WAL.
+        self.waited_s = 0.0
+        self._archiver, self._source, self._clock, self._on_problem = archiver, source, clock, on_problem
+        self._storing: asyncio.Task[None] | None = None
+        self._has_new_moment = False
         self._system_id = 0
         self._pending: Moment | None = None
         self._since_moment = Stopwatch(clock)
@@ -37,10 +45,16 @@ class PostgresqlRounds:
         self._is_failing = False
 
     @property
-    def positions(self) -> dict[str, int]:
-        """What the nodes may release; see `archived_lsn`."""
-        last = self._archiver.last
-        return {} if last is None else {f"postgresql.{last.system.id}": last.lsn}
+    def is_storing(self) -> bool:
+        """Whether the WAL of a moment is still on its way."""
+        return self._storing is not None
+
+    def stop(self) -> None:
+        """End the work between the rounds."""
+        if self._storing is not None:
+            if not self._storing.cancel() and not self._storing.cancelled():
+                self._storing.exception()  # no round will report it
+            self._storing = None
 
     def needs_base(self, newest: Backup | None) -> bool:
         """Return whether the cluster has a PostgreSQL that no moment after a backup can have."""
@@ -51,13 +65,10 @@ class PostgresqlRounds:
         is_complete = self._since_moment.is_within(2 * QUIET_S_MAX) and not self.has_later_entries
         return is_complete and await self._archiver.is_idle(self._source)
 
-    async def begin(
-        self, repository: Repository, newest: Backup | None, cluster: exports.Description, *, is_idle: bool
-    ) -> None:
+    async def begin(self, repository: Repository, cluster: exports.Description, *, is_idle: bool) -> None:
         """Make a cut. A directory gets the log of an idle cluster in each round, but needs a moment only rarely."""
         self._system_id, self._pending = cluster.postgresql_id, None
-        self._archiver.continue_from(repository, newest, self._system_id)
-        last = self._archiver.last
+        last = await self._archiver.resume()
         if last is not None and is_idle and not repository.is_metered and self._since_moment.is_within(QUIET_S_MAX):
             self.restorable_us = cluster.time_us
             return
@@ -73,22 +84,46 @@ class PostgresqlRounds:
         else:
             self.has_later_entries = False
 
-    async def finish(self, repository: Repository) -> bool:
-        """Store the cut, now that its log is archived. Return whether there is a new moment."""
-        if (moment := self._pending) is None:
-            return False
+    async def finish(self) -> bool:
+        """Store the cut, now that its log is archived. Return whether there is a new moment since the last call."""
+        if self._pending is not None:
+            self._archiver.add(self._pending)
+            self._pending = None
+        began_at = self._clock.now()
+        self._note_outcome()
+        if self._storing is None and self._archiver.has_waiting_moments:
+            self._storing = asyncio.create_task(self._store())
+        if self._storing is not None:
+            await asyncio.wait([self._storing], timeout=_WAIT_S_MAX)
+            self._note_outcome()
+        self.waited_s = (self._clock.now() - began_at) / 1e9
+        has_new_moment, self._has_new_moment = self._has_new_moment, False
+        return has_new_moment
+
+    async def _store(self) -> None:
+        def note(moment: Moment) -> None:
+            self.restorable_us, self._has_new_moment = moment.time_us, True
+
+        with closing(self._source.fork()) as source:
+            await self._archiver.store_waiting(source, note)
+
+    def _note_outcome(self) -> None:
+        """Report how the storing has ended, if it has. Raise OSError, which concerns the whole archive."""
+        if (task := self._storing) is None:
+            return
         try:
-            await self._archiver.store(self._source, repository, moment)
+            if task.done():
+                self._storing = None
+                task.result()
+                self._since_moment.start()
         except HistoryCollected as cause:
             self._on_problem("gap", str(cause))
-            return False
         except OperationError as cause:
             self._fail(str(cause))
-            return False
-        self.restorable_us, self._is_failing = moment.time_us, False
-        self._since_moment.start()
-        self._on_problem("postgresql", "")
-        return True
+        else:
+            if self._has_new_moment:
+                self._is_failing = False
+                self._on_problem("postgresql", "")
 
     def _fail(self, cause: str) -> None:
         if not self._is_failing:
