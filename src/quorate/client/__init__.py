@@ -16,6 +16,7 @@ from quorate.client.keyspace import Keyspace, KeyspaceSession, Level
 from quorate.client.local import LocalExecutor
 from quorate.client.lock_cycles import enclosing_blocks, set_enclosing_blocks
 from quorate.client.locks import Held, Lock
+from quorate.client.locks import LeaseTerms as LeaseTerms
 from quorate.client.moves import move_keys
 from quorate.client.obstacles import WrongSettings
 from quorate.client.ranges.inner import InnerTransaction

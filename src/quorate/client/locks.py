@@ -9,9 +9,9 @@ import asyncio
 import contextlib
 import logging
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from types import TracebackType
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 from quorate.base.common.commands import Hold
 from quorate.base.common.keys import GRANTED_PREFIX
@@ -59,16 +59,43 @@ class Held:
         self._clock = clock
         # Set when it was released or lost. No renewal that was in progress can undo that.
         self.has_ended = False
+        # Set while another process renews the lease too. Returns the end that it has reached; see `LeaseTerms`.
+        self.read_other_end: Callable[[], float] | None = None
 
     @property
     def remaining(self) -> float:
         """Seconds for which this client certainly holds the lock without a renewal; 0 if it may have lost it."""
-        return 0.0 if self.has_ended else max(0.0, self.ends_at - self._clock.now() / SECOND)
+        if self.has_ended:
+            return 0.0
+        if self.read_other_end is not None:
+            self.ends_at = max(self.ends_at, self.read_other_end())
+        return max(0.0, self.ends_at - self._clock.now() / SECOND)
 
     @property
     def hold(self) -> Hold:
         """The condition for writes that require the lock."""
         return Hold(self.name, self.fencing_token)
+
+
+class LeaseTerms(NamedTuple):
+    """What another process of the same machine needs to renew a lock that is held."""
+
+    # The command that takes and renews it.
+    take: list[bytes]
+    epoch: int
+    lease_s: float
+
+    async def renew(self, executor: Executor) -> float:
+        """Try once to renew the lease. Return its new end, by the clock of `Held`; 0 if it had ended."""
+        ends_at = _end_from_now(executor, self.lease_s)
+        if await executor.send(list(self.take), is_write=True) == self.epoch:
+            return ends_at
+        await executor.send([b"QUORATE.RELEASE", *self.take[1:3]], is_write=True)  # this has asked for it again
+        return 0.0
+
+
+def _end_from_now(executor: Executor, lease_s: float) -> float:
+    return executor.env.clock.now() / SECOND + lease_s * (1 - _DRIFT_SHARE)
 
 
 class Keeper(Protocol):
@@ -148,6 +175,12 @@ class Lock:
     def holder(self) -> bytes | None:
         """The name under which this process holds the lock; None if it does not."""
         return self._holder if self._held is not None and self._held.remaining and not self.is_inherited else None
+
+    @property
+    def terms(self) -> LeaseTerms:
+        """See `LeaseTerms`."""
+        assert self._held is not None, "the lock was acquired"
+        return LeaseTerms(list(self._request), self._held.fencing_token, self.lease)
 
     def enter_block(self) -> None:
         """Note that the calling task or thread will release the lock, so its waits delay that."""
@@ -303,7 +336,7 @@ class Lock:
                 await executor.send([b"QUORATE.RELEASE", self._name, self._holder], is_write=True)
 
     def _end_from_now(self) -> float:
-        return self._executor.env.clock.now() / SECOND + self.lease * (1 - _DRIFT_SHARE)
+        return _end_from_now(self._executor, self.lease)
 
     def _check_lease(self, held: Held) -> None:
         """Report the loss and cancel the block if the lease has ended. Otherwise check again at its end."""
