@@ -5,7 +5,12 @@ broker, bindings              names in the cluster, and the requests that need n
 broadcasts, replies           events and control messages; the results of `rpc://`
 publishing, own_tickets       whether a message becomes a ticket or a job
 waits                         the error for a result that cannot arrive
-consumer, feeds, deliveries   leases, prefetching and acknowledgements. They also run in the simulator
+health                        whether the broker works, and the length of a queue
+contents, headers             what a message contains
+consumer, feeds, pacing       prefetching, and when to make a step. With the next two lines, they run in the simulator
+deliveries, endings           a message that a consumer holds, and what changes with its acknowledgement
+screening, revocations        whether a task that was taken runs now
+start_requests, renewer       between the processes of a worker: start records, and leases during a long call
 bridge                        between Celery's threads and the event loop of the consumer
 worker                        in a worker's main process: the bootstep, and how each task has ended
 executions, tasks, receipts   where a task runs: what it publishes, at most once, and exactly once
@@ -19,7 +24,8 @@ from typing import TYPE_CHECKING
 from quorate.kernel import maybe_defer_imports
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
+    from quorate.celery.health import check_broker, queue_length
     from quorate.celery.publishing import commit_with, publish_now
     from quorate.celery.transport import Transport, use_sqlalchemy
 
-__all__ = ["Transport", "commit_with", "publish_now", "use_sqlalchemy"]
+__all__ = ["Transport", "check_broker", "commit_with", "publish_now", "queue_length", "use_sqlalchemy"]

@@ -15,6 +15,8 @@ from quorate.base.common.celery_messages import decode_celery_message
 from quorate.celery.broker import Broker
 from quorate.celery.channel import PUBLICATION_ID
 from quorate.celery.deliveries import record_key
+from quorate.celery.headers import read_content
+from quorate.celery.revocations import revocable_of
 from quorate.celery.transport import Transport
 from quorate.kernel.errors import QuorateError
 
@@ -52,6 +54,9 @@ def _move_out(source: Any, producer: Any, queue: str) -> int:
             message = decode_celery_message(broker.run(stored.payloads.load(job.payload, f"job {job.id}")))
             if job.attempt_count and broker.db.get(record_key(stored.key, message.key)) is not None:
                 continue  # it has started on a worker that was lost, and must not run again
+            if any(broker.run(broker.revocations.find([revocable_of(message.id, read_content(message.content))]))):
+                broker.cancel(queue, [job])  # the workers of the other broker would not know that it is revoked
+                continue
             _publish(producer, queue, source.default_channel.message_to_python(json.loads(message.content)))
             count += broker.cancel(queue, [job])
     return count

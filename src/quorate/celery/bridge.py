@@ -13,6 +13,9 @@ from typing import Final
 from quorate.celery.broker import Broker
 from quorate.celery.consumer import Consumer
 from quorate.celery.deliveries import Delivery, Ending
+from quorate.celery.feeds import KeepSeat
+from quorate.celery.screening import TaskRules
+from quorate.celery.start_requests import StartRequests
 from quorate.client import fork_count
 from quorate.kernel.errors import Unreachable
 from quorate.services import Span
@@ -55,6 +58,11 @@ class ConsumerBridge:
             return Consumer(db, deliver, lease_s=lease_s, is_ordered=is_ordered)
 
         self._consumer = self._runner.run(create())
+
+    def serve_pool(self, rules: TaskRules, keep_seat: KeepSeat | None, start_requests: StartRequests) -> None:
+        """See `Consumer`."""
+        self._post(functools.partial(self._consumer.serve_pool, rules, keep_seat))
+        self._post(functools.partial(start_requests.serve, self._consumer.record_start))
 
     def set_window(self, count: int, pool_size: int) -> None:
         """See `Consumer`. The window is filled again when it is half empty, and before the pool could become idle."""

@@ -19,6 +19,7 @@ import msgspec
 from quorate.api import SyncDatabase, parse_url, shared_client
 from quorate.base.common import queue_messages as messages
 from quorate.base.common.celery_messages import QUEUE_INFIX, CeleryMessage
+from quorate.celery.revocations import Revocations
 from quorate.client import fork_count
 from quorate.kernel.errors import TooLarge, UsageError
 from quorate.kernel.processes import per_process
@@ -105,13 +106,15 @@ class Framework(Protocol):
 class Broker:
     """Any thread may use it. Nothing here connects before a request."""
 
-    def __init__(self, url: str) -> None:
+    def __init__(self, url: str, key_prefix: str = "") -> None:
+        """`key_prefix` begins the names of its queues and exchanges, as `global_keyprefix` does on Redis."""
         parts = parse_url(url)
         if parts.directory or not parts.name:
             raise UsageError(
                 "the broker URL needs the addresses of a cluster and a name, as in quorate://host:6380/shop"
             )
         self.url = url
+        self.key_prefix = key_prefix
         # One for each call of `use_sqlalchemy`.
         self.engines: list[Framework] = []
         self._name = parts.name
@@ -151,6 +154,18 @@ class Broker:
         """The client that the process shares."""
         return self.locate()[0]
 
+    @property
+    def client_url(self) -> str:
+        """The URL with which another process reaches the cluster of `db`. It has the login."""
+        django = self._find_django()
+        return _with_login(self.url) if django is None else str(django.location.url)
+
+    @property
+    def revocations(self) -> Revocations:
+        """Those of the project."""
+        db, project = self.locate()
+        return Revocations(db._inner, self.key(""), project + QUEUE_INFIX)
+
     def run(self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the event loop of the client."""
         return self.db._loop.run(work)
@@ -158,7 +173,7 @@ class Broker:
     def queue(self, name: str, *, keep_failed: Span | None = None) -> Queue:
         """Return the queue for a name of Celery. Only consumers apply `keep_failed`."""
         db, project = self.locate()
-        full_name = project + QUEUE_INFIX + name
+        full_name = project + QUEUE_INFIX + _without_braces(self.key_prefix + name)
         options: dict[str, Any] = {"attempts": None, "backoff": _BACKOFF, "keep_keys": _KEEP_KEYS_S}
         if keep_failed is not None:
             return Queue(db._inner, full_name, keep_failed=keep_failed, **options)
@@ -168,11 +183,11 @@ class Broker:
 
     def key(self, part: str) -> bytes:
         """Return a key that belongs to no queue. The permission for the project's queues covers it."""
-        return f"quorate:queue:{{{self.locate()[1]}:celery:}}:{part}".encode()
+        return f"quorate:queue:{{{self.locate()[1]}:celery:}}:{self.key_prefix}{part}".encode()
 
     def channel(self, exchange: str) -> str:
         """Return the prefix of the channels of an exchange. The routing key follows it."""
-        return f"{self.locate()[1]}:celery:{exchange}/"
+        return f"{self.locate()[1]}:celery:{self.key_prefix}{exchange}/"
 
     def ticket_of(self, outgoing: Outgoing) -> tickets.NewTicket:
         """Return the ticket that sends a message."""
@@ -250,11 +265,6 @@ class Broker:
         """Wait briefly for the requests in the background, before the process ends."""
         concurrent.futures.wait(list(self._background.get(fork_count(), ())), _FLUSH_S_MAX)
 
-    def waiting_count(self, name: str) -> int:
-        """Return how many messages of a queue are ready."""
-        self.run(tickets.sources.wait_for_own_offers())
-        return self.run(self.queue(name).counts()).ready
-
     def waiting_pages(self, name: str) -> Iterator[list[messages.Found]]:
         """Yield the delayed and the ready jobs of a queue; at most about as many as there were at the start."""
         queue = self.queue(name)
@@ -291,6 +301,11 @@ def _patiently(outgoing: Outgoing, request: Callable[[], T]) -> T:
             time.sleep(RETRY_S)
 
 
+def _without_braces(name: str) -> str:
+    """Return a name that a queue can have. Names for Redis Cluster have braces, which would end our own hash tag."""
+    return name.replace("{", "%7B").replace("}", "%7D") if "}" in name else name
+
+
 def _payload_of(outgoing: Outgoing) -> bytes:
     payload = msgspec.json.encode(outgoing.message)
     if len(payload) > _PAYLOAD_BYTES_MAX:
@@ -309,7 +324,9 @@ def _with_login(url: str) -> str:
     return f"{url}{'&' if '?' in url else '?'}{urlencode(found)}" if found else url
 
 
-@functools.cache
-def broker_at(url: str) -> Broker:
+_broker_at: Final = functools.cache(Broker)
+
+
+def broker_at(url: str, key_prefix: str = "") -> Broker:
     """Return the broker of this process for a URL."""
-    return Broker(url)
+    return _broker_at(url, key_prefix)

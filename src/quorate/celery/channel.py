@@ -9,6 +9,8 @@ Its exchanges and queues become one of three things:
 Declarations never wait for the cluster, because each `delay` makes them.
 """
 
+import base64
+import contextlib
 import functools
 import logging
 import secrets
@@ -18,38 +20,51 @@ from typing import Any, Final
 
 import msgspec
 from celery.exceptions import ImproperlyConfigured
+from celery.worker import state as worker_state
+from kombu import compression, serialization
 from kombu.transport import virtual
 from kombu.utils import json
 
-from quorate.celery import broadcasts
+from quorate.celery import broadcasts, health
 from quorate.celery.bindings import Binding, bindings_of
 from quorate.celery.bridge import ConsumerBridge, Reception
 from quorate.celery.broker import Broker, Outgoing
 from quorate.celery.contents import is_task, to_kombu, to_outgoing
 from quorate.celery.deliveries import Delivery, Ending
+from quorate.celery.feeds import KeepSeat
 from quorate.celery.publishing import publish_task
 from quorate.celery.replies import ReplyList, is_reply_name
+from quorate.celery.revocations import names_revoked_by
+from quorate.celery.screening import TaskRules
+from quorate.celery.start_requests import StartRequests
 from quorate.client import fork_count
-from quorate.kernel.errors import Unreachable
+from quorate.kernel.errors import DefiniteError, Unreachable
+from quorate.services import OUTAGES
 
 log = logging.getLogger("quorate.celery")
 
 PUBLICATION_ID: Final = "quorate_publication_id"
 """A property that is not stored. Publications with the same value are one message."""
 _CONTROL_SUFFIX: Final = ".pidbox"
+_REPLY_PREFIX: Final = "reply."
+_COUNT_S_MAX: Final = 20.0
 
 
 @dataclass
 class _Declaration:
-    """The reply to `queue_declare`. It asks for the number of messages only if the caller reads that."""
+    """The reply to `queue_declare`. It asks for a number only if the caller reads that."""
 
     queue: str
     count_messages: Callable[[], int]
-    consumer_count: int = 0
+    count_consumers: Callable[[], int]
 
     @property
     def message_count(self) -> int:
         return self.count_messages()
+
+    @property
+    def consumer_count(self) -> int:
+        return self.count_consumers()
 
     def __getitem__(self, index: int) -> object:
         return getattr(self, ("queue", "message_count", "consumer_count")[index])
@@ -76,6 +91,19 @@ class _Listening:
     early: list[bytes] = field(default_factory=list)
 
 
+@contextlib.contextmanager
+def _as_revoked(task_id: object) -> Iterator[None]:
+    """Have Celery discard a revoked task that it receives in a block. A later task with the same id is not affected."""
+    if task_id in worker_state.revoked:
+        yield
+        return
+    worker_state.revoked.add(task_id)
+    try:
+        yield
+    finally:
+        worker_state.revoked.discard(task_id)
+
+
 class Channel(virtual.Channel):  # type: ignore[misc]
     """See the module."""
 
@@ -97,6 +125,15 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         # What handles the answer to each message that has none yet.
         self._unanswered: dict[str, Callable[[Ending], None]] = {}
 
+    @property
+    def client(self) -> health.RedisView:
+        """What applications expect of a channel whose driver type is `redis`."""
+        return health.RedisView(self._broker)
+
+    def conn_or_acquire(self, _client: object = None) -> contextlib.nullcontext[health.RedisView]:
+        """Return `client` for a block, as the channel of Redis does."""
+        return contextlib.nullcontext(self.client)
+
     # Declarations
 
     def exchange_declare(self, exchange: str | None = None, type: str = "direct", *args: Any, **options: Any) -> None:  # noqa: A002
@@ -112,7 +149,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         name = queue or f"amq.gen-{secrets.token_hex(16)}"
         if options.get("auto_delete") and not passive:
             self._temporary_queues.add(name)
-        return _Declaration(name, functools.partial(self._size, name))
+        return _Declaration(name, functools.partial(self._size, name), functools.partial(self._consumer_count, name))
 
     def _queue_bind(self, exchange: str, routing_key: str, _pattern: object, queue: str) -> None:
         exchange_type = self.typeof(exchange).type
@@ -156,7 +193,14 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         return not (self._broadcast_bindings(queue) or self._is_for_replies(queue))
 
     def _size(self, queue: str) -> int:
-        return self._broker.waiting_count(queue) if self._is_stored(queue) else 0
+        if self._is_for_replies(queue):
+            return ReplyList(self._broker, queue).count()
+        return health.counts_of(self._broker, queue, _COUNT_S_MAX).ready if self._is_stored(queue) else 0
+
+    def _consumer_count(self, queue: str) -> int:
+        if self._is_stored(queue):
+            return health.counts_of(self._broker, queue, _COUNT_S_MAX).workers
+        return len([name for name in self._subscribers if name == queue])
 
     def _purge(self, queue: str) -> int:
         if not self._is_stored(queue):
@@ -176,6 +220,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if queues is None:
             channel = self._broker.channel(exchange) + (routing_key or "")
             self._broadcast(msgspec.structs.replace(outgoing, channel=channel).with_key(publication_id), exchange)
+            if exchange.endswith(_CONTROL_SUFFIX) and not exchange.startswith(_REPLY_PREFIX):
+                self._store_revocations(message)
             return
         for queue in queues:
             addressed = msgspec.structs.replace(outgoing, queue=queue).with_key(publication_id)
@@ -185,6 +231,21 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                 ReplyList(self._broker, queue).add(outgoing.message.content)
             else:
                 self._broker.send(addressed)
+
+    def _store_revocations(self, message: dict[str, Any]) -> None:
+        """Store what a command of remote control revokes. This process has made the message, so it is trusted."""
+        body = base64.b64decode(message["body"])
+        if method := message["headers"].get("compression"):
+            body = compression.decompress(body, method)
+        kind = message["content-type"]
+        command = serialization.loads(body, kind, message["content-encoding"], accept=[kind])
+        try:
+            if names := names_revoked_by(command):
+                self._broker.run(self._broker.revocations.add(names))
+        except OUTAGES:
+            raise
+        except DefiniteError as refusal:  # a full disk, or a login that is only for remote control
+            log.warning("only the workers that run now know of a revocation, because it is not stored: %s", refusal)
 
     def _next_delivery_tag(self) -> str:
         return secrets.token_hex(8)
@@ -228,10 +289,13 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if self._bridge is not None:
             self._bridge.set_window(self._window_count, self._pool_size)
 
-    def serve_pool(self, size: int, *, prefetches: bool) -> None:
+    def serve_pool(
+        self, rules: TaskRules, keep_seat: KeepSeat | None, start_requests: StartRequests, *, prefetches: bool
+    ) -> None:
         """Adapt to the pool of a worker. Without prefetching, its size is the window, whatever `basic_qos` says."""
-        self._pool_size = size
-        self._window_count_max = None if prefetches else size
+        self._connected_bridge().serve_pool(rules, keep_seat, start_requests)
+        self._pool_size = rules.pool_size
+        self._window_count_max = None if prefetches else rules.pool_size
         self.basic_qos(prefetch_count=self._window_count)
 
     def basic_consume(
@@ -315,13 +379,17 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def _connected_bridge(self) -> ConsumerBridge:
         if self._bridge is None:
             inbox = self._transport.inbox
-            lease_s, keep_failed_s, is_ordered, _ = self._options
+            options = self._options
 
             def deliver(deliveries: list[Delivery]) -> None:
                 inbox.add(*(functools.partial(self._pass_delivery, delivery) for delivery in deliveries))
 
             self._bridge = ConsumerBridge(
-                self._broker, deliver, lease_s=lease_s, keep_failed=keep_failed_s, is_ordered=is_ordered
+                self._broker,
+                deliver,
+                lease_s=options.lease_s,
+                keep_failed=options.keep_failed_s,
+                is_ordered=options.is_ordered,
             )
             self._bridge.set_window(self._window_count, self._pool_size)
         return self._bridge
@@ -332,7 +400,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             self._connected_bridge().settle(delivery, Ending.UNTOUCHED)
             return False
         if (message := self._receive(delivery, no_ack=subscriber.no_ack)) is not None:
-            subscriber.callback(message)
+            with _as_revoked(message.headers["id"]) if delivery.is_revoked else contextlib.nullcontext():
+                subscriber.callback(message)
         return message is not None
 
     def _receive(self, delivery: Delivery, *, no_ack: bool) -> Any:

@@ -14,8 +14,8 @@ from typing import Any, Final
 
 from celery.backends.redis import RedisBackend
 
-from quorate.celery.contents import PUBLISHED_AT
 from quorate.celery.executions import Execution
+from quorate.celery.headers import PUBLISHED_AT
 
 log = logging.getLogger("quorate.celery")
 

@@ -1,12 +1,14 @@
 """Shares one prefetch window among the feeds of several queues."""
 
 import asyncio
+import contextlib
 import math
 from collections.abc import Callable
 
 from quorate.base.common import queue_messages as messages
-from quorate.celery.deliveries import Delivery, Ending
-from quorate.celery.feeds import Feed
+from quorate.celery.deliveries import Delivery, Ending, StartPermit
+from quorate.celery.feeds import Feed, KeepSeat
+from quorate.celery.screening import TaskRules
 from quorate.client import Database
 from quorate.services import Queue
 
@@ -26,8 +28,17 @@ class Consumer:
         # The feed that has waited longest for places comes first, unless they are ordered.
         self._feeds: dict[str, Feed] = {}
         self._is_sharing_planned = False
+        self._rules: TaskRules | None = None
+        self._keep_seat: KeepSeat = contextlib.nullcontext
+        self._forgetting: asyncio.Task[None] | None = None
         self._loop = asyncio.get_running_loop()
         db.workers[self._stop] = None
+
+    def serve_pool(self, rules: TaskRules, keep_seat: KeepSeat | None = None) -> None:
+        """Treat the messages as the tasks of a worker. Call it once, before the first `start`."""
+        self._rules = rules
+        self._keep_seat = keep_seat or self._keep_seat
+        self._forgetting = self._db.spawn(rules.revocations.keep_forgetting(), "forget old revocations")
 
     def set_window(self, count: int) -> None:
         """Prefetch at most this many messages. With 0, only the limit of each queue applies."""
@@ -47,6 +58,11 @@ class Consumer:
         """See `Feed.poll`."""
         return await self._feed_of(name, queue).poll()
 
+    def record_start(self, permit: StartPermit, on_done: Callable[[bool], None]) -> None:
+        """See `Feed.maybe_record_start`."""
+        if not any(feed.maybe_record_start(permit, on_done) for feed in self._feeds.values()):
+            on_done(False)  # noqa: FBT003
+
     def release(self, delivery: Delivery) -> None:
         """See `Feed.release`."""
         self._feeds[delivery.queue].release(delivery)
@@ -58,6 +74,8 @@ class Consumer:
 
     async def close(self) -> None:
         """See `Feed.close`."""
+        if self._forgetting is not None:
+            self._forgetting.cancel()
         try:
             await asyncio.gather(*(feed.close() for feed in self._feeds.values()))
         finally:
@@ -74,7 +92,13 @@ class Consumer:
     def _feed_of(self, name: str, queue: Queue) -> Feed:
         if name not in self._feeds:
             self._feeds[name] = Feed(
-                name, queue, lease_s=self._lease_s, deliver=self._deliver, on_change=self._share_soon
+                name,
+                queue,
+                lease_s=self._lease_s,
+                rules=self._rules,
+                keep_seat=self._keep_seat,
+                deliver=self._deliver,
+                on_change=self._share_soon,
             )
         return self._feeds[name]
 

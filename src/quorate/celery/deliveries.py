@@ -2,18 +2,20 @@
 
 Celery acknowledges most tasks when they start, so that they run at most once. But the task does not wait for that
 acknowledgement, and its end is never reported. So here the job stays with its worker until the task has ended, and the
-process that runs the task first writes a *start record*, under the lease of the worker. A job that returns with such a
-record becomes a dead letter. A job that returns without one was only prefetched, and runs.
+process that runs the task first waits for a *start record*, under the lease of the worker. A job that returns with
+such a record becomes a dead letter. A job that returns without one was only prefetched, and runs.
 """
 
 import enum
 import math
+from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from quorate.base.common import queue_messages as messages
 from quorate.base.common.celery_messages import CeleryMessage
 from quorate.client import Database, Held
+from quorate.services import Seat, tickets
 
 STARTED: Final = b"started"
 FINISHED: Final = b"finished"
@@ -55,19 +57,18 @@ class StartPermit(NamedTuple):
 class Tenure:
     """One lease on one queue."""
 
-    queue_key: bytes
-    worker: bytes
-    held: Held
-    # Its `ShiftTickets`.
-    tickets: Any
+    seat: Seat
+    tickets: tickets.ShiftTickets
     # In seconds since 1970; 0 if the queue was never restored. A restore ends each tenure.
     restored_at: float
-    step_number: int = 0
-    answered_number: int = 0
     # The jobs that the queue counts as running here, by id.
     deliveries: dict[int, "Delivery"] = field(default_factory=dict)
     # Those that are settled. They are sent with every step until one is answered.
     reports: list["Delivery"] = field(default_factory=list)
+    # Those that Celery has prefetched, and that have not asked for their start.
+    unstarted: dict["Delivery", None] = field(default_factory=dict)
+    # Those whose start records the next step writes, each with what learns whether it has.
+    starts: dict["Delivery", Callable[[bool], None]] = field(default_factory=dict)
 
 
 @dataclass(eq=False, slots=True)
@@ -83,8 +84,9 @@ class Delivery:
     is_first: bool
     message: CeleryMessage = field(default=CeleryMessage("", "", "", "", ""))
     state: DeliveryState = DeliveryState.PREFETCHED
-    # Its `JobTicket`, if it has come from a ticket.
-    ticket: Any = None
+    # None unless it has come from a ticket.
+    ticket: tickets.jobs.JobTicket | None = None
+    is_revoked: bool = False
     is_cancelled: bool = False
     may_have_record: bool = False
     ending: Ending = Ending.UNTOUCHED
@@ -93,19 +95,18 @@ class Delivery:
     @property
     def is_current(self) -> bool:
         """Whether its task should still start."""
-        return self.tenure.held.remaining > 0 and not self.is_cancelled
+        return self.tenure.seat.held.remaining > 0 and not self.is_cancelled
 
     @property
     def permit(self) -> StartPermit:
         """See `record_start`."""
-        tenure = self.tenure
-        epoch = tenure.held.fencing_token
-        return StartPermit(tenure.queue_key, tenure.worker, epoch, self.job_id, self.step, self.message.key)
+        seat = self.tenure.seat
+        return StartPermit(seat.queue.key, seat.name, seat.held.fencing_token, self.job_id, self.step, self.message.key)
 
     @property
     def record_key(self) -> bytes:
         """The key of its start record."""
-        return record_key(self.tenure.queue_key, self.message.key)
+        return record_key(self.tenure.seat.queue.key, self.message.key)
 
 
 def record_key(queue_key: bytes, message_key: str) -> bytes:

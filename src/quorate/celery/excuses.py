@@ -1,5 +1,12 @@
-"""Decides whether PostgreSQL has caused the failure of a task, so that its message should return to the queue."""
+"""Decides whether PostgreSQL has caused the failure of a task, so that its message should return to the queue.
 
+The rule is that of Quorate's own workers; see `tickets/outages.py`. It needs a connection of our own that is older than
+the failure. A child of the pool opens that only for a task that is delivered again, so that most tasks need none.
+"""
+
+import contextlib
+import time
+from collections.abc import Iterator
 from typing import Final
 
 from celery.exceptions import SoftTimeLimitExceeded
@@ -8,7 +15,25 @@ from quorate.celery.executions import Execution
 from quorate.services import tickets
 
 Interruption: Final = tickets.Interruption
-_of_process: Final = tickets.interruptions.Excuses()
+_LIMITS: Final = tickets.interruptions.ExcuseLimits(
+    # A child keeps its connections from task to task, so one may still lead to the primary before a failover.
+    free_counts={**tickets.interruptions.LIMITS.free_counts, Interruption.READ_ONLY: 2},
+    # Any child may get the next run, which therefore does not wait for the end of the outage.
+    while_down=Interruption.UNREACHABLE,
+)
+_of_process: Final = tickets.interruptions.Excuses(_LIMITS)
+
+
+@contextlib.contextmanager
+def witnessed(execution: Execution) -> Iterator[None]:
+    """Keep connections of our own open during the run of a task that may have been interrupted before."""
+    try:
+        if execution.assignment.is_late and not execution.assignment.is_first:
+            execution.broker.run(_greet(_witnesses_for(execution, None)))
+            execution.begun_at = time.monotonic()
+        yield
+    finally:
+        _dismiss_witnesses(execution)
 
 
 def is_excused(
@@ -17,19 +42,26 @@ def is_excused(
     """Record an interruption, and return whether the task runs again."""
     if interruption is None:
         return False
-    if interruption != Interruption.CONFLICT:
-        suspects = [source] if source else [other for other in tickets.registry.sources if not other.is_mirror]
-        if any(_is_down(suspect, needs_writes=suspect is source) for suspect in suspects if suspect.is_postgresql):
-            interruption = Interruption.UNREACHABLE
-        elif interruption in (Interruption.UNREACHABLE, Interruption.READ_ONLY):
-            # It is back, or the task has connected to something else, such as the primary before a failover.
-            interruption = Interruption.DISCONNECTED
-    return _grant(execution, interruption, source)
+    broker = execution.broker
+    db = broker.db._inner
+    prefix = broker.key("")
+    earlier = list(execution.witnesses.values())
+    witnesses = _witnesses_for(execution, source)
+
+    async def judge(suspected: tickets.Interruption) -> bool:
+        await _greet(earlier)  # the loss of an old connection is not a server that is down now
+        cause = await tickets.outages.find_cause(suspected, source, witnesses, since=execution.begun_at, limits=_LIMITS)
+        return await _of_process.grant(db, prefix, execution.assignment.message_key, cause, source)
+
+    try:
+        return broker.run(judge(interruption))
+    finally:
+        _dismiss_witnesses(execution)
 
 
 def is_excused_outage(execution: Execution) -> bool:
     """Like `is_excused`, for an outage of the result backend."""
-    return _grant(execution, Interruption.OUTAGE, None)
+    return is_excused(execution, Interruption.OUTAGE, None)
 
 
 def is_over_time(error: BaseException | None) -> bool:
@@ -41,15 +73,25 @@ def is_over_time(error: BaseException | None) -> bool:
     return False
 
 
-def _grant(execution: Execution, interruption: tickets.Interruption, source: tickets.TicketSource | None) -> bool:
-    broker = execution.broker
-    key = execution.assignment.message_key
-    return broker.run(_of_process.grant(broker.db._inner, broker.key(""), key, interruption, source))
+def _witnesses_for(execution: Execution, source: tickets.TicketSource | None) -> list[tickets.gate.SourceGate]:
+    """Return the gate of a database, or those of all primaries. They connect at their first use."""
+    suspects = [source] if source else [other for other in tickets.registry.sources if not other.is_mirror]
+    suspects = [suspect for suspect in suspects if suspect.is_postgresql and not suspect.is_off_limits]
+    for suspect in suspects:
+        if suspect not in execution.witnesses:
+            link = tickets.links.LimitedLink(suspect)
+            execution.witnesses[suspect] = tickets.gate.SourceGate(execution.broker.db._inner, suspect, link, None)
+    return [execution.witnesses[suspect] for suspect in suspects]
 
 
-def _is_down(source: tickets.TicketSource, *, needs_writes: bool) -> bool:
-    try:
-        [[is_writable]] = source.run_on_new_connection(tickets.statements.READ_WRITABLE)
-    except Exception:  # noqa: BLE001  (of any driver)
-        return True
-    return needs_writes and not is_writable
+async def _greet(witnesses: list[tickets.gate.SourceGate]) -> None:
+    """Use some connections. One that fails notes the time in its source, and connects again at its next use."""
+    for gate in witnesses:
+        with contextlib.suppress(tickets.SourceError):
+            await gate.link.fetch(tickets.statements.READ_WRITABLE)
+
+
+def _dismiss_witnesses(execution: Execution) -> None:
+    while execution.witnesses:
+        _, gate = execution.witnesses.popitem()
+        execution.broker.run(gate.link.close())

@@ -10,11 +10,13 @@ ignores the repetitions.
 import collections
 import contextvars
 import enum
+import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from quorate.celery.broker import Broker, Outgoing
+from quorate.services import tickets
 
 
 class Assignment(NamedTuple):
@@ -50,6 +52,7 @@ class Execution:
 
     broker: Broker
     assignment: Assignment
+    # The task's own name. Its message may have another one, under which the task is registered too.
     task_name: str
     request: dict[str, Any]
     # What the keys of successors and follow-ups are derived from.
@@ -63,6 +66,9 @@ class Execution:
     held_successors: list[Outgoing] | None = None
     # The transactions that the function has left open. They may never commit, so no follow-up joins them.
     left_open: list[object] = field(default_factory=list)
+    # By `time.monotonic`, and the connections of our own that can tell what PostgreSQL has done since; see `excuses`.
+    begun_at: float = field(default_factory=lambda: time.monotonic())  # noqa: PLW0108  (a simulation replaces it)
+    witnesses: dict[tickets.TicketSource, tickets.gate.SourceGate] = field(default_factory=dict)
     _counts: collections.Counter[tuple[object, ...]] = field(default_factory=collections.Counter)
 
     @property

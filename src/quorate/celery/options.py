@@ -1,5 +1,6 @@
 """The settings of a Kombu connection that concern this transport."""
 
+import sys
 from typing import Any, Final, NamedTuple
 from urllib.parse import parse_qsl, quote, unquote, urlencode
 
@@ -7,11 +8,13 @@ from celery.exceptions import ImproperlyConfigured
 
 from quorate.celery.broker import KEEP_FAILED, Broker, broker_at
 from quorate.kernel.errors import UsageError
-from quorate.services import to_seconds
+from quorate.services import postponement, to_seconds
 
 _SCHEME: Final = "quorate://"
 _LEASE_S: Final = 15
 _LEASE_S_MAX: Final = 86_400
+# The default of Kombu for Redis.
+_VISIBILITY_S: Final = 3_600
 _STRATEGIES: Final = ("round_robin", "priority")
 
 
@@ -22,12 +25,17 @@ class TransportOptions(NamedTuple):
     keep_failed_s: float
     is_ordered: bool
     requires_tickets: bool
+    unknown_wait_s: float
+    # For how long a worker whose threads all stand still keeps its leases.
+    blocked_s_max: float
+    key_prefix: str
 
 
 def read_options(given: dict[str, Any]) -> TransportOptions:
-    """Raise ImproperlyConfigured for an invalid value, and for an option of Redis that must not be ignored."""
-    if given.get("global_keyprefix"):
-        raise ImproperlyConfigured("Quorate has no global_keyprefix; give each deployment its own name in the URL")
+    """Raise ImproperlyConfigured for an invalid value."""
+    key_prefix = given.get("global_keyprefix") or ""
+    if not (isinstance(key_prefix, str) and key_prefix.isprintable()):
+        raise ImproperlyConfigured(f"global_keyprefix must be printable text, got {key_prefix!r}")
     strategy = given.get("queue_order_strategy", _STRATEGIES[0])
     if strategy not in _STRATEGIES:
         raise ImproperlyConfigured(f"queue_order_strategy must be one of {', '.join(_STRATEGIES)}, got {strategy!r}")
@@ -36,13 +44,28 @@ def read_options(given: dict[str, Any]) -> TransportOptions:
     try:
         lease_s = to_seconds(given.get("lease", _LEASE_S), "lease", least=1)
         keep_failed_s = to_seconds(given.get("keep_failed", KEEP_FAILED), "keep_failed")
+        unknown_wait_s = to_seconds(given.get("unknown_task_wait", postponement.UNKNOWN_WAIT_S), "unknown_task_wait")
         if lease_s > _LEASE_S_MAX:
             raise UsageError(f"lease must be at most {_LEASE_S_MAX} seconds, got {lease_s:g}")
     except UsageError as cause:
         raise ImproperlyConfigured(f"broker_transport_options are invalid: {cause}") from None
     return TransportOptions(
-        lease_s, keep_failed_s, is_ordered=strategy == "priority", requires_tickets=requires_tickets
+        lease_s,
+        keep_failed_s,
+        is_ordered=strategy == "priority",
+        requires_tickets=requires_tickets,
+        unknown_wait_s=unknown_wait_s,
+        blocked_s_max=_blocked_s_max(given.get("visibility_timeout")),
+        key_prefix=key_prefix,
     )
+
+
+def _blocked_s_max(visibility_timeout: Any) -> float:
+    """Return at least the time for which Redis would leave a task with its worker. No value is refused."""
+    try:
+        return max(float(_VISIBILITY_S), min(float(visibility_timeout), sys.float_info.max))
+    except (TypeError, ValueError, OverflowError):
+        return _VISIBILITY_S
 
 
 def hide_login(connection: Any) -> None:
@@ -77,8 +100,9 @@ def find_broker(connection: Any) -> Broker:
         raise ImproperlyConfigured(f"list all nodes in one broker URL, as in {_SCHEME}db1,db2,db3/shop")
     if connection.ssl:
         raise ImproperlyConfigured("Quorate has no broker_use_ssl; for TLS, add ?authority=FILE to the broker URL")
+    key_prefix = read_options(connection.transport_options).key_prefix
     try:
-        return broker_at(url_with_login(url, connection.userid, connection.password))
+        return broker_at(url_with_login(url, connection.userid, connection.password), key_prefix)
     except UsageError as cause:
         raise ImproperlyConfigured(f"the broker URL is invalid: {cause}") from None
 

@@ -42,6 +42,10 @@ class ReplyList:
         content: bytes | None = self._broker.db.execute("LPOP", self._key)
         return content
 
+    def count(self) -> int:
+        """Return the number of replies."""
+        return int(self._broker.db.execute("LLEN", self._key))
+
     def watch(self, on_change: Callable[[], None]) -> Callable[[], None]:
         """Call a function on the event loop whenever the list may have replies. Return what ends that, for the loop."""
         db = self._broker.db._inner

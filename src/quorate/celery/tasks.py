@@ -12,7 +12,7 @@ from celery import current_app
 from celery.app import trace
 from celery.exceptions import ChordError, Ignore, Reject, Retry, TaskPredicate
 
-from quorate.celery import chords, crashes, excuses, receipts
+from quorate.celery import chords, crashes, excuses, receipts, start_requests
 from quorate.celery.bridge import reception_of
 from quorate.celery.broker import Broker, broker_at
 from quorate.celery.deliveries import Ending, StartPermit, record_start
@@ -36,23 +36,32 @@ class TracerCall(NamedTuple):
 
     target: Callable[..., Any]
     url: str
+    key_prefix: str
+    # See `Execution.task_name`.
+    own_name: str
     assignment: Assignment
     is_current: bool
     # For a task that runs at most once.
     permit: StartPermit | None
+    # In `start_requests.by_worker`.
+    requests_number: int
     lease_s: float
 
     def __call__(self, task_name: str, task_id: str, request: dict[str, Any], *args: object, **options: object) -> Any:
         """Run the tracer, unless another worker may have got the message."""
-        broker = broker_at(self.url)
+        broker = broker_at(self.url, self.key_prefix)
         try:
             self._require_start(broker)
         except NotStarted:
             return _as_failure()
         _prepare_in_spawned_process(task_name)
-        execution = Execution(broker, self.assignment, task_name, request, origin=self.assignment.message_key)
+        execution = Execution(broker, self.assignment, self.own_name, request, origin=self.assignment.message_key)
         try:
-            with crashes.counted_run(broker, self.assignment) as crash_count, executing(execution):
+            with (
+                crashes.counted_run(broker, self.assignment) as crash_count,
+                excuses.witnessed(execution),
+                executing(execution),
+            ):
                 execution.crash_count = crash_count
                 outcome = self.target(task_name, task_id, request, *args, **options)
         except Exception as error:
@@ -71,8 +80,11 @@ class TracerCall(NamedTuple):
     def _require_start(self, broker: Broker) -> None:
         if not self.is_current:
             raise NotStarted("the message was cancelled, or the worker has lost its lease", requeue=True)
+        requests = start_requests.by_worker.get(self.requests_number)
+        if self.permit is None or (requests is not None and requests.ask(self.permit)):
+            return
         deadline = time.monotonic() + self.lease_s
-        while self.permit is not None:
+        while True:
             try:
                 broker.db._loop.run_direct(record_start(broker.db._inner, self.permit))
             except QuorateError as error:

@@ -1,21 +1,20 @@
 """The transport that `broker_transport` names."""
 
 import functools
-from typing import Any, Final
+from typing import Any
 
 from celery import signals
 from celery.exceptions import ImproperlyConfigured
-from kombu.transport import TRANSPORT_ALIASES, virtual
+from kombu.transport import virtual
 
-from quorate.celery import waits, worker
+from quorate.api import celery_scheme
+from quorate.celery import health, waits, worker
 from quorate.celery.broker import Broker
 from quorate.celery.channel import Channel
 from quorate.celery.inbox import Inbox
 from quorate.celery.options import TransportOptions, find_broker, hide_login, read_options, url_with_login
 from quorate.services import OUTAGES
 from quorate.version import __version__
-
-_PATH: Final = "quorate.celery:Transport"
 
 
 class Transport(virtual.Transport):  # type: ignore[misc]
@@ -100,7 +99,9 @@ def use_sqlalchemy(app: Any, source: Any) -> None:
 
     transport = app.connection_for_write().transport
     if not isinstance(transport, Transport):
-        raise ImproperlyConfigured(f'use_sqlalchemy needs an app whose broker_transport is "{_PATH}"')
+        raise ImproperlyConfigured(
+            f'use_sqlalchemy needs an app whose broker_transport is "{celery_scheme.TRANSPORT_PATH}"'
+        )
     broker = transport.broker
     for transactions in publishing.transactions_of(source, lambda: broker.db):
         broker.engines.append(transactions)
@@ -109,6 +110,7 @@ def use_sqlalchemy(app: Any, source: Any) -> None:
 
 
 # Celery makes a connection from the URL alone to hide its password, as in `celery report`.
-TRANSPORT_ALIASES.setdefault("quorate", _PATH)
+celery_scheme.register_scheme()
+health.check_ensured_connections()
 waits.guard_results()
 worker.connect_signals()

@@ -3,24 +3,35 @@
 import asyncio
 import contextlib
 import functools
+import logging
+import secrets
 import threading
 from collections.abc import Callable
 from typing import Any, Final
 
+import celery
 from billiard.einfo import ExceptionWithTraceback
 from celery import bootsteps, signals
 from celery.app import trace
+from celery.concurrency import prefork, solo
 from celery.exceptions import Ignore, ImproperlyConfigured, Retry, WorkerLostError
 
+from quorate.celery import start_requests
 from quorate.celery.bridge import Reception, reception_of
 from quorate.celery.deliveries import Ending
 from quorate.celery.executions import Assignment
 from quorate.celery.options import TransportOptions
+from quorate.celery.renewer import Renewer
+from quorate.celery.screening import TaskRules
 from quorate.celery.tasks import NotStarted, TracerCall, prepare_task
 from quorate.client import Database, WrongSettings
 from quorate.services import OUTAGES, handler_calls, tickets
 
+log = logging.getLogger("quorate.celery")
+
 _CHECK_S_MAX: Final = 3.0
+# The transport depends on details of Celery, so each minor version is tested.
+_TESTED_VERSIONS: Final = ((5, 4), (5, 7))
 
 
 class WorkerStep(bootsteps.StartStopStep):  # type: ignore[misc]
@@ -35,13 +46,17 @@ class WorkerStep(bootsteps.StartStopStep):  # type: ignore[misc]
         self._consumer = consumer
         self._broker = transport.broker
         self._options: TransportOptions = transport.options
-        self._keeps_places = bool(app.conf.get("worker_disable_prefetch"))
+        # While its task runs, a solo worker takes nothing from Redis. Our thread would, and leave other workers idle.
+        self._keeps_places = bool(app.conf.get("worker_disable_prefetch")) or isinstance(consumer.pool, solo.TaskPool)
         self._main_thread_id = threading.get_ident()
         _ = self._broker.frameworks  # which declares the databases of Django
         _check_app(app, self._broker)
         self._broker.run(_check_url(self._broker.db._inner))
         for task in app.tasks.values():
             prepare_task(task)
+        self._renewer: Renewer | None = None
+        self._requests_number = secrets.randbits(64)
+        start_requests.by_worker[self._requests_number] = start_requests.StartRequests()
         # Celery sends no signal to the main process when a task has ended, and a task's own `Request` class would
         # replace ours. The strategies look this method up when they are started.
         vars(consumer.pool)["apply_async"] = functools.partial(self._apply_async, consumer.pool.apply_async)
@@ -50,7 +65,31 @@ class WorkerStep(bootsteps.StartStopStep):  # type: ignore[misc]
         """Describe the pool to the channel. Celery implements `worker_disable_prefetch` only for that of Redis."""
         self._main_thread_id = threading.get_ident()
         size = getattr(consumer.controller, "max_concurrency", None) or consumer.pool.limit
-        consumer.task_consumer.channel.serve_pool(size, prefetches=not self._keeps_places)
+        warn_if_untested(celery.VERSION[:2])  # only now the worker has its log
+        options = self._options
+        if self._renewer is None and not isinstance(consumer.pool, prefork.TaskPool):
+            url = self._broker.client_url
+            self._renewer = Renewer(url, lease_s=options.lease_s, silence_s_max=options.blocked_s_max)
+        rules = TaskRules(self._broker.revocations, self._is_known, options.unknown_wait_s, size)
+        keep_seat = None if self._renewer is None else self._renewer.keep
+        requests = start_requests.by_worker[self._requests_number]
+        consumer.task_consumer.channel.serve_pool(rules, keep_seat, requests, prefetches=not self._keeps_places)
+
+    def shutdown(self, consumer: Any) -> None:
+        """Celery calls this after the end of the pool. A test may start many workers in one process."""
+        del consumer
+        for part in (self._renewer, start_requests.by_worker.pop(self._requests_number, None)):
+            if part is not None:
+                self._broker.db._loop.call_soon(part.close)
+        self._renewer = None
+
+    def _is_known(self, task_name: str) -> bool:
+        """Look a task up as Celery does. An application may have given its table a default."""
+        try:
+            self._consumer.strategies[task_name]
+        except KeyError:
+            return False
+        return True
 
     def _apply_async(self, apply: Callable[..., Any], target: Any, args: Any = None, *rest: Any, **options: Any) -> Any:
         reception = None
@@ -74,7 +113,17 @@ class WorkerStep(bootsteps.StartStopStep):  # type: ignore[misc]
         delivery = reception.delivery
         permit = None if is_late else delivery.permit
         assignment = self._assignment_of(reception, is_late=is_late)
-        call = TracerCall(target, self._broker.url, assignment, delivery.is_current, permit, self._options.lease_s)
+        call = TracerCall(
+            target=target,
+            url=self._broker.url,
+            key_prefix=self._broker.key_prefix,
+            own_name=task.name,
+            assignment=assignment,
+            is_current=delivery.is_current,
+            permit=permit,
+            requests_number=self._requests_number,
+            lease_s=self._options.lease_s,
+        )
         return apply(call, args, *rest, **options)
 
     def _assignment_of(self, reception: Reception, *, is_late: bool) -> Assignment:
@@ -139,6 +188,20 @@ class _EndingReport:
     def on_timeout(self, soft: bool, timeout: float) -> None:  # noqa: FBT001  (the pool passes them by name or place)
         if not soft:
             self._reception.end(Ending.DEAD_LETTER, f"TimeLimitExceeded: it has run for more than {timeout} s")
+
+
+@functools.cache
+def warn_if_untested(version: tuple[int, int]) -> None:
+    """Log once that the transport has not been tested with a minor version of Celery."""
+    oldest, newest = _TESTED_VERSIONS
+    if not oldest <= version <= newest:
+        log.warning(
+            "Quorate's transport is tested with Celery %d.%d to %d.%d, but this is %d.%d; it depends on details of "
+            "Celery's worker, so upgrade Quorate or test your tasks with this version",
+            *oldest,
+            *newest,
+            *version,
+        )
 
 
 def _check_app(app: Any, broker: object) -> None:

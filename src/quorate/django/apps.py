@@ -17,6 +17,7 @@ class QuorateConfig(AppConfig):
 
     def ready(self) -> None:
         """Declare the databases that can have tickets, and learn where their primaries are."""
+        from quorate.api.celery_scheme import register_scheme
         from quorate.django.host_order import follow_primaries
         from quorate.django.locations import has_celery_broker, project_url
         from quorate.django.tickets.checks import check_grants, check_settings
@@ -30,6 +31,7 @@ class QuorateConfig(AppConfig):
                 watch_new_connection(wrapper)
         # Celery loads the transport only for its first message, which is too late for that message's ticket.
         if "celery" in sys.modules or has_celery_broker():
+            register_scheme()
             with contextlib.suppress(ImportError):  # it may be missing, or older than `delay_on_commit`
                 from quorate.django.tickets.on_commit import replace_methods
 

@@ -38,6 +38,9 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     )
     from quorate.services.queues.queue import FailedJob, Limit, Queue
     from quorate.services.queues.schedules import Plan
+    from quorate.services.queues.seats import Seat as Seat
+    from quorate.services.queues.seats import hold_seats as hold_seats
+    from quorate.services.queues.seats import rest_s_after as rest_s_after
     from quorate.services.queues.worker import Drop, Worker, running_job
     from quorate.services.rates import ClusterRate
     from quorate.services.read_write_locks import WRITER_MARK as WRITER_MARK

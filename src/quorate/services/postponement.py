@@ -18,6 +18,8 @@ from quorate.services.queues.job import Job
 from quorate.services.queues.lookup import StoredQueue, _digest
 from quorate.services.values import PAYLOAD_BYTES_MAX
 
+UNKNOWN_WAIT_S: Final = 900
+"""A task that a worker does not know waits this long for the workers of a new release, and then fails."""
 _PAUSE_S: Final = 0.1
 
 
@@ -39,9 +41,21 @@ class Postponed(Exception):
 
     def replace_in(self, tx: Transaction, queue: StoredQueue, job: Job[Any], payload: bytes) -> None:
         """Add the acknowledgement of a job to a transaction, and the put of its copy with some payload."""
-        if len(payload) > PAYLOAD_BYTES_MAX:
-            payload = queue.payloads.store(tx, payload)
         copy = msgspec.structs.replace(self._copy, payload=payload, traceparent=job._label)
-        put = msgspec.msgpack.encode(messages.Put(messages.CAPACITY_MAX, [copy]))
-        tx.execute("QUORATE.QPUTAGAIN", queue.key, put, b"")
-        tx.execute(*job._acknowledgement)
+        replace_job(tx, queue, job._acknowledgement, copy)
+
+
+def replace_job(
+    tx: Transaction, queue: StoredQueue, acknowledgement: tuple[bytes | int, ...], copy: messages.NewJob
+) -> None:
+    """Add the put of a copy to a transaction, and the command that acknowledges the running job with its key."""
+    if len(copy.payload) > PAYLOAD_BYTES_MAX:
+        copy = msgspec.structs.replace(copy, payload=queue.payloads.store(tx, copy.payload))
+    put = msgspec.msgpack.encode(messages.Put(messages.CAPACITY_MAX, [copy]))
+    tx.execute("QUORATE.QPUTAGAIN", queue.key, put, b"")
+    tx.execute(*acknowledgement)
+
+
+def delay_s_of_unknown(waited_s: float) -> float:
+    """Return for how long a task that this worker does not know is left to the others."""
+    return min(max(1, waited_s / 10), 30)

@@ -5,14 +5,18 @@ import re
 import subprocess
 import sys
 
+import celery
 import certifi
 import kombu
 import pytest
 from celery.exceptions import ImproperlyConfigured
+from kombu.exceptions import OperationalError
 
+from quorate.celery import check_broker, queue_length, worker
 from quorate.lab.processes import program
 from tests.contract.conftest import free_ports
 from tests.contract.test_django import wait_until
+from tests.timing import expect_in_time
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -37,9 +41,9 @@ def test_results_return_through_the_broker_without_a_database(make_shop, node):
     assert output.split() == ["awaited", "polled"]
 
 
-@pytest.mark.parametrize(("is_late", "count_max"), [(True, 0.5), (False, 1.5)])
+@pytest.mark.parametrize(("is_late", "count_max"), [(True, 0.5), (False, 0.7)])
 def test_a_backlog_is_taken_and_acknowledged_in_batches(make_shop, node, is_late, count_max):
-    """A publication is one request. A task that runs at most once needs another one, for its start."""
+    """A publication is one request. The starts of tasks that run at most once are a part of the steps."""
     task_count = 300
     shop = make_shop("plain", node)
     settings = {"task_acks_late": is_late, "worker_prefetch_multiplier": 20, "task_ignore_result": True}
@@ -60,7 +64,8 @@ def test_a_backlog_is_taken_and_acknowledged_in_batches(make_shop, node, is_late
     print(before, published, done)
     for start, middle, end in zip(before, published, done, strict=True):
         assert middle - start <= 1.1 * task_count
-        assert end - middle <= count_max * task_count + 40
+        assert end - middle <= (count_max if is_late else 1.5) * task_count + 40
+    expect_in_time(done[1] - published[1] <= count_max * task_count, "the pairing of starts")
 
 
 def test_waiting_messages_move_from_redis_and_back(make_shop, node, tmp_path):
@@ -109,7 +114,8 @@ def test_waiting_messages_move_from_redis_and_back(make_shop, node, tmp_path):
         ("redis://127.0.0.1:1", {}, "remove the setting broker_transport"),
         ("quorate://127.0.0.1:1/a;quorate://127.0.0.1:2/a", {}, "in one broker URL"),
         ("quorate://127.0.0.1:1/a", {"ssl": True}, "authority=FILE"),
-        ("quorate://127.0.0.1:1/a", {"transport_options": {"global_keyprefix": "a"}}, "its own name"),
+        ("quorate://127.0.0.1:1/a", {"transport_options": {"global_keyprefix": 7}}, "printable text"),
+        ("quorate://127.0.0.1:1/a", {"transport_options": {"unknown_task_wait": -1}}, "unknown_task_wait"),
         ("quorate://127.0.0.1:1/a", {"transport_options": {"lease": 0}}, "lease"),
         ("quorate://127.0.0.1:1/a", {"transport_options": {"queue_order_strategy": "sorted"}}, "round_robin"),
     ],
@@ -117,6 +123,32 @@ def test_waiting_messages_move_from_redis_and_back(make_shop, node, tmp_path):
 def test_a_setting_that_is_not_supported_is_refused_before_any_request(url, options, message):
     with pytest.raises(ImproperlyConfigured, match=message):
         kombu.Connection(url, transport=TRANSPORT, **options).connect()
+
+
+def test_without_the_cluster_a_question_is_an_error_and_never_a_zero():
+    [port] = free_ports(1)
+    app = celery.Celery(broker=f"quorate://127.0.0.1:{port}/a?request_timeout=0.2", set_as_current=False)
+    app.conf.broker_transport = TRANSPORT
+    connection = app.connection()
+    connection.connect()  # as each `delay` does
+    connection.ensure_connection(errback=print)  # as a worker does
+    for question in (
+        lambda: check_broker(app, timeout=0.1),
+        lambda: queue_length(app),
+        lambda: connection.ensure_connection(max_retries=1, interval_start=0),
+        lambda: connection.channel().client.llen("celery"),
+        lambda: connection.channel().queue_declare("celery", passive=True).message_count,
+        lambda: connection.SimpleQueue("celery").qsize(),
+    ):
+        with pytest.raises(OperationalError, match="the cluster"):
+            question()
+
+
+def test_only_an_untested_version_of_celery_gets_a_warning(caplog):
+    worker.warn_if_untested(celery.VERSION[:2])
+    assert caplog.messages == []
+    worker.warn_if_untested((5, 99))
+    assert "but this is 5.99" in caplog.text
 
 
 @pytest.mark.long

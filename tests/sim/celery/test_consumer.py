@@ -4,6 +4,7 @@ import asyncio
 import collections
 import contextlib
 import itertools
+import json
 import random
 
 import msgspec
@@ -11,8 +12,9 @@ import pytest
 
 from quorate.base.common import queue_messages as messages
 from quorate.base.common.celery_messages import CeleryMessage
-from quorate.celery import consumer, deliveries, feeds
+from quorate.celery import consumer, deliveries, endings, feeds, pacing, screening
 from quorate.celery.deliveries import Ending
+from quorate.celery.revocations import Revocations
 from quorate.kernel.errors import QuorateError
 from quorate.lab.simulated import Fleet
 from quorate.services import Queue
@@ -30,6 +32,10 @@ def queue_of(db, name):
     return Queue(db, name, attempts=None, backoff=(0.1, 4))
 
 
+def revocations_of(db):
+    return Revocations(db, b"quorate:queue:{project}:", "")
+
+
 class Shop:
     """Tasks named "early" run at most once, and the others at least once."""
 
@@ -41,11 +47,16 @@ class Shop:
         self.ends = []
         self.numbers = itertools.count()
         self.consumers = []
+        self.discarded = []
 
-    async def put(self, db, name, kind, count=1):
+    async def put(self, db, name, kind, count=1, *, delay_s=0, **headers):
         keys = [f"{name} {kind} {next(self.numbers)}" for _ in range(count)]
-        payloads = [msgspec.json.encode(CeleryMessage(kind, key, "", key, "")) for key in keys]
-        jobs = [messages.NewJob(payload, key=key.encode()) for payload, key in zip(payloads, keys, strict=True)]
+        properties = {"quorate_published_at": db.executor.env.clock.wall_ns() / 1e9}
+        jobs = []
+        for key in keys:
+            content = json.dumps({"headers": {"id": key, **headers}, "properties": properties})
+            payload = msgspec.json.encode(CeleryMessage(kind, headers.get("id", key), "", key, content))
+            jobs.append(messages.NewJob(payload, delay_s * 1000, key.encode()))
         while True:
             with contextlib.suppress(QuorateError):
                 await db.execute(
@@ -53,24 +64,32 @@ class Shop:
                 )
                 return keys
 
-    async def work(self, db):
+    async def work(self, db, *, queues=QUEUES, window_count=WINDOW_COUNT, unknown=("new",)):
         prefetched = asyncio.Queue()
         unanswered = set()
 
         def deliver(batch):
             unanswered.update(batch)
-            assert len(unanswered) <= WINDOW_COUNT, "the prefetch window is exceeded"
+            assert len(unanswered) <= window_count, "the prefetch window is exceeded"
             own.check_invariants()
             for delivery in batch:
                 prefetched.put_nowait(delivery)
 
         async def run(delivery):
+            if delivery.is_revoked or delivery.message.task in unknown:
+                self.discarded.append(delivery.message.key)
+                unanswered.remove(delivery)
+                own.settle(delivery, Ending.DONE if delivery.is_revoked else Ending.DEAD_LETTER)
+                return
             is_early = delivery.message.task == "early"
             if is_early:
                 unanswered.remove(delivery)
+                is_recorded = asyncio.get_running_loop().create_future()
+                own.record_start(delivery.permit, is_recorded.set_result)
                 own.release(delivery)
                 try:
-                    await deliveries.record_start(db, delivery.permit)
+                    if not await is_recorded:
+                        await deliveries.record_start(db, delivery.permit)
                 except QuorateError:
                     own.settle(delivery, Ending.REQUEUED, is_at_most_once=True)
                     return
@@ -84,10 +103,11 @@ class Shop:
             while True:
                 await run(await prefetched.get())
 
-        own = consumer.Consumer(db, deliver, lease_s=3, **self.options)
+        own = consumer.Consumer(db, deliver, **{"lease_s": 3} | self.options)
         self.consumers.append(own)
-        own.set_window(WINDOW_COUNT)
-        for name in QUEUES:
+        own.serve_pool(screening.TaskRules(revocations_of(db), lambda task: task not in unknown, 40, 2))
+        own.set_window(window_count)
+        for name in queues:
             own.start(name, queue_of(db, name))
         await asyncio.gather(serve(), serve())
 
@@ -202,7 +222,79 @@ def test_a_backlog_delays_another_queue_only_if_the_queues_are_ordered(is_ordere
     run(story, is_ordered=is_ordered)
 
 
+def test_a_worker_without_a_place_leaves_a_job_to_an_idle_one():
+    """The queue calls the worker that has waited longest, which its other queue has filled since."""
+
+    async def story(shop, db):
+        shop.fleet.start(lambda db: shop.work(db, window_count=1))
+        await asyncio.sleep(3)
+        shop.fleet.start(lambda db: shop.work(db, queues=["b"]))
+        await asyncio.sleep(3)
+        await shop.put(db, "a", "late")
+        await asyncio.sleep(1)
+        [key] = await shop.put(db, "b", "late")
+        await asyncio.sleep(0.5)
+        assert key in shop.starts
+
+    run(story, task_s=100)
+
+
+def test_a_worker_without_a_place_passes_the_timer_of_a_delayed_job_on():
+    async def story(shop, db):
+        [key] = await shop.put(db, "b", "late", delay_s=10)
+        shop.fleet.start(lambda db: shop.work(db, window_count=1))
+        await asyncio.sleep(3)
+        shop.fleet.start(lambda db: shop.work(db, queues=["b"]))
+        await shop.put(db, "a", "late")
+        await asyncio.sleep(7.5)
+        assert key in shop.starts
+
+    run(story, task_s=100)
+
+
+def test_a_job_does_not_wait_for_the_lease_of_a_worker_that_stands_still():
+    async def story(shop, db):
+        [host] = shop.fleet.start(shop.work)
+        await asyncio.sleep(3)
+        shop.fleet.start(shop.work)
+        await asyncio.sleep(3)
+        host.pause()
+        keys = await shop.put(db, "a", "late")
+        await asyncio.sleep(2)
+        assert shop.starts == keys
+
+    run(story, lease_s=60)
+
+
+async def entry_count_of(db):
+    return json.loads(await db.executor.admin([b"STATUS"]))["commit_index"]
+
+
+def test_two_short_tasks_share_the_entry_with_their_starts_and_with_the_endings_of_others():
+    async def story(shop, db):
+        keys = await shop.put(db, "a", "early", 200)
+        before = await entry_count_of(db)
+        shop.fleet.start(lambda db: shop.work(db, queues=["a"], window_count=8))
+        assert await shop.drain(db) == []
+        assert sorted(shop.starts) == sorted(keys)
+        assert await entry_count_of(db) - before <= 0.6 * len(keys)
+
+    run(story, task_s=0.001)
+
+
 BUGS = {
+    "a call is not declined": (
+        pacing.StepPace.on_call,
+        "min(self._called_at, now)",
+        "math.inf",
+        test_a_worker_without_a_place_leaves_a_job_to_an_idle_one,
+    ),
+    "a step confirms a start without its record": (
+        feeds.Feed._send,
+        "tx.put(delivery.record_key, STARTED)",
+        "pass",
+        test_prefetched_messages_of_a_dead_worker_run_and_its_started_ones_are_dead_letters,
+    ),
     "a start is not fenced": (
         deliveries.record_start,
         "while_held=Held(tenure_name, permit.epoch, math.inf, db.executor.env.clock)",
@@ -210,7 +302,7 @@ BUGS = {
         test_a_cut_off_worker_starts_no_early_task_that_another_has_got,
     ),
     "a start record is ignored": (
-        feeds.Feed._check,
+        screening._check_job,
         "record == STARTED",
         "False",
         test_prefetched_messages_of_a_dead_worker_run_and_its_started_ones_are_dead_letters,
@@ -222,7 +314,7 @@ BUGS = {
         test_tasks_that_end_while_their_worker_is_cut_off_are_neither_repeated_nor_dead_letters,
     ),
     "start records are never removed": (
-        feeds._add_ending,
+        endings.TicketBookkeeping.add_endings,
         "tx.delete(delivery.record_key)",
         "pass",
         lambda: run_under_faults(0),

@@ -16,9 +16,8 @@ from quorate.node.store import queue_messages
 from quorate.node.store.queues import jobs
 from quorate.services import Drop, Job, Paused
 from quorate.services.objects import chunks, payloads
-from quorate.services.queues import acknowledgements
+from quorate.services.queues import acknowledgements, seats
 from quorate.services.queues import queue as queues
-from quorate.services.queues import worker as workers
 from quorate.services.workflows import (
     activation,
     continue_as_new,
@@ -52,7 +51,7 @@ def small(monkeypatch):
         ((queue_messages, jobs), "BLOB_GRACE_MS", GRACE_S * 1000),
         ((chunks,), "_REVIEW_GRACE_COUNT", 1),
         ((definitions,), "_CHILD_KEEP_S_MIN", 30),
-        ((workers,), "_IDLE_S_MAX", GRACE_S),
+        ((seats,), "_IDLE_S_MAX", GRACE_S),
     ]:
         for module in modules:
             monkeypatch.setattr(module, name, value)

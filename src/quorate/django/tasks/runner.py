@@ -66,8 +66,6 @@ T = TypeVar("T")
 
 _FREE_LOSS_COUNT: Final = 2
 """A queue repeats a job whose worker has died this often, whatever its attempts are."""
-_UNKNOWN_S_MAX: Final = 900
-"""For this time after it is due, a task that cannot be imported is left to the workers of a newer deployment."""
 
 log = logging.getLogger("quorate.workers")
 _known_paths: Final[set[str]] = set()
@@ -205,9 +203,9 @@ def _postpone_if_unknown(call: Call, now: float) -> None:
         find_task(call.path)
     except InvalidTask as error:
         waited_s = now - max(call.enqueued_at, call.run_after or 0)
-        if waited_s < _UNKNOWN_S_MAX:
+        if waited_s < postponement.UNKNOWN_WAIT_S:
             _report_unknown(str(error))
-            delay_s = min(max(1, waited_s / 10), 30)
+            delay_s = postponement.delay_s_of_unknown(waited_s)
             raise postponement.Postponed(key=call.id, priority=call.priority, delay_s=delay_s) from None
     except Exception:  # noqa: BLE001  (of the code in its module)
         return
@@ -217,7 +215,7 @@ def _postpone_if_unknown(call: Call, now: float) -> None:
 
 @functools.lru_cache(1024)
 def _report_unknown(reason: str) -> None:
-    log.warning("%s; such tasks are left to other workers for %d s, and then fail", reason, _UNKNOWN_S_MAX)
+    log.warning("%s; such tasks are left to other workers for %d s, and then fail", reason, postponement.UNKNOWN_WAIT_S)
 
 
 class _Attempt:

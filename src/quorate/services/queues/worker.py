@@ -8,11 +8,9 @@ from collections.abc import Awaitable, Callable, Coroutine
 from functools import partial
 from typing import Any, Final, Literal, TypeAlias
 
-import msgspec
-
 from quorate.base.common import queue_messages as messages
 from quorate.base.env import restarted
-from quorate.client import Contender, Held, RemoteExecutor, Transaction
+from quorate.client import Contender, Transaction
 from quorate.client.transaction import current_work
 from quorate.kernel.errors import (
     Conflict,
@@ -27,12 +25,13 @@ from quorate.services.queues.acknowledgements import Acknowledgements, has_commi
 from quorate.services.queues.handlers import check_handler, payload_type, result_type
 from quorate.services.queues.job import Job
 from quorate.services.queues.lookup import NOT_RETURNED, StoredQueue
+from quorate.services.queues.seats import Seat, hold_seats, rest_s_after
 from quorate.services.queues.time_limits import call_in_time
 from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT, LEAVE_S_MAX, Stoppable, worker_threads
 from quorate.services.telemetry import is_recorded, observe
 from quorate.services.tickets.gates import gates_of
-from quorate.services.tickets.jobs import ShiftTickets
+from quorate.services.tickets.jobs import JobAttempt, ShiftTickets
 from quorate.services.tickets.marks import read_label
 from quorate.services.tickets.sources import registry
 from quorate.services.values import decode
@@ -41,8 +40,6 @@ log = logging.getLogger("quorate.queues")
 
 Handler: TypeAlias = "Callable[[Job[Any]], Awaitable[object]]"
 
-# An idle worker still asks this often, to remove old dead letters and to notice a clock that was set back.
-_IDLE_S_MAX: Final = 30.0
 # Jobs that are started in one turn of the loop. The tasks of more would cause garbage collections.
 _START_COUNT: Final = 64
 # Shortly after a step, an acknowledgement waits for the other jobs of that step, so that short ones end together. That
@@ -52,7 +49,6 @@ _GATHER_S_MAX: Final = 0.05
 # A job that was taken but has had no place for this time is left to other workers.
 _NEXT_S_MAX: Final = 0.25
 _UNOBSERVED: Final = contextlib.nullcontext()
-_TAKEN: Final = msgspec.msgpack.Decoder(messages.TakenWithFirsts)
 
 running_job: Final[contextvars.ContextVar[asyncio.Task[Any] | None]] = contextvars.ContextVar("job", default=None)
 """In a handler and all that it starts: the task of its job."""
@@ -132,24 +128,19 @@ class Worker(Stoppable):
 
     @restarted
     async def _work(self, lease_s: float) -> None:
-        db, key = self.queue.db, self.queue.key
         worker_threads.set(self.threads)
-        has_failed = False
-        while self.concurrency and not db.is_closed:
-            name = b"%016x" % db.executor.rng.getrandbits(64)
-            if isinstance(db.executor, RemoteExecutor):
-                name = messages.REMOTE_WORKER + name[1:]
-            try:
-                if has_failed:
-                    await self._recover()
-                async with db.lock(messages.worker_tenure(key, name), lease=lease_s) as held:
-                    await db.execute("QUORATE.ATEND", held.name, held.fencing_token, "QUORATE.QLEAVE", key, name)
-                    self._shift = _Shift(self, name, held)
-                    await self._shift.run()
-            except QuorateError as error:
-                log.warning("%s starts again: %s", self.title, error)
-                has_failed = True
-                await asyncio.sleep(RETRY_S)
+        await hold_seats(
+            self.queue,
+            self._serve,
+            lease_s=lease_s,
+            is_wanted=lambda: self.concurrency > 0,
+            title=self.title,
+            recover=self._recover,
+        )
+
+    async def _serve(self, seat: Seat) -> None:
+        self._shift = _Shift(self, seat)
+        await self._shift.run()
 
     async def _recover(self) -> None:
         """Prepare the next shift after an error, which may have been the loss of all data."""
@@ -169,37 +160,31 @@ def _error_text(error: BaseException) -> bytes:
 class _Shift:
     """The work of a worker during one tenure."""
 
-    def __init__(self, worker: Worker, name: bytes, held: Held) -> None:
+    def __init__(self, worker: Worker, seat: Seat) -> None:
         self._worker = worker
         self._queue = worker.queue
         self._key = worker.queue.key
         self._db = worker.queue.db
-        self._name = name
-        self._held = held
+        self._seat = seat
+        self._held = seat.held
         self._tickets = ShiftTickets(worker.queue, worker.result_type, self._encode_result)
         # The handlers that run, by job and step.
         self._tasks: dict[tuple[int, int], asyncio.Task[None]] = {}
         self._jobs: dict[tuple[int, int], Job[Any]] = {}
-        self._acknowledgements = Acknowledgements(self._db, self._key, held)
+        self._acknowledgements = Acknowledgements(self._db, self._key, seat.held)
         # A step that acknowledges a job also takes the next one for its place. But the first may still call functions
         # after its commit. Until then it is in `_ending`, and the next one is in `_next` with what starts it.
         self._ending: dict[tuple[int, int], None] = {}
         self._next: dict[tuple[int, int], Callable[[], Coroutine[Any, Any, None]]] = {}
         # Outcomes are sent with every step until one is answered.
         self._outcomes: list[messages.Outcome] = []
-        self._number = self._answered = 0
         self._step_ended = asyncio.Event()
         self._undeclared: messages.Limits | None = None
-        # The revision of the store before the last step, and that of the queue's last call during the current one.
-        self._stepped_revision = self._called_revision = 0
-        # Whether the queue knows of a free place, and so will call when it has a job.
-        self._is_expected = self._is_stepping = False
         self.on_stepped: Callable[[], None] | None = None
         self._is_interrupted = self._is_over = self._is_resting = self._is_recorded = False
         self.due_ms: int | None = None
         # Asking for the running loop is a system call, which is too slow for each job.
         self._loop = asyncio.get_running_loop()
-        self._collected_at = self._loop.time()
 
     @property
     def resting_with(self) -> list[asyncio.Task[None]] | None:
@@ -222,7 +207,7 @@ class _Shift:
                 task.cancel(INTERRUPT)
 
     async def run(self) -> None:
-        listener = asyncio.create_task(self._listen(), name="wait for jobs")
+        listener = self._seat.listen(self._worker.wake.set)
         try:
             while self._worker.concurrency or self._tasks or self._next or self._outcomes:
                 try:
@@ -238,36 +223,7 @@ class _Shift:
             for task in tasks:
                 task.cancel()
             await asyncio.wait(tasks, timeout=LEAVE_S_MAX)
-            # After a lost lease the jobs stay under suspicion: one of them may have blocked the event loop.
-            is_last, is_unheard = self._held.remaining > 0, True
-            with contextlib.suppress(QuorateError, TimeoutError):
-                async with asyncio.timeout(LEAVE_S_MAX):
-                    await self._step(0, is_last=is_last)
-                is_unheard = False
-            if is_last and is_unheard and not (self._worker.concurrency or self._db.is_closed):
-                self._db.spawn(self._leave_later(), "report the stop of a worker")
-
-    async def _leave_later(self) -> None:
-        """Repeat the last step until the cluster is back, so that the stop does not count as a crash."""
-        with contextlib.suppress(QuorateError):
-            while True:
-                with contextlib.suppress(*OUTAGES):
-                    await self._step(0, is_last=True)
-                    return
-                await asyncio.sleep(RETRY_S)
-
-    @restarted
-    async def _listen(self) -> None:
-        while True:
-            with contextlib.suppress(QuorateError):
-                async with self._db.watch(self._held.name) as calls:
-                    self._worker.wake.set()  # the queue may have called before the watch began
-                    async for call in calls:
-                        if self._is_stepping:
-                            self._called_revision = call.revision
-                        elif call.revision > self._stepped_revision:
-                            self._worker.wake.set()
-            await asyncio.sleep(RETRY_S)
+            await self._seat.leave(lambda is_last: self._step(0, is_last=is_last), lambda: not self._worker.concurrency)
 
     async def drop_now(self, job: Job[Any], error: BaseException) -> None:
         """Make a job a dead letter while its handler still runs. The queue ignores its later outcome."""
@@ -280,7 +236,7 @@ class _Shift:
 
     async def commit(self, job: Job[Any], tx: Transaction) -> None:
         """Commit a transaction that has the acknowledgement of a job; with the next step, if that saves a request."""
-        needs_no_step = self._is_expected and len(self._tasks) == 1
+        needs_no_step = self._seat.is_expected and len(self._tasks) == 1
         if not (needs_no_step or self._is_over or job._is_in_doubt) and self._acknowledgements.accepts(tx):
             self._worker.wake.set()
             await self._acknowledgements.wait_for_step((job.id, int(job._acknowledgement[-1])), tx)
@@ -298,7 +254,7 @@ class _Shift:
         """Make a step, start its jobs, and wait for a reason to make the next one."""
         worker = self._worker
         worker.wake.clear()
-        answered = self._answered
+        answered = self._seat.answered
         if not worker.concurrency:
             self._give_back(list(self._next))
         asked_at = self._loop.time()
@@ -306,27 +262,23 @@ class _Shift:
         if taken is None:
             return
         self._follow_notes(taken)
-        if (now := asyncio.get_running_loop().time()) - self._collected_at > messages.BLOB_GRACE_MS / 1000:
-            self._collected_at = now
-            self._queue.payloads.collect_soon()  # also what a producer has left that was killed during its upload
         if taken.deliveries and not worker.concurrency:
-            self._answered = answered  # the next step gives them back, as if this reply was lost
+            self._seat.answered = answered  # the next step gives them back, as if this reply was lost
             return
         self._is_recorded = is_recorded()  # asking for each job would take a tenth of its time
         await self._start_jobs(taken.deliveries, taken.wall_ms / 1000, set(taken.first_ids))
         self._report_step()
         started_at = self._loop.time()
         if worker.concurrency or self._tasks:
-            wait_s = _IDLE_S_MAX if taken.wait_ms is None else min(taken.wait_ms / 1000, _IDLE_S_MAX)
             self.due_ms = None if taken.wait_ms is None else taken.wall_ms + taken.wait_ms
             self._is_resting = True
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(wait_s):
+                async with asyncio.timeout(rest_s_after(taken)):
                     await worker.wake.wait()
             self._is_resting = False
         if self._acknowledgements.waiting:
             gather_s = min(max(_GATHER_S_MIN, 2 * (started_at - asked_at)), _GATHER_S_MAX)
-            await self._gather([(one.id, self._number) for one in taken.deliveries], started_at + gather_s)
+            await self._gather([(one.id, self._seat.number) for one in taken.deliveries], started_at + gather_s)
 
     def _count_free(self, place_count: int) -> int:
         """Return how many jobs the next step asks for."""
@@ -347,7 +299,7 @@ class _Shift:
 
     async def _start_jobs(self, deliveries: list[messages.Delivery], taken_at: float, first_ids: set[int]) -> None:
         """Start the jobs of the last step. Short ones finish meanwhile, and are reported in the next step."""
-        step = self._number
+        step = self._seat.number
         for first in range(0, len(deliveries) or 1, _START_COUNT):
             if first and not self._worker.concurrency:
                 self._outcomes += [messages.Outcome(one.id, step, "conflict") for one in deliveries[first:]]
@@ -393,32 +345,34 @@ class _Shift:
 
     async def _step(self, free_count: int, *, is_last: bool = False) -> messages.TakenWithFirsts | None:
         """Report outcomes and take jobs. Return None if the step was refused together with its acknowledgements."""
-        self._number += 1
-        epoch, policy, outcomes = self._held.fencing_token, self._queue.policy, self._outcomes[:]
-        step = messages.Step(self._name, epoch, self._number, self._answered, policy, outcomes, free_count, is_last)
-        args = [b"QUORATE.QSTEP", self._key, msgspec.msgpack.encode(step)]
-        if self._queue.limits:
-            args = [b"QUORATE.QLIMITSTEP", *args[1:], msgspec.msgpack.encode(self._queue.limits)]
-        # After a failure they stay like this until the next step, which follows without a call.
-        self._is_stepping, self._is_expected, self._called_revision = True, False, 0
-        if acknowledged := list(self._acknowledgements.waiting):
-            reply = await self._acknowledgements.send_with(args)
-            if reply is None:
-                return None
-            self._ending.update((delivered, None) for delivered in acknowledged if delivered in self._tasks)
-        else:
-            reply = await self._db.executor.write(args)
-        taken = _TAKEN.decode(reply)
-        self._answered = self._number
-        del self._outcomes[: len(outcomes)]
-        self._is_stepping, self._is_expected = False, len(taken.deliveries) < free_count
-        self._stepped_revision = taken.revision
-        if self._called_revision > taken.revision:
-            self._worker.wake.set()
+        outcomes = self._outcomes[:]
+        taken = await self._seat.step(outcomes, free_count, self._send_step, is_last=is_last)
+        if taken is not None:
+            del self._outcomes[: len(outcomes)]
         return taken
 
+    async def _send_step(self, command: list[bytes]) -> bytes | None:
+        reply: bytes | None
+        if acknowledged := list(self._acknowledgements.waiting):
+            reply = await self._acknowledgements.send_with(command)
+            if reply is not None:
+                self._ending.update((delivered, None) for delivered in acknowledged if delivered in self._tasks)
+        else:
+            reply = await self._db.executor.write(command)
+        return reply
+
+    async def _admit(self, job: Job[Any], delivery: messages.Delivery) -> bool:
+        """Give a job its ticket, and return whether its handler may run."""
+        attempt = JobAttempt(
+            is_first=job._is_first,
+            is_over=lambda: job.is_cancelled or not job.remaining or job.held.remaining <= 0,
+            has_used_tx=lambda: job._tx is not None,
+        )
+        job._ticket = self._tickets.ticket_for(delivery, attempt)
+        return job._ticket is None or await self._tickets.admit(job._ticket, delivery)
+
     async def _run_job(self, delivery: messages.Delivery, step: int, taken_at: float, *, is_first: bool) -> None:
-        acknowledgement = (b"QUORATE.QACK", self._key, self._name, delivery.id, step)
+        acknowledgement = (b"QUORATE.QACK", self._key, self._seat.name, delivery.id, step)
 
         def begin() -> Transaction:
             tx = work_transaction(self._db, self._held)
@@ -447,7 +401,7 @@ class _Shift:
                     job._acknowledgement, job._is_repeated = acknowledgement, contender.has_waited
                     job._shift, job._is_first, is_first = self, is_first, False
                     job._label = delivery.traceparent
-                    if registry.sources and self._worker._is_overseen and not await self._tickets.admit(job, delivery):
+                    if registry.sources and self._worker._is_overseen and not await self._admit(job, delivery):
                         outcome.verdict = "conflict"
                         await self._worker._set_aside(job, delivery)
                         break
@@ -470,7 +424,7 @@ class _Shift:
             if (last := self._jobs.pop((delivery.id, step), None)) and last._tx:
                 last._tx.leave()
         del self._tasks[delivery.id, step]
-        is_place_offered = self._is_expected or (delivery.id, step) in self._ending
+        is_place_offered = self._seat.is_expected or (delivery.id, step) in self._ending
         if self._ending or self._next:
             self._ending.pop((delivery.id, step), None)
             self._fill_places()

@@ -12,13 +12,19 @@ from quorate.services.tickets.sources import Rows, SourceError, SourceLink, Tick
 
 # For this time after a failure, callers get the same error. Otherwise each would wait in turn for a silent server.
 _FAILURE_KEEP_S: Final = 0.4
+# The least time between two statements for work that holds no place while it waits. Only an acknowledgement waits for
+# a receipt, and nothing for a removal.
+_CLOSE_GAP_S: Final = 0.05
+_REMOVAL_GAP_S: Final = 0.25
 
 
 class _SharedStatement:
     """Runs a statement for the keys of all callers that have come since its last run began."""
 
-    def __init__(self, db: Database, run: Callable[[list[str]], Awaitable[Rows]]) -> None:
+    def __init__(self, db: Database, run: Callable[[list[str]], Awaitable[Rows]], *, gap_s: float = 0) -> None:
         self._db = db
+        self._gap_s = gap_s
+        self._begun_at = -math.inf
         self._run = run
         self._turn = asyncio.Lock()
         self._keys: list[str] = []
@@ -35,6 +41,10 @@ class _SharedStatement:
 
     async def _run_next(self) -> Rows | SourceError:
         async with self._turn:
+            if self._gap_s:
+                now = asyncio.get_running_loop().time
+                await asyncio.sleep(max(0, self._begun_at + self._gap_s - now()))
+                self._begun_at = now()
             keys = self._keys
             self._keys = []
             self._next = None
@@ -52,7 +62,9 @@ class SourceGate:
         self.link = link
         self.is_own_schema = schema is None
         self.look_up = _SharedStatement(db, lambda keys: self.fetch(statements.LOOK_UP, keys, keys)).rows_of
-        self.close = _SharedStatement(db, lambda keys: self.fetch(statements.CLOSE_TICKETS, b"", keys)).rows_of
+        self.close = _SharedStatement(db, self._close).rows_of
+        self.close_soon = _SharedStatement(db, self._close, gap_s=_CLOSE_GAP_S).rows_of
+        self.remove_soon = _SharedStatement(db, self._remove, gap_s=_REMOVAL_GAP_S).rows_of
         self.known: SourceBinding | None = None
         # Whether it has ever been writable. If not, it may be a replica that is never promoted.
         self.was_primary = False
@@ -78,6 +90,12 @@ class SourceGate:
     async def fetch(self, statement: str, *parameters: object) -> Rows:
         """Run a statement on its tables."""
         return await self.link.fetch(statement, *parameters, schema=self.schema)
+
+    async def _close(self, keys: list[str]) -> Rows:
+        return await self.fetch(statements.CLOSE_TICKETS, b"", keys)
+
+    async def _remove(self, keys: list[str]) -> Rows:
+        return await self.fetch(statements.WITHDRAW, keys)
 
     async def binding(self, age_s_max: float = statements.GRACE_S) -> SourceBinding | None:
         """Return the binding, as it was at most this long ago."""

@@ -11,8 +11,9 @@ from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.tickets import witnesses
 from quorate.services.tickets.duties import Duty
 from quorate.services.tickets.gate import SourceGate
-from quorate.services.tickets.interruptions import Excuses, Interruption
+from quorate.services.tickets.interruptions import LIMITS, Excuses, Interruption
 from quorate.services.tickets.links import LimitedLink
+from quorate.services.tickets.outages import find_cause
 from quorate.services.tickets.search import RowSearch
 from quorate.services.tickets.sources import SourceError, TicketSource, log, registry
 
@@ -83,21 +84,11 @@ class TicketGates:
         source = duty.interrupted_source
         if interruption is None:
             return None
-        if source is not None and interruption in (Interruption.DISCONNECTED, Interruption.READ_ONLY):
-            interruption = await self._examine(source, interruption, since=duty.begun_at)
+        gates = [] if source is None else [self.gate_of(source)]
+        interruption = await find_cause(interruption, source, gates, since=duty.begun_at, limits=LIMITS)
         if not await self._excuses.grant(self._db, prefix, key, interruption, source):
             return None
         return 0.0 if interruption == Interruption.CONFLICT else self.note_problem(error)
-
-    async def _examine(self, source: TicketSource, suspected: Interruption, *, since: float) -> Interruption:
-        """Ask our own connection whether the server was the cause."""
-        try:
-            binding = await self.gate_of(source).binding(0)
-        except (SourceError, *OUTAGES):
-            return Interruption.OUTAGE
-        if binding is not None and not binding.is_writable:
-            return Interruption.UNREACHABLE
-        return Interruption.OUTAGE if source.failed_at >= since else suspected
 
     async def require_recovered(self, key: str) -> None:
         """Raise SourceError while the outage lasts that has interrupted the last attempt of some work."""

@@ -1,13 +1,9 @@
-"""Decides whether a failed attempt counts, or whether PostgreSQL was its cause.
-
-A lost connection alone proves no outage: the handler may have idled in its transaction for too long, and would do so in
-each attempt. So the connections of our own are the witnesses. If the server has dropped them too, it was an outage.
-"""
+"""What PostgreSQL can do to an attempt, and how often that does not count. `outages.py` finds out which it was."""
 
 import enum
 import math
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorate.client import Database
 from quorate.services.tickets import counters
@@ -41,15 +37,27 @@ class Interruption(enum.Enum):
     CONFLICT = enum.auto()
 
 
-# How often a process repeats one piece of work without counting the attempt. Work waits for the end of an outage
-# before it begins again, so only work that crashes the server reaches the limit for outages.
-FREE_COUNTS: Final = {
-    Interruption.UNREACHABLE: math.inf,
-    Interruption.OUTAGE: 25,
-    Interruption.DISCONNECTED: 2,
-    Interruption.READ_ONLY: 0,
-    Interruption.CONFLICT: 25,
-}
+class ExcuseLimits(NamedTuple):
+    """What differs between the kinds of workers."""
+
+    # How often a process repeats one piece of work without counting the attempt.
+    free_counts: dict[Interruption, float]
+    # What a failure counts as while its server is still down.
+    while_down: Interruption
+
+
+LIMITS: Final = ExcuseLimits(
+    free_counts={
+        Interruption.UNREACHABLE: math.inf,
+        Interruption.OUTAGE: 25,
+        Interruption.DISCONNECTED: 2,
+        Interruption.READ_ONLY: 0,
+        Interruption.CONFLICT: 25,
+    },
+    while_down=Interruption.OUTAGE,
+)
+"""Of Quorate's own workers. Their work waits for the end of an outage before it begins again, so only work that crashes
+the server reaches the limit for outages."""
 
 
 def sqlstate_of(error: BaseException) -> str | None:
@@ -95,7 +103,8 @@ class Excuses:
     A process that is replaced after each piece of work would never reach its limit. So the cluster counts too.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, limits: ExcuseLimits = LIMITS) -> None:
+        self._limits = limits
         self._histories: dict[str, _History] = {}
 
     async def grant(
@@ -108,7 +117,7 @@ class Excuses:
             del self._histories[next(iter(self._histories))]
         history.counts[interruption] = history.counts.get(interruption, 0) + 1
         history.awaited = source if interruption in (Interruption.UNREACHABLE, Interruption.OUTAGE) else None
-        free_count = FREE_COUNTS[interruption]
+        free_count = self._limits.free_counts[interruption]
         if free_count == math.inf:
             return True
         if history.counts[interruption] > free_count:

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import enum
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -24,6 +24,8 @@ from quorate.services.values import decode
 
 # A mark outlasts the key of its job by this time, because only an offer that finds the mark removes the key.
 _COMMITTED_KEEP_S: Final = 3_600
+# The mark of a removed ticket is kept for this time, in case PostgreSQL loses the removal.
+_REMOVED_KEEP_S: Final = 3_600
 # The second attempt has a new connection.
 _CLOSE_ATTEMPT_COUNT: Final = 2
 
@@ -38,6 +40,14 @@ class _Ending(enum.Enum):
     OWED_RECEIPT = enum.auto()
     # It has no ticket, but a receipt whose loss should be noticed.
     WITNESS = enum.auto()
+
+
+class JobAttempt(NamedTuple):
+    """What a worker tells about one delivery of a job; see `Duty`."""
+
+    is_first: bool
+    is_over: Callable[[], bool]
+    has_used_tx: Callable[[], bool]
 
 
 class _JobRecord(msgspec.Struct, array_like=True):
@@ -65,13 +75,18 @@ class ShiftTickets:
         if gates := gates_of(queue.db):
             gates.audit(messages.parts_prefix(queue.key))
 
-    async def admit(self, job: Any, delivery: messages.Delivery) -> bool:
-        """Return whether to run the handler. If not, the worker gives the job back after the `wait_s` of its ticket."""
+    def ticket_for(self, delivery: messages.Delivery, attempt: JobAttempt) -> "JobTicket | None":
+        """Return what `admit` checks; None if the job can have neither a ticket nor a receipt in this process."""
         gates = gates_of(self._queue.db)
+        ticket_id = marks.read_label(delivery.traceparent).ticket_id
+        if gates is None or not (ticket_id or gates.has_postgresql):
+            return None
+        return JobTicket(gates, self._queue, delivery.id, ticket_id, attempt)
+
+    async def admit(self, ticket: "JobTicket", delivery: messages.Delivery) -> bool:
+        """Return whether to run the handler. If not, the worker gives the job back after the `wait_s` of its ticket."""
+        gates = ticket.gates
         label = marks.read_label(delivery.traceparent)
-        if gates is None or not (label.ticket_id or gates.has_postgresql):
-            return True
-        ticket = job._ticket = JobTicket(gates, self._queue, job, label.ticket_id)
         duty = ticket.duty
         duties.latest.set(duty)
         if self._queue.keep_results_ms:
@@ -80,7 +95,7 @@ class ShiftTickets:
         try:
             if not label.ticket_id:
                 # With the payload, because `again=True` replaces that of a job that waits.
-                duty.key = duties.receipt_key(f"job {job.id}", await self._read_epoch() + delivery.payload)
+                duty.key = duties.receipt_key(f"job {delivery.id}", await self._read_epoch() + delivery.payload)
             await gates.require_recovered(ticket.name)
             return not label.ticket_id or await ticket.check(label.source_id)
         except (SourceError, *OUTAGES) as error:
@@ -100,18 +115,22 @@ class ShiftTickets:
 class JobTicket:
     """One run of a handler. Its job may have a ticket, or only get a receipt."""
 
-    def __init__(self, gates: TicketGates, queue: StoredQueue, job: Any, ticket_id: str) -> None:
-        self._gates = gates
+    def __init__(
+        self, gates: TicketGates, queue: StoredQueue, job_id: int, ticket_id: str, attempt: JobAttempt
+    ) -> None:
+        self.gates = gates
         self._queue = queue
-        self._job_id = job.id
+        self._job_id = job_id
         self._prefix = messages.parts_prefix(queue.key)
         self._mark = marks.mark_key(self._prefix, ticket_id)
         # Set while the job has an open ticket.
         self._gate: SourceGate | None = None
         self._ending = _Ending.NOTHING
         self._is_judged = False
+        # Whether a sweep has already seen its job, and so may not look again for a long time.
+        self._was_swept = False
         # The same for all deliveries of the job.
-        self.name = f"job {job.id} in {queue.name!r}"
+        self.name = f"job {job_id} in {queue.name!r}"
         # Whether the process has databases with tickets, but not that of this job.
         self.is_foreign = False
         # How many databases the process had declared when it looked for the ticket.
@@ -124,20 +143,20 @@ class JobTicket:
         self.wait_s = 0.0
         self.duty = duties.Duty(
             key=ticket_id,
-            owner=JobOwner(queue.name, job.id),
-            is_over=lambda: job.is_cancelled or not job.remaining or job.held.remaining <= 0,
-            has_used_tx=lambda: job._tx is not None,
-            is_first=job._is_first,
+            owner=JobOwner(queue.name, job_id),
+            is_over=attempt.is_over,
+            has_used_tx=attempt.has_used_tx,
+            is_first=attempt.is_first,
         )
 
     async def check(self, source_id: str) -> bool:
         """Read the ticket and its receipt. Return False if the job has lost its cause, and is cancelled."""
-        finding = await self._gates.search.find(source_id, self.duty.key)
+        finding = await self.gates.search.find(source_id, self.duty.key)
         if finding.presence == Presence.FOUND:
             await self._accept(finding)
             return True
         if finding.presence == Presence.FOREIGN:
-            self.is_foreign = any(self._gates.gate_of(source).known is not None for source in registry.sources)
+            self.is_foreign = any(self.gates.gate_of(source).known is not None for source in registry.sources)
             duties.warn_once(f"jobs in {self._queue.name!r} have tickets in a database that this worker does not have")
             return True
         if finding.presence == Presence.UNUSABLE:
@@ -154,6 +173,7 @@ class JobTicket:
         gate = finding.gate
         assert gate is not None, "it has the rows"
         for _, state, _ in finding.rows:
+            self._was_swept |= state == TicketState.OFFERED
             if state is None:
                 await self._confirm_receipt(gate)
             elif state in (TicketState.FAILED, TicketState.ENDED):  # a dead letter is retried
@@ -185,21 +205,24 @@ class JobTicket:
         try:
             for source in registry.sources:
                 if source.is_postgresql and source.alias in aliases and source is not self.duty.ticket_source:
-                    await self._gates.gate_of(source).require_up()
+                    await self.gates.gate_of(source).require_up()
         except (SourceError, *OUTAGES) as error:
-            self.wait_s = self._gates.note_problem(error)
+            self.wait_s = self.gates.note_problem(error)
             if advice and isinstance(error, SourceError):
-                self._gates.warn_once(advice)
+                self.gates.warn_once(advice)
             return True
         return False
 
-    async def close(self, result: object) -> bool:
-        """Give the ticket a receipt after its handler has returned. Return whether the job must call `mark`."""
+    async def close(self, result: object, *, may_linger: bool = False) -> bool:
+        """Give the ticket a receipt after its handler has returned. Return whether the job must call `mark`.
+
+        With `may_linger`, it waits briefly for other receipts. That is for a job that has already freed its place.
+        """
         if self._ending == _Ending.NOTHING:
-            self._ending = await self._find_ending(result)
+            self._ending = await self._find_ending(result, may_linger=may_linger)
         return self._ending != _Ending.NOTHING
 
-    async def _find_ending(self, result: object) -> _Ending:
+    async def _find_ending(self, result: object, *, may_linger: bool) -> _Ending:
         gate = self._gate
         duty = self.duty
         if gate is None:
@@ -213,6 +236,8 @@ class JobTicket:
             with contextlib.suppress(SourceError):
                 if data and gate.source.is_postgresql:
                     await gate.fetch(statements.CLOSE_TICKET, data, duty.key)
+                elif may_linger:
+                    await gate.close_soon(duty.key)
                 else:
                     await gate.close(duty.key)
                 return _Ending.RECEIPT
@@ -223,13 +248,37 @@ class JobTicket:
         """Record the ending in the transaction with the acknowledgement."""
         if self._ending == _Ending.RECEIPT:
             tx.put(self._mark, marks.COMMITTED, ttl=self._queue.policy.keep_keys_ms / 1000 + _COMMITTED_KEEP_S)
+            if self._was_swept:
+                self.check_soon()
         elif self._ending == _Ending.OWED_RECEIPT:
             tx.put(self._mark, marks.SUCCEEDED)
         elif self._ending == _Ending.WITNESS:
-            await self._gates.witness(tx, self._prefix, self.duty, self.witness_title)
+            await self.gates.witness(tx, self._prefix, self.duty, self.witness_title)
+
+    def release(self, tx: Transaction) -> None:
+        """For a job that runs at most once, in place of `close` and `mark`: never offer the ticket again.
+
+        Such a job needs no receipt, because it must not run again even if PostgreSQL loses one. After this
+        transaction, the worker calls `remove` and `shorten_mark`. If it dies before, a sweep closes the ticket.
+        """
+        tx.put(self._mark, marks.RELEASED, ttl=marks.RELEASED_KEEP_S)
+
+    async def remove(self) -> bool:
+        """Delete a released ticket, together with others. Return False if it is left to a sweep."""
+        if self._gate is None:
+            return False
+        try:
+            await self._gate.remove_soon(self.duty.key)
+        except SourceError:
+            return False
+        return True
+
+    def shorten_mark(self, tx: Transaction) -> None:
+        """Keep the mark of a removed ticket only as long as a failover could bring the ticket back."""
+        tx.execute("EXPIRE", self._mark, _REMOVED_KEEP_S)
 
     def check_soon(self) -> None:
-        """After a failure: record a dead letter on its ticket, which may not be due for a long time."""
+        """Record a dead letter on its ticket, or remove a finished one. The ticket may not be due for a long time."""
         if self._gate is not None:
             asyncio.get_running_loop().call_later(RETRY_S, self._gate.source.wake, [self.duty.key])
 
@@ -237,6 +286,6 @@ class JobTicket:
         """After a failure: set `is_excused` and `wait_s`."""
         if not self._is_judged:
             self._is_judged = True
-            wait_s = await self._gates.excuse(self._prefix, self.name, self.duty, error)
+            wait_s = await self.gates.excuse(self._prefix, self.name, self.duty, error)
             self.is_excused = wait_s is not None
             self.wait_s = wait_s or self.wait_s

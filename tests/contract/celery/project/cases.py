@@ -2,8 +2,10 @@
 
 import asyncio
 import contextlib
+import json
 import time
 import unittest
+from datetime import UTC, datetime, timedelta
 
 import calls
 import celery
@@ -15,7 +17,7 @@ from shop import app, echo, once, record
 
 import quorate.django
 from quorate.base.common.celery_messages import CeleryMessage
-from quorate.celery import publish_now
+from quorate.celery import check_broker, publish_now, queue_length
 from quorate.celery.broker import Outgoing
 from quorate.kernel.errors import UsageError
 
@@ -143,6 +145,35 @@ class Publishing(unittest.TestCase):
             self.assertEqual(channel.queue_purge("unserved"), 2)
             self.assertIsNone(channel.basic_get("unserved"))
 
+    def test_the_usual_questions_get_the_length_of_a_queue(self):
+        name = "{braces}"
+        with transaction.atomic():
+            first, second = (echo.apply_async([priority], queue=name, priority=priority) for priority in (0, 6))
+            echo.apply_async([1], queue=name, countdown=3600)
+        check_broker(app)
+        self.assertEqual((queue_length(app, name), queue_length(app, "never used")), (2, 0))
+        with app.connection().ensure_connection(max_retries=1) as broker:
+            channel = broker.channel()
+            self.assertEqual(tuple(channel.queue_declare(name, passive=True)), (name, 2, 0))
+            client = channel.client
+            with client.pipeline() as pipeline:
+                self.assertEqual(pipeline.llen(name).llen(f"{name}\x06\x166").ping().execute(), [2, 0, True])
+            listed = [json.loads(content)["headers"]["id"] for content in client.lrange(name, 0, -1)]
+            self.assertEqual(listed, [second.id, first.id])
+            self.assertIn(first.id.encode(), client.lindex(name, -1))
+            self.assertEqual([client.lindex(name, 2), client.lindex(name, -3)], [None, None])
+            self.assertRaisesRegex(AttributeError, "not hlen", lambda: client.hlen("unacked"))
+            self.assertEqual(channel.queue_purge(name), 3)
+
+    def test_a_key_prefix_separates_queues_and_remote_control(self):
+        other = celery.Celery(broker=app.conf.broker_url, set_as_current=False)
+        other.conf.broker_transport_options = {"global_keyprefix": "other-"}
+        other.send_task("shop.record", ["other deployment"])
+        drain()
+        self.assertEqual((queue_length(other), calls.count("other deployment")), (1, 0))
+        self.assertEqual(other.control.ping(timeout=0.2), [])
+        self.assertEqual(other.control.purge(), 1)
+
 
 class Running(unittest.TestCase):
     def test_a_delayed_task_waits_in_the_cluster_and_can_be_run_now(self):
@@ -153,6 +184,16 @@ class Running(unittest.TestCase):
         self.assertEqual(list(app.control.inspect(timeout=WAIT_S, limit=1).scheduled().values()), [[]])
         queue().run_now(job.id)
         self.assertEqual(result.get(WAIT_S), "later")
+
+    def test_an_eta_without_a_zone_is_utc_and_waits_in_the_cluster(self):
+        drain()
+        result = echo.apply_async(
+            ["naive"], eta=datetime.fromtimestamp(time.time(), UTC).replace(tzinfo=None) + timedelta(hours=20)
+        )
+        [job] = calls.wait_until(lambda: queue().jobs("delayed").jobs)
+        self.assertAlmostEqual(job.due_at.timestamp(), time.time() + 20 * 3600, delta=120)
+        queue().run_now(job.id)
+        self.assertEqual(result.get(WAIT_S), "naive")
 
     def test_expired_and_revoked_tasks_do_not_run(self):
         with transaction.atomic():
@@ -239,6 +280,11 @@ class KilledChildren(unittest.TestCase):
                 self.assertEqual(shop.notes(death), texts)
                 self.assertEqual([calls.count(f"{text} enqueued") for text in texts], [1] * 4)
                 self.assertEqual(calls.count(a), 1 if death.startswith("after") else 2)
+
+    def test_a_task_under_its_former_name_writes_its_rows_once(self):
+        result = app.send_task("shop.former_name", [0], {"text": "renamed", "death": "after the commit"})
+        self.assertEqual(result.get(WAIT_S), [0, "renamed"])
+        self.assertEqual((shop.notes("renamed"), calls.count("died renamed")), (["renamed"], 1))
 
     def test_a_task_that_kills_each_child_fails_and_can_be_retried(self):
         result = shop.crash_until.apply_async(["more memory"], link_error=record.si("crashes reported"))

@@ -1,5 +1,6 @@
 """Ordinary tasks of Celery in a Django project."""
 
+import ctypes
 import os
 import signal
 
@@ -152,6 +153,34 @@ def once(self, earlier, text, death="", failure_count=0):
     if death == "with its connection" and calls.count(text) == 1:
         connection.cursor().execute("SELECT pg_terminate_backend(pg_backend_pid())")
     return [earlier, text]
+
+
+app.tasks["shop.former_name"] = app.tasks["shop.once"]
+
+
+@shared_task(acks_late=True)
+def keep_gil(text, seconds):
+    calls.record(text)
+    ctypes.PyDLL(None).sleep(seconds if calls.count(text) == 1 else 0)
+    calls.record(f"{text} ended")
+
+
+@shared_task(acks_late=True)
+def outlast_outages(count):
+    connection.cursor().execute("SELECT 1")
+    calls.record("run")
+    if (number := calls.count("run")) <= count:
+        calls.wait_for(f"outage {number}")
+    write("outlasted")
+
+
+if os.environ.get("NEXT_RELEASE"):
+    shared_task(name="shop.new")(lambda text: calls.record(text))
+
+
+@signals.task_revoked.connect
+def record_revocation(request, **_):
+    calls.record(f"discarded {request.args[0]}")
 
 
 @signals.task_postrun.connect

@@ -1,0 +1,48 @@
+"""What a default task with a ticket costs on the side of the worker and the cluster."""
+
+import json
+
+import psycopg
+import pytest
+
+from tests.contract.postgresql.server import installation
+from tests.contract.test_django import wait_until
+from tests.timing import expect_in_time
+
+pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
+
+TASK_COUNT = 400
+
+
+def test_a_default_task_needs_no_receipt_and_shares_its_entries_and_statements(shop):
+    """Starts share an entry only if they come within milliseconds, so the counts need a machine that does not stall."""
+    shop.environment["SETTINGS"] = json.dumps({"CELERY_TASK_IGNORE_RESULT": True})
+    log = installation()._directory / "log"
+    with (
+        psycopg.connect(shop.rows_url, autocommit=True) as sql,
+        shop.queue() as queue,
+        shop.keys() as keys,
+    ):
+        sql.execute(f"ALTER DATABASE {sql.info.dbname} SET log_statement = 'all'")
+        sql.execute(f"ALTER DATABASE {sql.info.dbname} SET log_min_messages = 'warning'")
+        with shop.worker("--without-gossip", "--without-heartbeat", "-Q", "celery") as worker:
+            shop.call("record.delay('first')")
+            shop.wait_for("first")
+            log_start = len(log.read_text())
+            first_index = shop.cluster.nodes[1].status()["commit_index"]
+            shop.call(f"with transaction.atomic(): [record.delay('counted') for _ in range({TASK_COUNT})]")
+            wait_until(lambda: queue.counts().done == TASK_COUNT + 1)
+            entry_count = shop.cluster.nodes[1].status()["commit_index"] - first_index
+            wait_until(lambda: not sql.execute("SELECT FROM quorate_tickets").fetchall())
+            statement_count = sum(map(log.read_text()[log_start:].count, ("UNION ALL SELECT key", "DELETE FROM")))
+            worker.terminate()
+            assert worker.wait(60) == 0
+
+        assert shop.calls().count("counted") == TASK_COUNT
+        assert sql.execute("SELECT count(*) FROM quorate_receipts").fetchone() == (0,)
+        marks = list(keys.scan_iter(f"quorate:queue:{{{shop.name}:celery:celery}}:ticket:*", 1_000))
+        assert (len(marks), set(keys.mget(marks))) == (TASK_COUNT + 1, {b"released"})
+        assert all(0 < keys.ttl(mark) <= 3_600 for mark in marks)
+    print(entry_count / TASK_COUNT, statement_count / TASK_COUNT)
+    expect_in_time(entry_count <= 0.7 * TASK_COUNT, "0.7 entries for a task")
+    expect_in_time(0 < statement_count <= 0.45 * TASK_COUNT, "0.45 statements for a task")

@@ -1,0 +1,110 @@
+"""Tasks whose workers are replaced, stand still or lose PostgreSQL."""
+
+import json
+import os
+import signal
+
+import psutil
+import psycopg
+import pytest
+
+from tests.contract.test_django import wait_until
+from tests.releases.trees import SIXTH, environment_of, source_tree
+
+pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
+
+
+def set_options(shop, **options):
+    shop.environment["SETTINGS"] = json.dumps({"CELERY_BROKER_TRANSPORT_OPTIONS": options})
+
+
+def test_a_worker_discards_what_was_revoked_before_its_start(shop):
+    ids = shop.call(
+        "import celery\n"
+        "delayed = record.apply_async(['delayed'], countdown=2)\n"
+        "with transaction.atomic():\n"
+        "    ticket = record.delay('ticket')\n"
+        "    app.control.revoke([delayed.id, ticket.id])\n"
+        "part = record.s('part').set(countdown=2)\n"
+        "part.freeze().revoke()\n"
+        "chord = celery.chord([part, record.s('other part')], echo.s()).delay()\n"
+        "print(delayed.id, ticket.id, chord.id)"
+    ).split()
+    with shop.worker(), shop.queue() as queue:
+        wait_until(lambda: queue.counts().done == 4)
+    assert sorted(shop.calls()) == ["discarded delayed", "discarded part", "discarded ticket", "other part"]
+    states = shop.call(f"print(*(app.AsyncResult(task_id).state for task_id in {ids}))")
+    assert states.split() == ["REVOKED", "REVOKED", "FAILURE"]
+
+
+def test_an_unknown_task_waits_for_the_next_release_and_then_fails(shop):
+    with shop.queue() as queue:
+        with shop.worker() as old:
+            shop.call("with transaction.atomic(): app.send_task('shop.new', ['new']); record.delay('known')")
+            shop.wait_for("known")
+            wait_until(lambda: "is left to other workers for 900 s" in old.text())
+            old.terminate()
+            assert old.wait(60) == 0
+        shop.environment["NEXT_RELEASE"] = "1"
+        set_options(shop, unknown_task_wait=1)
+        with shop.worker():
+            output = shop.call("print(repr(app.send_task('shop.typo').get(60, propagate=False)))")
+            shop.wait_for("new")
+            [failed] = wait_until(lambda: list(queue.failed()))
+    assert (output, failed.payload["task"]) == ("NotRegistered('shop.typo')", "shop.typo")
+    assert shop.calls() == ["known", "new"]
+
+
+@pytest.mark.parametrize("pool", ["solo", "threads", "gevent"])
+def test_a_long_call_keeps_its_lease_until_the_worker_is_suspended(shop, pool):
+    set_options(shop, lease=3)
+    shop.call("keep_gil.delay('long', 8)")
+    with shop.worker("--pool", pool) as worker, shop.queue() as queue:
+        wait_until(lambda: queue.counts().done)
+        assert shop.calls() == ["long", "long ended"]
+        assert "was lost" not in worker.text()
+
+        shop.call("keep_gil.delay('frozen', 100)")
+        shop.wait_for("frozen")
+        [renewer] = psutil.Process(worker.pid).children()
+        worker.send_signal(signal.SIGSTOP)
+        wait_until(lambda: queue.counts().ready)
+        worker.kill()
+        wait_until(lambda: not renewer.is_running() or renewer.status() == psutil.STATUS_ZOMBIE)
+
+
+def test_a_late_task_outlasts_more_outages_than_losses_of_only_its_connection(shop):
+    """The server is back before the task notices. Ending all sessions is what a restart looks like from outside."""
+    shop.call("outlast_outages.delay(4)")
+    with shop.worker("-c1"), shop.queue() as queue, psycopg.connect(shop.rows_url, autocommit=True) as sql:
+        for number in range(1, 5):
+            wait_until(lambda number=number: shop.calls().count("run") == number or queue.counts().failed)
+            others = "FROM pg_stat_activity WHERE datname = current_database() AND pid <> pg_backend_pid()"
+            sql.execute(f"SELECT pg_terminate_backend(pid, 5000) {others}")
+            with (shop.logs / "calls").open("a") as calls:
+                print(f"outage {number}", file=calls)
+        wait_until(lambda: queue.counts().done or queue.counts().failed)
+    assert shop.notes() == ["outlasted"]
+
+
+def test_tasks_pass_between_this_release_and_the_last_one(shop):
+    """Release 0.5.0 puts a task whose `eta` has no zone without a delay, and its worker holds that task."""
+    new = dict(shop.environment)
+    old = new | environment_of(source_tree(SIXTH))
+    publish = (
+        "import datetime as dt\n"
+        "tomorrow = dt.datetime.now(dt.UTC).replace(tzinfo=None) + dt.timedelta(days=1)\n"
+        "record.apply_async(['tomorrow'], eta=tomorrow)\n"
+        "with transaction.atomic(): [record.delay(f'{} {{number}}') for number in range(10)]"
+    )
+    with shop.queue() as queue:
+        for done_count, name, producer, worker in ((10, "to old", new, old), (21, "to new", old, new)):
+            shop.environment = producer
+            shop.call(publish.format(name))
+            shop.environment = worker
+            with shop.worker() as process:
+                wait_until(lambda done_count=done_count: queue.counts().done == done_count)
+                os.kill(process.pid, signal.SIGTERM)
+                assert process.wait(60) == 0
+        assert queue.counts()[:5] == (0, 2, 0, 0, 0)
+    assert sorted(shop.calls()) == [f"{name} {number}" for name in ("to new", "to old") for number in range(10)]
