@@ -30,7 +30,7 @@ def ticket_tables(metadata: sa.MetaData) -> None:
         return
     column = functools.partial(sa.Column, nullable=False)
     table = functools.partial(sa.Table, schema=sa.BLANK_SCHEMA)  # the search path of a new connection leads to them
-    table(
+    ticket_table = table(
         "quorate_tickets",
         metadata,
         column("number", sa.BigInteger),
@@ -42,6 +42,7 @@ def ticket_tables(metadata: sa.MetaData) -> None:
         column("error", sa.Text),
         column("made_at", sa.DateTime(timezone=True)),
         column("due_at", sa.DateTime(timezone=True)),
+        sa.Column("padding", sa.Text),  # see SEPARATE_PAYLOADS; without this line, Alembic would drop it
         sa.Index("quorate_tickets_due", "state", "due_at"),
         sa.Index("quorate_tickets_new", "number", postgresql_where=sa.text("state = 'new'")),
         sa.Index("quorate_tickets_line", "line", "number", postgresql_where=sa.text("state = 'new' AND line > ''")),
@@ -62,6 +63,12 @@ def ticket_tables(metadata: sa.MetaData) -> None:
         *(column(name, sa.Text) for name in ("source", "cluster", "name", "database")),
     )
     event.listen(binding, "after_create", _name_database)
+    event.listen(ticket_table, "after_create", _separate_payloads)
+
+
+def _separate_payloads(_table: object, connection: Connection, **_options: object) -> None:
+    if connection.dialect.driver in _DRIVERS:
+        connection.execute(sa.text(tickets.statements.SEPARATE_PAYLOADS))
 
 
 def _name_database(_table: object, connection: Connection, **_options: object) -> None:

@@ -1,6 +1,11 @@
 """The producer's side of the transport. The claims are in `project/producer_cases.py`."""
 
+import psycopg
 import pytest
+
+from quorate.sim.postgres.installation import USER
+from tests.contract.test_django import wait_until
+from tests.releases.trees import SIXTH, environment_of, source_tree
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -19,3 +24,40 @@ def test_delay_on_commit_survives_its_producer_also_as_its_first_task(shop):
     shop.call("with transaction.atomic(): transaction.on_commit(lambda: os._exit(0)); record.delay_on_commit('kept')")
     with shop.worker():
         shop.wait_for("kept")
+
+
+@pytest.mark.long
+def test_the_last_release_works_beside_this_one_before_and_after_migrate_with_its_grants(shop):
+    """Each producer dies after its commit, so only the sweep of the other release can send its tasks."""
+    new = shop.environment | {"ROWS": shop.rows_url.replace(f"{USER}@", f"{shop.name}@")}
+    old = new | environment_of(source_tree(SIXTH))
+    owner = shop.environment
+
+    def publish_and_die(*calls):
+        shop.call(f"with transaction.atomic(): transaction.on_commit(lambda: os._exit(0)); {'; '.join(calls)}")
+
+    with psycopg.connect(shop.rows_url, autocommit=True) as sql:
+        sql.execute(f"CREATE ROLE {shop.name} LOGIN")
+        sql.execute(f"GRANT SELECT, INSERT, UPDATE, DELETE ON quorate_tickets, quorate_receipts TO {shop.name}")
+        sql.execute(f"GRANT SELECT, INSERT, UPDATE ON quorate_binding TO {shop.name}")
+        for migration in ("0001", "0002"):
+            shop.environment = owner
+            shop.run("migrate", "quorate", migration)
+            shop.environment = new
+            publish_and_die(f"record.delay('new {migration}')", f"record.delay_on_commit('held {migration}')")
+            shop.environment = old
+            with shop.worker():
+                shop.wait_for(f"new {migration}", f"held {migration}")
+                wait_until(lambda: not sql.execute("SELECT FROM quorate_tickets").fetchall())
+            publish_and_die(f"record.delay('old {migration}')")
+            [(toast,)] = sql.execute(
+                "SELECT reltoastrelid::regclass::text FROM pg_class WHERE relname = 'quorate_tickets'"
+            )
+            assert len(sql.execute(f"SELECT FROM {toast}").fetchall()) == (migration == "0002")
+            shop.environment = new
+            with shop.worker():
+                shop.wait_for(f"old {migration}")
+                wait_until(lambda: not sql.execute("SELECT FROM quorate_tickets").fetchall())
+    assert sorted(shop.calls()) == [
+        f"{kind} {number}" for kind in ("held", "new", "old") for number in ("0001", "0002")
+    ]

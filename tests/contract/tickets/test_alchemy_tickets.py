@@ -258,11 +258,14 @@ def test_a_sweep_reads_only_the_due_tickets(url):
             [sized(quick=30_000, soak=1_000_000)],
         )
         for statement, parameters in [
-            (statements.TAKE_DUE, ["new"]),
-            (statements.TAKE_DUE, ["offered"]),
+            (statements.READ_DUE, ["new"]),
+            (statements.READ_DUE, ["offered"]),
             (statements.DELETE_DUE, ["ended"]),
             (statements.READ_LINES, [["2"], 6]),
             (statements.CHANGE, ["offered", "", 3, "new", ["2"]]),
+            (statements.SETTLE, ["offered", "", 3, "new", ["4"], "offered", ""]),
+            (statements.POSTPONE, [["3"]]),
+            (statements.READ_LATEST_DUE, []),
             (statements.DELETE_DONE, [["1"]]),
             (statements.READ_OLDEST, []),
         ] * 2:

@@ -23,12 +23,17 @@ from quorate.services import tickets
 _TRANSPORT_OPTIONS: Final = ("CELERY_BROKER_TRANSPORT_OPTIONS", "BROKER_TRANSPORT_OPTIONS")
 
 
+def task_backends() -> dict[str, dict[str, Any]]:
+    """Return the OPTIONS of our backends by alias. The project may lack the package that would load them."""
+    return {
+        alias: entry.get("OPTIONS", {})
+        for alias, entry in getattr(settings, "TASKS", {}).items()
+        if entry.get("BACKEND", "").endswith(".QuorateBackend") or is_url(entry.get("OPTIONS", {}).get("LOCATION"))
+    }
+
+
 def _backend_options() -> list[dict[str, Any]]:
-    """Return the OPTIONS of our backends. The project may lack the package that would load them."""
-    entries = getattr(settings, "TASKS", {}).values()
-    options = [(entry.get("BACKEND", ""), entry.get("OPTIONS", {})) for entry in entries]
-    found = [given for path, given in options if path.endswith(".QuorateBackend") or is_url(given.get("LOCATION"))]
-    return found or ([{}] if project_url() else [])  # Celery's broker has no options
+    return list(task_backends().values()) or ([{}] if project_url() else [])  # Celery's broker has no options
 
 
 def _are_required() -> bool:
@@ -44,7 +49,7 @@ def _message(alias: str, obstacle: Obstacle, number: int, *, is_error: bool) -> 
     return checks.Warning(obstacle.describe(alias), hint=obstacle.remedy, id=f"quorate.W{number}")
 
 
-def _primaries() -> Iterator[BaseDatabaseWrapper]:
+def primaries() -> Iterator[BaseDatabaseWrapper]:
     """Yield the databases in PostgreSQL that the settings do not declare as replicas."""
     for alias in connections:
         with contextlib.suppress(ImproperlyConfigured):  # the driver of an unused database may be missing
@@ -70,7 +75,7 @@ def check_settings(**_options: object) -> list[checks.CheckMessage]:
     if not _backend_options():
         return []
     found: list[checks.CheckMessage] = []
-    for wrapper in _primaries():
+    for wrapper in primaries():
         if obstacle := obstacles.obstacle_in_settings(wrapper):
             remedy = f'{obstacle.remedy}. If it is a replica, name its primary in its setting TEST["MIRROR"]'
             if _is_only_read(wrapper.alias):  # with the id of the warning, which a project may have silenced

@@ -5,6 +5,7 @@ sources, grants, schemas    a database with tickets, as an adapter presents it; 
 drivers                     whether a connection of the application can take a statement of ours
 binding, destinations       the deployment to which a database belongs, and the one for which a ticket was written
 relay, visits, offers       from the table to the cluster
+sweeps                      which due tickets a process visits
 lanes, holds                the order of a process's own offers; tickets that wait for a commit hook
 links, pruning              our own connections; the removal of receipts and marks
 gates, gate, search         how workers find a ticket or receipt

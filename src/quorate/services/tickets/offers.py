@@ -17,7 +17,7 @@ import msgspec
 from quorate.base.common import queue_messages as messages
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import Conflict, Refused
-from quorate.services.queues.lookup import stored_job
+from quorate.services.queues.lookup import Counts
 from quorate.services.queues.puts import put_command
 from quorate.services.queues.queue import Queue
 from quorate.services.tickets import evidence, marks, statements, witnesses
@@ -49,6 +49,24 @@ class OpenTicket:
     has_receipt: bool
     # Whether this process has just committed it, and has not read it. Then its number is only its place in the batch.
     is_own: bool = False
+    # Those of its queue, if its offer has asked for them.
+    counts: Counts | None = None
+
+
+class _JobRecord(msgspec.Struct, array_like=True):
+    """The first fields of a stored job, in all formats. No command returns the states of several jobs."""
+
+    id: int
+    given: msgspec.Raw
+    due_ms: int
+    state: str
+    rank: int
+    failure_count: int
+    loss_count: int
+    error: bytes
+
+
+_decode_job: Final = msgspec.msgpack.Decoder(_JobRecord).decode
 
 
 class TicketFate(NamedTuple):
@@ -221,7 +239,11 @@ class Offer:
                 committed.append(ticket)
             else:
                 missing.append(ticket)
-        fates |= await self._check_jobs(tx, queue, offered)
+        if offered or any(ticket.age_s >= statements.GRACE_S for ticket in missing):
+            counts = await queue.counts()
+            for ticket in self._tickets:
+                ticket.counts = counts
+            fates |= await self._check_jobs(tx, queue, offered, has_dead_letters=counts.failed > 0)
         fates |= await self._write_owed_receipts(tx, prefix, succeeded)
         fates |= {one.id: NextStep.REMOVE for one in committed}
         lost = await self._without_receipts(committed)
@@ -269,17 +291,25 @@ class Offer:
         versions = await self._db.executor.read([b"QUORATE.VERSIONS", *keys], "linearizable")
         return {one.id: job_id for one, job_id, version in zip(tickets, job_ids, versions, strict=True) if version > 0}
 
-    async def _check_jobs(self, tx: Transaction, queue: Queue, tickets: list[OpenTicket]) -> dict[str, Verdict]:
+    async def _errors_of(self, queue: Queue, job_ids: list[int]) -> dict[int, bytes]:
+        """Return the errors of those among some jobs that are dead letters. A job with a key is never in a bundle."""
+        keys = [messages.job_key(queue.key, job_id) for job_id in job_ids]
+        records = map(_decode_job, filter(None, await self._db.executor.read([b"MGET", *keys], "linearizable")))
+        return {record.id: record.error for record in records if record.state == "failed"}
+
+    async def _check_jobs(
+        self, tx: Transaction, queue: Queue, tickets: list[OpenTicket], *, has_dead_letters: bool
+    ) -> dict[str, Verdict]:
         """Release the tickets whose jobs have failed or are gone."""
         job_ids = await self._jobs_of(tx, queue, tickets)
-        has_dead_letters = bool(job_ids) and (await queue.counts()).failed > 0
+        errors = await self._errors_of(queue, list(job_ids.values())) if job_ids and has_dead_letters else {}
         fates: dict[str, Verdict] = {}
         for ticket in tickets:
             fate = OFFERED
             if ticket.id not in job_ids:
                 fate = ENDED
-            elif has_dead_letters and (job := await stored_job(queue, job_ids[ticket.id])) and job.state == "failed":
-                fate = TicketFate(TicketState.FAILED, job.error.decode(errors="replace"))
+            elif job_ids[ticket.id] in errors:
+                fate = TicketFate(TicketState.FAILED, errors[job_ids[ticket.id]].decode(errors="replace"))
             if fate != OFFERED:
                 _release(tx, marks.mark_key(messages.parts_prefix(queue.key), ticket.id))
             fates[ticket.id] = fate

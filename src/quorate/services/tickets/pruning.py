@@ -50,6 +50,8 @@ async def remove_marks(db: Database, source_id: str, removed: Rows) -> None:
 
 async def prune_receipts(link: SchemaLink, db: Database) -> int:
     """Check a page of due receipts, and return their number."""
+    if len(await link.fetch(statements.DELETE_SPENT_RECEIPTS)) == statements.PAGE_COUNT:
+        return statements.PAGE_COUNT
     rows = await link.fetch(statements.TAKE_RECEIPTS, _CHECK_AGAIN_S)
     owners = sorted({owner for _, owner, _ in rows if owner})
     answers = await asyncio.gather(*(_may_be_needed(db, one) for one in owners))

@@ -26,6 +26,7 @@ from quorate.services.tickets.pruning import prune_receipts, remove_marks
 from quorate.services.tickets.schemas import SchemaLink, ask_schemas, other_schemas
 from quorate.services.tickets.sources import TicketSource, log
 from quorate.services.tickets.statements import GRACE_S, PAGE_COUNT, TicketState
+from quorate.services.tickets.sweeps import DueSweep
 from quorate.services.tickets.visits import TicketVisit
 
 _SWEEP_S: Final = 1.0
@@ -65,6 +66,7 @@ class TicketRelay:
         self._binding: SourceBinding | None = None
         self._bind_at = self._prune_at = self._idle_at = -math.inf
         self._problem = ""
+        self._sweeps: dict[tuple[str, TicketState], DueSweep] = {}
         # Processes with another search path in their settings write to other schemas. Workers sweep these in turn.
         self.sweeps_other_schemas = False
         self._other_schemas: collections.deque[str] = collections.deque()
@@ -232,18 +234,22 @@ class TicketRelay:
 
     async def _offer_due(self, binding: SourceBinding) -> bool:
         """Visit a page of new tickets, and one of offered ones. Return whether more are due."""
-        new_count = await self._visit(binding).run(statements.TAKE_DUE, TicketState.NEW.value)
-        offered_count = await self._visit(binding).run(statements.TAKE_DUE, TicketState.OFFERED.value)
-        return PAGE_COUNT in (new_count, offered_count)
+        has_more_new = await self._visit_due(binding, TicketState.NEW)
+        return await self._visit_due(binding, TicketState.OFFERED) or has_more_new
+
+    async def _visit_due(self, binding: SourceBinding, state: TicketState) -> bool:
+        if (binding.schema, state) not in self._sweeps:
+            self._sweeps[binding.schema, state] = DueSweep(SchemaLink(self.link, binding.schema), state)
+        return await self._sweeps[binding.schema, state].visit_page(lambda: self._visit(binding))
 
     async def _prune(self, binding: SourceBinding) -> bool:
         """Remove a page of each kind of old rows, and judge refused tickets again. Return whether more are due."""
         tables = SchemaLink(self.link, binding.schema)
-        refused_count = await self._visit(binding).run(statements.TAKE_DUE, TicketState.REFUSED.value)
+        has_more_refused = await self._visit_due(binding, TicketState.REFUSED)
         failed = await tables.fetch(statements.DELETE_DUE, TicketState.FAILED.value)
         ended = await tables.fetch(statements.DELETE_DUE, TicketState.ENDED.value)
         await remove_marks(self.db, binding.source_id, ended)
-        return PAGE_COUNT in (refused_count, len(failed), len(ended), await prune_receipts(tables, self.db))
+        return PAGE_COUNT in (len(failed), len(ended), await prune_receipts(tables, self.db)) or has_more_refused
 
     async def _sweep_other_schema(self) -> bool:
         """Sweep the next schema that is bound to this deployment. Return whether more are due there."""

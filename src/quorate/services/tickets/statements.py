@@ -28,7 +28,7 @@ class TicketState(enum.StrEnum):
 
 
 GRACE_S: Final = 3
-"""For this time a ticket is left to its producer, or to the sweep that has taken it."""
+"""For this time a ticket is left to its producer."""
 HOLD_S: Final = 10
 """For this time after its insert or its renewal, a held ticket is left to its producer."""
 PAGE_COUNT: Final = 200
@@ -88,6 +88,18 @@ LIST_SCHEMAS: Final = """SELECT CAST(nspname AS text) FROM pg_class JOIN pg_name
     AND has_schema_privilege(relnamespace, 'USAGE') AND has_table_privilege(pg_class.oid, 'SELECT')
     GROUP BY nspname HAVING count(*) = 3 ORDER BY nspname"""
 
+# For the owner of the tables. All else also works without it, but then each change of a ticket copies its payload.
+# PostgreSQL stores a value apart from its row only if the row has more than about 2 kB, and no setting lowers that.
+# The padding takes each new row over that size, and is then compressed to a few bytes. The first parameter makes
+# PostgreSQL go on to move the payload out. The second leaves room for the change of each ticket to `offered` in its
+# own page, where only the changed bytes are logged. No statement names the column, so release 0.5.0 gains the same.
+_PADDING: Final = "repeat(' ', 2048)"
+SEPARATE_PAYLOADS: Final = f"""ALTER TABLE IF EXISTS quorate_tickets
+    ADD COLUMN IF NOT EXISTS padding text DEFAULT {_PADDING}, ALTER COLUMN padding SET DEFAULT {_PADDING},
+    SET (toast_tuple_target = 384, fillfactor = 50)"""
+JOIN_PAYLOADS: Final = """ALTER TABLE IF EXISTS quorate_tickets
+    DROP COLUMN IF EXISTS padding, RESET (toast_tuple_target, fillfactor)"""
+
 # For producers.
 
 INSERT: Final = "INSERT INTO quorate_tickets (number, id, line, call, payload, state, error, made_at, due_at) VALUES "
@@ -135,21 +147,34 @@ READ_LINES: Final = f"""SELECT {_COLUMNS} FROM quorate_tickets
     WHERE state = 'new' AND line > '' AND line = {_ANY} AND number <= %s ORDER BY number LIMIT {PAGE_COUNT}"""
 _DUE: Final = f"""ANY (ARRAY(SELECT id FROM quorate_tickets WHERE state = %s AND due_at <= {_NOW}
     ORDER BY due_at LIMIT {PAGE_COUNT} FOR UPDATE SKIP LOCKED))"""
-TAKE_DUE: Final = f"UPDATE quorate_tickets SET due_at = {_SOON} WHERE id = {_DUE} RETURNING {_COLUMNS}"
+READ_DUE: Final = f"""SELECT {_COLUMNS} FROM quorate_tickets WHERE state = %s AND due_at <= {_NOW}
+    ORDER BY due_at LIMIT {PAGE_COUNT}"""
+READ_LATEST_DUE: Final = f"""SELECT id, call FROM quorate_tickets WHERE state = 'new' AND due_at <= {_NOW}
+    ORDER BY due_at DESC LIMIT {2 * PAGE_COUNT}"""
 DELETE_DUE: Final = f"DELETE FROM quorate_tickets WHERE id = {_DUE} RETURNING id, call"
 # A ticket that another relay is changing is left to it. So two of them never deadlock.
 _FREE: Final = f"ANY (ARRAY(SELECT id FROM quorate_tickets WHERE id = {_ANY} FOR UPDATE SKIP LOCKED))"
 # With `state = %s` and outdated statistics, PostgreSQL would read the index of all tickets in that state.
 CHANGE: Final = f"""UPDATE quorate_tickets SET state = %s, error = %s, due_at = {_LATER}
     WHERE state IS NOT DISTINCT FROM %s AND id = {_FREE}"""
+# Like CHANGE, but it leaves a ticket alone that is not due and would get nothing but another time.
+SETTLE: Final = f"""UPDATE quorate_tickets SET state = %s, error = %s, due_at = {_LATER}
+    WHERE id = ANY (ARRAY(SELECT id FROM quorate_tickets WHERE state IS NOT DISTINCT FROM %s AND id = {_ANY}
+    AND (due_at <= {_NOW} OR state <> %s OR error <> %s) FOR UPDATE SKIP LOCKED)) RETURNING id"""
+POSTPONE: Final = f"UPDATE quorate_tickets SET due_at = {_SOON} WHERE id = {_FREE} AND NOT due_at > {_NOW} RETURNING id"
 RENEW: Final = f"""UPDATE quorate_tickets SET due_at = {_NOW} + interval '{HOLD_S} seconds'
     WHERE state IS NOT DISTINCT FROM 'new' AND id = {_FREE}"""
 DELETE_DONE: Final = f"""DELETE FROM quorate_tickets
-    WHERE id = {_FREE} AND (SELECT true FROM quorate_receipts WHERE key = quorate_tickets.id)"""
+    WHERE id = {_FREE} AND (SELECT true FROM quorate_receipts WHERE key = quorate_tickets.id) RETURNING id"""
 READ_OLDEST: Final = f"SELECT id, {_AGE} FROM quorate_tickets WHERE state = 'new' ORDER BY number LIMIT 1"
-TAKE_RECEIPTS: Final = f"""UPDATE quorate_receipts SET due_at = {_LATER} WHERE key = ANY (ARRAY(
-    SELECT key FROM quorate_receipts WHERE due_at <= {_NOW} ORDER BY due_at LIMIT {PAGE_COUNT} FOR UPDATE SKIP LOCKED))
-    RETURNING key, owner, (SELECT true FROM quorate_tickets WHERE id = quorate_receipts.key)"""
+_DUE_RECEIPTS: Final = f"""ANY (ARRAY(SELECT key FROM quorate_receipts WHERE due_at <= {_NOW}
+    ORDER BY due_at LIMIT {PAGE_COUNT} FOR UPDATE SKIP LOCKED))"""
+_HAS_TICKET: Final = "(SELECT true FROM quorate_tickets WHERE id = quorate_receipts.key)"
+# The receipt of a ticket that is gone needs no question to the cluster.
+DELETE_SPENT_RECEIPTS: Final = f"""DELETE FROM quorate_receipts
+    WHERE key = {_DUE_RECEIPTS} AND owner = '' AND {_HAS_TICKET} IS NULL RETURNING key"""
+TAKE_RECEIPTS: Final = f"""UPDATE quorate_receipts SET due_at = {_LATER} WHERE key = {_DUE_RECEIPTS}
+    RETURNING key, owner, {_HAS_TICKET}"""
 DELETE_RECEIPTS: Final = f"DELETE FROM quorate_receipts WHERE key = {_ANY}"
 
 # For workers.
@@ -191,14 +216,19 @@ SLOW: Final = frozenset([MAKE_DUE, REOPEN_REFUSED, COUNT_STATES, READ_ERRORS, RE
 """Their time grows with the table or with a payload."""
 
 OF_BOTH_TABLES: Final = frozenset(
-    [READ, READ_LINES, TAKE_DUE, DELETE_DONE, TAKE_RECEIPTS, LOOK_UP, COUNT_EVIDENCE, CLOSE_TICKET, CLOSE_TICKETS]
+    [READ, READ_LINES, READ_DUE, DELETE_DONE, DELETE_SPENT_RECEIPTS, TAKE_RECEIPTS, COUNT_EVIDENCE, CLOSE_TICKET]
 )
-"""They hold one table while they wait for the other, so they can deadlock with a TRUNCATE of both."""
+"""They hold one table while they wait for the other, so they can deadlock with a TRUNCATE of both.
+
+So can LOOK_UP and CLOSE_TICKETS. But they surround each job, where the locks would double the statements. Like the
+handler's own transaction, they meet only a TRUNCATE that removes the ticket of work in progress.
+"""
 LOCKS_OF_BOTH: Final = (
+    "LOCK quorate_tickets, quorate_receipts IN ACCESS SHARE MODE NOWAIT",
     "LOCK quorate_tickets IN ACCESS SHARE MODE; LOCK quorate_receipts IN ACCESS SHARE MODE NOWAIT",
     "LOCK quorate_receipts IN ACCESS SHARE MODE; LOCK quorate_tickets IN ACCESS SHARE MODE NOWAIT",
 )
-"""Neither holds a table while it waits. Each waits for the table at which the other one fails."""
+"""None holds a table while it waits. The first usually succeeds. The others each wait for one of the tables."""
 
 _TABLE: Final = re.compile(r"\bquorate_(?:tickets|receipts|binding)\b")
 _PLAIN_CHARACTER: Final = re.compile(r"[\w-]")

@@ -1,6 +1,7 @@
 """Takes some rows of tickets through their offers, in the order of their lines, and stores their next states."""
 
 import asyncio
+import contextlib
 import time
 from collections import defaultdict
 from typing import Final
@@ -16,12 +17,14 @@ from quorate.services.tickets.calls import CommandCall, Destination, NewTicket, 
 from quorate.services.tickets.duties import warn_once
 from quorate.services.tickets.offers import OFFERED, NextStep, Offer, OpenTicket, TicketFate, Verdict
 from quorate.services.tickets.schemas import SchemaLink
-from quorate.services.tickets.sources import Rows, SourceLink, TicketSource, log
+from quorate.services.tickets.sources import Rows, SourceError, SourceLink, TicketSource, log
 from quorate.services.tickets.statements import GRACE_S, TicketState
 
 _KEEP_S: Final = {TicketState.FAILED: 7 * 86_400, TicketState.ENDED: 3_600}
 _REFUSED_WAIT_S_MAX: Final = 60
 _CHECK_WAIT_S_MAX: Final = 3_600
+# The tickets of a queue with a backlog are checked at about this rate, within the longest wait.
+_CHECKS_PER_S: Final = 50
 _BATCH_BYTES_MAX: Final = messages.BATCH_BYTES_MAX // 2
 
 
@@ -47,14 +50,23 @@ def _batches_of(tickets: list[OpenTicket]) -> list[list[OpenTicket]]:
 
 
 def _wait_s(ticket: OpenTicket, state: TicketState) -> int:
-    """Return when a ticket is due again. Waits grow with its age, so that a large backlog is seldom read."""
+    """Return when a ticket is due again. Waits grow with its age and with the backlog of its queue.
+
+    A job that can run now is checked within the hour for which the mark of a finished job is kept. One that is delayed
+    may wait until it is due.
+    """
     if state == TicketState.NEW:
         return max(GRACE_S, min(int(ticket.age_s / 10), _REFUSED_WAIT_S_MAX))
     if state != TicketState.OFFERED:
         return _KEEP_S[state]
-    wait_s = min(ticket.age_s, _CHECK_WAIT_S_MAX)
+    due_count = delayed_count = 0
+    if ticket.counts is not None:
+        due_count = ticket.counts.ready + ticket.counts.blocked
+        delayed_count = ticket.counts.delayed
+    wait_s = min(max(ticket.age_s, due_count / _CHECKS_PER_S), _CHECK_WAIT_S_MAX)
     if isinstance(ticket.call, PutCall):
-        wait_s = max(wait_s, min(ticket.age_s, ticket.call.delay_ms / 1000 - ticket.age_s))
+        delay_left_s = ticket.call.delay_ms / 1000 - ticket.age_s
+        wait_s = max(wait_s, min(max(ticket.age_s, delayed_count / _CHECKS_PER_S), delay_left_s))
     # A power of two, so that many tickets share one statement.
     return max(GRACE_S, 1 << int(wait_s / 2).bit_length())
 
@@ -76,10 +88,34 @@ class TicketVisit:
         self._done_ids: list[str] = []
         # The ids of tickets by their next state, error, wait and former state.
         self._changes: dict[tuple[str, str, float, str], list[str]] = defaultdict(list)
+        # The tickets that this visit has changed or removed.
+        self._written_ids: set[str] = set()
 
-    async def run(self, statement: str, parameter: object) -> int:
-        """Visit the rows of a statement, and the new tickets before them in their lines. Return the number of rows."""
-        rows = await self._link.fetch(statement, parameter)
+    async def run(self, statement: str, parameter: object) -> None:
+        """Visit the rows of a statement."""
+        await self._visit_with_lines(await self._link.fetch(statement, parameter))
+
+    async def settle_due(self, rows: Rows) -> int:
+        """Visit due tickets, and leave none of them due. Return how many no other process has changed first."""
+        ticket_ids = {row[1] for row in rows}
+        try:
+            await self._visit_with_lines(rows)
+        except Exception:
+            with contextlib.suppress(SourceError):  # or else these tickets would stay ahead of all others
+                await self._postpone(ticket_ids)
+            raise
+        await self._postpone(ticket_ids)
+        return len(ticket_ids & self._written_ids)
+
+    async def _postpone(self, ticket_ids: set[str]) -> None:
+        if left_ids := sorted(ticket_ids - self._written_ids):
+            await self._write(statements.POSTPONE, left_ids)
+
+    async def _write(self, statement: str, *parameters: object) -> None:
+        self._written_ids.update(ticket_id for (ticket_id,) in await self._link.fetch(statement, *parameters))
+
+    async def _visit_with_lines(self, rows: Rows) -> None:
+        """Visit some rows, and the new tickets before them in their lines."""
         in_lines = {ticket_id: line for _, ticket_id, state, line, *_ in rows if line and state == TicketState.NEW}
         await self._visit([row for row in rows if row[1] not in in_lines])
         while lines := sorted(set(in_lines.values()) - self._held_lines.keys()):
@@ -88,7 +124,6 @@ class TicketVisit:
             await self._visit(page)
             if len(page) < statements.PAGE_COUNT:
                 break
-        return len(rows)
 
     async def offer_own(self, tickets: list[NewTicket]) -> None:
         """Offer small jobs without a line that this process has just committed. That saves two round trips."""
@@ -106,11 +141,11 @@ class TicketVisit:
             by_target[_target_of(ticket)].append(ticket)
         errors = await asyncio.gather(*map(self._offer_all, by_target.values()), return_exceptions=True)
         if self._done_ids:
-            await self._link.fetch(statements.DELETE_DONE, self._done_ids)
+            await self._write(statements.DELETE_DONE, self._done_ids)
             self._done_ids = []
         while self._changes:
-            change, ticket_ids = self._changes.popitem()
-            await self._link.fetch(statements.CHANGE, *change, ticket_ids)
+            (state, text, wait_s, former_state), ticket_ids = self._changes.popitem()
+            await self._write(statements.SETTLE, state, text, wait_s, former_state, ticket_ids, state, text)
         for error in filter(None, errors):
             raise error
 

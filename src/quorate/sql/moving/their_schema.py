@@ -34,6 +34,7 @@ _TABLES: Final = """SELECT relname, coalesce(obj_description(t.oid, 'pg_class'),
 FROM tables t LEFT JOIN pg_constraint ON conrelid = t.oid AND contype = 'p' ORDER BY 1"""
 _SOURCES: Final = """SELECT relname, CASE relkind WHEN 'r' THEN 'ONLY ' ELSE '' END || oid::regclass,
 greatest(reltuples, 0)::int8 FROM tables"""
+# The padding of tickets has no content. It only changes how PostgreSQL stores them.
 _COLUMNS: Final = """SELECT relname, attname, format_type(base, greatest(atttypmod, modifier)), NOT attnotnull,
   coalesce(pg_get_expr(adbin, adrelid), ''), attgenerated <> '', attidentity::text, coalesce(collname, ''),
   coalesce((SELECT typname FROM pg_type WHERE oid IN (base, y.typelem) AND typtype = 'e'), ''),
@@ -41,7 +42,7 @@ _COLUMNS: Final = """SELECT relname, attname, format_type(base, greatest(atttypm
 FROM tables t JOIN pg_attribute ON attrelid = t.oid JOIN bases ON domain = atttypid JOIN pg_type y ON y.oid = base
 LEFT JOIN pg_attrdef ON adrelid = t.oid AND adnum = attnum
 LEFT JOIN pg_collation c ON c.oid = attcollation AND attcollation <> typcollation
-WHERE attnum > 0 AND NOT attisdropped ORDER BY attnum"""
+WHERE attnum > 0 AND NOT attisdropped AND (relname, attname) <> ('quorate_tickets', 'padding') ORDER BY attnum"""
 _SEQUENCES: Final = """SELECT s.relname, typname, seqincrement, seqmin, seqmax, seqstart, seqcycle,
   s.oid::regclass::text, t.relname, attname
 FROM relations s JOIN pg_sequence ON seqrelid = s.oid JOIN pg_type y ON y.oid = seqtypid

@@ -26,8 +26,8 @@ DROP_JOBS = "WITH dropped AS (DELETE FROM quorate_tickets WHERE line = '' AND du
 BUGS = {
     "the sweep drops tickets": (
         statements,
-        "TAKE_DUE",
-        DROP_JOBS + statements.TAKE_DUE.replace("%s", "%s AND line > ''"),
+        "READ_DUE",
+        DROP_JOBS + statements.READ_DUE.replace("%s", "%s AND line > ''"),
     ),
     "rows commit before their receipt": (Duty, "_commit_with_receipt", commit_jobs_alone),
     "a job that is offered again keeps its key": (Offer, "_forget_jobs", answering(None)),

@@ -1,0 +1,129 @@
+"""What waiting tickets cost, and who waits behind them. The backlogs and the rate of checks are scaled down alike."""
+
+import asyncio
+import random
+
+import pytest
+
+from quorate.client import RemoteExecutor
+from quorate.services import Drop
+from quorate.services.tickets import offers, sources, statements, visits
+from quorate.sql.alchemy import connection_of
+from tests.sim.services.test_tickets import run
+
+pytestmark = pytest.mark.slow
+
+WAL = "SELECT pg_current_wal_insert_lsn() - '0/0'"
+
+
+async def commit(db, engine, counts, payload=lambda: 0, **options):
+    """Commit jobs in one transaction, given their numbers by queue."""
+    async with engine.begin() as sql:
+        tx = await connection_of(sql)
+        for name, count in counts.items():
+            for _ in range(count):
+                db.queue(name).put_in(tx, payload(), **options)
+
+
+def record_calls(monkeypatch, owner, name):
+    calls = []
+    real = getattr(owner, name)
+
+    def method(*args, **options):
+        calls.append(args)
+        return real(*args, **options)
+
+    monkeypatch.setattr(owner, name, method)
+    return calls
+
+
+@pytest.mark.parametrize("delay", [0, pytest.param("1d", marks=pytest.mark.long)])
+def test_a_waiting_ticket_costs_less_wal_than_half_its_payload(monkeypatch, delay):
+    """At full size, that is 30 MB in the first 75 s of 50,000 tasks."""
+    count = 1_000
+    monkeypatch.setattr(visits, "_CHECKS_PER_S", visits._CHECKS_PER_S * count / 50_000)
+    rng = random.Random(1)
+
+    async def story(shop, db):
+        shop.fleet.start(shop.work, 2)
+        await commit(db, shop.connect(db)[0], {"unserved": count}, lambda: rng.randbytes(600).hex(), delay=delay)
+        before = await shop.ask(WAL, "fetchval")
+        await asyncio.sleep(75)
+        assert await shop.count("quorate_tickets WHERE state = 'offered'") == count
+        assert (await shop.ask(WAL, "fetchval") - before) / count < 600
+
+    run(story)
+
+
+def test_a_dead_letter_adds_one_request_to_the_check_of_a_page(monkeypatch):
+    async def story(shop, db):
+        engine, _, _ = shop.connect(db)
+        queue = db.queue("mail")
+
+        @queue.worker()
+        async def fail(_job):
+            raise Drop("no such address")
+
+        await commit(db, engine, {"mail": 150}, delay="1d")
+        monkeypatch.setattr("quorate.services.tickets.jobs.JobTicket.check_soon", lambda _: None)
+        await commit(db, engine, {"mail": 1})
+        await asyncio.sleep(1)
+        reads = record_calls(monkeypatch, RemoteExecutor, "read")
+        await asyncio.sleep(4)
+        [(error,)] = await shop.ask("SELECT error FROM quorate_tickets WHERE state = 'failed'")
+        assert "no such address" in error
+        assert await shop.count("quorate_tickets WHERE state = 'offered'") == 150
+        assert len(reads) < 25
+
+    run(story)
+
+
+@pytest.mark.parametrize("is_producer_alive", [True, False])
+def test_a_job_passes_a_bulk_for_another_queue(monkeypatch, is_producer_alive):
+    async def story(shop, db):
+        engine, _, _ = shop.connect(db)
+        made = record_calls(monkeypatch, offers.Offer, "make")
+        with monkeypatch.context() as patch:
+            if not is_producer_alive:
+                patch.setattr(sources.TicketSource, "wake", lambda *_: None)
+            await commit(db, engine, {"bulk": 5 * statements.PAGE_COUNT})
+            await commit(db, engine, {"urgent": 1})
+        if not is_producer_alive:
+            await asyncio.sleep(statements.GRACE_S)
+            shop.fleet.start(shop.work)
+        await asyncio.sleep(10)
+        queues = [offer._tickets[0].call.queue for (offer,) in made]
+        assert queues.index("urgent") <= 2
+        assert [(await db.queue(name).counts()).ready for name in ("bulk", "urgent")] == [1_000, 1]
+
+    run(story)
+
+
+@pytest.mark.long
+def test_many_sweepers_do_not_repeat_a_bulk_and_take_over_from_a_dead_one(monkeypatch):
+    page_count = 12
+
+    async def slow_make(offer, make=offers.Offer.make):
+        await asyncio.sleep(0.5)
+        return await make(offer)
+
+    async def story(shop, db):
+        engine, _, _ = shop.connect(db)
+        monkeypatch.setattr(offers.Offer, "make", slow_make)
+        monkeypatch.setattr(visits, "_CHECKS_PER_S", 1)
+        made = record_calls(monkeypatch, offers.Offer, "make")
+        with monkeypatch.context() as patch:
+            patch.setattr(sources.TicketSource, "wake", lambda *_: None)
+            await commit(db, engine, {"bulk": page_count * statements.PAGE_COUNT})
+        await asyncio.sleep(statements.GRACE_S)
+        [first] = shop.fleet.start(shop.work)
+        await asyncio.sleep(1.2)
+        shop.fleet.start(shop.work, 4)
+        await asyncio.sleep(3)
+        first.crash()
+        await asyncio.sleep(12)
+        assert await shop.count("quorate_tickets WHERE state = 'offered'") == page_count * statements.PAGE_COUNT
+        assert (await db.queue("bulk").counts()).ready == page_count * statements.PAGE_COUNT
+        assert len(made) <= 2.5 * page_count
+
+    run(story)
