@@ -1,4 +1,4 @@
-"""All calls that only Linux has, each with its replacement for macOS.
+"""The calls that only Linux has, each with its replacement for macOS. `tcp_liveness` has the options of TCP.
 
 A function tries the call of Linux, and takes the replacement where Python or the machine lacks it. Without /proc, other
 processes are examined with `ps` and `lsof`. This module imports only the standard library, so every layer may use it.
@@ -436,21 +436,6 @@ _ANSWER_BYTES_MAX = 65_536
 def unix_address(text: str) -> str:
     """Return the address for a path, or for "@name" in the abstract namespace of Linux."""
     return "\0" + text[1:] if text.startswith("@") else text
-
-
-def keep_alive(connection: socket.socket, *, idle_s: int, interval_s: int, count: int) -> None:
-    """Probe a silent connection, and end it after this many probes without an answer."""
-    connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-    idle_name = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"
-    for name, value in {idle_name: idle_s, "TCP_KEEPINTVL": interval_s, "TCP_KEEPCNT": count}.items():
-        if hasattr(socket, name):
-            connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
-
-
-def limit_silence(connection: socket.socket, timeout_ms: int) -> None:
-    """End a connection whose bytes are not acknowledged within this time; 0 is the default. Only Linux has this."""
-    if hasattr(socket, "TCP_USER_TIMEOUT"):
-        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, timeout_ms)
 
 
 def has_peer_left(connection: socket.socket) -> bool:

@@ -6,6 +6,9 @@ import pytest
 
 from quorate.check.explore import explore, walk, walk_by_priority
 from quorate.lab.explore import ExploreOptions, filled, make_explorable
+from quorate.lab.explore import postgresql as scopes
+from quorate.lab.explore.lease_model import LeasingCluster
+from quorate.postgresql.election import Election
 from tests.searches import sized
 
 pytestmark = pytest.mark.slow
@@ -62,6 +65,43 @@ def test_the_documented_scope_finds_a_bug(bug, options, broken):
     explorable = made("postgresql", bug=bug, **options)
 
     assert broken in explore(explorable.system, explorable.properties).counterexamples
+
+
+@pytest.mark.parametrize(
+    ("name", "node_count"),
+    [("postgresql", 3), ("postgresql", 5), ("postgresql-growing", 3), ("postgresql-replacing", 4)],
+)
+def test_random_runs_with_all_faults_and_leases_by_message_read_nothing_stale(monkeypatch, name, node_count):
+    monkeypatch.setitem(scopes._BUGS, "", (LeasingCluster, Election))
+    monkeypatch.setattr(LeasingCluster, "question_count", 12)
+    explorable, count = made(name, node_count=node_count, **ALL_FAULTS), sized(quick=40, soak=20_000)
+
+    result = walk_by_priority(
+        explorable.system, explorable.properties, random.Random(1), walk_count=count, step_count_max=200
+    )
+
+    assert not result.counterexamples
+
+
+@pytest.mark.parametrize(
+    ("bug", "node_count"), [("lease-from-the-answer", 3), ("grants-after-vote", 3), ("any-grant-suffices", 5)]
+)
+def test_a_primary_that_is_deposed_unawares_gets_no_lease_by_message_except_with_a_bug(bug, node_count):
+    def is_allowed(state, choice):
+        """Node 1 learns nothing of the election, and among five members neither does node 2."""
+        unaware = range(1, node_count // 2 + 1)
+        if choice.kind in ("step", "read the record") and choice.node in unaware:
+            return False
+        behind = [node for node, machine in state.machines.items() if machine.view and node not in unaware]
+        return not behind or choice == ("read the record", behind[0])
+
+    results = []
+    for planted in ("", bug):
+        explorable = restricted(made("postgresql-lease", bug=planted, node_count=node_count), is_allowed)
+        results.append(explore(explorable.system, [claim for claim in explorable.properties if claim.kind == "always"]))
+
+    assert results[0].holds
+    assert STALE in results[1].counterexamples
 
 
 @pytest.mark.parametrize("bug", ["no-marker", "no-ancestry"])

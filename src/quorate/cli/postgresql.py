@@ -4,7 +4,7 @@ import contextlib
 import os
 import secrets
 import shutil
-from typing import Annotated, Final
+from typing import Annotated
 
 import typer
 
@@ -22,6 +22,7 @@ from quorate.cli.postgresql_import import import_
 from quorate.cli.postgresql_sessions import sessions
 from quorate.cli.postgresql_settings import settings
 from quorate.cli.postgresql_status import status
+from quorate.cli.postgresql_switchover import switchover
 from quorate.cli.postgresql_upgrade import upgrade
 from quorate.kernel.errors import Refused, Unreachable, UsageError
 from quorate.postgresql.host_order import CONNECT_TIMEOUT_S
@@ -29,27 +30,12 @@ from quorate.postgresql.programs import installed_directories
 from quorate.postgresql.scram import stored_password
 from quorate.postgresql.session import OPERATOR_ROLE, SqlFailed, quoted_name, quoted_text
 
-# The node answers earlier unless the checkpoint of the primary still makes progress.
-_SWITCHOVER_S: Final = 3_600.0
-
 app = typer.Typer(help="Create, import, configure and upgrade the real PostgreSQL.", no_args_is_help=True)
 
 
 app.command()(status)
 app.command()(sessions)
-
-
-@app.command()
-@for_admin
-def switchover(
-    access: Access,
-    node: Annotated[int | None, typer.Argument(help="Id of the new primary. Default: the most current.", min=1)] = None,
-) -> None:
-    """Make a standby the primary. No commit is lost, but open sessions end."""
-    primary = access.ask(b"POSTGRESQL", b"SWITCHOVER", b"%d" % (node or 0), timeout=_SWITCHOVER_S)
-    if node not in (None, primary):
-        raise Refused(f"node {node} has not taken over in time; node {primary} is now the primary")
-    echo(f"node {primary} is now the primary")
+app.command()(switchover)
 
 
 @app.command()

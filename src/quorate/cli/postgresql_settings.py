@@ -23,6 +23,7 @@ from quorate.cli.postgresql_access import (
     wait_for,
     wait_for_standbys,
 )
+from quorate.cli.postgresql_switchover import switch_over
 from quorate.kernel.errors import QuorateError, Refused, Unreachable, UsageError
 from quorate.postgresql.channel import SharedSettings, Tuned
 from quorate.postgresql.session import quoted_text
@@ -155,7 +156,7 @@ class _SettingsRollout:
                 info = current_info(access)
                 if info.primary == node and len(info.members) > 1:
                     echo(f"node {node}: switching over, because a restart is needed for {', '.join(names)}")
-                    echo(f"node {access.ask(b'POSTGRESQL', b'SWITCHOVER', b'0')} is now the primary")
+                    echo(f"node {switch_over(access)} is now the primary")
                 raise Refused(f"node {node} has not restarted its server yet")
 
         wait_for(restarted, self._timeout_s)

@@ -5,6 +5,7 @@ for which it checks and transfers only what TRANSFER and STATUS cover.
 """
 
 import asyncio
+import contextlib
 import re
 from collections.abc import Awaitable, Callable, Collection
 from typing import Any, Final
@@ -15,7 +16,7 @@ from quorate.base.common.backend import NodeInfo, PostgresqlInfo
 from quorate.base.env import Address
 from quorate.client.remote import RemoteExecutor, to_address
 from quorate.client.standby_check import StandbyCheck, newest_info
-from quorate.kernel import SECOND, Duration, Instant
+from quorate.kernel import MILLISECOND, SECOND, Duration, Instant
 from quorate.kernel.errors import QuorateError, Refused, UsageError
 
 _INTERVAL_S: Final = 0.2
@@ -116,13 +117,23 @@ class Rollout:
         async def switch_over() -> None:
             await self._read_statuses()
             if self._postgresql().primary == node:
+                began_at = self._clock.now()
                 primary = await self._ask(node, b"QUORATE.POSTGRESQL", b"SWITCHOVER", b"0")
+                await self._report_drains(node, primary=node, since=began_at)
                 self._report(f"node {node}: node {primary} is now the primary of PostgreSQL")
 
         if self._postgresql().primary == node and len(postgresql.members) > 1:
             await self._until(switch_over)
             await self._until_standbys_replay(ignored_node=node)
         return True
+
+    async def _report_drains(self, node: int, *, primary: int, since: Instant) -> None:
+        """Name the sessions that the port of a primary has ended for the restart of a node."""
+        if primary in self._addresses:
+            with contextlib.suppress(QuorateError):  # version 0.5.0 does not drain
+                age_ms = (self._clock.now() - since) // MILLISECOND
+                for note in await self._ask(primary, b"QUORATE.POSTGRESQL", b"DRAINS", b"%d" % age_ms):
+                    self._report(f"node {node}: {note.decode()}")
 
     async def _until_standbys_replay(self, *, ignored_node: int = 0) -> None:
         standbys = StandbyCheck(ignored_node)
@@ -152,6 +163,7 @@ class Rollout:
         await (self._ask(node, b"QUORATE.RESTART") if command is None else command(node, self._addresses[node]))
         await self._until(lambda: self._require_restart(node, began_at))
         await self._until_healthy()
+        await self._report_drains(node, primary=self._postgresql().primary, since=began_at)
         release = ""
         if watches_postgresql:
             await self._until_standbys_replay()

@@ -62,6 +62,8 @@ class View(_Message, frozen=True):
     removed: tuple[int, ...]
     # The voters to which this node has no link.
     unreached: tuple[int, ...]
+    # In this epoch, an administrator wants the switchover abandoned if it would have to end a session.
+    abandoning_epoch: int = 0
 
 
 class WalBytes(_Message, frozen=True):

@@ -310,6 +310,8 @@ class Election:
             if node in record.members and not _is_gone(node, record, signs) and not record.nodes[node].lacks
         ]
         current = [node for node in signs.current if node in successors]
+        if record.preferred and signs.is_handover_abandoned:
+            return Change(replace(record, preferred=0), "the switchover is abandoned, because sessions are busy")
         if record.preferred in current:
             return HandOver()
         if record.preferred in successors and signs.waited_s < _REPLAY_PATIENCE_S:

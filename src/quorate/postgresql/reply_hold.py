@@ -5,6 +5,7 @@ from typing import Final
 
 from quorate.base.env import Address
 from quorate.kernel.errors import Unreachable
+from quorate.postgresql import addresses
 from quorate.postgresql.port import messages
 
 _TIMEOUT_S: Final = 5.0
@@ -21,7 +22,7 @@ class ReplyHold:
         """Return when no reply passes. The port ends the hold by itself after `hold_s`."""
         refusal = "it does not lead to a primary with a majority"
         try:
-            self._socket = socket.create_connection((self._port.host, self._port.port), _TIMEOUT_S)
+            self._socket = addresses.connect(self._port, _TIMEOUT_S)
         except OSError as cause:
             raise Unreachable(f"the port of PostgreSQL at {self._port}: {cause}") from cause
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -31,8 +32,13 @@ class ReplyHold:
         self._ask(messages.HOLD_REQUEST.pack(hold_ms, proof), len(messages.ACCEPTED), refusal)
 
     def confirm(self) -> None:
-        """End the hold. Return only if it has lasted until now, and a majority has all WAL up to now."""
-        self._ask(b"\0", len(messages.ACCEPTED), "it has abandoned a cut that was slow, or had no majority")
+        """End the hold. Return only if it has lasted until now, and a majority has all WAL up to now.
+
+        That takes as long as the standbys need, while they make progress. The replies pass meanwhile.
+        """
+        request, refusal = messages.PROGRESS, "it has abandoned a cut that was slow, or had no majority"
+        while self._ask(request, len(messages.ACCEPTED), refusal) != messages.ACCEPTED:
+            request = b""
 
     def close(self) -> None:
         """End the hold, if it still lasts."""

@@ -94,6 +94,8 @@ class Signs(msgspec.Struct, frozen=True, kw_only=True):
     streaming: tuple[int, ...] = ()
     # Those of them that have nearly nothing to replay, the most advanced first.
     current: tuple[int, ...] = ()
+    # The drain for the record's handover would have had to end a session, which its administrator has ruled out.
+    is_handover_abandoned: bool = False
     # A lease that began before the claim has ended.
     has_lease_ended: bool = False
     # The databases have been examined since the promotion, so `entry.lacks` is current.

@@ -8,9 +8,9 @@ from sqlalchemy import Engine, event
 from sqlalchemy.util import await_only
 
 from quorate.kernel.errors import UsageError
-from quorate.operating_system import keep_alive, limit_silence
 from quorate.postgresql.host_order import CONNECT_TIMEOUT_S, PRIMARY_PARAMETER, endpoints_of, order_of
 from quorate.sqlalchemy import internals
+from quorate.tcp_liveness import keep_alive, limit_silence
 
 _DRIVERS: Final = ("psycopg", "psycopg2", "asyncpg")
 _ORDER: Final = "quorate.host_order"

@@ -1,5 +1,7 @@
 """The election of the primary of a real PostgreSQL, in small scopes; also with planted bugs."""
 
+import math
+from collections.abc import Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -7,8 +9,9 @@ from msgspec.structs import replace
 from quorate.check import explore as x
 from quorate.kernel.errors import UsageError
 from quorate.lab.explore.catalogue import explorable
+from quorate.lab.explore.lease_model import LeaseState, LeasingCluster, Question
 from quorate.lab.explore.options import Explorable, ExploreOptions
-from quorate.lab.explore.wal_model import Budget, PostgresqlCluster, State, Traces, begins_with, is_answering
+from quorate.lab.explore.wal_model import Budget, Machine, PostgresqlCluster, State, Traces, begins_with, is_answering
 from quorate.postgresql.election import Election
 from quorate.postgresql.positions import History, Position
 from quorate.postgresql.record import Record, Stage
@@ -40,6 +43,27 @@ class _TrustsOlderCopies(PostgresqlCluster):
 
     def _is_put_back(self, traces: Traces, position: Position) -> bool:
         return False
+
+
+class _LeaseFromTheAnswer(LeasingCluster):
+    """A lease counts from the arrival of a grant."""
+
+    def _granted_at(self, state: LeaseState, question: Question) -> int:
+        return state.now
+
+
+class _GrantsAfterVote(LeasingCluster):
+    """A standby grants the lease until it follows another primary."""
+
+    def _grants(self, standby: Machine, question: Question) -> bool:
+        return standby.receives in (0, question.epoch)
+
+
+class _AnyGrantSuffices(LeasingCluster):
+    """One standby renews the lease, also among five members."""
+
+    def _lease_start(self, primary: int, members: tuple[int, ...], granted: Mapping[int, int]) -> float:
+        return max(granted.values(), default=-math.inf)
 
 
 class _TrustsSnapshots(Election):
@@ -109,6 +133,9 @@ _BUGS: Final[dict[str, tuple[type[PostgresqlCluster], type[Election]]]] = {
     "rank-by-length": (PostgresqlCluster, _RankByLength),
     "no-marker": (PostgresqlCluster, _NoMarker),
     "no-lease": (PostgresqlCluster, _NoLease),
+    "lease-from-the-answer": (_LeaseFromTheAnswer, Election),
+    "grants-after-vote": (_GrantsAfterVote, Election),
+    "any-grant-suffices": (_AnyGrantSuffices, Election),
     "no-ancestry": (PostgresqlCluster, _NoAncestry),
     "second-promotion": (PostgresqlCluster, _SecondPromotion),
     "serves-while-converting": (PostgresqlCluster, _ServesWhileConverting),
@@ -135,7 +162,12 @@ _SAFETY: Final = (
 
 
 def _cluster(
-    options: ExploreOptions, *, member_count: int, leaving: tuple[int, ...] = (), upgrade_count: int = 0
+    options: ExploreOptions,
+    *,
+    member_count: int,
+    leaving: tuple[int, ...] = (),
+    upgrade_count: int = 0,
+    has_grants: bool = False,
 ) -> PostgresqlCluster:
     """--campaigns are suspicions, --proposals writes, and --duplications delayed changes.
 
@@ -145,6 +177,8 @@ def _cluster(
     if options.bug not in _BUGS:
         raise UsageError(f"--bug must be one of {', '.join(filter(None, _BUGS))}, got {options.bug!r}")
     system, election = _BUGS[options.bug]
+    if has_grants and system is PostgresqlCluster:
+        system = LeasingCluster
     budget = Budget(
         suspicions=options.campaign_count or 0,
         writes=options.proposal_count or 0,
@@ -164,6 +198,13 @@ def failover(options: ExploreOptions) -> Explorable:
         "another node serves", lambda state: any(is_answering(state, node) for node in [*state.machines][1:])
     )
     return Explorable(_cluster(options, member_count=options.node_count or 0), (*_SAFETY, goal))
+
+
+@explorable("postgresql-lease", "the same with a lease that the standbys grant by message", states=68_694)
+def leasing(options: ExploreOptions) -> Explorable:
+    """Return a serving cluster whose primary asks a standby at any time."""
+    goal = x.sometimes("a grant renews a lease", lambda state: any(map(math.isfinite, state.lease_starts.values())))
+    return Explorable(_cluster(options, member_count=options.node_count or 0, has_grants=True), (*_SAFETY, goal))
 
 
 @explorable(

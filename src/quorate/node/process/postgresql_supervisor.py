@@ -29,7 +29,7 @@ _RETRY_S: Final = 0.2
 # After this silence the status names the supervisor, and after the longer one it is replaced.
 _SILENCE_S_UNNAMED: Final = 10
 _SILENCE_S_MAX: Final = 60
-_STOP_S_MAX: Final = 12
+_STOP_S_MAX: Final = 16
 _PUT_COUNT_MAX: Final = 8
 
 
@@ -162,7 +162,9 @@ class SupervisorProcess:
             data, version = max((data, version), self._stored.applied(), key=lambda pair: pair[1])
             voters = node.members.first.configuration.voters
             unreached = tuple(voter for voter in voters if voter != node.config.node and not node.links.is_up(voter))
-            view = channel.View(data, version, voters, self._stored.removed(), unreached)
+            view = channel.View(
+                data, version, voters, self._stored.removed(), unreached, self._stored.drains.abandoning_epoch
+            )
             if view != last:
                 self._send(last := view)
             await asyncio.sleep(_POLL_S)
@@ -185,6 +187,8 @@ class SupervisorProcess:
                     task.add_done_callback(self._puts.discard)
                 case channel.ReadWal():
                     background.spawn(self._read_wal(message), "fetch the WAL of another node")
+                case channel.Drained():
+                    self._stored.drains.add(message)
                 case channel.LogLine(level, text):
                     log.log(level, "%s", text)
                 case channel.Report():

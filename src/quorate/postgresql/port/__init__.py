@@ -1,6 +1,7 @@
 """The port of one node: a process that leads clients to the primary. docs/postgresql/port.md has its behaviour.
 
 process    obeys the supervisor, listens, and holds or refuses new connections
+clients    ends the connections of machines that have vanished
 forwarder  passes connections to the port of another node
 greetings  how such a connection begins (no I/O)
 primary    serves connections from the server of this node
@@ -14,6 +15,7 @@ cuts       holds all replies for a backup
 admission  decides which connections get a place (no I/O)
 opening    negotiates TLS with a client and with the server
 messages   the few messages that the port reads and writes (no I/O)
+hosts      connects to the last known addresses of a host
 link       one socket, with TLS and back-pressure
 limits     all limits; `server_settings` has the settings of the server that the port follows
 context    what these parts share

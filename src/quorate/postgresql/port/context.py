@@ -12,11 +12,12 @@ from typing import Any, Final
 from quorate.operating_system import LEASE_CLOCK_ID, raise_file_limit
 from quorate.postgresql.channel import LogLine, Message, PortSetup
 from quorate.postgresql.port.admission import Newcomers
+from quorate.postgresql.port.hosts import Hosts
 from quorate.postgresql.port.limits import Capacity, Limits
 from quorate.postgresql.port.link import Link
 from quorate.postgresql.port.messages import Refusal, Startup
 from quorate.postgresql.port.opening import Tls, read_request
-from quorate.postgresql.port.server_settings import logs_connections
+from quorate.postgresql.port.server_settings import TcpSettings, logs_connections, tcp_settings
 
 now_s: Final[Callable[[], float]] = functools.partial(time.clock_gettime, LEASE_CLOCK_ID)
 
@@ -31,10 +32,12 @@ class Context:
     tls: Tls | None
     capacity: Capacity
     logs_connections: bool
+    tcp: TcpSettings
 
     def __init__(self, setup: PortSetup, limits: Limits, send: Callable[[Message], None]) -> None:
         self.limits = limits
         self.newcomers: Newcomers[Link] = Newcomers()
+        self.hosts = Hosts()
         # Gets the exception of a background task, which is a bug and ends the process.
         self.failure: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         # To the supervisor.
@@ -50,7 +53,7 @@ class Context:
         """Use a setup for new connections. Raise OSError, and keep the old one, if its certificate is unusable."""
         self.tls = Tls.load(setup.certificate, setup.key) if setup.certificate else None
         self.setup = setup
-        self.logs_connections = logs_connections(setup.settings)
+        self.logs_connections, self.tcp = logs_connections(setup.settings), tcp_settings(setup.settings)
         wanted = Capacity(setup.session_count_max, self.limits.newcomer_count_max)
         raise_file_limit(wanted.file_count)
         file_count, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -107,6 +110,12 @@ def expire(deadline: asyncio.Timeout) -> None:
     """Raise TimeoutError in the task that is within a deadline."""
     if not deadline.expired():
         deadline.reschedule(-math.inf)
+
+
+def postpone(deadline: asyncio.Timeout, timeout_s: float) -> None:
+    """Give the task that is within a deadline this time from now on."""
+    if not deadline.expired():
+        deadline.reschedule(asyncio.get_running_loop().time() + timeout_s)
 
 
 async def refuse(context: Context, client: Link, refusal: Refusal) -> None:

@@ -5,6 +5,7 @@
     backup   the longest hold in ms, and the proof that it has the password of the cluster's own role
     port     ACCEPTED: from now on no reply passes
     backup   any byte, which ends the hold
+    port     PROGRESS whenever the standbys advance, if that byte was PROGRESS; 0.5.0 would take it for ACCEPTED
     port     ACCEPTED, once a majority has all WAL from before that byte
 
 The port ends a hold that lasts too long, and then closes the connection. So the second ACCEPTED also proves that no
@@ -17,7 +18,7 @@ import secrets
 from typing import Final
 
 from quorate.postgresql.port import messages
-from quorate.postgresql.port.context import Context
+from quorate.postgresql.port.context import Context, postpone
 from quorate.postgresql.port.link import Link
 from quorate.postgresql.port.primary import Primary
 
@@ -26,7 +27,7 @@ _HOLD_S_MAX: Final = 1.0
 
 async def serve_cut(context: Context, primary: Primary, client: Link) -> None:
     """Serve a backup after its first message. Raise OSError if the cut is abandoned."""
-    async with asyncio.timeout(context.limits.login_s):
+    async with asyncio.timeout(context.limits.login_s) as deadline:
         client.write(nonce := secrets.token_bytes(messages.NONCE_BYTES))
         hold_ms, proof = messages.HOLD_REQUEST.unpack(await client.take(messages.HOLD_REQUEST.size))
         if not hmac.compare_digest(proof, messages.hold_proof(context.setup.password, nonce, hold_ms)):
@@ -36,6 +37,12 @@ async def serve_cut(context: Context, primary: Primary, client: Link) -> None:
         with primary.paused():
             client.write(messages.ACCEPTED)
             async with asyncio.timeout(min(hold_ms / 1_000, _HOLD_S_MAX)):
-                await client.take(1)
-        await primary.wait_for_barrier()
+                wants_progress = await client.take(1) == messages.PROGRESS
+
+        def report_progress() -> None:
+            postpone(deadline, context.limits.login_s)
+            if wants_progress:
+                client.write(messages.PROGRESS)
+
+        await primary.wait_for_barrier(report_progress)
         client.write(messages.ACCEPTED)

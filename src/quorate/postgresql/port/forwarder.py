@@ -151,8 +151,7 @@ class Forwarder:
 
     async def _ask(self, packet: bytes) -> tuple[Link, bytes]:
         """Open a connection with a packet. Return it, and the first byte of the answer."""
-        async with asyncio.timeout(_CONNECT_S):
-            remote = await Link.connect(self._address)
+        remote = await self._context.hosts.connect(self._address, _CONNECT_S)
         try:
             remote.write(packet)
             return remote, await remote.take(1)

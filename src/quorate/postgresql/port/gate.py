@@ -4,11 +4,15 @@ A barrier is a commit of the port itself. Its acknowledgement proves that a majo
 other node serves until LEASE_S after its beginning. The gate is open during that lease, unless a cancel is in
 progress. Otherwise a reply waits for a barrier that begins after it has arrived, or until the gate opens.
 
+The standbys also grant the lease by messages, which do not queue behind WAL (`postgresql/lease.py`). That is enough
+while the server shows only commits that a majority has, as it does by itself. It may show others before the first
+barrier, after a barrier that has failed, and after a cancel. Then only a barrier opens the gate.
+
 A cancel shuts the gate because it can end the wait of a commit for the standbys. PostgreSQL then reports success, and
 shows the rows to all sessions. So a cancel is in progress from before its request is sent, until the acknowledgement of
 a barrier that began when its signal could no longer reach a commit.
 
-During a pause, which a backup needs for a cut, no barrier releases a reply or gives a lease.
+During a pause, which a backup needs for a cut, no reply passes. The lease goes on, so its end opens the gate again.
 """
 
 import math
@@ -49,6 +53,7 @@ class Barrier(NamedTuple):
     """The state of the gate before the port looks at the backends of the cancels, and then commits."""
 
     begun_at: float
+    # The replies that the gate has ever held.
     held_count: int
     cancels: tuple[Cancel, ...]
     signalled: frozenset[Cancel]
@@ -60,7 +65,12 @@ class Gate(Generic[Reply]):
     def __init__(self) -> None:
         # A reply passes at once if the clock, read after the reply, is below this. Otherwise it goes to `hold`.
         self.open_until = -math.inf
+        self._lease_until = -math.inf
+        # Whether a barrier has been acknowledged since the last `shut`.
+        self._is_confirmed = False
         self._held: list[Reply] = []
+        # The replies that were held before those.
+        self._former_count = 0
         self._cancels: dict[int, Cancel] = {}
         self._pause_count = 0
 
@@ -70,33 +80,40 @@ class Gate(Generic[Reply]):
         return bool(self._held)
 
     def hold(self, reply: Reply) -> None:
-        """Keep a reply until `acknowledge` returns it."""
+        """Keep a reply until `acknowledge`, `renew` or `resume` returns it."""
         self._held.append(reply)
 
     def shut(self) -> None:
-        """Give up the lease."""
-        self.open_until = -math.inf
+        """Give up the lease until the next barrier."""
+        self.open_until = self._lease_until = -math.inf
+        self._is_confirmed = False
 
     def pause(self) -> None:
         """Hold all replies until `resume`."""
         self._pause_count += 1
-        self.shut()
+        self.open_until = -math.inf
 
-    def resume(self) -> None:
-        """End one pause. The next barrier releases the replies."""
+    def resume(self, now: float) -> list[Reply]:
+        """End one pause. Return the replies that pass."""
         self._pause_count -= 1
+        return self._maybe_open(now)
+
+    def renew(self, begun_at: float, now: float) -> list[Reply]:
+        """Handle a lease that a majority has granted by messages. Return the replies that pass."""
+        self._lease_until = max(self._lease_until, begun_at + LEASE_S)
+        return self._maybe_open(now)
 
     def reset(self) -> None:
         """Give up the lease, the replies and the running barrier. Cancels stay, since backends outlive sessions."""
         self.shut()
-        self._held.clear()
+        self._release(len(self._held))
 
     def begin_cancel(self, pid: int, now: float) -> Cancel | None:
         """Shut the gate for a cancel request. Return None if one for that backend is still being sent."""
         earlier = self._cancels.get(pid)
         if earlier is not None and not earlier.is_signalled:
             return None
-        self.shut()
+        self.open_until = -math.inf
         self._cancels[pid] = Cancel(pid, now)
         return self._cancels[pid]
 
@@ -112,7 +129,8 @@ class Gate(Generic[Reply]):
     def begin_barrier(self, now: float) -> Barrier:
         """Return what a barrier that begins now will cover."""
         cancels = tuple(self._cancels.values())
-        return Barrier(now, len(self._held), cancels, frozenset(cancel for cancel in cancels if cancel.is_signalled))
+        signalled = frozenset(cancel for cancel in cancels if cancel.is_signalled)
+        return Barrier(now, self._former_count + len(self._held), cancels, signalled)
 
     def acknowledge(self, barrier: Barrier, backends: Mapping[int, Backend], now: float) -> list[Reply]:
         """Handle the commit of a barrier, given the backends as they were before it. Return the replies that pass."""
@@ -126,12 +144,18 @@ class Gate(Generic[Reply]):
                 if _is_past_signal(backend, cancel.backend):
                     del self._cancels[cancel.pid]
                 cancel.backend = backend
-        if self._pause_count:
-            return []
-        if not self._cancels:
-            self.open_until = barrier.begun_at + LEASE_S
-        count = len(self._held) if now < self.open_until else barrier.held_count
+        self._is_confirmed = True
+        covered = [] if self._pause_count else self._release(max(0, barrier.held_count - self._former_count))
+        return covered + self.renew(barrier.begun_at, now)
+
+    def _maybe_open(self, now: float) -> list[Reply]:
+        if self._is_confirmed and not self._cancels and not self._pause_count:
+            self.open_until = self._lease_until
+        return self._release(len(self._held)) if now < self.open_until else []
+
+    def _release(self, count: int) -> list[Reply]:
         released, self._held = self._held[:count], self._held[count:]
+        self._former_count += len(released)
         return released
 
     def check_invariants(self, now: float) -> None:
@@ -140,6 +164,7 @@ class Gate(Generic[Reply]):
             assert not self._held, "no reply overtakes a held one"
             assert not self._cancels, "a cancel shuts the gate"
             assert not self._pause_count, "a pause shuts the gate"
+            assert self._is_confirmed, "a barrier precedes the first reply"
 
 
 def _is_past_signal(backend: Backend, earlier: Backend | None) -> bool:

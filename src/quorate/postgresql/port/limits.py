@@ -26,6 +26,8 @@ class Limits(NamedTuple):
     protected_login_s: float = 2.0
     # How long a client may keep its cancel from taking effect.
     cancel_s: float = 5.0
+    # A client's machine that acknowledges nothing for this long is lost, unless the server's settings say otherwise.
+    client_silence_s: float = 60.0
     # The deadline of a drain, and the silence outside a transaction after which it closes a session.
     drain_s: float = DRAIN_S
     drain_silence_s: float = 1.0

@@ -14,11 +14,13 @@ from collections.abc import Callable
 from typing import Final, cast
 
 from quorate.base.env import Address
-from quorate.operating_system import keep_alive
+from quorate.postgresql.port.server_settings import TcpSettings
+from quorate.tcp_liveness import keep_alive, limit_retry_interval, limit_silence, unanswered_s
 
 _BUFFER_BYTES_MAX: Final = 16 << 10
 _RECORD_BYTES_MAX: Final = 16 << 10  # of TLS
 _LINGER_S: Final = 10.0
+_RETRY_INTERVAL_MS_MAX: Final = 15_000
 
 
 class Pause(enum.Enum):
@@ -160,6 +162,23 @@ class Link(asyncio.Protocol):
         if not self._is_closed:
             self._transport.abort()
 
+    # -- the machine of the peer --------
+
+    def follow(self, settings: TcpSettings) -> None:
+        """Have the kernel end the connection as some settings say."""
+        if not self._transport.is_closing():
+            with contextlib.suppress(OSError):  # it has been reset
+                connection = self._transport.get_extra_info("socket")
+                keep_alive(
+                    connection, idle_s=settings.idle_s, interval_s=settings.interval_s, count=settings.probe_count
+                )
+                limit_silence(connection, settings.user_timeout_ms)
+                limit_retry_interval(connection, _RETRY_INTERVAL_MS_MAX)
+
+    def unanswered_s(self) -> float:
+        """Return for how long the peer's machine has ignored this connection; 0 if it answers."""
+        return 0.0 if self._transport.is_closing() else unanswered_s(self._transport.get_extra_info("socket"))
+
     # -- calls of the event loop --------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -168,9 +187,8 @@ class Link(asyncio.Protocol):
         if peer := transport.get_extra_info("peername"):
             self.host = peer[0].removeprefix("::ffff:")  # a listener for both families writes IPv4 in this way
             with contextlib.suppress(OSError):  # it has been reset
-                connection = transport.get_extra_info("socket")
-                connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                keep_alive(connection, idle_s=30, interval_s=10, count=3)
+                transport.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            self.follow(TcpSettings())
         if self._on_connection is not None:
             self._on_connection(self)
 

@@ -3,7 +3,6 @@
 import ssl
 from typing import Final, NamedTuple
 
-from quorate.base.env import Address
 from quorate.postgresql.port import messages
 from quorate.postgresql.port.link import Link
 from quorate.postgresql.port.messages import CancelKey, Refusal, Startup
@@ -78,9 +77,8 @@ async def _accept_direct_tls(client: Link, tls: Tls | None) -> None:
         raise Refusal(messages.PROTOCOL_VIOLATION, f'direct TLS requires the ALPN protocol "{_ALPN}"')
 
 
-async def connect_to_server(address: Address, tls: Tls | None) -> Link:
-    """Return a connection that is ready for a startup packet. Raise OSError."""
-    server = await Link.connect(address)
+async def open_server(server: Link, tls: Tls | None) -> Link:
+    """Make a new connection ready for a startup packet, and return it. Raise OSError, and close it, if that fails."""
     try:
         if tls is not None:
             server.write(messages.TLS_REQUEST)

@@ -4,7 +4,7 @@ import asyncio
 import contextlib
 import hmac
 import math
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
@@ -15,12 +15,12 @@ from quorate.postgresql.port import messages
 from quorate.postgresql.port.admission import Places, Verdict
 from quorate.postgresql.port.barriers import look_and_commit
 from quorate.postgresql.port.connection import Connection, Delivery, Origin
-from quorate.postgresql.port.context import Context, expire, now_s
+from quorate.postgresql.port.context import Context, expire, now_s, postpone
 from quorate.postgresql.port.drains import Drains
 from quorate.postgresql.port.gate import Cancel, Gate
 from quorate.postgresql.port.link import Link
 from quorate.postgresql.port.messages import CancelKey, Refusal, Startup
-from quorate.postgresql.port.opening import connect_to_server, read_request
+from quorate.postgresql.port.opening import open_server, read_request
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Login, Session, SqlFailed
 
 _BARRIER_INTERVAL_S: Final = LEASE_S / 4
@@ -33,10 +33,10 @@ class Primary:
     """The route to the server of this node. It begins without a lease."""
 
     def __init__(self, context: Context, gate: Gate[Delivery]) -> None:
-        # When the last barrier was acknowledged.
+        # When a majority last acknowledged a barrier, or granted the lease.
         self.usable_at = -math.inf
-        # When that barrier had begun.
-        self._confirmed_at = -math.inf
+        # When the last acknowledged barrier had begun, and when one last failed.
+        self._confirmed_at = self._failed_at = -math.inf
         self._context = context
         self._gate = gate
         self._error = ""
@@ -73,6 +73,14 @@ class Primary:
     def client_hosts(self) -> dict[int, str]:
         """Return the machine of each session, by the process id of its backend."""
         return {pid: connection.origin.host for pid, connection in self._by_pid.items()}
+
+    def renew_lease(self, begun_at: float) -> None:
+        """Handle the grants of a majority, whose WAL advances."""
+        now = now_s()
+        if now > self._failed_at + LEASE_S:  # since then, the next attempt has been waiting for the standbys
+            self._error, self.usable_at = "", now
+        _deliver(self._gate.renew(begun_at, now))
+        self._context.announce_change()
 
     def note_port(self, port: str) -> None:
         """Handle a sign of life from the port of another node."""
@@ -178,7 +186,7 @@ class Primary:
 
     async def _connect(self) -> Link:
         try:
-            return await connect_to_server(self._server_address, self._context.tls)
+            return await open_server(await self._context.hosts.connect(self._server_address), self._context.tls)
         except OSError as cause:
             self._needs_barrier.set()  # if that fails too, further connections are held
             raise Refusal(messages.CANNOT_CONNECT_NOW, f"cannot connect to the primary's server: {cause}") from cause
@@ -220,9 +228,8 @@ class Primary:
                 if verdict is Verdict.EVICTED and connection.login_deadline is not None:
                     expire(connection.login_deadline)
             for connection in self._connections if self._gate.is_holding else ():
-                if connection.held and connection.held[0][0] < now - limits.held_reply_s:
-                    connection.end()
-                    self._context.report_loss(f"their replies have waited {limits.held_reply_s:g} s for a majority")
+                if connection.held:
+                    self._limit_held_replies(connection, now)
             for pid in self._gate.stalled_cancels(now - limits.cancel_s):
                 if pid in self._by_pid:
                     self._by_pid[pid].end()
@@ -232,6 +239,15 @@ class Primary:
                     connection.end()
                     self._context.report_loss(reason)
             self._end_sessions_of_silent_ports(now)
+
+    def _limit_held_replies(self, connection: Connection, now: float) -> None:
+        """A barrier takes as long as the WAL before it, so the limits count only the time without progress."""
+        limits, login = self._context.limits, connection.login_deadline
+        if now > max(connection.held[0][0], self.usable_at) + limits.held_reply_s:
+            connection.end()
+            self._context.report_loss(f"their replies have waited {limits.held_reply_s:g} s for a majority")
+        elif login is not None and connection.verdict is Verdict.ADMITTED and self.is_ready():
+            postpone(login, limits.login_s)
 
     def _end_sessions_of_silent_ports(self, now: float) -> None:
         """A port probes several times a second. After such a silence it is dead, or has closed these sessions itself.
@@ -265,7 +281,7 @@ class Primary:
     async def _send_cancel(self, cancel: Cancel, key: CancelKey) -> None:
         """Send a request, and wait without a limit: until the server closes the connection, the signal may come."""
         try:
-            server = await Link.connect(self._server_address)
+            server = await self._context.hosts.connect(self._server_address)
         except OSError as cause:
             self._context.log("cancel", f"cannot pass a cancel request to the server: {cause}")
         else:
@@ -283,13 +299,16 @@ class Primary:
         try:
             yield
         finally:
-            self._gate.resume()
+            _deliver(self._gate.resume(now_s()))
             self._needs_barrier.set()
 
-    async def wait_for_barrier(self) -> None:
+    async def wait_for_barrier(self, on_progress: Callable[[], None]) -> None:
         """Return when a majority has all WAL up to now. After `close`, that is never."""
-        asked_at = now_s()
+        asked_at = progressed_at = now_s()
         while self._confirmed_at <= asked_at:
+            if self.usable_at > progressed_at:
+                progressed_at = self.usable_at
+                on_progress()
             self._needs_barrier.set()
             await self._context.wait_for_change()
 
@@ -320,15 +339,14 @@ class Primary:
                     backends = await asyncio.wrap_future(thread.submit(look_and_commit, session, pids))
                 except SqlFailed as cause:
                     self._gate.shut()
-                    self._error = f"the port cannot commit on the primary: {cause}"
+                    self._error, self._failed_at = f"the port cannot commit on the primary: {cause}", now_s()
                     self._context.log("barrier", f"cannot commit: {cause}")
                     session.login = self._own_login()
                     await asyncio.sleep(_RETRY_INTERVAL_S)
                     continue
                 self._error, self.usable_at = "", now_s()
                 self._confirmed_at = barrier.begun_at
-                for deliver in self._gate.acknowledge(barrier, backends, self.usable_at):
-                    deliver()
+                _deliver(self._gate.acknowledge(barrier, backends, self.usable_at))
                 self._context.announce_change()
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(barrier.begun_at + _BARRIER_INTERVAL_S - now_s()):
@@ -337,3 +355,8 @@ class Primary:
             session.interrupt()
             thread.submit(session.close)
             thread.shutdown(wait=False)
+
+
+def _deliver(deliveries: list[Delivery]) -> None:
+    for deliver in deliveries:
+        deliver()

@@ -18,6 +18,8 @@ from quorate.postgresql.channel import (
     HEADER,
     BeginDrain,
     Drained,
+    KnownHosts,
+    Lease,
     Message,
     PortReport,
     PortSetup,
@@ -27,6 +29,7 @@ from quorate.postgresql.channel import (
     framed,
 )
 from quorate.postgresql.port import greetings, messages
+from quorate.postgresql.port.clients import Clients
 from quorate.postgresql.port.connection import Delivery, Origin
 from quorate.postgresql.port.context import Context, now_s, refuse
 from quorate.postgresql.port.cuts import serve_cut
@@ -85,16 +88,21 @@ class _Port:
         self._holds_for_route_until = now_s()
         self._listener: asyncio.Server | None = None
         self._listener_lock = asyncio.Lock()
+        # Numeric, so that listening again needs no name server.
+        self._bound_host = ""
         # Why it refuses connections; empty while it listens.
         self._refusal = ""
         self._setup_problem = ""
         self._tasks: dict[Link, asyncio.Task[None]] = {}
+        self._clients = Clients(context)
 
     async def listen(self) -> None:
         """Open the listener, or raise OSError."""
         address = parse_address(self._context.setup.listen, "the address of the port")
+        listener = _bind(self._bound_host or address.host, address.port)
+        self._bound_host = socket.getnameinfo(listener.getsockname(), socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0]
         self._listener = await asyncio.get_running_loop().create_server(
-            lambda: Link(self._accept), sock=_bind(address.host, address.port), backlog=_BACKLOG_COUNT
+            lambda: Link(self._accept), sock=listener, backlog=_BACKLOG_COUNT
         )
 
     async def obey(self) -> None:
@@ -109,6 +117,10 @@ class _Port:
                     self._is_cut_off = is_cut_off
                 case PortSetup() as setup:
                     self._configure(setup)
+                case Lease(epoch, begun_at) if isinstance(self._target, Primary) and epoch == self._route.epoch:
+                    self._target.renew_lease(begun_at)
+                case KnownHosts(addresses):
+                    self._context.hosts.update(addresses)
                 case BeginDrain() as order:
                     self._context.start(self._drain(order))
 
@@ -123,6 +135,7 @@ class _Port:
     def _configure(self, setup: PortSetup) -> None:
         try:
             self._context.configure(setup)
+            self._clients.follow_settings()
             self._setup_problem = ""
         except OSError as cause:
             self._setup_problem = f"keeps its old certificate, because it cannot load {setup.certificate}: {cause}"
@@ -229,7 +242,8 @@ class _Port:
                 if isinstance(self._target, Primary) and preamble == messages.cut_preamble(self._route.epoch):
                     await serve_cut(self._context, self._target, client)
             else:
-                await self._serve(client)
+                with self._clients.watching(client):
+                    await self._serve(client)
         except Refusal as refusal:
             client.write(refusal.response())
             self._context.log(refusal.state, f"has refused a connection from {client.host}: {refusal}", logging.INFO)

@@ -241,13 +241,17 @@ class Instance:
         address = parse_address(record.nodes[node or record.primary].server, "the address of a server")
         return replace(self.login, address=address, tls=self._tls, is_replication=is_replication)
 
+    def passfile(self, epoch: int) -> Path:
+        """Return the file with the password for an epoch. A primary asks its standbys whether they still have it."""
+        return self.home.path / f"passfile-{epoch}"
+
     def source(self, record: Record, name: str) -> str:
         """Allow the programs of PostgreSQL to log in at the primary under a name, and return their `conninfo`.
 
         Each epoch has its own file with the password, which the next fence deletes. A receiver that starts with
         outdated settings thus cannot log in.
         """
-        passfile = self.home.path / f"passfile-{record.epoch}"
+        passfile = self.passfile(record.epoch)
         self.home.write(passfile, f"*:*:*:{OWN_ROLE}:{self.login.password}\n")
         address = self.login_at(record).address
         words = {

@@ -27,6 +27,7 @@ class Seen(NamedTuple):
     voters: tuple[int, ...] = ()
     removed: tuple[int, ...] = ()
     unreached: tuple[int, ...] = ()
+    abandoning_epoch: int = 0
 
     @property
     def is_cut_off(self) -> bool:
@@ -91,8 +92,9 @@ class NodeLink(logging.Handler):
     def _read(self) -> None:
         while (message := read_message(self._input)) is not None:
             match message:
-                case View(data, version, voters, removed, unreached):
-                    self.seen = Seen(decode_record(data) if data else None, version, voters, removed, unreached)
+                case View(data, version, voters, removed, unreached, abandoning_epoch):
+                    record = decode_record(data) if data else None
+                    self.seen = Seen(record, version, voters, removed, unreached, abandoning_epoch)
                     self.on_view()
                 case WalBytes():
                     self._wal_bytes.put(message)

@@ -10,10 +10,13 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from quorate.operating_system import processor_s
 from quorate.postgresql.channel import (
     DRAIN_S,
     BeginDrain,
     Drained,
+    KnownHosts,
+    Lease,
     LogLine,
     Message,
     PortReport,
@@ -27,7 +30,7 @@ from quorate.postgresql.supervisor.clock import AwakeClock
 
 log = logging.getLogger("quorate.postgresql")
 
-_START_S_MAX: Final = 60.0
+_WORK_S_MAX: Final = 60.0
 _SILENCE_S_MAX: Final = 5.0
 _RESTART_PAUSE_S: Final = 1.0
 _CLOSE_S_MAX: Final = 1.0
@@ -42,13 +45,14 @@ class PortProcess:
         # None while the port does not listen.
         self.report: PortReport | None = None
         self._setup, self._clock = setup, clock
-        self._route, self._reach = Route(), Reach()
+        self._route, self._reach, self._hosts = Route(), Reach(), KnownHosts()
         self._on_drained = on_drained
         # The end of the last drain of this port's own sessions.
         self._drained: Drained | None = None
         self._is_drained = threading.Event()
         self._lock = threading.Lock()
         self._heard_s = clock.now_s
+        self._processor_s = 0.0
         self._process, self._connection = self._start()
         threading.Thread(target=self._run, name="port", daemon=True).start()
 
@@ -65,6 +69,18 @@ class PortProcess:
             if reach != self._reach:
                 self._reach = reach
                 self._send(reach)
+
+    def set_hosts(self, hosts: KnownHosts) -> None:
+        """Give the port the addresses of the nodes, if they differ."""
+        with self._lock:
+            if hosts != self._hosts:
+                self._hosts = hosts
+                self._send(hosts)
+
+    def renew_lease(self, lease: Lease) -> None:
+        """Give the port a lease."""
+        with self._lock:
+            self._send(lease)
 
     def wait_until_closed(self) -> None:
         """Return when no session is left of the routes before an empty one."""
@@ -101,15 +117,19 @@ class PortProcess:
             self._send(self._setup)
 
     def look(self) -> None:
-        """Replace a port that hangs."""
-        if self._clock.since(self._heard_s) > (_START_S_MAX if self.report is None else _SILENCE_S_MAX):
+        """Replace a port that hangs. One that works gets longer, because many handshakes at once take seconds."""
+        if (silence_s := self._clock.since(self._heard_s)) < _SILENCE_S_MAX / 2:
+            return
+        earlier_s, self._processor_s = self._processor_s, processor_s(self._process.pid)
+        is_working = self.report is None or self._processor_s > earlier_s
+        if silence_s > (_WORK_S_MAX if is_working else _SILENCE_S_MAX):
             self._process.kill()
 
     def _start(self) -> tuple[subprocess.Popen[bytes], socket.socket]:
         own, other = socket.socketpair()
         with other:
             process = subprocess.Popen([sys.executable, "-P", "-m", "quorate.postgresql.port"], stdin=other.fileno())
-        own.sendall(framed(self._setup) + framed(self._route) + framed(self._reach))
+        own.sendall(framed(self._setup) + framed(self._hosts) + framed(self._route) + framed(self._reach))
         return process, own
 
     def _send(self, message: Message) -> None:

@@ -4,15 +4,18 @@ import contextlib
 import threading
 from collections.abc import Iterator
 
-from quorate.postgresql.channel import PortSetup, Reach, Route
+from quorate.postgresql.addresses import known_addresses
+from quorate.postgresql.channel import KnownHosts, PortSetup, Reach, Route
 from quorate.postgresql.settings import session_count_max
+from quorate.postgresql.steps import Leading
 from quorate.postgresql.supervisor.instance import Instance
+from quorate.postgresql.supervisor.lease_renewal import LeaseRenewal
 from quorate.postgresql.supervisor.node_link import NodeLink
 from quorate.postgresql.supervisor.port_process import PortProcess
 
 
 class Router:
-    """Starts the port, and keeps its setup and its route current."""
+    """Starts the port, and keeps its setup, its route and its lease current."""
 
     def __init__(self, link: NodeLink, instance: Instance) -> None:
         self._link, self._instance = link, instance
@@ -21,10 +24,12 @@ class Router:
         self._closed_databases: dict[str, str] = {}
         self._lock = threading.Lock()
         self.port = PortProcess(self._port_setup(), instance.clock, link.send)
+        self._renewal = LeaseRenewal(instance, lambda: link.seen.record, self.port.renew_lease)
 
-    def lead(self, epoch: int) -> None:
-        """Note the epoch in which the server of this node is the primary; 0 if there is none."""
-        self._leading_epoch = epoch
+    def lead(self, role: Leading | None) -> None:
+        """Note the role in which the server of this node is the primary; None if it is not."""
+        self._leading_epoch = role.epoch if role else 0
+        self._renewal.follow(role)
         self.update()
 
     def update_setup(self) -> None:
@@ -35,6 +40,16 @@ class Router:
         """Have the port end and refuse the sessions of exactly these databases, each with a message for its clients."""
         self._closed_databases = dict(reasons)
         self.update_setup()
+
+    def update_hosts(self) -> None:
+        """Keep the addresses of all nodes current. Any of them may become the primary while the name server is down."""
+        seen, instance = self._link.seen, self._instance
+        hosts = [instance.login.address.host]
+        if (record := seen.record) is not None:
+            hosts += [
+                instance.login_at(record, node=node).address.host for node in record.nodes if node not in seen.removed
+            ]
+        self.port.set_hosts(KnownHosts({host: sorted(known_addresses(host)) for host in hosts}))
 
     def update(self) -> None:
         """Handle a new view."""

@@ -22,8 +22,7 @@ from msgspec.structs import replace
 
 from quorate.kernel.errors import QuorateError, Stopped
 from quorate.postgresql import steps
-from quorate.postgresql.addresses import known_addresses
-from quorate.postgresql.channel import LEASE_S, Report, Waiting
+from quorate.postgresql.channel import LEASE_S, BeginDrain, Report, Waiting
 from quorate.postgresql.election import Election
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import Entry, Readiness, Record
@@ -87,6 +86,7 @@ class Supervisor:
         self._standby: Standby | None = None
         self._watch: Watch | None = None
         self._was_cut_off = False
+        self._is_handover_abandoned = False
         self._activity = "starting"
 
         self._space = SpaceGuard(self._home.path.parent, setup.free_bytes_min, self._instance.quit)
@@ -107,6 +107,7 @@ class Supervisor:
     def _leave(self) -> None:
         was_primary = isinstance(self._role, Leading)
         self._shorten_stop()
+        self._router.port.drain(BeginDrain(is_stopping=True))
         with contextlib.suppress(QuorateError, OSError):
             self._stop_in_order()
             self._instance.high_water.follow_files(self._home.examine())
@@ -191,6 +192,7 @@ class Supervisor:
         clock, watch, primary = self._clock, self._watch_of(record, seen), self._primary
         if (shape := (record.epoch, [*record.votes], [*record.nodes], record.preferred)) != self._last_shape:
             self._last_shape, self._changed_s = shape, clock.now_s
+        self._is_handover_abandoned &= record.preferred != 0
         has_programs = self._programs(record) is not None or not self._version(record)
         is_able = has_programs and self._space.level < Space.FULL and not self._link.is_stopping
         return Signs(
@@ -208,6 +210,7 @@ class Supervisor:
             sightings=self._instance.high_water.sightings(record.system_id),
             streaming=primary.streaming if primary else (),
             current=primary.lags.current if primary else (),
+            is_handover_abandoned=self._is_handover_abandoned,
             has_lease_ended=primary is not None and clock.since(primary.claimed_s) > _LEASE_WAIT_S,
             is_examined=self._inventory.is_current,
             conversion=self._upgrader.conversion,
@@ -274,7 +277,7 @@ class Supervisor:
         if not isinstance(role, Following):
             self._standby = None
         self._activity = {Leading: "primary", Following: "standby"}.get(type(role), "waiting")
-        self._router.lead(role.epoch if isinstance(role, Leading) else 0)
+        self._router.lead(role if isinstance(role, Leading) else None)
 
     def _take(self, step: Step, record: Record, version: int, signs: Signs) -> None:
         match step:
@@ -371,6 +374,8 @@ class Supervisor:
         else:
             if signs.awaits_restart and signs.fault is None:
                 self._shorten_stop()
+                if isinstance(self._role, Leading):
+                    self._router.port.drain(BeginDrain())
             self._stop_in_order()
         self._inventory.has_lost_shared_memory = False
 
@@ -379,6 +384,7 @@ class Supervisor:
         primary, instance = self._primary, self._instance
         assert primary is not None, "the role is Leading"
         log.info("handing over to node %d", record.preferred)
+        may_end_sessions = self._link.seen.abandoning_epoch != record.epoch
         beat_s, work_count = self._clock.now_s, instance.work_count
 
         def goes_on() -> bool:
@@ -392,7 +398,10 @@ class Supervisor:
 
         shorten_stop(instance, _CHECKPOINT_IDLE_S, goes_on)
         if goes_on() and record.preferred in primary.lags.current:
-            self._stop_in_order()
+            if self._router.port.drain(BeginDrain(may_end_sessions=may_end_sessions)) or may_end_sessions:
+                self._stop_in_order()
+            else:
+                self._is_handover_abandoned = True
 
     def _shorten_stop(self) -> None:
         """Write the changed pages while the server still has its place in the epoch."""
@@ -486,7 +495,7 @@ class Supervisor:
     def _report(self) -> None:
         while True:
             self._router.port.look()
-            self._look_up_nodes()
+            self._router.update_hosts()
             port, primary = self._router.port.report, self._primary
             report = Report(
                 activity=self._activity,
@@ -505,12 +514,6 @@ class Supervisor:
             )
             self._link.send(report)
             time.sleep(LOOK_S)
-
-    def _look_up_nodes(self) -> None:
-        """Any of them may become the primary while the name server is down."""
-        if (record := self._link.seen.record) is not None:
-            for node in record.nodes.keys() - {*self._link.seen.removed}:
-                known_addresses(self._instance.login_at(record, node=node).address.host)
 
     def _problems(self) -> Iterator[str]:
         """Yield what the record does not show."""

@@ -11,6 +11,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final, TypeAlias
 
 from quorate.client import abandon, binding
+from quorate.postgresql.host_order import RECONNECTING_APPLICATION
 from quorate.services.tickets import statements
 from quorate.services.tickets.interruptions import is_server_gone, sqlstate_of
 from quorate.services.tickets.sources import Rows, SourceError, TicketSource
@@ -23,6 +24,7 @@ RunOwnStatement: TypeAlias = Callable[..., Rows]
 _LIMIT_S: Final = 5.0
 _LIMIT_S_MAX: Final = 80.0
 _LOCK_NOT_AVAILABLE: Final = "55P03"
+_CLOSED_STATES: Final = (None, "57P01", "08003", "08006")
 _LOCK_ROUND_COUNT: Final = 3
 
 
@@ -35,7 +37,10 @@ def in_read_committed(run: Callable[..., Rows], *, needs_transactions: bool = Fa
     `run` must send a text with several statements as one message, and return the rows of the last. They are then one
     transaction that ends by itself. A process that is paused before a COMMIT would keep its tickets from the others.
     """
-    is_plain = not needs_transactions and run("SHOW default_transaction_isolation")[0][0] == "read committed"
+    # The name tells the port of a cluster that this connection need not delay a switchover; see `LimitedLink`.
+    naming = f"SET application_name = '{RECONNECTING_APPLICATION}'"
+    level = run(naming if needs_transactions else f"{naming}; SHOW default_transaction_isolation")
+    is_plain = not needs_transactions and level[0][0] == "read committed"
 
     def run_after(locks: list[str], statement: str, parameters: tuple[object, ...], schema: str) -> Rows:
         first = [statements.qualify(lock, schema) for lock in locks]
@@ -71,7 +76,9 @@ class LimitedLink:
     """Replaces a link whose server is silent, as after a failover that moves its address.
 
     A statement that was given up may still take effect, which is harmless for all of ours. It gets twice the time in
-    its next run, in case it is only slow. A statement that must connect first also gets the time to pass a lost host.
+    its next run, in case it is only slow. If the server has closed a connection that worked, as before a switchover,
+    the statement is sent once more on a new one. A statement that must connect first also gets the time to pass a lost
+    host.
     """
 
     def __init__(self, source: TicketSource) -> None:
@@ -84,12 +91,16 @@ class LimitedLink:
 
     async def fetch(self, statement: str, *parameters: object, schema: str = "") -> Rows:
         """See `SourceLink`."""
-        try:
-            return await self._fetch_in_time(statement, parameters, schema)
-        except SourceError as error:
-            if is_server_gone(error.__cause__ or error):
-                self._source.failed_at = time.monotonic()
-            raise
+        was_connected = self._is_connected
+        while True:
+            try:
+                return await self._fetch_in_time(statement, parameters, schema)
+            except SourceError as error:
+                if is_server_gone(error.__cause__ or error):
+                    self._source.failed_at = time.monotonic()
+                if not (was_connected and _is_closed_connection(error.__cause__)):
+                    raise
+                was_connected = False
 
     async def _fetch_in_time(self, statement: str, parameters: tuple[object, ...], schema: str) -> Rows:
         inner = self._inner
@@ -122,6 +133,11 @@ class LimitedLink:
         self._tasks.remove(task)
         if not task.cancelled():
             task.exception()  # its caller may have left
+
+
+def _is_closed_connection(cause: BaseException | None) -> bool:
+    """A driver may notice the end of the stream before the server's last message, and then has no code."""
+    return cause is not None and sqlstate_of(cause) in _CLOSED_STATES
 
 
 _links: Final[weakref.WeakSet[LimitedLink]] = weakref.WeakSet()

@@ -28,16 +28,25 @@ def test_the_lease_counts_from_the_beginning_of_a_barrier():
     assert gate.open_until == 10.0 + LEASE_S
 
 
-def test_no_barrier_releases_a_reply_during_a_pause_and_the_next_one_releases_all():
+def test_nothing_releases_a_reply_during_a_pause_and_its_end_releases_all():
     gate = Gate()
     commit(gate)
     gate.pause()
     gate.pause()
     gate.hold("reply")
-    gate.resume()
-    assert (commit(gate), gate.open_until) == ([], -math.inf)
-    gate.resume()
-    assert commit(gate) == ["reply"]
+    assert (gate.resume(0.0), commit(gate), gate.renew(0.0, 0.0), gate.open_until) == ([], [], [], -math.inf)
+    assert gate.resume(0.0) == ["reply"]
+
+
+def test_a_message_opens_the_gate_after_a_pause_that_has_outlasted_the_lease():
+    gate = Gate()
+    commit(gate)
+    gate.pause()
+    gate.hold("reply")
+
+    assert gate.resume(5.0) == []
+    assert gate.renew(5.0, 5.1) == ["reply"]
+    assert gate.open_until == 5.0 + LEASE_S
 
 
 def test_a_slow_barrier_releases_only_the_replies_before_it():
@@ -110,21 +119,24 @@ def test_a_cancel_outlives_a_route_but_a_reply_does_not():
 
 
 class World:
-    """One backend, one reader and the barriers, whose steps are interleaved at random. The standby is lost once."""
+    """One backend, one reader, the barriers and the grants, whose steps are interleaved at random.
+
+    The server begins with a commit that the standby lacks. The standby is lost once.
+    """
 
     def __init__(self, gate, seed):
         self.gate, self.rng = gate, random.Random(seed)
         self.now, self.lost_at = 0.0, math.inf
         # Positions in the WAL.
-        self.written = self.replicated = self.visible = 0
+        self.written, self.replicated, self.visible = 1, 0, 1
         self.backend, self.has_signal = IDLE, False
         self.is_tracked = self.rng.random() < 0.5
         self.passed_count = 0
 
     def run(self):
-        actors = [self.barriers(), self.statements(), self.cancels(), self.replies(), self.standby()]
+        actors = [self.barriers(), self.statements(), self.cancels(), self.replies(), self.standby(), self.grants()]
         weights = [self.rng.choice([1, 4]) for _ in actors]
-        for actor in self.rng.choices(actors, weights, k=150):
+        for actor in self.rng.choices(actors, weights, k=180):
             self.now += self.rng.choice([0.001] * 30 + [LEASE_S / 2])
             next(actor)
             self.gate.check_invariants(self.now)
@@ -146,6 +158,15 @@ class World:
         self.lost_at = self.now
         while True:
             yield
+
+    def grants(self):
+        while True:
+            asked_at = self.now
+            yield
+            if self.lost_at == math.inf:
+                yield
+                for reply in self.gate.renew(asked_at, self.now):
+                    self.deliver(*reply)
 
     def barriers(self):
         while True:
@@ -209,6 +230,23 @@ class LeaseFromTheAcknowledgement(Gate):
         return super().acknowledge(barrier._replace(begun_at=now), backends, now)
 
 
+class LeaseFromTheGrant(Gate):
+    def renew(self, begun_at, now):
+        return super().renew(now, now)
+
+
+class GrantsReplaceTheFirstBarrier(Gate):
+    def renew(self, begun_at, now):
+        self._is_confirmed = True
+        return super().renew(begun_at, now)
+
+
+class GrantsEndCancels(Gate):
+    def renew(self, begun_at, now):
+        self._cancels.clear()
+        return super().renew(begun_at, now)
+
+
 class AnyBarrierReleasesAll(Gate):
     def acknowledge(self, barrier, backends, now):
         return super().acknowledge(barrier._replace(held_count=1_000), backends, now)
@@ -245,6 +283,9 @@ def test_no_reply_is_stale_or_shows_a_row_that_the_standby_lacks():
         (NoGateForCancels, "removes the row"),
         (NoLease, "another primary"),
         (LeaseFromTheAcknowledgement, "another primary"),
+        (LeaseFromTheGrant, "another primary"),
+        (GrantsReplaceTheFirstBarrier, "removes the row"),
+        (GrantsEndCancels, "removes the row"),
         (AnyBarrierReleasesAll, "removes the row|another primary"),
         (LooksBeforeTheSignal, "removes the row"),
         (TrustsAnUntrackedBackend, "removes the row"),

@@ -41,7 +41,11 @@ class PostgresqlCommands:
             case [b"LOGIN"]:
                 return password_of(OPERATOR_ROLE, (await self._current()).secret).encode()
             case [b"SWITCHOVER", node] if node.isdigit():
-                return await self._switch_over(int(node))
+                return await self._switch_over(int(node), may_end_sessions=True)
+            case [b"SWITCHOVER", node, b"ABANDON-IF-BUSY"] if node.isdigit():
+                return await self._switch_over(int(node), may_end_sessions=False)
+            case [b"DRAINS", age_ms] if age_ms.isdigit():
+                return [note.encode() for note in self.stored.drains.notes(int(age_ms))]
             case [b"SESSIONS"]:
                 return msgspec.json.encode(self.stored.report.client_hosts if self.stored.report else {})
             case [b"SETTINGS", *rest]:
@@ -51,12 +55,15 @@ class PostgresqlCommands:
             case [b"ADOPT"]:
                 await self.stored.update(partial(_adopted, voters=self._members.first.configuration.voters))
                 return OK
-        raise Refused("QUORATE.POSTGRESQL takes LOGIN, SESSIONS, SWITCHOVER id, SETTINGS, UPGRADE and ADOPT")
+        raise Refused(
+            "QUORATE.POSTGRESQL takes LOGIN, SESSIONS, SWITCHOVER id [ABANDON-IF-BUSY], DRAINS ms, "
+            "SETTINGS, UPGRADE and ADOPT"
+        )
 
     async def _current(self) -> Record:
         return await self.stored.update(lambda record: record)
 
-    async def _switch_over(self, wanted: int) -> int:
+    async def _switch_over(self, wanted: int, *, may_end_sessions: bool) -> int:
         """Return the new primary. With 0, it is the standby that has the least WAL to replay."""
         before = await self._current()
         if not before.is_serving:
@@ -65,16 +72,23 @@ class PostgresqlCommands:
             return wanted
         if wanted and wanted not in before.members:
             raise Refused(f"node {wanted} has no copy that counts; the members are {list(before.members)}")
+        if not may_end_sessions and not (self.stored.report and self.stored.report.activity == "primary"):
+            raise Refused(f"only the node of the primary can abandon a switchover; ask node {before.primary}")
+        drains = self.stored.drains
         lags = self._replay_lags()
         others = [node for node in before.members if node != before.primary and wanted in (0, node)]
         # A handover that has begun goes on, because a caller may repeat its request.
         others.sort(key=lambda node: (node != before.preferred, lags.get(node, math.inf)))
         for node in (node for node in others if all(before.nodes[node].fitness)):
+            drains.begin_switchover(before.epoch, may_end_sessions=may_end_sessions)
             await self.stored.update(partial(_preferring, node=node, epoch=before.epoch))
             await self.stored.read()  # so that this node has applied that change
             after = await self._wait_for(lambda record: record.is_serving and not record.preferred, _SWITCHOVER_S)
             if after is None:
                 raise TimedOut("the switchover has not completed yet; see `quorate postgresql status`")
+            drains.end_switchover()
+            if obstacles := drains.obstacles:
+                raise Refused(f"the switchover is abandoned, and node {after.primary} stays the primary:\n{obstacles}")
             if after.primary != before.primary:
                 return after.primary
             if after.epoch != before.epoch:

@@ -8,6 +8,7 @@ from typing import Final, cast
 from quorate.base.common.caller import reply_to
 from quorate.kernel.errors import Conflict, Refused
 from quorate.node.server.members import Members, removed_nodes
+from quorate.node.server.postgresql.drains import Drains
 from quorate.node.server.raft_recovery import SYSTEM_DB
 from quorate.node.store import Command
 from quorate.postgresql.channel import Report
@@ -25,6 +26,7 @@ class PostgresqlRecord:
         self.members = members
         # The last report of this node's supervisor; None if it has none, or that is not running.
         self.report: Report | None = None
+        self.drains = Drains()
 
     def applied(self) -> tuple[bytes, int]:
         """Return the stored form and its version, as far as this node has applied the log. Both are empty at first."""

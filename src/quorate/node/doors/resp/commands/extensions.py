@@ -261,7 +261,8 @@ def _move(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
 @_declare_admin(
     "QUORATE.POSTGRESQL",
     -2,
-    "For `quorate postgresql`: QUORATE.POSTGRESQL LOGIN | SESSIONS | SWITCHOVER id | SETTINGS | UPGRADE | ADOPT.",
+    "For `quorate postgresql`: QUORATE.POSTGRESQL LOGIN | SESSIONS | SWITCHOVER id [ABANDON-IF-BUSY] | DRAINS ms | "
+    "SETTINGS | UPGRADE | ADOPT.",
 )
 def _postgresql(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     return _admin(connection, b"POSTGRESQL", [args[1].upper(), *args[2:]])

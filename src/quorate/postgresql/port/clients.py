@@ -1,0 +1,52 @@
+"""Ends the connections of clients whose machines have vanished, so that their locks are released.
+
+Keepalives notice that only while no byte is unacknowledged. Otherwise TCP goes on for a quarter of an hour. Its option
+against that, `tcp_user_timeout`, also ends live clients that do not read, such as a paused `pg_dump`. So by default the
+port asks the kernel whether each client still answers.
+"""
+
+import asyncio
+import contextlib
+from collections.abc import Iterator
+from typing import Final
+
+from quorate.postgresql.port.context import Context
+from quorate.postgresql.port.link import Link
+from quorate.postgresql.port.server_settings import TcpSettings
+
+_LOOK_INTERVAL_S: Final = 1.0
+
+
+class Clients:
+    """The connections that clients have made to this port. Those of other ports have a limit of their own."""
+
+    def __init__(self, context: Context) -> None:
+        self._context = context
+        self._links: set[Link] = set()
+        context.start(self._run())
+
+    @contextlib.contextmanager
+    def watching(self, client: Link) -> Iterator[None]:
+        """Watch a connection during a block."""
+        if self._context.tcp != TcpSettings():  # each link begins with the defaults
+            client.follow(self._context.tcp)
+        self._links.add(client)
+        try:
+            yield
+        finally:
+            self._links.remove(client)
+
+    def follow_settings(self) -> None:
+        """Handle a new setup."""
+        for client in self._links:
+            client.follow(self._context.tcp)
+
+    async def _run(self) -> None:
+        while True:
+            await asyncio.sleep(_LOOK_INTERVAL_S)
+            tcp = self._context.tcp
+            limit_s = max(self._context.limits.client_silence_s, tcp.keepalive_s, tcp.user_timeout_ms / 1_000)
+            for client in self._links:
+                if client.unanswered_s() > limit_s:
+                    client.abort()
+                    self._context.log("vanished", f"has ended a session, because {client.host} no longer answers")

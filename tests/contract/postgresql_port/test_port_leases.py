@@ -1,0 +1,82 @@
+"""Nothing waits behind WAL except what needs a barrier. A frozen standby stands for one with much WAL to receive."""
+
+import contextlib
+import threading
+import time
+
+import psycopg
+import pytest
+
+from quorate.base.env import Address
+from quorate.operating_system import LEASE_CLOCK_ID
+from quorate.postgresql.channel import LEASE_S, Lease
+from quorate.postgresql.reply_hold import ReplyHold
+from tests.contract.postgresql_port.rig import HOST, PASSWORD, PATIENCE_S, wait_until
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+# Without progress, all sessions and logins end within this time.
+LIMIT_S = 1.5
+LIMITS = dict.fromkeys(("hold_s", "outage_s", "held_reply_s", "login_s"), LIMIT_S)
+
+
+@contextlib.contextmanager
+def grants(port, epoch=1):
+    is_over = threading.Event()
+
+    def grant():
+        while not is_over.wait(0.05):
+            port.send(Lease(epoch, time.clock_gettime(LEASE_CLOCK_ID)))
+
+    (thread := threading.Thread(target=grant)).start()
+    try:
+        yield
+    finally:
+        is_over.set()
+        thread.join()
+
+
+def test_reads_logins_and_cuts_go_on_while_a_barrier_waits(pair, make_port, threads):
+    primary = make_port(**LIMITS).route(1)
+    other = make_port(**LIMITS).route(1, primary)
+    with (
+        other.connect() as reader,
+        grants(primary),
+        contextlib.closing(ReplyHold(Address(HOST, primary.port), 1, PASSWORD)) as hold,
+    ):
+        with pair.frozen_standby():
+            time.sleep(LEASE_S)
+            hold.begin(1)
+            confirmation = threads.submit(hold.confirm)
+            time.sleep(2 * LIMIT_S)
+
+            assert reader.execute("SELECT 42").fetchone() == (42,)
+            other.connect().close()
+            assert not confirmation.done()
+
+        confirmation.result(PATIENCE_S)
+
+
+def test_the_first_reply_and_those_after_a_cancel_wait_for_a_barrier_however_long_it_takes(pair, make_port, threads):
+    port = make_port(**LIMITS)
+    with grants(port):
+        with pair.frozen_standby():
+            login = threads.submit(port.route(1).connect)
+            time.sleep(2 * LIMIT_S)
+            assert not login.done()
+        with login.result(PATIENCE_S) as session:
+            with pair.frozen_standby():
+                session.cancel_safe()
+                read = threads.submit(session.execute, "SELECT 42")
+                time.sleep(2 * LIMIT_S)
+                assert not read.done()
+            assert read.result(PATIENCE_S).fetchone() == (42,)
+
+
+def test_a_lease_of_another_epoch_opens_nothing(pair, make_port):
+    port = make_port(**LIMITS).route(2)
+    with port.connect() as session, grants(port, epoch=1), pair.frozen_standby():
+        wait_until(lambda: port.reports[-1].refusal)
+
+        with pytest.raises(psycopg.OperationalError):
+            session.execute("SELECT 42")
