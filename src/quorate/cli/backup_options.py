@@ -126,10 +126,15 @@ def parse_time(text: str | None) -> int | None:
         return int(seconds[1] + (seconds[2] or "")[:6].ljust(6, "0"))
     if re.fullmatch(r"[0-9]{13}", text):
         return int(text) * 1_000
-    iso = re.sub(r" +(?=[+-][0-9:]+$)", "", re.sub(r" *(UTC|GMT|Z)$", "Z", text.strip(), flags=re.IGNORECASE))
+    iso = text.strip()
+    local, _, zone = iso.rpartition(" ")
+    if zone.upper() in ("UTC", "GMT", "Z"):
+        iso = f"{local.rstrip()}Z"
+    elif zone.startswith(("+", "-")):
+        iso = local.rstrip() + zone
     try:
         moment = _EPOCH + timedelta(microseconds=int(iso)) if iso.isdigit() else datetime.fromisoformat(iso)
         return (moment - _EPOCH) // timedelta(microseconds=1)
     except (TypeError, ValueError, OverflowError):
-        advice = "; write the zone as UTC or as an offset such as +02" if re.search(r"\d [A-Z]{3,5}$", iso) else ""
+        advice = "; write the zone as UTC or as an offset such as +02" if local and zone.isalpha() else ""
         raise UsageError(f"expected {TIME}, got {text!r}{advice}") from None

@@ -64,9 +64,8 @@ def shell(
     folders = os.pathsep.join(map(str, installed_directories()))
     if not (psql := shutil.which("psql") or shutil.which("psql", path=folders)):
         raise UsageError("psql is not on the PATH; install the package postgresql-client")
-    addresses = [
-        parse_address(text, "node") for text in (info.ports.values() if node is None else [info.servers[node]])
-    ]
+    ports = [info.ports[other] for other in sorted(info.ports, key=lambda other: other != info.primary)]
+    addresses = [parse_address(text, "node") for text in (ports if node is None else [info.servers[node]])]
     authority = authority_of(access, info)
     variables = {name: value for name, value in os.environ.items() if name not in ("PGSERVICE", "PGHOSTADDR")} | {
         "PGHOST": ",".join(address.host for address in addresses),

@@ -8,7 +8,7 @@ from typing import Final
 
 from quorate.kernel.errors import UsageError
 
-_QUOTED: Final = re.compile(r"\s*'((?:[^'\\\n]|\\.|'')*)'\s*(?:#.*)?")
+_QUOTED: Final = re.compile(r"\s*+'((?:[^'\\\n]|\\.|'')*+)'\s*+(?:#.*)?")
 _ESCAPE: Final = re.compile(rb"''|\\([0-7]{1,3})|\\(.)")
 _CONTROLS: Final = {b"b": b"\b", b"f": b"\f", b"n": b"\n", b"r": b"\r", b"t": b"\t"}
 
@@ -46,6 +46,6 @@ def parse_change(argument: str) -> tuple[str, str]:
         return name, text
     if before != before.rstrip():
         value = value.partition("#")[0].strip()
-    if re.fullmatch(r'\s*"[^"]*,[^"]*"\s*', value):
+    if re.fullmatch(r'"[^",]*+,[^"]*+"', value.strip()):
         raise UsageError(f"{name}: double quotes would make one name of the list {value}; use single quotes")
     return name, value

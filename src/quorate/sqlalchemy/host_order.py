@@ -15,7 +15,15 @@ from quorate.tcp_liveness import keep_alive, limit_silence
 _DRIVERS: Final = ("psycopg", "psycopg2", "asyncpg")
 _ORDER: Final = "quorate.host_order"
 # asyncpg takes these parameters of libpq only in a URL.
-_OF_URL: Final = ("sslmode", "sslrootcert", "sslcert", "sslkey", "sslcrl", "sslpassword", "application_name")
+_OF_URL: Final[tuple[str, ...]] = (
+    "sslmode",
+    "sslrootcert",
+    "sslcert",
+    "sslkey",
+    "sslcrl",
+    "sslpassword",
+    "application_name",
+)
 # It lacks these. The values are the defaults of Linux.
 _OF_SOCKET: Final = {"tcp_user_timeout": 0, "keepalives_idle": 7_200, "keepalives_interval": 75, "keepalives_count": 9}
 
@@ -69,7 +77,7 @@ def _replace_connect(_dialect: Any, _record: Any, _args: list[Any], parameters: 
 
 async def _connect_with_asyncpg(**parameters: Any) -> Any:
     """Try one host at a time. asyncpg has one timeout for all of them, which a lost machine would use up."""
-    import asyncpg
+    import asyncpg  # type: ignore[import-untyped]
 
     order, endpoints = order_of(parameters), endpoints_of(parameters)
     if "connect_timeout" in parameters:
