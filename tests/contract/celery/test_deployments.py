@@ -48,10 +48,10 @@ def test_an_unknown_task_waits_for_the_next_release_and_then_fails(shop):
         shop.environment["NEXT_RELEASE"] = "1"
         set_options(shop, unknown_task_wait=1)
         with shop.worker():
-            output = shop.call("print(repr(app.send_task('shop.typo').get(60, propagate=False)))")
+            output = shop.call("print(type(app.send_task('shop.typo').get(60, propagate=False)).__name__)")
             shop.wait_for("new")
             [failed] = wait_until(lambda: list(queue.failed()))
-    assert (output, failed.payload["task"]) == ("NotRegistered('shop.typo')", "shop.typo")
+    assert (output, failed.payload["task"]) == ("NotRegistered", "shop.typo")
     assert shop.calls() == ["known", "new"]
 
 

@@ -175,7 +175,10 @@ def outlast_outages(count):
 
 
 if os.environ.get("NEXT_RELEASE"):
-    shared_task(name="shop.new")(lambda text: calls.record(text))
+
+    @shared_task
+    def new(text):
+        calls.record(text)
 
 
 @signals.task_revoked.connect
