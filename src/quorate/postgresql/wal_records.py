@@ -16,7 +16,11 @@ _RECORD_HEADER: Final = struct.Struct("=II8xBB6x")
 _XLOG, _TRANSACTION, _CLOG, _STANDBY, _COMMIT_TS, _MESSAGE = 0, 1, 3, 8, 18, 21
 # Checkpoints, restore points, pages with new hint bits, and lists of the running transactions.
 _ROUTINE: Final = {(_XLOG, 0x10), (_XLOG, 0xE0), (_XLOG, 0x70), (_XLOG, 0xA0), (_STANDBY, 0x10)}
-_SHORT_DATA: Final = 255
+_SHORT_DATA, _LONG_DATA = 255, 254
+# The sizes of the headers before the data of a commit: of its data, of its origin, and of its top transaction.
+_DATA_HEADER_BYTES: Final = {_SHORT_DATA: 2, _LONG_DATA: 5, 253: 3, 252: 5}
+_COMMIT, _COMMIT_PREPARED = 0x00, 0x30
+_COMMIT_TIME_END: Final = 48
 _YEAR_2000_US: Final = 946_684_800_000_000
 
 
@@ -71,3 +75,38 @@ def last_commit_us(segment: bytes, start_lsn: int) -> int:
             if record.is_commit and record.body[0] == _SHORT_DATA:
                 time_us = _YEAR_2000_US + struct.unpack_from("=q", record.body, 2)[0]
     return time_us
+
+
+def commits_in(segment: bytes, start_lsn: int, following: bytes) -> list[tuple[int, int]]:
+    """Return the position and the time in µs since 1970 of each commit that begins in a segment, or in its beginning.
+
+    The time of the last one may be in the `following` segment. Each page is read by itself, so a record that a crash
+    has left incomplete hides no other.
+    """
+    commits = []
+    for page_offset in range(0, len(segment) - _PAGE_HEADER_BYTES, _PAGE_BYTES):
+        page, end = segment[page_offset : page_offset + _PAGE_BYTES], page_offset + _PAGE_BYTES
+        if end < SEGMENT_BYTES:
+            content = page + segment[end + _PAGE_HEADER_BYTES : end + _PAGE_HEADER_BYTES + _COMMIT_TIME_END]
+        else:
+            content = page + following[_FIRST_PAGE_HEADER_BYTES : _FIRST_PAGE_HEADER_BYTES + _COMMIT_TIME_END]
+        offset = (_PAGE_HEADER_BYTES if page_offset else _FIRST_PAGE_HEADER_BYTES) + _REST.unpack_from(page)[0]
+        while (offset := offset + -offset % 8) < len(page) and offset + _RECORD_HEADER.size <= len(content):
+            size_bytes, _transaction, flags, manager = _RECORD_HEADER.unpack_from(content, offset)
+            if size_bytes < _RECORD_HEADER.size:
+                break
+            if manager == _TRANSACTION and flags & 0x70 in (_COMMIT, _COMMIT_PREPARED):
+                body = content[offset + _RECORD_HEADER.size : offset + _COMMIT_TIME_END]
+                commits += [(start_lsn + page_offset + offset, time_us) for time_us in _commit_time(body)]
+            offset += size_bytes
+    return commits
+
+
+def _commit_time(body: bytes) -> Iterator[int]:
+    """Yield it, unless the record is cut off before it."""
+    while body and (kind := body[0]) in _DATA_HEADER_BYTES:
+        body = body[_DATA_HEADER_BYTES[kind] :]
+        if kind in (_SHORT_DATA, _LONG_DATA):
+            if len(body) >= 8:
+                yield _YEAR_2000_US + struct.unpack_from("=q", body)[0]
+            return

@@ -30,15 +30,20 @@ class Space(IntEnum):
 _LIMITS: Final = {Space.FULL: (0.5, 1.0), Space.SHORT: (2.0, 2.5), Space.TIGHT: (3.0, 3.0)}
 
 
-def _margin_bytes(disk_bytes: int) -> int:
+def margin_bytes(disk_bytes: int) -> int:
     """Return the room that a server gets between two levels. It must not write that much between two looks."""
     return min(max(disk_bytes // 20, _MARGIN_BYTES_MIN), _MARGIN_BYTES_MAX)
+
+
+def reserve_bytes(disk_bytes: int, free_bytes_min: int) -> int:
+    """Return what must stay free on a disk for the level ENOUGH."""
+    return free_bytes_min + round(_LIMITS[Space.TIGHT][0] * margin_bytes(disk_bytes))
 
 
 def space_level(former: Space, *, free_bytes: int, disk_bytes: int, free_bytes_min: int) -> Space:
     """Return the level of a disk. A level ends later than it begins, so that the server does not alternate."""
     for level, (begins, ends) in _LIMITS.items():
-        if free_bytes < free_bytes_min + _margin_bytes(disk_bytes) * (ends if former >= level else begins):
+        if free_bytes < free_bytes_min + margin_bytes(disk_bytes) * (ends if former >= level else begins):
             return level
     return Space.ENOUGH
 
@@ -60,8 +65,7 @@ class SpaceGuard:
 
     def reserve_bytes(self) -> int:
         """Return what must stay free for the level ENOUGH."""
-        margin = _margin_bytes(shutil.disk_usage(self._directory).total)
-        return self._free_bytes_min + round(_LIMITS[Space.TIGHT][0] * margin)
+        return reserve_bytes(shutil.disk_usage(self._directory).total, self._free_bytes_min)
 
     def _look(self) -> None:
         disk = shutil.disk_usage(self._directory)

@@ -95,6 +95,14 @@ def has_first_page(path: Path, lsn: int) -> bool:
     return bool(_first_page(path, lsn - lsn % SEGMENT_BYTES))
 
 
+def sound_pages_bytes(segment: bytes, start: int) -> int:
+    """Return the offset of the first page that is not at its address, or the length. Zeros follow a switch."""
+    for offset in range(0, len(segment), _PAGE_BYTES):
+        if not _is_page(memoryview(segment)[offset : offset + _PAGE_BYTES], start + offset):
+            return len(segment) if offset and segment.count(0, offset) == len(segment) - offset else offset
+    return len(segment)
+
+
 def _segments(wal: Path) -> Iterator[tuple[Path, int]]:
     """Yield the files in order, each with the position that its name has."""
     for path in sorted(wal.iterdir()):
