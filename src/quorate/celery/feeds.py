@@ -258,7 +258,7 @@ class Feed:
             free_count = 0
         starts = tenure.starts
         tenure.starts = {}
-        has_starts = bool(starts)
+        start_count = len(starts)
         self._is_stepping = True
         try:
             taken = await self._send(tenure, starts, free_count)
@@ -266,8 +266,8 @@ class Feed:
             self._is_stepping = False
             self._return_grant()
             _answer_starts(starts, is_recorded=False)
-        if has_starts:
-            self._pace.on_started(self._loop.time())
+        if start_count:
+            self._pace.on_started(self._loop.time(), start_count)
         for job_id in taken.cancelled:
             if job_id in tenure.deliveries:
                 tenure.deliveries[job_id].is_cancelled = True

@@ -14,6 +14,8 @@ _REPORT_WAIT_S: Final = 0.005
 _DECLINE_WAIT_S: Final = 0.05
 # A feed is busy for this time after a step with a start, if it has more tasks to start.
 _BUSY_S: Final = 0.03
+# After a step with several starts, endings wait this long. A producer offers its next tasks within that time.
+_BURST_S: Final = 0.1
 # A start waits this long for that of another process of the pool.
 _PAIR_WAIT_S: Final = 0.008
 # After several waits in vain, the following starts do not wait. Their number doubles each time, up to this one.
@@ -39,6 +41,7 @@ class StepPace:
         self._start_due_at = math.inf
         self._is_pairing = False
         self._busy_until = -math.inf
+        self._burst_until = -math.inf
         self._skip_count = 0
         self._next_skip_count = 1
 
@@ -66,7 +69,7 @@ class StepPace:
         """Return when to make the next step; infinite without a reason."""
         if demand.start_count:
             return self._start_due_at
-        due_at = min(self._ended_at + _REPORT_WAIT_S, self._called_at + _DECLINE_WAIT_S)
+        due_at = min(max(self._ended_at + _REPORT_WAIT_S, self._burst_until), self._called_at + _DECLINE_WAIT_S)
         if demand.granted_count:
             due_at = -math.inf
         return max(due_at, self._busy_until) if demand.unstarted_count else due_at
@@ -85,9 +88,11 @@ class StepPace:
             return 0
         return demand.granted_count
 
-    def on_started(self, now: float) -> None:
+    def on_started(self, now: float, start_count: int) -> None:
         """Handle the reply to a step with starts."""
         self._busy_until = now + _BUSY_S
+        if start_count > 1:
+            self._burst_until = now + _BURST_S
 
     @property
     def is_called(self) -> bool:

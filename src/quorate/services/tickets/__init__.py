@@ -10,7 +10,8 @@ lanes, holds                the order of a process's own offers; tickets that wa
 links, pruning              our own connections; the removal of receipts and marks
 gates, gate, search         how workers find a ticket or receipt
 jobs, evidence, witnesses   what a worker checks before a job or a step, and after a tick or an event
-duties, interruptions       the transaction of a handler, and whether its failure counts
+duties                      the transaction of a handler
+outages, interruptions      whether its failure counts
 counters                    counts that outlive a process
 restores                    adoption by the restore of a cluster with its PostgreSQL
 summary                     what people see
@@ -21,7 +22,19 @@ from typing import TYPE_CHECKING
 from quorate.kernel import maybe_defer_imports
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
-    from quorate.services.tickets import calls, counters, duties, interruptions, links, marks, sources, statements
+    from quorate.services.tickets import (
+        calls,
+        counters,
+        duties,
+        gate,
+        interruptions,
+        jobs,
+        links,
+        marks,
+        outages,
+        sources,
+        statements,
+    )
     from quorate.services.tickets.binding import bind
     from quorate.services.tickets.calls import NewTicket, PutCall, line_of
     from quorate.services.tickets.drivers import finish_statement, is_busy
@@ -75,16 +88,19 @@ __all__ = [
     "current_duty",
     "duties",
     "finish_statement",
+    "gate",
     "grant_for",
     "in_read_committed",
     "interruptions",
     "is_busy",
     "is_own_timeout",
     "is_server_gone",
+    "jobs",
     "line_of",
     "links",
     "marks",
     "needs_sweeps",
+    "outages",
     "outbox_of",
     "probe_session",
     "registry",
