@@ -12,7 +12,7 @@ x-container: &container
 x-node: &node
   <<: *container
   restart: unless-stopped
-  stop_grace_period: 60s
+  stop_grace_period: 10m  # a large PostgreSQL writes its pages first
   ulimits: {nofile: 16384}
   healthcheck: {test: [CMD, quorate, cluster, health]}
   depends_on:

@@ -35,7 +35,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: quorate}
     spec:
-      terminationGracePeriodSeconds: 60
+      terminationGracePeriodSeconds: 600  # a large PostgreSQL writes its pages first
       automountServiceAccountToken: false
       securityContext:
         runAsNonRoot: true

@@ -58,7 +58,7 @@ def restart(
         ),
     ] = "",
     node: Annotated[list[int] | None, typer.Option(help="Only this node; may be repeated.")] = None,
-    timeout: Annotated[float, typer.Option(help="Seconds that each step may take.", min=1, max=86_400)] = 120,
+    timeout: Annotated[float, typer.Option(help="Seconds that a step may stall.", min=1, max=86_400)] = 120,
     allow_downtime: Annotated[
         bool, typer.Option("--allow-downtime", help="Also restart nodes without which there is no quorum.")
     ] = False,
@@ -71,10 +71,12 @@ def restart(
         raise UsageError(f"--command is not valid: {cause}, got {command!r}") from cause
     if command and len(node or ()) != 1 and not any(field in command for field in ("{node}", "{index}", "{host}")):
         raise UsageError(f"--command must name the node with {{node}}, {{index}} or {{host}}, got {command!r}")
-    run = partial(_execute, words, timeout) if words else None
-    _run(
-        access, timeout, lambda rollout: rollout.restart(run, only=node or (), allows_downtime=allow_downtime or force)
-    )
+
+    def work(rollout: "Rollout") -> Awaitable[None]:
+        run = partial(_execute, words, timeout, rollout) if words else None
+        return rollout.restart(run, only=node or (), allows_downtime=allow_downtime or force)
+
+    _run(access, timeout, work)
 
 
 @app.command()
@@ -90,10 +92,21 @@ def _run(access: Access, timeout_s: float, work: "Callable[[Rollout], Awaitable[
     return access.run(lambda db: work(Rollout(cast("RemoteExecutor", db.executor), echo, seconds(timeout_s))))
 
 
-async def _execute(words: list[str], timeout_s: float, node: int, address: "Address") -> None:
+async def _execute(words: list[str], timeout_s: float, rollout: "Rollout", node: int, address: "Address") -> None:
     for field, value in {"{node}": node, "{index}": node - 1, "{host}": address.host}.items():
         words = [word.replace(field, str(value)) for word in words]
     try:
-        await asyncio.to_thread(subprocess.run, words, check=True, timeout=timeout_s)
+        with await asyncio.to_thread(subprocess.Popen, words) as process:
+            try:
+                while process.returncode is None:
+                    try:
+                        await asyncio.to_thread(process.wait, timeout_s)
+                    except subprocess.TimeoutExpired:
+                        if not await rollout.is_postgresql_working(node):
+                            raise
+            finally:
+                process.kill()
+        if process.returncode:
+            raise subprocess.CalledProcessError(process.returncode, words)
     except (OSError, subprocess.SubprocessError) as cause:
         raise Refused(f"cannot restart node {node}: {str(cause).rstrip('.')}") from cause

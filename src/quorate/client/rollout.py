@@ -37,7 +37,8 @@ class Rollout:
     Args:
         executor: Logged in as an administrator.
         report: Gets a line for each step.
-        timeout: How long to wait for a node to return, or for the cluster to become healthy.
+        timeout: How long to wait for a node to return, or for the cluster to become healthy. It begins again
+            while a checkpoint, a stop or a recovery of PostgreSQL makes progress.
     """
 
     def __init__(self, executor: RemoteExecutor, report: Callable[[str], None], timeout: Duration) -> None:
@@ -143,7 +144,17 @@ class Rollout:
             if obstacle := standbys.obstacle(self._postgresql()):
                 raise Refused(f"{obstacle}; see `quorate postgresql status`")
 
-        await self._until(check)
+        await self._until(check, lambda: standbys.awaited_lsn)
+
+    def _work_counts(self) -> list[int]:
+        return [info.postgresql.work_count for info in self._infos.values() if info.postgresql]
+
+    async def is_postgresql_working(self, node: int) -> bool:
+        """Return whether the server of a node has made progress since the last look, as during a long stop."""
+        former = self._work_counts()
+        with contextlib.suppress(QuorateError):
+            self._infos[node] = await self._status(node)
+        return self._work_counts() != former
 
     async def _read_statuses(self) -> None:
         self._infos = {node: await self._status(node) for node in self._addresses}
@@ -171,6 +182,7 @@ class Rollout:
         self._report(f"node {node}: caught up, version {self._infos[node].version}{release}")
 
     async def _require_restart(self, node: int, since: Instant) -> None:
+        self._infos[node] = await self._status(node)
         elapsed = self._clock.now() - since
         if await self._uptime_s(node) * SECOND > elapsed:
             raise Refused(f"node {node} has not restarted")
@@ -207,17 +219,20 @@ class Rollout:
         is_outside_view = info.in_sync and info.role != "learner" and info.node not in info.in_sync
         return "has not caught up" if info.applied_index < target_index or is_outside_view else None
 
-    async def _until(self, check: Callable[[], Awaitable[None]]) -> None:
-        """Repeat a check until it passes; raise its last error after the timeout."""
-        began_at, is_reported = self._clock.now(), False
+    async def _until(self, check: Callable[[], Awaitable[None]], position: Callable[[], int] = lambda: 0) -> None:
+        """Repeat a check until it passes; raise its last error after the timeout without progress of PostgreSQL."""
+        began_at = advanced_at = self._clock.now()
+        progress, is_reported = None, False
         while True:
             try:
                 return await check()
             except QuorateError as cause:
-                waited = self._clock.now() - began_at
-                if waited > self._timeout:
+                former, progress = progress, (self._work_counts(), position())
+                if former is not None and progress != former:
+                    advanced_at = self._clock.now()
+                if self._clock.now() - advanced_at > self._timeout:
                     raise
-                if waited > 5 * SECOND and not is_reported:
+                if self._clock.now() - began_at > 5 * SECOND and not is_reported:
                     is_reported = True
                     self._report(f"waiting: {cause}")
             await asyncio.sleep(_INTERVAL_S)

@@ -21,6 +21,8 @@ class StandbyCheck:
     """
 
     def __init__(self, ignored_node: int = 0) -> None:
+        # How far the standby has replayed for which the check has last waited.
+        self.awaited_lsn = 0
         self._ignored_node = ignored_node
         self._epoch = self._stale_lsn = self._first_lsn = 0
 
@@ -40,6 +42,7 @@ class StandbyCheck:
                 continue
             if node not in info.load.replay_lag_bytes:
                 return f"the PostgreSQL of node {node} does not replicate"
-            if info.load.wal_lsn - info.load.replay_lag_bytes[node] <= self._first_lsn:
+            if (replayed_lsn := info.load.wal_lsn - info.load.replay_lag_bytes[node]) <= self._first_lsn:
+                self.awaited_lsn = replayed_lsn
                 return f"the PostgreSQL of node {node} has not caught up"
         return ""

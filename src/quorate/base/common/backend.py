@@ -137,6 +137,8 @@ class PostgresqlInfo(msgspec.Struct, frozen=True, kw_only=True):
     session_count_max: int = 0
     free_bytes: int = 0
     is_short_of_space: bool = False
+    # Changes while a checkpoint, a stop or a recovery of its server makes progress.
+    work_count: int = 0
     # None if this node is not a member, or the primary does not answer it.
     load: PostgresqlLoad | None = None
     # Why the port of this node takes no connections; empty if it serves or holds them, or the node has no port.

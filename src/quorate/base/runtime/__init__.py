@@ -34,7 +34,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.base.runtime.real import has_green_threads, new_loop, new_thread_loop, real_env, run, worker
     from quorate.base.runtime.resolver import numeric_host
     from quorate.base.runtime.shipped import shared_files
-    from quorate.base.runtime.systemd import report_ready
+    from quorate.base.runtime.systemd import extend_timeout, report_ready
     from quorate.base.runtime.text import STANDARD_INPUT, input_lines, read_lines, read_text
     from quorate.base.runtime.tls import (
         client_context,
@@ -62,6 +62,7 @@ __all__ = [
     "describe_encryption",
     "describe_key_exchange",
     "drain_output",
+    "extend_timeout",
     "fitting_connection_count",
     "following_context",
     "free_address",

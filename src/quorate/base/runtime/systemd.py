@@ -18,6 +18,12 @@ def report_ready() -> None:
             _reset_watchdog(address, timeout_us / 1e6 / 3)
 
 
+def extend_timeout(more_s: float) -> None:
+    """Report that a stop makes progress, so that it may take at least this much longer."""
+    if address := os.environ.get("NOTIFY_SOCKET"):
+        _send(address, b"EXTEND_TIMEOUT_USEC=%d" % (more_s * 1e6), timeout_s=0)
+
+
 def _reset_watchdog(address: str, interval_s: float) -> None:
     _send(address, b"WATCHDOG=1", timeout_s=0)  # the next two are still in time
     asyncio.get_running_loop().call_later(interval_s, _reset_watchdog, address, interval_s)

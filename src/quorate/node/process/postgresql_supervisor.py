@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from quorate.base.env import parse_address
+from quorate.base.runtime import extend_timeout
 from quorate.kernel.errors import ConfigError, QuorateError, UsageError
 from quorate.node.process.postgresql_wal import WalRelay
 from quorate.node.server import Config, Node
@@ -30,6 +31,8 @@ _RETRY_S: Final = 0.2
 _SILENCE_S_UNNAMED: Final = 10
 _SILENCE_S_MAX: Final = 60
 _STOP_S_MAX: Final = 16
+# For the next wait, and for the rest of the node's stop.
+_EXTENSION_S: Final = 60
 _PUT_COUNT_MAX: Final = 8
 
 
@@ -102,14 +105,19 @@ class SupervisorProcess:
         self._writer: asyncio.StreamWriter | None = None
         self._puts: set[asyncio.Task[None]] = set()
         self._is_closing = False
+        self._work_count = 0
         self._running = node.env.background.keep(self._run, "supervise PostgreSQL")
 
     async def close(self) -> None:
-        """Stop PostgreSQL in order, or at once if that takes too long."""
+        """Stop PostgreSQL in order, or at once if that makes no progress."""
         self._is_closing = True
         if self._writer is not None:
             self._send(channel.Stop())
-            await asyncio.wait([self._running], timeout=_STOP_S_MAX)
+            former_count = None
+            while not self._running.done() and former_count != self._work_count:
+                former_count = self._work_count
+                extend_timeout(_EXTENSION_S)
+                await asyncio.wait([self._running], timeout=_STOP_S_MAX)
         self._running.cancel()
         await asyncio.wait([self._running])
 
@@ -192,7 +200,7 @@ class SupervisorProcess:
                 case channel.LogLine(level, text):
                     log.log(level, "%s", text)
                 case channel.Report():
-                    self._stored.report = message
+                    self._stored.report, self._work_count = message, message.work_count
 
     def _withdraw_report(self) -> None:
         self._stored.report = channel.Report(activity="", problems=["its supervisor does not answer"])

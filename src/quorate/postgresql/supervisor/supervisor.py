@@ -493,7 +493,10 @@ class Supervisor:
     # -- in the thread of the reports --------
 
     def _report(self) -> None:
+        work_count = 0
         while True:
+            if self._link.is_stopping or not self._failures.problem:  # a server that keeps failing makes no progress
+                work_count = self._instance.work_count
             self._router.port.look()
             self._router.update_hosts()
             port, primary = self._router.port.report, self._primary
@@ -508,6 +511,7 @@ class Supervisor:
                 release=self._instance.release,
                 session_count_max=session_count_max(self._instance.setup),
                 free_bytes=self._space.free_bytes,
+                work_count=work_count,
                 load=self._meter.load,
                 port_refusal=port.refusal if port else "",
                 client_hosts=port.client_hosts if port else {},

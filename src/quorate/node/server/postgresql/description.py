@@ -45,6 +45,7 @@ def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlI
         release=report.release,
         session_count_max=report.session_count_max,
         free_bytes=report.free_bytes,
+        work_count=report.work_count,
         is_short_of_space=own_entry is not None and own_entry.is_short_of_space,
         load=load,
         port_refusal="its process is not running, or its supervisor is silent" if is_port_down else report.port_refusal,
