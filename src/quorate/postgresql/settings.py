@@ -1,5 +1,6 @@
 """The settings of a supervised server: those that the guarantees need, and the defaults that a user may replace."""
 
+import math
 import mmap
 import re
 import sys
@@ -19,6 +20,7 @@ NO_STANDBY: Final = "none_yet"
 # For the supervisor, the port, the members' meters, `pg_rewind`, and an operator who connects to the server itself.
 _OWN_SESSION_COUNT: Final = 12
 _MEGABYTE: Final = 1 << 20
+_UNIT_BYTES: Final = {"B": 1, "kB": 1 << 10, "MB": 1 << 20, "GB": 1 << 30, "TB": 1 << 40}
 _SHARED_LENGTH_MAX: Final = 8_000
 
 _FIXED: Final = {
@@ -158,6 +160,17 @@ def server_settings(setup: Setup, *, version: int, disk_bytes: int) -> dict[str,
     if version >= 17:
         own["allow_alter_system"] = "off"
     return changeable_settings(setup, disk_bytes=disk_bytes) | _FIXED | own
+
+
+def held_wal_size(settings: Mapping[str, str]) -> str:
+    """Return a `wal_keep_size` that keeps as much WAL as a slot may."""
+
+    def size_bytes(value: str) -> float:
+        found = re.fullmatch(r"\s*(\d+(?:\.\d*)?)\s*([kMGT]?B)?\s*", value)
+        # The server may refuse any other text, which must not be hidden.
+        return float(found[1]) * _UNIT_BYTES[found[2] or "MB"] if found else math.inf
+
+    return max(settings["wal_keep_size"], settings["max_slot_wal_keep_size"], key=size_bytes)
 
 
 def settings_text(settings: Mapping[str, str]) -> str:

@@ -15,6 +15,7 @@ checkpoints    those before a stop; progress tells slow work from a hang
 subscriptions  their commits wait for the standbys too
 standby        following, and noticing that it is stuck
 repair         initdb, rewind and clone; wal_fetch gets the WAL of a member that cannot run
+wal_spool      the WAL that is written during a clone
 tuning         new settings for a running server
 meter          the load of the primary
 upgrader       the copies of a major upgrade; conversion makes the new one

@@ -1,6 +1,7 @@
 """The folder `postgresql` of a node: the copy, what the supervisor has noted about it, and the server's own files.
 
     data/           the copy. `data.new` is one that is being made, and `data.old` the one that it replaces
+    wal.new/        the WAL that arrives for a clone
     copy.json       the note (format 1)
     kept/, upgrade/ other copies, of a major upgrade; see `upgrader.py`
     postgresql.*    the settings and the log of the server
@@ -80,6 +81,7 @@ class Home:
         self.data = path / "data"
         self.wal = self.data / "pg_wal"
         self.new_data = path / "data.new"
+        self.new_wal = path / "wal.new"
         self._old_data = path / "data.old"
         self._account = Account.needed()
         if is_read_only:  # a backup of a stopped node only examines it
@@ -87,7 +89,7 @@ class Home:
         self.prepare()
         if self._old_data.exists() and not self.data.exists():  # a crash between the two renames of `install`
             self._old_data.rename(self.data)
-        for leftover in (self._old_data, self.new_data):
+        for leftover in (self._old_data, self.new_data, self.new_wal):
             shutil.rmtree(leftover, ignore_errors=True)
         self._take_over_files()
 
@@ -229,10 +231,18 @@ class Home:
 
     def make_new_data(self) -> None:
         """Create an empty `new_data` for the user of the server."""
-        shutil.rmtree(self.new_data, ignore_errors=True)
-        self.new_data.mkdir(mode=0o700)
+        self.make_folder(self.new_data)
+
+    def make_folder(self, folder: Path) -> None:
+        """Do the same for any folder."""
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir(mode=0o700)
         if self._account is not None:
-            os.chown(self.new_data, self._account.user_id, self._account.group_id)
+            os.chown(folder, self._account.user_id, self._account.group_id)
+
+    def size_bytes(self) -> int:
+        """Return the size of the copy, on which no server runs."""
+        return sum(os.lstat(Path(folder, name)).st_size for folder, _, files in os.walk(self.data) for name in files)
 
     def install(self, note: Note) -> None:
         """Replace the copy by `new_data`, which is on disk. The former one stays whole until then."""

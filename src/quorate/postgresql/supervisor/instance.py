@@ -31,6 +31,7 @@ from quorate.postgresql.settings import (
     NO_STANDBY,
     OF_THE_PRIMARY,
     changeable_settings,
+    held_wal_size,
     login_rules,
     server_settings,
     settings_text,
@@ -40,6 +41,7 @@ from quorate.postgresql.supervisor.clock import AwakeClock
 from quorate.postgresql.supervisor.high_water import HighWater
 from quorate.postgresql.supervisor.home import Control, Home
 from quorate.postgresql.supervisor.progress import Progress
+from quorate.postgresql.supervisor.wal_files import segment_start
 
 log = logging.getLogger("quorate.postgresql")
 
@@ -80,6 +82,9 @@ class Instance:
         self._name = f"quorate-{setup.node}-{hashlib.sha256(bytes(home.path.resolve())).hexdigest()[:8]}"
         self._of_start: dict[str, str] = {}
         self._of_role: dict[str, str] = {}
+        self._holds_wal = False
+        # Where the lines of this run begin in the log.
+        self._log_offset = 0
         self._identity: tuple[int, ...] = ()
         self._fenced_control: Control | None = None
         self._tls: ssl.SSLContext | None = None
@@ -117,6 +122,18 @@ class Instance:
     def has_lost_files(self) -> bool:
         """Return whether its copy was deleted or replaced. It would go on acknowledging WAL into deleted files."""
         return self.home.identity() != self._identity
+
+    def has_been_consistent(self) -> bool:
+        """Return whether the last run has replayed up to the minimum recovery point that it began with."""
+        with self._log.open("rb") as file:
+            file.seek(self._log_offset)
+            return any(b"consistent recovery state reached at" in line for line in file)
+
+    def replayed_segment_lsn(self) -> int:
+        """Return where the file begins that the recovery reads or waits for; 0 if its title does not say."""
+        title = re.compile(rf"postgres: {self._name}: startup (?:recovering|waiting for) ([0-9A-F]{{24}})")
+        found = (title.match(line) for line in command_lines().values())
+        return max((segment_start(match[1]) for match in found if match), default=0)
 
     def progress(self, *kinds: str, polls: bool = False) -> Progress:
         """Begin to watch some processes, such as "checkpointer". A recovery that waits for a file does no work."""
@@ -170,8 +187,21 @@ class Instance:
     def configure(self, **of_role: str) -> None:
         """Change some settings of this run, and have the server read its files again."""
         self._of_role |= of_role
-        self.home.write(self.home.path / "postgresql.conf", settings_text(self._of_start | self._of_role))
+        settings = self._of_start | self._of_role
+        if self._holds_wal:
+            settings["wal_keep_size"] = held_wal_size(settings)
+        self.home.write(self.home.path / "postgresql.conf", settings_text(settings))
         self.reload()
+
+    def hold_wal(self, *, is_needed: bool) -> None:
+        """Keep the server from removing old WAL, within the limit of a slot, or allow that again.
+
+        A rewind needs the WAL since the last common checkpoint on both copies. No slot holds that: those of a new
+        primary begin at its own first checkpoint, and those of a deposed one at the fork.
+        """
+        if is_needed != self._holds_wal:
+            self._holds_wal = is_needed
+            self.configure()
 
     def _settings_of(self, setup: Setup, programs: Programs) -> dict[str, str]:
         home = self.home
@@ -284,6 +314,8 @@ class Instance:
         self.release = "".join(re.findall(r"\(PostgreSQL\) (\S+)", programs.run("postgres", "--version")))
         self.loaded, self._of_start = self.setup, self._settings_of(self.setup, programs)
         self._of_role = {"synchronous_standby_names": NO_STANDBY}
+        self._holds_wal = True
+        self._log_offset = self._log.stat().st_size if self._log.exists() else 0
         self.note_settings()
         home.prepare_start()
         if self._of_start.get("wal_level") != "logical":
@@ -380,6 +412,7 @@ class Instance:
         if self._log.exists() and self._log.stat().st_size > _LOG_BYTES_MAX:
             shutil.copyfile(self._log, self._log.with_suffix(".log.1"))
             os.truncate(self._log, 0)
+            self._log_offset = 0
 
     # -- the fence --------
 

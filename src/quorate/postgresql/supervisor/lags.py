@@ -29,6 +29,8 @@ class Lags:
         self.lag_bytes: dict[int, int] = {}
         # The standbys that would be promoted at once, the one with the least to replay first.
         self.current: tuple[int, ...] = ()
+        # The standbys that have flushed all but the newest WAL.
+        self.acknowledging: tuple[int, ...] = ()
         # A primary that stops waits until each sender has sent all WAL. These would take long, or never finish.
         self.slow_senders: tuple[int, ...] = ()
         self._seen_s: dict[int, float] = {}
@@ -47,6 +49,7 @@ class Lags:
         self.lag_bytes = {sender.node: max(0, end_lsn - sender.flushed_lsn) for sender in senders}
         self._seen_s |= {node: now_s for node, lag_bytes in self.lag_bytes.items() if lag_bytes <= LAG_BYTES_MAX}
         self.current = tuple(sender.node for sender in senders if sender.replayed_lsn >= due_lsn)
+        self.acknowledging = tuple(sender.node for sender in senders if sender.flushed_lsn >= due_lsn)
         self.slow_senders = tuple(sender.pid for sender in senders if sender.flushed_lsn < due_lsn)
 
     def streaming(self, now_s: float) -> tuple[int, ...]:

@@ -57,6 +57,8 @@ class Primary:
         # The end of the commit that `confirm` waits for.
         self._marker = ""
         self._may_skip_standbys = False
+        # The members that have not streamed in this epoch, and may still need the WAL from before it.
+        self._awaited = {*record.all_members} - {self._node}
         self._needs_checkpoint = True
         # The name and the inode of the file of WAL at the last look.
         self._segment = ("", 0)
@@ -86,6 +88,7 @@ class Primary:
         """
         instance, home, epoch = self._instance, self._instance.home, self._record.epoch
         assert instance.server is not None, "it has claimed with a running server"
+        instance.hold_wal(is_needed=True)
         instance.configure(synchronous_standby_names=self._standby_list(members))
         self._may_skip_standbys = len(members) == 1
         # A server that starts beside the empty history files would take one of them for its target, and fail.
@@ -218,6 +221,9 @@ class Primary:
         self._hasten_first_checkpoint()
         self._keep_slots(standbys, is_space_tight=is_space_tight)
         self._look_at_standbys()
+        self._awaited &= {*standbys} - {*self.lags.acknowledging}
+        may_be_deposed = not record.is_quorum((self._node, *self.lags.acknowledging))
+        self._instance.hold_wal(is_needed=(bool(self._awaited) or may_be_deposed) and not is_space_tight)
         try:
             flushed_lsn = parse_lsn(self._instance.sql.value(_LOCAL_COMMIT))
         except SqlFailed as error:
@@ -283,6 +289,7 @@ class Primary:
             is_in_the_way = is_space_tight and wal_status in ("extended", "unreserved")
             if is_active == "f" and (name not in wanted or wal_status == "lost" or is_in_the_way):
                 sql.rows(f"SELECT pg_drop_replication_slot({quoted_text(name)})")
+                self._awaited = {node for node in self._awaited if name != f"{SLOT_PREFIX}{node}"}
             else:
                 wanted.discard(name)
         for name in sorted(wanted):

@@ -2,10 +2,14 @@
 
 import contextlib
 import logging
+import re
 import shutil
 import sys
+import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import Future
+from functools import partial
 from typing import Final
 
 from quorate.kernel.errors import QuorateError, Refused, Stopped, TimedOut, UsageError
@@ -17,9 +21,11 @@ from quorate.postgresql.scram import stored_password
 from quorate.postgresql.server import run_while
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Session, SqlFailed, password_of, quoted_text
 from quorate.postgresql.settings import UNUSED_SETTINGS_FILE
-from quorate.postgresql.supervisor.home import Note, system_id_in
+from quorate.postgresql.supervisor.home import SLOT_PREFIX, Note, system_id_in
 from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.standby import stream_from
+from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES
+from quorate.postgresql.supervisor.wal_spool import WalSpool
 
 log = logging.getLogger("quorate.postgresql")
 
@@ -27,7 +33,13 @@ APP_ROLE: Final = "app"
 """The first role for applications, and its database."""
 _POLL_S: Final = 0.05
 _STALL_S: Final = 5.0
-_CHECKPOINT_S: Final = 600.0
+_STOP_IDLE_S: Final = 60.0
+_SQL_TIMEOUT_S: Final = 3.0
+# The primary replaces a slot that is lost, and frees that of a dead connection, within this time.
+_SLOT_S: Final = 15.0
+# A standby replays this much WAL at once, so the primary's slot easily keeps what is written meanwhile.
+_BACKLOG_BYTES_MAX: Final = 4 * SEGMENT_BYTES
+_REPLAYED: Final = "SELECT max(replay_lsn) FROM pg_stat_replication WHERE application_name = {}"
 
 
 def initdb_options(version: int) -> list[str]:
@@ -79,22 +91,24 @@ class Repairer:
         """Undo the WAL between the fork and its end. Return False if only a clone can repair the copy."""
         instance, home = self._instance, self._instance.home
         try:
-            # `pg_rewind` undoes only what the control file knows to be replayed.
-            self._wait_for_replay(end.lsn)
-            instance.stop(_CHECKPOINT_S)
-            with Session(instance.login_at(self._record), _CHECKPOINT_S) as primary:
-                if self._record.version < 16:  # it takes both timelines from the last checkpoints
-                    if home.checkpoint_timeline() != end.timeline:
-                        raise Refused(f"it has no checkpoint on timeline {end.timeline}")
-                    primary.rows("CHECKPOINT")
-                home.mark_defect("a rewind was not completed")
-                source = instance.source(self._record, self._name)
-                self._run("pg_rewind", "-D", str(home.data), "--source-server", source, "--no-ensure-shutdown")
-                goal_lsn = parse_lsn(primary.value("SELECT pg_current_wal_flush_lsn()"))
+            self._stop_at_end(end.lsn)
+            if self._record.version < 16:  # it takes both timelines from the last checkpoints
+                if home.checkpoint_timeline() != end.timeline:
+                    raise Refused(f"it has no checkpoint on timeline {end.timeline}")
+                self._ask_primary("CHECKPOINT")
+            home.mark_defect("a rewind was not completed")
+            source = instance.source(self._record, self._name)
+            rewind = ["pg_rewind", "-D", str(home.data), "--source-server", source, "--no-ensure-shutdown"]
+            run_while(self._programs, rewind, self._is_wanted)
+            goal_lsn = parse_lsn(self._ask_primary("SELECT pg_current_wal_flush_lsn()"))
             home.write_histories(history)
             instance.start(self._programs)
             stream_from(instance, self._record, self._name)
-            self._wait_for_replay(goal_lsn)
+            with Session(instance.login_at(self._record), _SQL_TIMEOUT_S) as primary:
+                # The primary also knows it while this server accepts no session.
+                streamed = partial(_lsn_of, primary, _REPLAYED.format(quoted_text(self._name)))
+                if not self._has_replayed(goal_lsn, lambda: self._own_replayed_lsn() or streamed()):
+                    raise TimedOut("its recovery makes no progress after the rewind")
         except QuorateError as cause:
             if not self._is_wanted():
                 raise
@@ -104,43 +118,172 @@ class Repairer:
         home.mark_defect("")
         return True
 
-    def clone(self, *, reserve_bytes: int) -> None:
-        """Replace the copy. The former one stays until the clone is complete, if the disk has room for both."""
-        instance, home = self._instance, self._instance.home
-        instance.kill()
-        with Session(instance.login_at(self._record), _CHECKPOINT_S) as primary:
-            size_bytes = int(primary.value("SELECT sum(pg_database_size(oid)) FROM pg_database"))
-        if home.data.exists() and shutil.disk_usage(home.path).free < size_bytes + reserve_bytes:
-            home.discard()
-        home.make_new_data()
-        try:
-            source = instance.source(self._record, self._name)
-            options = ["--checkpoint=fast", "--wal-method=stream", "--no-manifest", "--no-password"]
-            self._run("pg_basebackup", "-D", str(home.new_data), "-d", source, *options)
-            if system_id_in(home.new_data) != self._record.system_id:  # an upgrade has begun or ended meanwhile
-                raise Stopped("the primary's node has another copy now")
-            home.install(Note(secret=self._record.secret, is_standby=True))
-            instance.high_water.reset(self._record.system_id)
-        except UsageError as cause:
-            maybe_report_damage(instance.login_at(self._record), str(cause))
-            raise
-        finally:
-            shutil.rmtree(home.new_data, ignore_errors=True)
+    def _stop_at_end(self, end_lsn: int) -> None:
+        """Stop the server after it has replayed all its WAL, because `pg_rewind` undoes only what has been replayed.
 
-    def _run(self, name: str, *arguments: str) -> None:
-        run_while(self._programs, [name, *arguments], self._is_wanted)
+        A server accepts no session while its WAL ends in a transaction with over 64 subtransactions. Its control file
+        then has to tell, which may need a stop. A stop that makes a restartpoint may leave it out, but not a second.
+        """
+        instance = self._instance
+        for attempt in range(2):
+            if attempt:
+                instance.start(self._programs)
+            has_replayed = self._has_replayed(end_lsn, lambda: self._own_replayed_lsn() or self._recovered_lsn())
+            instance.stop(_STOP_IDLE_S, may_wait=self._is_wanted)
+            if has_replayed or self._recovered_lsn() >= end_lsn:
+                return
+        raise TimedOut("its recovery makes no progress")
 
-    def _wait_for_replay(self, lsn: int) -> None:
-        """Wait for as long as the recovery makes progress."""
+    def _own_replayed_lsn(self) -> int:
+        return _lsn_of(self._instance.sql, "SELECT pg_last_wal_replay_lsn()")
+
+    def _recovered_lsn(self) -> int:
+        """Return a position that the last run has certainly replayed. An earlier run may have left a higher one."""
+        if not self._instance.has_been_consistent():
+            return 0
+        control = self._programs.run("pg_controldata", "-D", self._instance.home.data)
+        found = re.search(r"(?m)^Minimum recovery ending location: +(\S+)$", control)
+        return parse_lsn(found[1]) if found and "WARNING" not in control else 0
+
+    def _has_replayed(self, lsn: int, replayed: Callable[[], int]) -> bool:
+        """Wait until a function returns a position, for as long as the recovery makes progress."""
         instance, clock = self._instance, self._instance.clock
-        replayed_lsn, moved_s = 0, clock.now_s
-        progress = instance.progress("startup", polls=True)
+        replayed_lsn, began_s, moved_s = 0, clock.now_s, clock.now_s
+        progress = instance.progress("startup", "walreceiver", polls=True)
         while replayed_lsn < lsn:
             if not instance.is_running or not self._is_wanted():
                 raise Stopped("the server has ended")
-            time.sleep(_POLL_S)
-            with contextlib.suppress(SqlFailed, ValueError):
-                if (found := parse_lsn(instance.sql.value("SELECT pg_last_wal_replay_lsn()"))) > replayed_lsn:
-                    replayed_lsn, moved_s = found, clock.now_s
+            time.sleep(_POLL_S if clock.since(began_s) < _STALL_S else 10 * _POLL_S)
+            if (found := replayed()) > replayed_lsn:
+                replayed_lsn, moved_s = found, clock.now_s
             if min(clock.since(moved_s), progress.idle_s()) > _STALL_S:
-                raise TimedOut("its recovery makes no progress")
+                return False
+        return True
+
+    # -- clones --------
+
+    def clone(self, *, reserve_bytes: int, may_resume: bool, on_installed: Callable[[], None]) -> None:
+        """Replace the copy. The former one stays until the clone is complete, or until the disk needs its room.
+
+        Args:
+            reserve_bytes: what must stay free on the disk.
+            may_resume: whether the former copy replicates again after an interruption, and so needs the node's slot.
+            on_installed: is called when the new copy is whole, and has its vote.
+        """
+        instance, home = self._instance, self._instance.home
+        instance.kill()
+        self._make_room(int(self._ask_primary("SELECT sum(pg_database_size(oid)) FROM pg_database")), reserve_bytes)
+        slot = "" if may_resume else self._advanced_slot()
+        source = instance.source(self._record, self._name)
+        home.make_folder(home.new_wal)
+        with WalSpool(self._programs, home.new_wal, source, slot) as spool:
+            try:
+                self._copy(source, spool, reserve_bytes)
+                home.install(Note(secret=self._record.secret, is_standby=True))
+            except UsageError as cause:
+                maybe_report_damage(instance.login_at(self._record), str(cause))
+                raise
+            finally:
+                shutil.rmtree(home.new_data, ignore_errors=True)
+            instance.high_water.reset(self._record.system_id)
+            on_installed()
+            self._catch_up(spool)
+
+    def _make_room(self, size_bytes: int, reserve_bytes: int) -> None:
+        home = self._instance.home
+        if (free_bytes := shutil.disk_usage(home.path).free) >= size_bytes + reserve_bytes:
+            return
+        if (room_bytes := free_bytes + home.size_bytes()) < size_bytes:
+            raise Refused(
+                f"a clone needs {size_bytes >> 20:,} MiB, but this disk has room for {room_bytes >> 20:,} MiB"
+            )
+        if home.data.exists():
+            home.discard()
+
+    def _advanced_slot(self) -> str:
+        """Return the node's slot, which no longer keeps WAL from before the clone."""
+        slot, clock = f"{SLOT_PREFIX}{self._instance.setup.node}", self._instance.clock
+        began_s = clock.now_s
+        while True:
+            try:
+                self._ask_primary(f"SELECT pg_replication_slot_advance('{slot}', pg_current_wal_flush_lsn())")
+            except SqlFailed:
+                if clock.since(began_s) > _SLOT_S:
+                    raise
+                time.sleep(10 * _POLL_S)
+            else:
+                return slot
+
+    def _copy(self, source: str, spool: WalSpool, reserve_bytes: int) -> None:
+        """Fill `new_data` with the files of the primary, and with the WAL that makes them consistent."""
+        home = self._instance.home
+
+        def goes_on() -> bool:
+            spool.check()
+            if shutil.disk_usage(home.path).free < reserve_bytes and home.data.exists():  # the WAL has taken the room
+                home.discard()
+            return self._is_wanted()
+
+        def wait() -> None:
+            if not goes_on():
+                raise Stopped("the clone was interrupted")
+            time.sleep(_POLL_S)
+
+        home.make_new_data()
+        while not spool.has_begun():
+            wait()
+        options = ["--checkpoint=fast", "--wal-method=none", "--no-manifest", "--no-password"]
+        run_while(self._programs, ["pg_basebackup", "-D", str(home.new_data), "-d", source, *options], goes_on)
+        if system_id_in(home.new_data) != self._record.system_id:  # an upgrade has begun or ended meanwhile
+            raise Stopped("the primary's node has another copy now")
+        end_lsn = parse_lsn(self._ask_primary("SELECT pg_switch_wal()"))
+        while spool.end_lsn < end_lsn:
+            wait()
+            spool.move_to(home.new_data / "pg_wal")
+
+    def _catch_up(self, spool: WalSpool) -> None:
+        """Feed the server until it has nearly nothing to replay. Whenever this ends, the copy is whole."""
+        instance = self._instance
+        if spool.end_lsn - spool.first_lsn <= _BACKLOG_BYTES_MAX:
+            return
+        log.info(
+            "replaying the %d MiB of WAL that were written during the clone", (spool.end_lsn - spool.first_lsn) >> 20
+        )
+        instance.start(self._programs)
+
+        def has_caught_up() -> bool:
+            spool.move_to(instance.home.wal)
+            replayed_lsn = self._own_replayed_lsn() or instance.replayed_segment_lsn()
+            return spool.end_lsn - replayed_lsn <= _BACKLOG_BYTES_MAX
+
+        progress = instance.progress("startup", polls=True)
+        while instance.is_running and self._is_wanted() and not has_caught_up() and progress.idle_s() < _STOP_IDLE_S:
+            time.sleep(5 * _POLL_S)
+        spool.stop()
+        spool.move_to(instance.home.wal)
+
+    def _ask_primary(self, statement: str) -> str:
+        """Return its value. The time for a checkpoint or for the size of all files grows, so there is no limit."""
+        primary, answer = Session(self._instance.login_at(self._record), None), Future[str]()
+
+        def ask() -> None:
+            with primary:
+                try:
+                    answer.set_result(primary.value(statement))
+                except SqlFailed as cause:
+                    answer.set_exception(cause)
+
+        (thread := threading.Thread(target=ask, name="repair", daemon=True)).start()
+        while not answer.done():
+            if not self._is_wanted():
+                primary.interrupt()
+                raise Stopped("the repair was interrupted")
+            thread.join(_POLL_S)
+        return answer.result()
+
+
+def _lsn_of(session: Session, query: str) -> int:
+    """Return 0 if the server does not say."""
+    with contextlib.suppress(SqlFailed, ValueError):
+        return parse_lsn(session.value(query))
+    return 0

@@ -80,9 +80,12 @@ class Routine:
 
     def _look_as_standby(self, standby: Standby, signs: Signs) -> None:
         home = self._instance.home
+        if self._space.level >= Space.TIGHT:
+            self._instance.hold_wal(is_needed=False)
         match standby.look(is_primary_up=signs.history is not None):
             case Condition.STREAMING:
                 home.save_note(replace(home.note(), is_standby=True))
+                self._instance.hold_wal(is_needed=False)
                 self._failures.note_success()
             case Condition.BROKEN:
                 self._failures.note_end_of_server(standby.error, may_be_in_copy=True)

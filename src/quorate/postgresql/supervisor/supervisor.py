@@ -60,6 +60,7 @@ _LEASE_WAIT_S: Final = LEASE_S / 0.9 + 0.05
 _CHECKPOINT_IDLE_S: Final = 10.0
 _STOP_IDLE_S: Final = 4.0
 _BEAT_S: Final = 2.0
+_REPAIR_SILENCE_S: Final = 60.0
 # A node that stops spends this long on its vote, which makes the failover quick.
 _LAST_VOTE_S: Final = 1.0
 
@@ -441,7 +442,7 @@ class Supervisor:
         def is_wanted() -> bool:
             if could_replicate and self._should_interrupt_clone():
                 return False
-            return self._is_epoch(record.epoch) and not (watch and watch.suspicion())
+            return self._is_epoch(record.epoch) and not (watch and self._has_primary_failed(watch))
 
         repairer = Repairer(self._instance, self._inventory.versions[record.version], record, is_wanted)
         if step.may_rewind and copy is not None and copy.position is not None:
@@ -449,8 +450,17 @@ class Supervisor:
                 if repairer.maybe_rewind(step.history, copy.position):
                     return
         with self._long_step(f"cloning from node {record.primary}"):
-            repairer.clone(reserve_bytes=self._space.reserve_bytes())
-        self._failures.note_clone()
+            reserve_bytes = self._space.reserve_bytes()
+            repairer.clone(
+                reserve_bytes=reserve_bytes, may_resume=could_replicate, on_installed=self._failures.note_clone
+            )
+
+    def _has_primary_failed(self, watch: Watch) -> bool:
+        """A repair may have taken hours, so it outlasts a silence, unless an election waits for this node."""
+        record = self._link.seen.record
+        if record is None or not watch.suspicion():
+            return False
+        return watch.silence_s() > _REPAIR_SILENCE_S or record.is_quorum((*record.suspects, self._setup.node))
 
     def _fetch_wal(self, step: steps.FetchWal) -> None:
         role = self._role

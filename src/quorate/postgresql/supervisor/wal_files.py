@@ -39,6 +39,11 @@ def segment_name(timeline: int, lsn: int) -> str:
     return f"{timeline:08X}{lsn >> 32:08X}{(lsn & 0xFFFF_FFFF) // SEGMENT_BYTES:08X}"
 
 
+def segment_start(name: str) -> int:
+    """Return the position at which the file with a name begins."""
+    return int(name[8:16], 16) << 32 | int(name[16:], 16) * SEGMENT_BYTES
+
+
 def history_name(timeline: int) -> str:
     """Return the name of a history file."""
     return f"{timeline:08X}.history"
@@ -107,7 +112,7 @@ def _segments(wal: Path) -> Iterator[tuple[Path, int]]:
     """Yield the files in order, each with the position that its name has."""
     for path in sorted(wal.iterdir()):
         if re.fullmatch("[0-9A-F]{24}", path.name):
-            yield path, int(path.name[8:16], 16) << 32 | int(path.name[16:], 16) * SEGMENT_BYTES
+            yield path, segment_start(path.name)
 
 
 def _first_page(path: Path, start: int) -> bytes:

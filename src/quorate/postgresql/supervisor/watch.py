@@ -88,6 +88,10 @@ class Watch:
             return "writes no WAL"
         return "accepts no connection" if self._clock.since(self._accepted_s) > self._stall_s else ""
 
+    def silence_s(self) -> float:
+        """Return the time since the primary has last shown every sign of life."""
+        return self._clock.since(min(self._answered_s, self._progressed_s, self._accepted_s))
+
     def _poll(self) -> None:
         flushed = ""
         with Session(self._login, self._stall_s) as session:
