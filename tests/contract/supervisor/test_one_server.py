@@ -5,6 +5,7 @@ import json
 import shutil
 import subprocess
 import tempfile
+import threading
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,7 @@ from quorate.postgresql.positions import parse_lsn
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import Entry, Readiness, Record
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Login, Session, SqlFailed, password_of
+from quorate.postgresql.supervisor import analysis
 from quorate.postgresql.supervisor.clock import AwakeClock
 from quorate.postgresql.supervisor.home import Home, Note
 from quorate.postgresql.supervisor.instance import Instance
@@ -409,3 +411,27 @@ def test_a_primary_without_transaction_ids_shows_progress_so_no_failover_interru
         member.look()
     last = f"SELECT pg_current_wal_flush_lsn() > '{before}'"
     wait_until(lambda: member.rows(last) == [["t"]], "the flush of a beat")
+
+
+SLOW_INDEX = """CREATE FUNCTION public.slow(n int) RETURNS int IMMUTABLE LANGUAGE sql
+  AS 'SELECT n FROM pg_sleep(CASE WHEN current_query() ~ ''ANALY[Z]E'' THEN 600 ELSE 0 END)';
+CREATE TABLE public.slow AS SELECT 1 AS n; CREATE INDEX ON public.slow (public.slow(n))"""
+
+
+def test_a_new_primary_counts_the_dead_rows_again_and_lets_a_migration_pass(member, monkeypatch):
+    monkeypatch.setattr(analysis, "_DELAY_S", 0.0)
+    monkeypatch.setattr(analysis, "_REST_FACTOR", 0)
+    for name, options in (("carts", ""), ("manual", "WITH (autovacuum_enabled = off)")):
+        member.rows(f"CREATE TABLE public.{name} {options} AS SELECT generate_series(1, 1000) AS n")
+        member.rows(f"DELETE FROM public.{name} WHERE n <= 150")
+    member.rows(SLOW_INDEX)
+    member.promote(autovacuum_naptime="1h")
+    member.record = replace(member.record, is_serving=True)
+    member.look()
+    wait_until(lambda: member.rows("SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep'"))
+
+    (migration := threading.Thread(target=member.rows, args=["DROP TABLE public.slow"])).start()
+    wait_until(lambda: member.look() or not (migration.is_alive() or member.primary._analysis.thread.is_alive()))
+
+    counts = "SELECT relname, n_dead_tup FROM pg_stat_user_tables ORDER BY 1"
+    assert wait_until(lambda: member.rows(counts) == [["carts", "150"], ["manual", "0"]])

@@ -12,6 +12,7 @@ high_water     how far the copies have once come, which an older copy cannot hid
 primary        promotion, the list of standbys, and their slots; unlogged_sequences repairs a bug of the promotion
 lags           which standbys keep up, and which could take over
 checkpoints    those before a stop; progress tells slow work from a hang
+analysis       gives autovacuum its counters back after a promotion
 subscriptions  their commits wait for the standbys too
 standby        following, and noticing that it is stuck
 repair         initdb, rewind and clone; wal_fetch gets the WAL of a member that cannot run

@@ -13,6 +13,7 @@ from quorate.postgresql.damage_report import DAMAGE_SLOT
 from quorate.postgresql.positions import Position, parse_lsn
 from quorate.postgresql.record import Record, is_majority
 from quorate.postgresql.session import OWN_ROLE, Session, SqlFailed, quoted_text
+from quorate.postgresql.supervisor.analysis import Analysis
 from quorate.postgresql.supervisor.checkpoints import Checkpoint, complete_checkpoint
 from quorate.postgresql.supervisor.home import SLOT_PREFIX
 from quorate.postgresql.supervisor.instance import Instance
@@ -60,6 +61,7 @@ class Primary:
         # The members that have not streamed in this epoch, and may still need the WAL from before it.
         self._awaited = {*record.all_members} - {self._node}
         self._needs_checkpoint = True
+        self._analysis: Analysis | None = None
         # The name and the inode of the file of WAL at the last look.
         self._segment = ("", 0)
 
@@ -234,6 +236,15 @@ class Primary:
         self._notice_deleted_wal(record)
         self._instance.high_water.follow_server(Position(self._record.epoch, flushed_lsn))
         make_subscriptions_synchronous(self._instance.sql)
+        if self._analysis is not None:
+            self._analysis.yield_lock(self._instance.sql)
+        elif record.is_serving:
+            self._analysis = Analysis(self._instance.login)
+
+    def close(self) -> None:
+        """End its work in the background."""
+        if self._analysis is not None:
+            self._analysis.close()
 
     def _notice_deleted_wal(self, record: Record) -> None:
         """The server goes on writing to a deleted file, which no sender can open. Its commits would soon wait forever.

@@ -273,7 +273,8 @@ class Supervisor:
 
     def _become(self, role: Role) -> None:
         self._role = role
-        if not isinstance(role, Leading):
+        if not isinstance(role, Leading) and self._primary is not None:
+            self._primary.close()
             self._primary = None
         if not isinstance(role, Following):
             self._standby = None
