@@ -18,6 +18,7 @@ from quorate.cli.postgresql_access import (
     print_settings,
     superuser_session,
 )
+from quorate.cli.postgresql_collations import repair
 from quorate.cli.postgresql_import import import_
 from quorate.cli.postgresql_sessions import sessions
 from quorate.cli.postgresql_settings import settings
@@ -122,5 +123,6 @@ def create(
 
 
 app.command("import")(import_)
+app.command("repair-collations")(repair)
 app.command()(settings)
 app.command()(upgrade)

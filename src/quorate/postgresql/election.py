@@ -30,7 +30,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.postgresql.positions import History, Position
-from quorate.postgresql.record import MEMBER_COUNT_MAX, Copy, Readiness, Record, Stage, Vote, is_majority
+from quorate.postgresql.record import MEMBER_COUNT_MAX, Copy, Entry, Readiness, Record, Stage, Vote, is_majority
 from quorate.postgresql.steps import (
     Change,
     Confirm,
@@ -71,7 +71,8 @@ _FETCH_PATIENCE_S: Final = 3.0
 _CONVERTER_PATIENCE_S: Final = 20.0
 # A larger cluster may run PostgreSQL on only this many of its nodes.
 _FOUNDER_COUNT_ENOUGH: Final = 3
-_AS_AWAITED: Final = Restart("its new settings need that")
+_BEST_FITNESS: Final = Entry(port="", server="").fitness
+_AS_AWAITED: Final = Restart("its new settings or programs need that")
 
 
 class Election:
@@ -226,7 +227,7 @@ class Election:
             return signs.waited_s > _SUCCESSOR_PATIENCE_S
         if best != self.node:
             return signs.waited_s > 2 * _PATIENCE_S
-        is_ideal = all(signs.entry.fitness) and signs.readiness is Readiness.READY
+        is_ideal = signs.entry.fitness == _BEST_FITNESS and signs.readiness is Readiness.READY
         if is_ideal and record.preferred in (0, self.node):
             return True
         return len(record.votes) == len(record.all_members) or signs.waited_s > _PATIENCE_S
@@ -276,12 +277,11 @@ class Election:
             return step
         if step := self._maybe_convert(record, signs):
             return step
-        if record.is_serving and signs.entry.lacks:
-            return Change(replace(record, is_serving=False), f"stopped serving: {signs.entry.lacks}")
         if not record.is_serving:
             if record.stage is Stage.SPREADING and signs.is_examined and signs.entry.lacks:
                 return self._abandon(record, f"with the new version, node {self.node} lacks {signs.entry.lacks}")
-            if signs.entry.lacks or not signs.is_examined or not self._is_lease_over(record, signs):
+            # What every member lacks concerns only some databases. The port closes those that it must.
+            if not signs.is_examined or not self._is_lease_over(record, signs):
                 return Wait()
             return Change(self._serving(record), "serving")
         for members in self._better_members(record, signs):
@@ -307,7 +307,9 @@ class Election:
         successors = [
             node
             for node in signs.streaming
-            if node in record.members and not _is_gone(node, record, signs) and not record.nodes[node].lacks
+            if node in record.members
+            and not _is_gone(node, record, signs)
+            and record.nodes[node].lack_count <= signs.entry.lack_count
         ]
         current = [node for node in signs.current if node in successors]
         if record.preferred and signs.is_handover_abandoned:
@@ -318,8 +320,11 @@ class Election:
             return None
         if record.preferred:
             return Change(replace(record, preferred=0), f"node {record.preferred} cannot take over")
-        best = max(current, key=lambda node: record.nodes[node].fitness, default=0)
-        if best and (_is_gone(self.node, record, signs) or record.nodes[best].fitness > signs.entry.fitness):
+        # Nodes notice a new or a repaired database at different times, which is no reason to end the sessions of others.
+        first = 0 if signs.are_lacks_settled or not record.is_serving else 1
+        best = max(current, key=lambda node: record.nodes[node].fitness[first:], default=0)
+        is_fitter = best != 0 and record.nodes[best].fitness[first:] > signs.entry.fitness[first:]
+        if is_fitter or (best and _is_gone(self.node, record, signs)):
             return Change(replace(record, preferred=best), f"node {best} should take over")
         return None
 

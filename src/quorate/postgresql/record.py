@@ -9,7 +9,8 @@ An epoch has three phases:
 A major upgrade has the stages of `Stage`. Decision 0061 has the reasons.
 """
 
-from collections.abc import Collection
+import re
+from collections.abc import Collection, Sequence
 from enum import Enum, IntEnum
 from typing import Final
 
@@ -24,6 +25,7 @@ MEMBER_COUNT_MAX: Final = 5
 _FORMAT: Final = 1
 _DISCARDED_COUNT_MAX: Final = 16
 _FAILURE_LENGTH_MAX: Final = 2_000
+_NAME_COUNT_MAX: Final = 5
 
 
 class Readiness(IntEnum):
@@ -69,7 +71,8 @@ class Entry(msgspec.Struct, frozen=True):
     has_tls: bool = False
     # The major versions that it has installed.
     versions: tuple[int, ...] = ()
-    # Why it must not serve, such as a missing extension. It still replicates and votes.
+    # What some databases need, such as an extension, in the form of `listed`. It is the primary only if no member
+    # lacks less.
     lacks: str = ""
     is_short_of_space: bool = False
     has_damaged_pages: bool = False
@@ -77,9 +80,19 @@ class Entry(msgspec.Struct, frozen=True):
     foreign_copy: Copy | None = None
 
     @property
-    def fitness(self) -> tuple[bool, bool, bool]:
+    def lack_count(self) -> int:
+        """The number of things that it lacks."""
+        more = re.search(r" and (\d+) more$", self.lacks)
+        return len(self.lacks.split(", ")) + (int(more[1]) if more else 0) if self.lacks else 0
+
+    @property
+    def fitness(self) -> tuple[int, bool, bool]:
         """Greater for a node that makes a better primary."""
-        return not self.lacks, not self.has_damaged_pages, not self.is_short_of_space
+        return -self.lack_count, not self.has_damaged_pages, not self.is_short_of_space
+
+    def may_succeed(self, primary: "Entry") -> bool:
+        """Return whether a planned switchover may lead to this node."""
+        return self.lack_count <= primary.lack_count and not self.has_damaged_pages and not self.is_short_of_space
 
 
 class Stage(Enum):
@@ -256,6 +269,12 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     def discarding(self, *system_ids: int) -> "Record":
         """Return the record that lets the nodes delete some copies. A copy that it has forgotten is never deleted."""
         return replace(self, discarded_system_ids=(*self.discarded_system_ids, *system_ids)[-_DISCARDED_COUNT_MAX:])
+
+
+def listed(names: Sequence[str]) -> str:
+    """Return the first few of some names, and the number of the others."""
+    more = f" and {len(names) - _NAME_COUNT_MAX} more" if len(names) > _NAME_COUNT_MAX else ""
+    return ", ".join(names[:_NAME_COUNT_MAX]) + more
 
 
 def is_majority(nodes: Collection[int], members: Collection[int]) -> bool:

@@ -79,7 +79,7 @@ class Signs(msgspec.Struct, frozen=True, kw_only=True):
     # The copy seems whole, but it cannot catch up, or the server keeps failing on it.
     needs_clone: bool = False
     fault: Fault | None = None
-    # The server works, but only a restart gives it its new settings.
+    # The server works, but only a restart gives it its new settings or programs.
     awaits_restart: bool = False
     # The time since the last vote, the last new node, or the last change of the preferred member.
     waited_s: float = 0.0
@@ -100,6 +100,8 @@ class Signs(msgspec.Struct, frozen=True, kw_only=True):
     has_lease_ended: bool = False
     # The databases have been examined since the promotion, so `entry.lacks` is current.
     is_examined: bool = False
+    # All nodes have had the time to look at their databases since one has last changed what it lacks.
+    are_lacks_settled: bool = False
 
     conversion: Conversion | None = None
     # The copies that this node has besides its own: converted, or put aside.

@@ -180,7 +180,7 @@ def test_a_node_without_an_extension_is_reported_and_passes_its_commits_on(rig, 
             sql.execute("CREATE EXTENSION hstore")
         newest, behind = make_only_copy(rig, load, primary)
         with hidden(newest, f"{folder}/hstore.so"):
-            wait_until(lambda: f"node {newest.node} does not serve, because it lacks the library" in newest.problems())
+            wait_until(lambda: f"node {newest.node} lacks the library" in newest.problems())
             assert fail_over(rig, load, primary.kill) is behind
         wait_until(lambda: "lacks" not in newest.problems())
     with rig.serving()[0].superuser() as sql:
@@ -201,22 +201,46 @@ def test_a_node_without_the_major_version_is_reported_and_passes_its_commits_on(
         rig.serving(after=epoch)
 
 
-def test_no_node_serves_a_collation_of_another_version_until_the_operator_has_rebuilt_its_indexes(rig, primary):
+def test_a_collation_of_another_version_closes_only_its_database_until_one_command_has_rebuilt_the_indexes(rig):
     recorded = "SELECT FROM pg_collation WHERE collname = 'older' AND collversion = pg_collation_actual_version(oid)"
-    with no_failover(rig), rig.connect() as sql:
-        # One that only now comes into use has no older index, so it stops nothing.
-        sql.execute("CREATE COLLATION older (provider = icu, locale = 'de', version = '1.0')")
-        sql.execute("CREATE TABLE names (name text COLLATE older)")
-        wait_until(lambda: sql.execute(recorded).rowcount, "the version of the primary", 120)
-        wait_until(lambda: "older" not in primary.problems())
-    with primary.superuser() as sql:  # as after an upgrade of ICU
-        sql.execute("UPDATE pg_collation SET collversion = '1.0' WHERE collname = 'older'")
-    wait_until(lambda: not primary.info().is_serving and primary.problems().count("the collation older") == 3)
-    node = primary.info().primary
+    files = "SELECT relname, relfilenode FROM pg_class WHERE relname ^@ 'by_'"
+    primary = rig.serving()[0]
+    with no_failover(rig), rig.connect() as other:
+        other.execute("CREATE DATABASE words")
+        other.execute(
+            "CREATE DATABASE of_bytes TEMPLATE template0 LOCALE_PROVIDER libc LOCALE 'C' COLLATION_VERSION '1'"
+        )
+        with rig.connect("words") as sql:
+            # One that only now comes into use has no older index, so it stops nothing.
+            sql.execute("CREATE COLLATION older (provider = icu, locale = 'de', version = '1.0')")
+            sql.execute("CREATE TYPE pair AS (name text COLLATE older, n int)")
+            sql.execute("CREATE TABLE names (name text COLLATE older, n int, pair pair)")
+            for name, key in {"name": "name", "n": "n", "pair": "pair", "order": "(name < 'x')"}.items():
+                sql.execute(f"CREATE INDEX by_{name} ON names ({key})")
+            sql.execute("CREATE UNIQUE INDEX by_unique ON names (name); INSERT INTO names VALUES ('a')")
+            wait_until(lambda: sql.execute(recorded).rowcount, "the version of the primary", 120)
+            wait_until(lambda: "lacks" not in primary.problems())
+        with primary.superuser("words") as sql:  # as after an upgrade of ICU, which has made two rows equal
+            sql.execute("UPDATE pg_index SET indisready = false WHERE indexrelid = 'by_unique'::regclass")
+            sql.execute("INSERT INTO names VALUES ('a')")
+            sql.execute("UPDATE pg_index SET indisready = true WHERE indexrelid = 'by_unique'::regclass")
+            sql.execute("UPDATE pg_collation SET collversion = '1.0' WHERE collname = 'older'")
+            before = dict(sql.execute(files).fetchall())
+        wait_until(lambda: primary.problems().count("the collation older") == 3)
+        other.execute("ALTER DATABASE words RENAME TO renamed")
+        wait_until(lambda: primary.problems().count("the database renamed") == 3)
+        with pytest.raises(psycopg.OperationalError, match="repair-collations"):
+            psycopg.connect(rig.url("renamed"))
+        rig.connect("of_bytes").close()
 
-    rig.cli(f"quorate postgresql shell --node {node} app -c 'ALTER COLLATION older REFRESH VERSION'")
+        assert "by_unique: could not create unique index" in rig.cli("quorate postgresql repair-collations", status=1)
+        rig.cli("quorate postgresql shell renamed -c \"DELETE FROM names WHERE ctid = '(0,2)'\"")
+        assert "renamed: rebuilding 4 indexes" in rig.cli("quorate postgresql repair-collations")
 
-    assert wait_until(lambda: primary.info().is_serving and "older" not in primary.problems())
+        with psycopg.connect(rig.url("renamed")) as sql:
+            assert [name for name, file in sql.execute(files) if file == before[name]] == ["by_n"]
+        assert other.execute("SELECT 1").fetchone() == (1,)
+        wait_until(lambda: "lacks" not in primary.problems())
 
 
 @pytest.mark.promise("A copy is given up only to a primary that has won a majority")

@@ -7,7 +7,7 @@ from quorate.kernel.errors import Corrupt
 from quorate.postgresql import steps
 from quorate.postgresql.election import Election
 from quorate.postgresql.positions import History, Position
-from quorate.postgresql.record import Copy, Entry, Readiness, Record, Vote, decode_record, encode_record
+from quorate.postgresql.record import Copy, Entry, Readiness, Record, Vote, decode_record, encode_record, listed
 from quorate.postgresql.steps import Fault, Fenced, Following, Leading, Signs
 
 END = Position(4, 900)
@@ -229,3 +229,25 @@ def test_the_others_wait_for_the_late_vote_of_the_successor_but_not_forever(node
 
     assert step_of(node, FENCED, record, waited_s=2) == steps.Wait()
     assert step_of(node, FENCED, record, waited_s=4).record.primary == node
+
+
+def lacking(*counts):
+    entries = (replace(ENTRY, lacks=listed([f"the extension e{n}" for n in range(count)])) for count in counts)
+    return replace(SERVING, nodes=dict(enumerate(entries, 1)))
+
+
+def test_what_all_members_lack_stops_no_primary_and_no_switchover():
+    record, signs = lacking(1, 1, 1), {"streaming": (2, 3), "current": (2, 3), "are_lacks_settled": True}
+
+    assert step_of(1, LEADING, record, **signs) == steps.Wait()
+    assert step_of(1, LEADING, replace(record, is_serving=False), is_examined=True, **signs).record.is_serving
+    assert step_of(1, LEADING, replace(record, preferred=2), **signs) == steps.HandOver()
+
+
+@pytest.mark.parametrize("counts", [(1, 1, 0), (2, 2, 1), (17, 17, 8)])
+def test_a_serving_primary_yields_to_a_member_that_lacks_less_only_when_all_have_looked(counts):
+    record, signs = lacking(*counts), {"streaming": (2, 3), "current": (2, 3)}
+
+    assert step_of(1, LEADING, record, **signs) == steps.Wait()
+    assert step_of(1, LEADING, record, are_lacks_settled=True, **signs).record.preferred == 3
+    assert step_of(1, LEADING, replace(record, is_serving=False), **signs).record.preferred == 3

@@ -6,7 +6,7 @@ import pytest
 
 from quorate.postgresql.record import Entry, Record
 from quorate.postgresql.scram import is_stored_form, stored_password
-from quorate.postgresql.supervisor.damaged_pages import may_be_cloned
+from quorate.postgresql.supervisor.turns import may_be_cloned
 
 
 def serving(member_count, damaged):

@@ -125,6 +125,8 @@ class PostgresqlInfo(msgspec.Struct, frozen=True, kw_only=True):
     ports: dict[int, str] = {}
     servers: dict[int, str] = {}
     has_tls: bool = False
+    # For each node that lacks something which a database needs: those things, in words.
+    lacks: dict[int, str] = {}
     # What this node does, such as "standby"; empty if it runs no PostgreSQL.
     activity: str = ""
     is_listening: bool = False

@@ -23,5 +23,6 @@ upgrader       the copies of a major upgrade; conversion makes the new one
 watch          whether the primary works
 inventory      whether this machine has what the databases need
 space          whether the disk has room
+turns          when a standby may leave for a repair that can wait
 failures       when to try again, and when a copy is beyond repair
 """

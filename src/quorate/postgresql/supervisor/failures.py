@@ -67,6 +67,6 @@ class Failures:
         return self._clock.since(self._failed_s) >= min((self._failure_count - 1) / 2, _PAUSE_S_MAX)
 
     def needs_clone(self) -> bool:
-        """Return whether a copy that seems whole cannot replicate. See `damaged_pages.py` for one that can."""
+        """Return whether a copy that seems whole cannot replicate. See `turns.py` for one that can."""
         may_clone = self._clock.since(self._cloned_after_ends_s) >= _CLONE_INTERVAL_S
         return self.lacks_wal or (self._end_count >= _END_COUNT_MAX and may_clone)

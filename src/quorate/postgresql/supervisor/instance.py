@@ -70,6 +70,7 @@ class Instance:
         self.may_be_primary = False
         self.server: Server | None = None
         self.release = ""
+        self.start_count = 0
         # Rises while a checkpoint, a stop or a recovery that the supervisor waits for makes progress.
         self.work_count = 0
         # What a running server had left to replay at the last fence; 0 if it did not say.
@@ -329,6 +330,7 @@ class Instance:
         server = Server(programs, home.data, self._log)
         server.start(*self._options())
         self.server = server
+        self.start_count += 1
 
     def _options(self) -> list[str]:
         return ["-c", f"config_file={self.home.path / 'postgresql.conf'}"]

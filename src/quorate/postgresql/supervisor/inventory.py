@@ -1,23 +1,31 @@
 """Checks whether this machine has the major version, the collations and the extensions that the databases use.
 
 Each node asks its own server, so a standby knows before it could be elected. Another version of a collation sorts
-differently, which would corrupt indexes.
+differently, which would corrupt indexes, so the port closes such a database. Without an extension, only the statements
+fail that need it. Neither concerns the other databases.
 
 The catalog also has versions of collations that nothing uses, and an upgrade of the libraries outdates them unnoticed.
-If a migration then begins to use one, no node has that version, and none would serve any database. But a running server
+If a migration then begins to use one, no node has that version, and none would serve that database. But a running server
 keeps its libraries. So what has come into use between two passes of one primary is sorted by that primary's version,
 and the primary records it.
+
+Each session loads libraries such as that of PL/pgSQL from the disk. After an update of the package they may no longer
+fit the running server, which then needs a restart.
 """
 
 import re
 import threading
 import time
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from quorate.kernel.errors import UsageError
+from quorate.postgresql.collations import OUTDATED, VERSIONED
 from quorate.postgresql.programs import Programs
-from quorate.postgresql.session import Login, Session, SqlFailed
+from quorate.postgresql.record import listed
+from quorate.postgresql.session import Login, Session, SqlFailed, quoted_text
 from quorate.postgresql.supervisor.subscriptions import WEAK_COMMIT
 from quorate.postgresql.versions import find_versions
 
@@ -28,20 +36,19 @@ _RETRY_S: Final = 0.2
 # It rests this many times as long as a pass has taken, which matters with hundreds of databases.
 _REST_FACTOR: Final = 20
 _TIMEOUT_S: Final = 10.0
-_NAME_COUNT_MAX: Final = 5
+_BYPASS_COUNT_MAX: Final = 10
+# Besides three passes: a standby first has to replay the change.
+_SETTLING_S: Final = 10.0
+NEEDS_RESTART: Final = "a restart for its updated library"
+"""How a node names that among the things that it lacks."""
 
-_DATABASES: Final = "SELECT datname, datallowconn AND datconnlimit <> -2 FROM pg_database ORDER BY 1"
+_DATABASES: Final = "SELECT oid, datname, datallowconn AND datconnlimit <> -2 FROM pg_database ORDER BY 2"
 _LOGICAL_SLOTS: Final = "SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' ORDER BY 1"
 _MACHINE: Final = """SELECT pg_is_in_recovery(), (SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'),
-current_setting('dynamic_library_path')"""
+current_setting('dynamic_library_path'), current_setting('server_version')"""
 # Each row has a kind and a name. A collation also has the statement that records this machine's version.
-_USES: Final = """SET lock_timeout = '1s';
-WITH used AS MATERIALIZED (
-  SELECT oid, collname, collversion FROM pg_collation
-  WHERE collversion IS NOT NULL AND oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass)
-), own AS MATERIALIZED (
-  SELECT oid, datcollversion FROM pg_database WHERE datname = current_database() AND datcollversion IS NOT NULL
-)
+_USES: Final = f"""SET lock_timeout = '1s'; SET statement_timeout = '8s';
+WITH {VERSIONED}
 SELECT CASE collversion WHEN pg_collation_actual_version(oid) THEN 'collation' ELSE 'other version' END, collname::text,
   format('ALTER COLLATION %s REFRESH VERSION', oid::regcollation) FROM used
 UNION ALL SELECT CASE datcollversion WHEN pg_database_collation_actual_version(oid) THEN 'collation'
@@ -58,14 +65,24 @@ WHERE lower(setting) ~ '^synchronous_commit={WEAK_COMMIT}$'
 UNION ALL SELECT format('the subscription %s in the database %s', subname, datname),
   'synchronous_commit=' || subsynccommit
 FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE lower(subsynccommit) ~ '^{WEAK_COMMIT}$' ORDER BY 1"""
+_LIBRARY_OF_THE_RECEIVER: Final = "libpqwalreceiver"
+_CLOSED_FOR_VERSION: Final = (
+    "the database {database} is closed, because its indexes were sorted by another version of the collation "
+    "{collation}; run `quorate postgresql repair-collations`"
+)
 
 
 class Findings(NamedTuple):
     """The result of a pass."""
 
-    # Why this node must not serve; empty if it may.
-    lacks: str = ""
+    lacks: tuple[str, ...] = ()
+    # For each database that the port must not serve, the message for its clients.
+    closed: Mapping[str, str] = {}
     bypasses: tuple[str, ...] = ()
+    # The release that a restart would run; empty if that is the running one.
+    installed_release: str = ""
+    # The run of the server that cannot load its updated libraries; 0 if there is none.
+    broken_run: int = 0
     # The last value of `Inventory.request` before the pass began.
     request_count: int = 0
 
@@ -77,16 +94,18 @@ class _Use(NamedTuple):
 
 
 class _Baseline(NamedTuple):
-    """A pass of a primary that lacked nothing."""
+    """A pass of a primary."""
 
     request_count: int
-    # By database; None if the pass could not look into it.
+    # By the OID of each database; None if the pass could not look into it.
     uses: dict[str, list[_Use] | None]
 
-    def is_new(self, database: str, collation: _Use) -> bool:
+    def is_new(self, oid: str, collation: _Use) -> bool:
         """Return whether a collation has certainly come into use after that pass."""
-        former = self.uses.get(database, [])
-        return former is not None and all(use.refresh != collation.refresh for use in former)
+        if oid not in self.uses:  # it may be a copy of any other database, with its indexes
+            return all(collation not in uses for uses in self.uses.values() if uses is not None)
+        former = self.uses[oid]
+        return former is not None and all(use.refresh != collation.refresh and use.kind != "locale" for use in former)
 
 
 class Inventory:
@@ -95,24 +114,36 @@ class Inventory:
     Args:
         configured: the folder of the programs; empty to search for them.
         on_change: is set after each pass.
+        run: returns a number that each start of the server raises.
     """
 
-    def __init__(self, login: Login, configured: str, on_change: threading.Event) -> None:
+    def __init__(self, login: Login, configured: str, on_change: threading.Event, run: Callable[[], int]) -> None:
         self.versions: dict[int, Programs] = find_versions(configured)
         self.findings = Findings()
         # Whether a pass has found that new sessions fail until the server is restarted. The supervisor resets it.
         self.has_lost_shared_memory = False
         self._login, self._configured, self._on_change = login, configured, on_change
+        self._run_of_server = run
         self._request_count = 0
+        self._pass_s = 0.0
         self._is_requested = threading.Event()
         self._is_standby = True
         self._baseline: _Baseline | None = None
         threading.Thread(target=self._run, name="inventory", daemon=True).start()
 
     def request(self) -> None:
-        """Begin a pass now."""
+        """Begin a pass now, because the server has become the primary or has another copy."""
         self._request_count += 1
+        self.hasten()
+
+    def hasten(self) -> None:
+        """Begin a pass now."""
         self._is_requested.set()
+
+    @property
+    def settling_s(self) -> float:
+        """The time in which all nodes will have seen the same databases."""
+        return _SETTLING_S + 3 * self._pass_s
 
     @property
     def is_current(self) -> bool:
@@ -134,57 +165,95 @@ class Inventory:
                 rest_s = _INTERVAL_S if self.is_current else _RETRY_S
                 continue
             interval_s = _INTERVAL_S if self._is_standby or self.findings.lacks else _PRIMARY_INTERVAL_S
-            rest_s = max(interval_s, _REST_FACTOR * (time.monotonic() - began_s))
+            self._pass_s = time.monotonic() - began_s
+            rest_s = max(interval_s, _REST_FACTOR * self._pass_s)
             self._on_change.set()
 
     def _examine(self, request_count: int) -> Findings:
+        run = self._run_of_server()
         with Session(self._login, _TIMEOUT_S) as session:
-            [[is_standby, library_folder, library_path]] = session.rows(_MACHINE)
+            [[is_standby, library_folder, library_path, release]] = session.rows(_MACHINE)
             available = {name for (name,) in session.rows("SELECT name FROM pg_available_extensions")}
             bypasses = [f"{owner} has {setting}" for owner, setting in session.rows(_WEAK_COMMITS)]
             if slots := [name for (name,) in session.rows(_LOGICAL_SLOTS)]:
-                bypasses.append(f"a failover loses the logical replication slots {_listed(slots)}")
+                bypasses.append(f"a failover loses the logical replication slots {listed(slots)}")
             databases = session.rows(_DATABASES)
         self._is_standby = is_standby == "t"
-        lacks, unlogged = [], []
-        uses = {database: self._uses_of(database) if is_open == "t" else None for database, is_open in databases}
-        for database, found in uses.items():
-            for use in found or ():
+        lacks, unlogged, closed, libraries = [], [], {}, {_LIBRARY_OF_THE_RECEIVER}
+        uses = {oid: self._uses_of(database) if is_open == "t" else None for oid, database, is_open in databases}
+        for oid, database, _is_open in databases:
+            if uses[oid] is None and database in self.findings.closed:
+                closed[database] = self.findings.closed[database]
+            for use in uses[oid] or ():
                 kind, name, _refresh = use
                 if kind == "unlogged":
                     unlogged.append(f"{database}.{name}")
-                elif kind == "other version" and not self._maybe_record_version(database, use):
-                    lacks.append(f"the version of the collation {name} that the database {database} uses")
+                elif kind == "other version" and not self._maybe_record_version(oid, database, use):
+                    lacks.append(f"{OUTDATED} {name} that the database {database} uses")
+                    closed[database] = _CLOSED_FOR_VERSION.format(database=database, collation=name)
                 elif kind == "locale":
-                    lacks.append(f"a locale of the database {database} ({name})")
+                    lacks.append(f"a locale of the database {database} ({name.replace(',', '')})")
+                    closed[database] = f"the database {database} is closed, because the primary lacks a locale: {name}"
                 elif kind == "extension" and name not in available:
                     lacks.append(f"the extension {name} of the database {database}")
                 elif kind == "library" and not _has_library(name, library_folder, library_path):
                     lacks.append(f"the library {name} of the database {database}")
+                elif kind == "library":
+                    libraries.add(name)
         if unlogged:
-            bypasses.append(f"a failover or a restart empties the unlogged tables {_listed(unlogged)}")
-        self._baseline = None if self._is_standby or lacks else _Baseline(request_count, uses)
-        return Findings(_listed(lacks), tuple(bypasses[: 2 * _NAME_COUNT_MAX]), request_count)
+            bypasses.append(f"a failover or a restart empties the unlogged tables {listed(unlogged)}")
+        installed = self._other_release(release)
+        broken = self._first_unloadable(libraries) if installed else ""
+        self._baseline = None if self._is_standby else _Baseline(request_count, uses)
+        return Findings(
+            lacks=(f"{NEEDS_RESTART} {broken}", *lacks) if broken else tuple(lacks),
+            closed=closed,
+            bypasses=tuple(bypasses[:_BYPASS_COUNT_MAX]),
+            installed_release=installed,
+            broken_run=run if broken else 0,
+            request_count=request_count,
+        )
+
+    def _other_release(self, running: str) -> str:
+        """Return the installed release, such as "18.1 (Debian 18.1-1)", if it is not the running one."""
+        major = re.match(r"\d+", running)
+        if major is None or (programs := self.versions.get(int(major[0]))) is None:
+            return ""
+        try:
+            installed = programs.run("postgres", "--version").partition("(PostgreSQL)")[2].strip()
+        except (UsageError, OSError):  # it is being replaced
+            return ""
+        return "" if installed == running else installed
+
+    def _first_unloadable(self, libraries: set[str]) -> str:
+        with Session(self._login, _TIMEOUT_S) as session:
+            for library in sorted(libraries):
+                try:
+                    session.rows(f"LOAD {quoted_text(library)}")
+                except SqlFailed as error:
+                    if error.is_passing:
+                        raise
+                    if str(error).startswith(("could not load library", "incompatible library")):
+                        return library
+        return ""
 
     def _uses_of(self, database: str) -> list[_Use] | None:
+        """Return None if it is gone, locked, damaged or too slow, which must not keep the others from being served."""
         try:
             with Session(replace(self._login, database=database), _TIMEOUT_S) as session:
                 return [*map(_Use._make, session.rows(_USES))]
         except SqlFailed as error:
-            if error.is_passing or _is_about_shared_memory(error):
+            if isinstance(error.__cause__, TimeoutError):  # this raises if the whole server is silent
+                with Session(self._login, _TIMEOUT_S) as session:
+                    session.rows("SELECT")
+            elif error.is_passing or _is_about_shared_memory(error):
                 raise
-            if is_about_locale(str(error)):
-                return [_Use("locale", str(error))]
-            return None  # it is gone, locked or damaged, which must not keep the others from being served
+            return [_Use("locale", str(error))] if is_about_locale(str(error)) else None
 
-    def _maybe_record_version(self, database: str, collation: _Use) -> bool:
+    def _maybe_record_version(self, oid: str, database: str, collation: _Use) -> bool:
         """Return whether the collation is newly in use, and now has the version of this primary."""
         baseline = self._baseline  # each promotion requests a pass, so another count means another run of the server
-        if (
-            baseline is None
-            or baseline.request_count != self._request_count
-            or not baseline.is_new(database, collation)
-        ):
+        if baseline is None or baseline.request_count != self._request_count or not baseline.is_new(oid, collation):
             return False
         try:
             with Session(replace(self._login, database=database), _TIMEOUT_S) as session:
@@ -210,8 +279,3 @@ def _has_library(name: str, library_folder: str, library_path: str) -> bool:
     paths = [name] if "/" in name else [f"{folder}/{name}" for folder in library_path.split(":")]
     files = (path.replace("$libdir", library_folder) + suffix for path in paths for suffix in ("", ".so", ".dylib"))
     return any(Path(file).is_file() for file in files)
-
-
-def _listed(names: list[str]) -> str:
-    more = f" and {len(names) - _NAME_COUNT_MAX} more" if len(names) > _NAME_COUNT_MAX else ""
-    return ", ".join(names[:_NAME_COUNT_MAX]) + more

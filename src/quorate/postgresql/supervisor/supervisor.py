@@ -25,12 +25,11 @@ from quorate.postgresql import steps
 from quorate.postgresql.channel import LEASE_S, BeginDrain, Report, Waiting
 from quorate.postgresql.election import Election
 from quorate.postgresql.programs import Programs
-from quorate.postgresql.record import Entry, Readiness, Record
+from quorate.postgresql.record import Entry, Readiness, Record, listed
 from quorate.postgresql.settings import session_count_max
 from quorate.postgresql.steps import Fault, Fenced, Following, Leading, Role, Signs, Step, Unfenced
 from quorate.postgresql.supervisor.checkpoints import shorten_stop
 from quorate.postgresql.supervisor.clock import AwakeClock
-from quorate.postgresql.supervisor.damaged_pages import may_be_cloned
 from quorate.postgresql.supervisor.failures import Failures
 from quorate.postgresql.supervisor.home import Home
 from quorate.postgresql.supervisor.instance import Instance
@@ -45,6 +44,7 @@ from quorate.postgresql.supervisor.routine import LOOK_S, Routine
 from quorate.postgresql.supervisor.space import Space, SpaceGuard
 from quorate.postgresql.supervisor.standby import Standby
 from quorate.postgresql.supervisor.tuning import follow_settings
+from quorate.postgresql.supervisor.turns import may_be_cloned, may_restart_for_programs
 from quorate.postgresql.supervisor.upgrader import Upgrader
 from quorate.postgresql.supervisor.wal_fetch import fetch_wal, history_of_donor
 from quorate.postgresql.supervisor.watch import Watch
@@ -76,7 +76,9 @@ class Supervisor:
         self._home = Home(Path(setup.home))
         self._instance = Instance(setup, self._home, secret, clock)
         self._instance.install_certificates()
-        self._inventory = Inventory(self._instance.login, setup.programs, link.has_news)
+        self._inventory = Inventory(
+            self._instance.login, setup.programs, link.has_news, lambda: self._instance.start_count
+        )
         self._failures = Failures(clock)
         self._meter = Meter(self._instance, lambda: link.seen.record)
         self._router = Router(link, self._instance)
@@ -93,8 +95,10 @@ class Supervisor:
         self._space = SpaceGuard(self._home.path.parent, setup.free_bytes_min, self._instance.quit)
         self._upgrader = Upgrader(self._instance, self._space, link.has_news)
         self._routine = Routine(self._instance, self._router, self._meter, self._space, self._failures)
-        self._changed_s = clock.now_s
+        # When the shape of the record, and what its nodes lack, have last changed.
+        self._changed_s = self._lacks_changed_s = clock.now_s
         self._last_shape: object = None
+        self._last_lacks: list[str] = []
 
     def run(self) -> None:
         """Return when the node stops, or the record has been replaced by that of another cluster."""
@@ -127,7 +131,10 @@ class Supervisor:
             self._notice_settings(record)
             self._upgrader.look(record)
             self._notice_end_of_server()
+            self._notice_lacks(record)
             signs = self._observe(record, seen)
+            # After the signs: if they let the primary serve, then these findings are at least as new.
+            self._router.close_databases(dict(self._inventory.findings.closed))
             self._take(self._election.next_step(self._role, record, signs), record, seen.version, signs)
         except (QuorateError, OSError) as cause:
             # A primary keeps its role, because a slow statement is no reason for a failover. Any other step that
@@ -144,6 +151,11 @@ class Supervisor:
         if (wanted := record.settings_for(self._setup.node)) != self._instance.setup.cluster_settings:
             self._instance.setup = replace(self._setup, cluster_settings=wanted)
             self._router.update_setup()
+
+    def _notice_lacks(self, record: Record) -> None:
+        if (lacks := [entry.lacks for entry in record.nodes.values() if entry.lacks]) != self._last_lacks:
+            self._last_lacks, self._lacks_changed_s = lacks, self._clock.now_s
+            self._inventory.hasten()
 
     def _notice_end_of_server(self) -> None:
         instance = self._instance
@@ -178,13 +190,13 @@ class Supervisor:
         setup, versions = self._setup, self._inventory.versions
         lacks = self._inventory.findings.lacks
         if self._version(record) and self._programs(record) is None:
-            lacks = f"PostgreSQL {self._version(record)}"
+            lacks = (f"PostgreSQL {self._version(record)}", *lacks)
         return Entry(
             port=self._link.public(setup.listen),
             server=self._link.public(setup.server),
             has_tls=bool(setup.certificate),
             versions=tuple(sorted(versions)),
-            lacks=lacks,
+            lacks=listed(lacks),
             is_short_of_space=self._space.level >= Space.SHORT,
             has_damaged_pages=self._failures.has_damaged_pages,
         )
@@ -204,7 +216,7 @@ class Supervisor:
             may_start=is_able and self._failures.may_try_again(),
             needs_clone=self._failures.needs_clone() or self._is_turn_of_damaged_copy(record),
             fault=self._fault(),
-            awaits_restart=bool(self._instance.tuned and self._instance.tuned.awaiting_restart),
+            awaits_restart=self._awaits_restart(record),
             waited_s=clock.since(self._changed_s),
             history=watch.history if watch and not watch.suspicion() else None,
             suspects_primary=bool(watch and watch.suspicion()) and not seen.is_cut_off,
@@ -214,6 +226,7 @@ class Supervisor:
             is_handover_abandoned=self._is_handover_abandoned,
             has_lease_ended=primary is not None and clock.since(primary.claimed_s) > _LEASE_WAIT_S,
             is_examined=self._inventory.is_current,
+            are_lacks_settled=clock.since(self._lacks_changed_s) > self._inventory.settling_s,
             conversion=self._upgrader.conversion,
             other_system_ids=self._upgrader.other_system_ids(record) if isinstance(self._role, Fenced) else (),
             upgrade_failure=self._upgrader.failure,
@@ -226,11 +239,20 @@ class Supervisor:
             return min(readiness, Readiness.RECOVERING)
         return readiness
 
+    def _awaits_restart(self, record: Record) -> bool:
+        instance = self._instance
+        if instance.was_started and self._inventory.findings.broken_run == instance.start_count:
+            if may_restart_for_programs(self._setup.node, record, self._current_standbys()):
+                return True
+        return instance.tuned is not None and bool(instance.tuned.awaiting_restart)
+
+    def _current_standbys(self) -> list[int]:
+        return [node for node, lag_bytes in (self._meter.lag_bytes or {}).items() if lag_bytes <= LAG_BYTES_MAX]
+
     def _is_turn_of_damaged_copy(self, record: Record) -> bool:
-        if not self._failures.has_damaged_pages or (lags := self._meter.lag_bytes) is None:
+        if not self._failures.has_damaged_pages or self._meter.lag_bytes is None:
             return False
-        streaming = [node for node, lag_bytes in lags.items() if lag_bytes <= LAG_BYTES_MAX]
-        return may_be_cloned(self._setup.node, record, streaming)
+        return may_be_cloned(self._setup.node, record, self._current_standbys())
 
     def _should_interrupt_clone(self) -> bool:
         """Return whether a damaged copy that is still there should replicate again."""
@@ -535,6 +557,8 @@ class Supervisor:
         record, port, watch = self._link.seen.record, self._router.port.report, self._watch
         if record is not None and not (self._programs(record) if record.version else self._inventory.versions):
             yield why_missing(self._setup.programs, record.version)
+        if release := self._inventory.findings.installed_release:
+            yield f"{release} is installed, but {self._instance.release} still runs; run `quorate rollout restart`"
         if self._failures.problem:
             yield self._failures.problem
         if self._space.level is Space.FULL:

@@ -79,7 +79,7 @@ class PostgresqlCommands:
         others = [node for node in before.members if node != before.primary and wanted in (0, node)]
         # A handover that has begun goes on, because a caller may repeat its request.
         others.sort(key=lambda node: (node != before.preferred, lags.get(node, math.inf)))
-        for node in (node for node in others if all(before.nodes[node].fitness)):
+        for node in (node for node in others if before.nodes[node].may_succeed(before.nodes[before.primary])):
             drains.begin_switchover(before.epoch, may_end_sessions=may_end_sessions)
             await self.stored.update(partial(_preferring, node=node, epoch=before.epoch))
             await self.stored.read()  # so that this node has applied that change

@@ -10,6 +10,7 @@ from quorate.node.server.config import Config
 from quorate.node.server.postgresql.load_problems import load_problems, problem
 from quorate.node.server.postgresql.stored_record import PostgresqlRecord
 from quorate.postgresql.channel import Report
+from quorate.postgresql.collations import OUTDATED
 from quorate.postgresql.election import common_versions
 from quorate.postgresql.record import Entry, Readiness, Record, Stage
 
@@ -38,6 +39,7 @@ def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlI
         ports={node: entry.port for node, entry in entries.items()},
         servers={node: entry.server for node, entry in entries.items()},
         has_tls=any(entry.has_tls for entry in entries.values()),
+        lacks={node: entry.lacks for node, entry in entries.items() if entry.lacks},
         activity=report.activity,
         is_listening=report.is_listening,
         session_count=report.session_count,
@@ -75,8 +77,7 @@ def _of_election(record: Record) -> Iterator[str]:
     if record.upgrade is not None and record.upgrade.is_running:
         yield f"it does not serve during its upgrade to version {record.upgrade.version} ({record.upgrade.stage.value})"
     elif record.primary:
-        if not record.nodes[record.primary].lacks:
-            yield f"node {record.primary} will serve when a majority of the members {list(record.members)} has its WAL"
+        yield f"node {record.primary} will serve when a majority of the members {list(record.members)} has its WAL"
     elif not record.has_served:
         if record.nodes and not common_versions(record, tuple(record.nodes)):
             yield "it cannot be created, because no major version is installed on all nodes"
@@ -102,7 +103,13 @@ def _of_election(record: Record) -> Iterator[str]:
 
 def _of_entry(node: int, entry: Entry) -> Iterator[Problem]:
     if entry.lacks:
-        yield problem("Degraded", f"node {node} does not serve, because it lacks {entry.lacks}")
+        text = f"node {node} lacks {entry.lacks}"
+        if OUTDATED in entry.lacks:
+            text += (
+                "; as the primary it closes such a database. When all machines have the same glibc and ICU, run "
+                "`quorate postgresql repair-collations`"
+            )
+        yield problem("Degraded", text)
     if entry.is_short_of_space:
         yield problem("DiskShort", f"node {node} is short of disk space; as the primary it is read-only")
     if entry.has_damaged_pages:
