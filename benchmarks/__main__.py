@@ -439,6 +439,20 @@ def backups(size_mb: Annotated[int, typer.Option(min=1, help="The size of the da
 
 
 @app.command()
+def repairs(
+    size_mb: Annotated[int, typer.Option(min=1, help="The size of the database.")] = 5_000,
+    wal_mb_per_s: Annotated[float, typer.Option(min=0, help="The WAL that the application adds.")] = 5,
+    slot_mb: Annotated[int, typer.Option(min=64, help="The WAL that the primary keeps for a standby.")] = 512,
+) -> None:
+    """Clone and rewind a copy of the nodes' PostgreSQL under writes, and check that each needs one attempt."""
+    from benchmarks.postgresql.repairs import drill_repairs
+
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are stopped
+    if not drill_repairs(typer.echo, size_mb=size_mb, wal_mb_per_s=wal_mb_per_s, slot_mb=slot_mb):
+        raise typer.Exit(1)
+
+
+@app.command()
 def shop_soak(
     output: Annotated[Path, typer.Argument(help="A new directory for the samples, the data and the logs.")],
     minutes: Annotated[float, typer.Option(min=1)] = 120,

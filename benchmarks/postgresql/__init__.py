@@ -2,5 +2,6 @@
 
 pauses   the time without commits when the primary fails or changes
 servers  a cluster from `quorate init`, and a plain PostgreSQL to compare it with
+repairs  a clone and a rewind of a large copy under writes
 rates    the transactions of Django and pgbench on both
 """

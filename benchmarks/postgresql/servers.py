@@ -3,17 +3,19 @@
 import contextlib
 import json
 import shutil
+import signal
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 import psycopg
+from psycopg.conninfo import make_conninfo
 
 from quorate.base.common.backend import PostgresqlInfo
-from quorate.base.env import parse_address
+from quorate.base.env import Address, parse_address
 from quorate.cli.access import Access
 from quorate.kernel import NodeId, errors
 from quorate.lab.processes import Children, free_address
@@ -22,6 +24,7 @@ from quorate.node.process.config_file import load_config
 from quorate.operating_system import is_port_taken
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.server import Server, remove_shared_memory
+from quorate.postgresql.session import OPERATOR_ROLE, Login, Session, password_of
 
 HOST = "127.0.0.1"
 _NODES = (NodeId(1), NodeId(2), NodeId(3))
@@ -48,11 +51,11 @@ class Route(NamedTuple):
         return {"host": HOST, "port": str(self.port), "user": "app", "password": self.password, "dbname": "app", **tls}
 
 
-def _wait_for(find: Callable[[], T | None], what: str) -> T:
-    deadline_s = time.monotonic() + _START_S_MAX
+def _wait_for(find: Callable[[], T | None], what: str, timeout_s: float = _START_S_MAX) -> T:
+    deadline_s = time.monotonic() + timeout_s
     while not (found := find()):
         if time.monotonic() > deadline_s:
-            raise errors.Unreachable(f"{what} did not start within {_START_S_MAX} s")
+            raise errors.Unreachable(f"{what} did not start within {timeout_s:.0f} s")
         time.sleep(0.2)
     return found
 
@@ -64,9 +67,11 @@ def _free_first_port() -> int | None:
 
 
 class Cluster:
-    """Three nodes with their default settings."""
+    """Three nodes with their default settings, except for those of PostgreSQL that are given."""
 
-    def __init__(self, directory: Path, stack: contextlib.ExitStack) -> None:
+    nodes = _NODES
+
+    def __init__(self, directory: Path, stack: contextlib.ExitStack, settings: Mapping[str, str] | None = None) -> None:
         first_port = _wait_for(_free_first_port, "the cluster")
         provisioning.write_cluster(directory, [HOST] * len(_NODES), first_port)
         provisioning.add_postgresql(directory, first_port + _POSTGRESQL_OFFSET)
@@ -76,32 +81,80 @@ class Cluster:
         self._paths = {node: directory / f"node-{node}.toml" for node in _NODES}
         stack.callback(self._close)
         for node, path in self._paths.items():
-            command = [sys.executable, "-m", "quorate", "serve", "--config", str(path)]
-            self._children.start(node, command, log=path.with_suffix(".log"))
+            if settings:
+                lines = "".join(f'{name} = "{value}"\n' for name, value in settings.items())
+                path.write_text(f"{path.read_text(encoding='utf-8')}\n[postgresql.settings]\n{lines}", encoding="utf-8")
+            self.start(node)
+
+    def start(self, node: NodeId) -> None:
+        """Start a node."""
+        command = [sys.executable, "-m", "quorate", "serve", "--config", str(self._paths[node])]
+        self._children.start(node, command, log=self._paths[node].with_suffix(".log"))
+
+    def send(self, node: NodeId, number: signal.Signals) -> None:
+        """Send a signal to all processes of a node."""
+        self._children.send(node, number)
+        if number == signal.SIGKILL:
+            remove_shared_memory(self.home(node) / "data")
+
+    def home(self, node: NodeId) -> Path:
+        """Return the folder `postgresql` of a node."""
+        return self.directory / f"node-{node}" / "postgresql"
+
+    def log(self, node: NodeId) -> str:
+        """Return the log of a node."""
+        return self._read(f"node-{node}.log")
 
     def _close(self) -> None:
         self._children.close()
         for node in _NODES:
-            remove_shared_memory(self.directory / f"node-{node}" / "postgresql" / "data")
+            remove_shared_memory(self.home(node) / "data")
 
-    def _maybe_whole_primary(self) -> PostgresqlInfo | None:
-        if trouble := self._children.trouble():
-            raise errors.Unreachable(trouble)
+    def _maybe_primary(self, standby_count_min: int) -> PostgresqlInfo | None:
         login = {"password": self._read("password"), "authority": str(self.directory / "ca.pem")}
-        for path in self._paths.values():
+        for node in filter(self._children.is_running, _NODES):
             with contextlib.suppress(errors.OperationError):
-                status = json.loads(Access(load_config(path).listen.redis, login).ask(b"STATUS", timeout=1.0))
+                status = json.loads(
+                    Access(load_config(self._paths[node]).listen.redis, login).ask(b"STATUS", timeout=1.0)
+                )
                 info = msgspec.convert(status["postgresql"], PostgresqlInfo, str_keys=True)
-                if info.is_serving and len(info.members) == len(info.lag_bytes) + 1 == len(_NODES):
+                if info.is_serving and len(info.members) == len(_NODES) and len(info.lag_bytes) >= standby_count_min:
                     return info
         return None
+
+    def serving(self) -> PostgresqlInfo:
+        """Wait for a primary with a standby, and return its answer."""
+        return _wait_for(lambda: self._maybe_primary(1), "a primary")
+
+    def whole(self, timeout_s: float = _START_S_MAX) -> PostgresqlInfo:
+        """Wait for a primary with both standbys, and return its answer."""
+
+        def find() -> PostgresqlInfo | None:
+            if trouble := self._children.trouble():
+                raise errors.Unreachable(trouble)
+            return self._maybe_primary(len(_NODES) - 1)
+
+        return _wait_for(find, "the cluster", timeout_s)
+
+    def connect(self) -> psycopg.Connection[tuple[Any, ...]]:
+        """Return a connection of the application through any port."""
+        ports = [parse_address(load_config(path).postgresql.listen, "port").port for path in self._paths.values()]
+        login = Route("", 0, self._read("postgresql-password"), self.directory / "ca.pem").login
+        login |= {"host": ",".join([HOST] * len(ports)), "port": ",".join(map(str, ports)), "connect_timeout": "5"}
+        return psycopg.connect(make_conninfo("", **login), autocommit=True)
+
+    def superuser(self, node: NodeId) -> Session:
+        """Return a session in the database `app` of one server."""
+        secret = json.loads((self.home(node) / "copy.json").read_bytes())["secret"]
+        address = Address(HOST, parse_address(load_config(self._paths[node]).postgresql.server, "server").port)
+        return Session(Login(address, OPERATOR_ROLE, password_of(OPERATOR_ROLE, secret), "app"), None)
 
     def _read(self, name: str) -> str:
         return (self.directory / name).read_text(encoding="utf-8")
 
     def routes(self) -> list[Route]:
         """Wait for both standbys, and return the ways to the primary."""
-        info = _wait_for(self._maybe_whole_primary, "the cluster")
+        info = self.whole()
         addresses = {
             "the primary's server, without a port": info.servers[info.primary],
             "the primary's port": info.ports[info.primary],

@@ -18,3 +18,10 @@ def test_every_fault_and_route_gets_a_row():
     assert rows[1:5] == ["| kill", "| freeze", "| partition", "| switchover"]
     assert rows[6:] == ["| Django"] * 4 + ["| pgbench"] * 4
     assert "\n0 of " in done.stdout
+
+
+def test_a_clone_and_a_rewind_under_writes_each_take_one_attempt():
+    command = [sys.executable, "-m", "benchmarks", "repairs", "--size-mb=100", "--slot-mb=256"]
+    done = subprocess.run(command, cwd=Path(__file__).parents[3], capture_output=True, text=True, timeout=550)
+    assert done.returncode == 0, done.stdout + done.stderr
+    assert "\n0 of " in done.stdout and "have the same rows" in done.stdout
