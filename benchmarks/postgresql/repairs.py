@@ -140,9 +140,7 @@ def drill_repairs(echo: Callable[[str], None], *, size_mb: int, wal_mb_per_s: fl
         drill.fill()
         writer = _Writer(cluster, drill.row_count, round(wal_mb_per_s * (1 << 20)))
         stack.callback(writer.stop)
-        echo(
-            "| repair | until it has caught up, s | clones | rewinds | longest pause of commits, s |\n|---|--:|--:|--:|--:|"
-        )
+        echo("| repair | until it has caught up, s | clones | rewinds | longest pause, s |\n|---|--:|--:|--:|--:|")
         for title, harm, expected in (("clone", drill.lose_copy, [1, 0]), ("rewind", drill.diverge, [0, 1])):
             harmed_s, node = time.monotonic(), harm(drill.wait_for_replay())
             began_s, offset = time.monotonic(), len(cluster.log(node))

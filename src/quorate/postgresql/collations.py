@@ -47,7 +47,7 @@ _BEING_REBUILT: Final = "'being rebuilt'"
 
 def outdated_collations(session: Session) -> dict[str, str]:
     """Return the names of those of a database, by their OIDs."""
-    return {oid: name for oid, name in session.rows(_OUTDATED)}
+    return {row[0]: row[1] for row in session.rows(_OUTDATED)}
 
 
 def repair_collations(login: Login, oids: list[str], *, job_count: int, report: Callable[[str], None]) -> list[str]:

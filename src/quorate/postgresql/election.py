@@ -320,7 +320,7 @@ class Election:
             return None
         if record.preferred:
             return Change(replace(record, preferred=0), f"node {record.preferred} cannot take over")
-        # Nodes notice a new or a repaired database at different times, which is no reason to end the sessions of others.
+        # Nodes notice a new or a repaired database at different times, which is no reason to end all sessions.
         first = 0 if signs.are_lacks_settled or not record.is_serving else 1
         best = max(current, key=lambda node: record.nodes[node].fitness[first:], default=0)
         is_fitter = best != 0 and record.nodes[best].fitness[first:] > signs.entry.fitness[first:]

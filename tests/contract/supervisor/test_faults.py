@@ -273,6 +273,45 @@ def test_a_switchover_needs_no_repair(rig, primary):
     assert [primary.count_in_log(word) for word in ("rewinding", "cloning")] == counts
 
 
+@pytest.mark.long
+def test_a_switchover_avoids_a_standby_that_has_not_replayed_its_wal(rig, primary):
+    late, current = rig.others(primary)
+    with checked_load(rig, is_heavy=False):
+        send(late.processes(": startup"), signal.SIGSTOP)
+        with primary.superuser() as sql:
+            sql.execute("SELECT pg_logical_emit_message(true, 'test', repeat('x', 5 << 20))")
+        time.sleep(SUSPICION_S)
+        with no_failover(rig):
+            assert "MiB to replay" in rig.cli(f"quorate postgresql switchover {late.node}", status=1)
+
+        assert f"node {current.node} is now the primary" in rig.cli("quorate postgresql switchover")
+
+
+@pytest.mark.long
+def test_a_rewind_needs_neither_a_session_nor_wal_that_a_slot_has_kept(rig, primary):
+    """Both servers refuse sessions as standbys, because of the savepoints. The last checkpoint is far before the fork."""
+    counts = [primary.count_in_log(word) for word in ("rewinding", "cloning")]
+    savepoints = "BEGIN;" + "SAVEPOINT one; INSERT INTO ballast VALUES (0); RELEASE one;" * 100
+    with checked_load(rig, is_heavy=False) as load, contextlib.ExitStack() as stack:
+        old, other = (stack.enter_context(contextlib.closing(primary.superuser())) for _ in range(2))
+        old.execute(savepoints)
+        other.execute("CHECKPOINT")
+        for _ in range(6):
+            other.execute("SELECT pg_logical_emit_message(true, 'test', ''), pg_switch_wal()")
+        load.more()
+        send(primary.processes("walsender .* streaming"), signal.SIGSTOP)
+        other.execute("SET synchronous_commit = local; CREATE TABLE only_here AS SELECT generate_series(1, 9999)")
+        successor = fail_over(rig, load, primary.kill)
+        stack.enter_context(contextlib.closing(successor.superuser())).execute(savepoints)
+        with successor.superuser() as sql:
+            sql.execute("CHECKPOINT; CHECKPOINT")
+        rig.heal()
+
+    assert [primary.count_in_log(word) for word in ("rewinding", "cloning")] == [counts[0] + 1, counts[1]]
+    with rig.serving()[0].superuser() as sql:
+        wait_until(lambda: sql.execute("SHOW wal_keep_size").fetchone() == ("48MB",))
+
+
 def test_a_node_that_stops_hands_over_first(rig, primary):
     with checked_load(rig) as load:
         assert fail_over(rig, load, primary.stop) is not primary

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import shutil
+import signal
 import subprocess
 import time
 
@@ -11,8 +12,8 @@ import pytest
 
 from tests.contract.supervisor.load import checked_load
 from tests.contract.supervisor.mistakes import overwrite, switch_to
-from tests.contract.supervisor.rig import wait_until
-from tests.contract.supervisor.test_faults import fail_over, no_failover
+from tests.contract.supervisor.rig import send, wait_until
+from tests.contract.supervisor.test_faults import SUSPICION_S, fail_over, no_failover
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -70,6 +71,59 @@ def test_a_standby_whose_wal_was_removed_is_cloned_and_the_wal_stays_bounded(rig
     primary.configure()
 
     rig.heal()
+
+    assert standby.count_in_log("cloning") == clone_count + 1
+
+
+@pytest.mark.long
+def test_a_clone_outlasts_a_silence_and_more_wal_than_a_slot_keeps_also_while_it_replays(rig, primary):
+    standby = rig.others(primary)[0]
+    clone_count = standby.count_in_log("cloning")
+    for machine in rig.running():
+        machine.configure({"max_slot_wal_keep_size": "64MB", "max_wal_size": "32MB", "min_wal_size": "32MB"})
+    primary.stop()
+    rig.heal()
+    switch_to(rig, primary)
+
+    def paused(title):
+        while not (processes := standby.processes(title)):
+            assert standby.is_running
+        send(processes, signal.SIGSTOP)
+        return processes
+
+    def write_wal(sql):
+        for _ in range(8):
+            [(lsn,)] = sql.execute("SELECT pg_logical_emit_message(true, 'test', repeat('x', 9 << 20))").fetchall()
+            sql.execute("SELECT pg_switch_wal()")
+            received = "SELECT FROM pg_stat_replication WHERE application_name ^@ 'repair' AND flush_lsn > %s"
+            wait_until(lambda lsn=lsn: sql.execute(received, [lsn]).rowcount, "the WAL at the clone")
+            sql.execute("CHECKPOINT")
+
+    standby.kill()
+    shutil.rmtree(standby.home)
+    with primary.superuser() as sql:
+        sql.execute("CREATE TABLE to_copy AS SELECT generate_series(1, 1000000)")
+        standby.start()
+        while not (standby.home / "data.new/backup_label").exists():
+            assert standby.is_running
+        copying = paused("pg_basebackup")
+        sql.execute(
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_replication WHERE application_name ^@ 'repair'"
+            " AND state = 'streaming'"
+        )
+        standby.cut(primary)
+        time.sleep(SUSPICION_S)
+        for machine in rig.running():
+            machine.host.mend()
+        write_wal(sql)
+        send(copying, signal.SIGCONT)
+        replaying = paused(": startup")
+        write_wal(sql)
+        send(replaying, signal.SIGCONT)
+        rig.heal()
+        sql.execute("DROP TABLE to_copy")
+    for machine in rig.running():
+        machine.configure()
 
     assert standby.count_in_log("cloning") == clone_count + 1
 

@@ -1,13 +1,18 @@
 """What the supervisor assumes about PostgreSQL, tried on one server without a node or a port."""
 
+import contextlib
 import dataclasses
 import json
+import re
 import shutil
+import signal
 import subprocess
 import tempfile
 import threading
+import time
 from pathlib import Path
 
+import psutil
 import pytest
 from msgspec.structs import replace
 
@@ -22,11 +27,12 @@ from quorate.postgresql.supervisor import analysis
 from quorate.postgresql.supervisor.clock import AwakeClock
 from quorate.postgresql.supervisor.home import Home, Note
 from quorate.postgresql.supervisor.instance import Instance
+from quorate.postgresql.supervisor.inventory import NEEDS_RESTART, Inventory
 from quorate.postgresql.supervisor.primary import Primary
 from quorate.postgresql.supervisor.repair import create
 from quorate.postgresql.supervisor.wal_files import segment_name
 from quorate.postgresql.versions import find_versions
-from tests.contract.supervisor.rig import SETTINGS, WAIT_S, wait_until
+from tests.contract.supervisor.rig import SETTINGS, WAIT_S, send, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -435,3 +441,56 @@ def test_a_new_primary_counts_the_dead_rows_again_and_lets_a_migration_pass(memb
 
     counts = "SELECT relname, n_dead_tup FROM pg_stat_user_tables ORDER BY 1"
     assert wait_until(lambda: member.rows(counts) == [["carts", "150"], ["manual", "0"]])
+
+
+@pytest.mark.parametrize("makes_progress", [True, False])
+def test_a_stop_is_clean_for_as_long_as_its_checkpoint_makes_progress(member, makes_progress):
+    member.instance.setup = replace(member.instance.setup, settings=SETTINGS | {"shared_buffers": "256MB"})
+    member.promote()
+    member.rows("CHECKPOINT")
+    member.rows(
+        "CREATE TABLE public.pages WITH (fillfactor = 10) AS SELECT repeat('x', 500), generate_series(1, 25000)"
+    )
+    [checkpointer] = map(psutil.Process, member.instance._processes("checkpointer"))
+    send([checkpointer], signal.SIGSTOP)
+
+    (stop := threading.Thread(target=member.instance.stop, args=[1.5])).start()
+    if makes_progress:
+        with contextlib.suppress(psutil.NoSuchProcess):
+            for _ in range(5):
+                used_s = sum(checkpointer.cpu_times()[:2])
+                send([checkpointer], signal.SIGCONT)
+                while sum(checkpointer.cpu_times()[:2]) == used_s:
+                    time.sleep(0.001)
+                send([checkpointer], signal.SIGSTOP)
+                time.sleep(0.5)
+        send([checkpointer], signal.SIGCONT)
+    stop.join()
+
+    state = re.search(r"cluster state: +(.*)", member.programs.run("pg_controldata", "-D", member.home.data))[1]
+    assert (state == "shut down") is makes_progress
+
+
+def test_an_updated_package_is_reported_and_asks_for_a_restart_once_a_library_does_not_fit(member):
+    folder = member.home.path.with_name("programs")
+    folder.mkdir()
+    for name in ("postgres", "initdb", "pg_basebackup", "pg_rewind", "pg_controldata"):
+        (folder / name).write_text(f"#!/bin/sh\necho 'postgres (PostgreSQL) {member.home.version()}.99'\n")
+        (folder / name).chmod(0o755)
+    [[libraries]] = member.rows("SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'")
+    library = Path(shutil.copy(f"{libraries}/plpgsql.so", folder))
+    member.rows(
+        f"CREATE FUNCTION public.own() RETURNS language_handler LANGUAGE c AS '{library}', 'plpgsql_call_handler'"
+    )
+
+    def findings(programs):
+        inventory = Inventory(member.instance.login, str(programs), threading.Event(), lambda: 7)
+        inventory.request()
+        wait_until(lambda: inventory.is_current)
+        return inventory.findings.installed_release, inventory.findings.lacks, inventory.findings.broken_run
+
+    assert findings(member.programs.directory) == ("", (), 0)
+    assert findings(folder) == (f"{member.home.version()}.99", (), 0)
+    library.unlink()
+    library.write_text("for another server")
+    assert findings(folder)[1:] == ((f"{NEEDS_RESTART} {library}",), 7)

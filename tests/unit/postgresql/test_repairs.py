@@ -3,10 +3,12 @@
 from itertools import combinations
 
 import pytest
+from msgspec.structs import replace
 
 from quorate.postgresql.record import Entry, Record
 from quorate.postgresql.scram import is_stored_form, stored_password
-from quorate.postgresql.supervisor.turns import may_be_cloned
+from quorate.postgresql.supervisor.inventory import NEEDS_RESTART
+from quorate.postgresql.supervisor.turns import may_be_cloned, may_restart_for_programs
 
 
 def serving(member_count, damaged):
@@ -35,6 +37,17 @@ def test_the_damaged_standbys_that_leave_never_take_the_majority_away_and_one_le
 def test_no_copy_leaves_for_the_clone_of_a_damaged_primary():
     assert may_be_cloned(2, serving(3, damaged=[2]), [2, 3])
     assert not may_be_cloned(2, serving(3, damaged=[1, 2]), [2, 3])
+
+
+def test_standbys_with_updated_libraries_restart_one_after_the_other():
+    def restarting(outdated, streaming):
+        nodes = {node: Entry("", "", lacks=NEEDS_RESTART if node in outdated else "") for node in (1, 2, 3)}
+        record = replace(serving(3, ()), nodes=nodes)
+        return [node for node in outdated if node != 1 and may_restart_for_programs(node, record, streaming)]
+
+    assert restarting([1, 2, 3], streaming=[2, 3]) == [2]
+    assert restarting([1, 3], streaming=[3]) == []
+    assert restarting([1, 3], streaming=[2, 3]) == [3]
 
 
 def test_a_stored_password_matches_with_any_salt():

@@ -5,9 +5,9 @@ differently, which would corrupt indexes, so the port closes such a database. Wi
 fail that need it. Neither concerns the other databases.
 
 The catalog also has versions of collations that nothing uses, and an upgrade of the libraries outdates them unnoticed.
-If a migration then begins to use one, no node has that version, and none would serve that database. But a running server
-keeps its libraries. So what has come into use between two passes of one primary is sorted by that primary's version,
-and the primary records it.
+If a migration then begins to use one, no node has that version, and none would serve that database. But a running
+server keeps its libraries. So what has come into use between two passes of one primary is sorted by that primary's
+version, and the primary records it.
 
 Each session loads libraries such as that of PL/pgSQL from the disk. After an update of the package they may no longer
 fit the running server, which then needs a restart.

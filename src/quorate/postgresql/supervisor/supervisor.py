@@ -241,9 +241,9 @@ class Supervisor:
 
     def _awaits_restart(self, record: Record) -> bool:
         instance = self._instance
-        if instance.was_started and self._inventory.findings.broken_run == instance.start_count:
-            if may_restart_for_programs(self._setup.node, record, self._current_standbys()):
-                return True
+        is_broken = instance.was_started and self._inventory.findings.broken_run == instance.start_count
+        if is_broken and may_restart_for_programs(self._setup.node, record, self._current_standbys()):
+            return True
         return instance.tuned is not None and bool(instance.tuned.awaiting_restart)
 
     def _current_standbys(self) -> list[int]:
