@@ -92,10 +92,10 @@ def test_a_clone_outlasts_a_silence_and_more_wal_than_a_slot_keeps_also_while_it
         return processes
 
     def write_wal(sql):
+        received = "SELECT FROM pg_stat_replication WHERE application_name ^@ 'repair' AND flush_lsn > %s"
         for _ in range(8):
             [(lsn,)] = sql.execute("SELECT pg_logical_emit_message(true, 'test', repeat('x', 9 << 20))").fetchall()
             sql.execute("SELECT pg_switch_wal()")
-            received = "SELECT FROM pg_stat_replication WHERE application_name ^@ 'repair' AND flush_lsn > %s"
             wait_until(lambda lsn=lsn: sql.execute(received, [lsn]).rowcount, "the WAL at the clone")
             sql.execute("CHECKPOINT")
 

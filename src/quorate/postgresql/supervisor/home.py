@@ -2,6 +2,7 @@
 
     data/           the copy. `data.new` is one that is being made, and `data.old` the one that it replaces
     wal.new/        the WAL that arrives for a clone
+    trash-*/        a former or unfinished copy that is being deleted
     copy.json       the note (format 1)
     kept/, upgrade/ other copies, of a major upgrade; see `upgrader.py`
     postgresql.*    the settings and the log of the server
@@ -11,9 +12,11 @@ Under root, the folder belongs to root, so the user of the server cannot make th
 
 import contextlib
 import os
+import secrets
 import shutil
 import stat
 import struct
+import threading
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -84,13 +87,14 @@ class Home:
         self.new_wal = path / "wal.new"
         self._old_data = path / "data.old"
         self._account = Account.needed()
+        self._deletions: list[threading.Thread] = []
         if is_read_only:  # a backup of a stopped node only examines it
             return
         self.prepare()
         if self._old_data.exists() and not self.data.exists():  # a crash between the two renames of `install`
             self._old_data.rename(self.data)
-        for leftover in (self._old_data, self.new_data, self.new_wal):
-            shutil.rmtree(leftover, ignore_errors=True)
+        for leftover in (*path.glob("trash-*"), self._old_data, self.new_data, self.new_wal):
+            self.delete_later(leftover)
         self._take_over_files()
 
     def prepare(self) -> None:
@@ -114,6 +118,18 @@ class Home:
         partial.replace(path)
         if is_durable:
             sync_directory(path.parent)
+
+    def delete_later(self, folder: Path) -> None:
+        """Free the name of a folder now. Deleting a large copy takes minutes, and an election may need the node."""
+        with contextlib.suppress(FileNotFoundError):
+            trash = folder.rename(self.path / f"trash-{secrets.token_hex(4)}")
+            deletion = threading.Thread(target=shutil.rmtree, args=[trash, True], name="deletion", daemon=True)
+            deletion.start()
+            self._deletions = [*filter(threading.Thread.is_alive, self._deletions), deletion]
+
+    def is_deleting(self) -> bool:
+        """Return whether more room is about to become free."""
+        return any(deletion.is_alive() for deletion in self._deletions)
 
     def _take_over_files(self) -> None:
         """Give the copy to the user of the server, if root has brought it from another machine, as after a restore."""
@@ -254,7 +270,7 @@ class Home:
         self.new_data.rename(self.data)
         sync_directory(self.path)
         self.save_note(note)
-        shutil.rmtree(self._old_data, ignore_errors=True)
+        self.delete_later(self._old_data)
 
     def discard(self) -> None:
         """Delete the copy, to make room for a clone."""

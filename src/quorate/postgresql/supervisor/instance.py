@@ -50,6 +50,7 @@ _SQL_TIMEOUT_S: Final = 3.0
 _CONNECT_TIMEOUT_S: Final = 20
 # A process that takes longer to obey a signal is killed.
 _SIGNAL_S: Final = 0.5
+_RECEIVER_IDLE_S: Final = 2.0
 _KILL_S: Final = 10.0
 _LOG_BYTES_MAX: Final = 16 << 20
 
@@ -467,7 +468,10 @@ class Instance:
             return not receivers
 
         self.configure(primary_conninfo="", primary_slot_name="")
-        return self.wait_until(has_none, _SIGNAL_S)
+        # It ends after its last sync. To kill the server instead would cost a recovery from its last restartpoint.
+        progress = self.progress("walreceiver")
+        self.wait_until(lambda: has_none() or progress.idle_s() > _RECEIVER_IDLE_S, _KILL_S)
+        return has_none()
 
     def _replayed_lsn(self) -> int:
         """Return 0 if the server does not say. The position does not depend on it."""

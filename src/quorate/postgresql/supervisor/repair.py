@@ -184,13 +184,17 @@ class Repairer:
                 maybe_report_damage(instance.login_at(self._record), str(cause))
                 raise
             finally:
-                shutil.rmtree(home.new_data, ignore_errors=True)
+                home.delete_later(home.new_data)
             instance.high_water.reset(self._record.system_id)
             on_installed()
             self._catch_up(spool)
 
     def _make_room(self, size_bytes: int, reserve_bytes: int) -> None:
         home = self._instance.home
+        while home.is_deleting():
+            if not self._is_wanted():
+                raise Stopped("the clone was interrupted")
+            time.sleep(_POLL_S)
         if (free_bytes := shutil.disk_usage(home.path).free) >= size_bytes + reserve_bytes:
             return
         if (room_bytes := free_bytes + home.size_bytes()) < size_bytes:

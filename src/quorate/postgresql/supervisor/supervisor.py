@@ -432,6 +432,8 @@ class Supervisor:
         role, record = self._role, self._link.seen.record
         if not isinstance(role, Leading | Following) or record is None:
             return
+        if (record.secret, record.epoch) != (self._secret, role.epoch):
+            return
         signs = self._observe(record, self._link.seen)
 
         def goes_on() -> bool:
