@@ -222,7 +222,8 @@ class Rollout:
     async def _until(self, check: Callable[[], Awaitable[None]], position: Callable[[], int] = lambda: 0) -> None:
         """Repeat a check until it passes; raise its last error after the timeout without progress of PostgreSQL."""
         began_at = advanced_at = self._clock.now()
-        progress, is_reported = None, False
+        progress: object = None
+        is_reported = False
         while True:
             try:
                 return await check()

@@ -50,7 +50,7 @@ class _Name:
     def _look_up(self) -> None:
         try:
             answers = socket.getaddrinfo(self._host, None, type=socket.SOCK_STREAM)
-            found = dict.fromkeys(socket.getnameinfo(place[-1], socket.NI_NUMERICHOST)[0] for place in answers)  # type: ignore[arg-type]
+            found = dict.fromkeys(socket.getnameinfo(place[-1], socket.NI_NUMERICHOST)[0] for place in answers)
         except (OSError, UnicodeError) as cause:
             if self.addresses and not self.failure:
                 log.warning(

@@ -4,7 +4,7 @@ It is a child of the node, so that a busy node causes no failover. The server an
 
 supervisor     the loop: observe, ask the election, take the step
 routine        the work between two steps
-node_link      the record, through the node
+node_link      the record, through the node; reporter sends the state
 router         where the port leads; port_process keeps the port running
 instance       the server with its settings, and the fence
 home           the files: the copy, its note, and the histories; wal_files reads the position

@@ -22,11 +22,10 @@ from msgspec.structs import replace
 
 from quorate.kernel.errors import QuorateError, Stopped
 from quorate.postgresql import steps
-from quorate.postgresql.channel import LEASE_S, BeginDrain, Report, Waiting
+from quorate.postgresql.channel import LEASE_S, BeginDrain, Waiting
 from quorate.postgresql.election import Election
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import Entry, Readiness, Record, listed
-from quorate.postgresql.settings import session_count_max
 from quorate.postgresql.steps import Fault, Fenced, Following, Leading, Role, Signs, Step, Unfenced
 from quorate.postgresql.supervisor.checkpoints import shorten_stop
 from quorate.postgresql.supervisor.clock import AwakeClock
@@ -39,8 +38,9 @@ from quorate.postgresql.supervisor.meter import Meter
 from quorate.postgresql.supervisor.node_link import NodeLink, Seen
 from quorate.postgresql.supervisor.primary import Primary
 from quorate.postgresql.supervisor.repair import Repairer, create
+from quorate.postgresql.supervisor.reporter import Reporter
 from quorate.postgresql.supervisor.router import Router
-from quorate.postgresql.supervisor.routine import LOOK_S, Routine
+from quorate.postgresql.supervisor.routine import Routine
 from quorate.postgresql.supervisor.space import Space, SpaceGuard
 from quorate.postgresql.supervisor.standby import Standby
 from quorate.postgresql.supervisor.tuning import follow_settings
@@ -48,7 +48,6 @@ from quorate.postgresql.supervisor.turns import may_be_cloned, may_restart_for_p
 from quorate.postgresql.supervisor.upgrader import Upgrader
 from quorate.postgresql.supervisor.wal_fetch import fetch_wal, history_of_donor
 from quorate.postgresql.supervisor.watch import Watch
-from quorate.postgresql.versions import why_missing
 
 log = logging.getLogger("quorate.postgresql")
 
@@ -104,7 +103,17 @@ class Supervisor:
         """Return when the node stops, or the record has been replaced by that of another cluster."""
         self._link.on_view = self._router.update
         self._router.update()
-        threading.Thread(target=self._report, name="report", daemon=True).start()
+        reporter = Reporter(
+            link=self._link,
+            instance=self._instance,
+            router=self._router,
+            inventory=self._inventory,
+            failures=self._failures,
+            space=self._space,
+            meter=self._meter,
+            state=lambda: (self._activity, self._primary, self._watch),
+        )
+        threading.Thread(target=reporter.run, name="report", daemon=True).start()
         while not self._link.is_stopping and self._take_next_step():
             pass
         self._leave()
@@ -438,7 +447,8 @@ class Supervisor:
 
         def goes_on() -> bool:
             self._do_routine_if_possible(record, signs)
-            return (newest := self._link.seen.record) is not None and newest.epoch == role.epoch
+            newest = self._link.seen.record
+            return newest is not None and newest.epoch == role.epoch and self._may_delay_vote()
 
         shorten_stop(self._instance, _STOP_IDLE_S, goes_on)
 
@@ -456,7 +466,11 @@ class Supervisor:
     def _may_delay_vote(self) -> bool:
         """A recovery after a crash is better than a cluster that has no primary while this server stops."""
         record = self._link.seen.record
-        return self._link.is_stopping or record is None or bool(record.primary) or record.is_quorum(record.votes)
+        if self._link.is_stopping or record is None:
+            return True
+        if not record.primary:
+            return record.is_quorum(record.votes)
+        return self._watch is None or self._watch.epoch != record.epoch or not self._has_primary_failed(self._watch)
 
     def _repair(self, step: steps.Repair, record: Record) -> None:
         assert isinstance(self._role, Fenced), "the election has read its copy"
@@ -524,55 +538,6 @@ class Supervisor:
         """A checkpoint may make the statements of the routine slow, which is no reason to give it up."""
         with contextlib.suppress(QuorateError, OSError):
             self._do_routine(record, signs)
-
-    # -- in the thread of the reports --------
-
-    def _report(self) -> None:
-        work_count = 0
-        while True:
-            if self._link.is_stopping or not self._failures.problem:  # a server that keeps failing makes no progress
-                work_count = self._instance.work_count
-            self._router.port.look()
-            self._router.update_hosts()
-            port, primary = self._router.port.report, self._primary
-            report = Report(
-                activity=self._activity,
-                is_listening=port is not None,
-                session_count=port.session_count if port else 0,
-                lag_bytes=dict(primary.lags.lag_bytes) if primary else {},
-                problems=list(self._problems()),
-                bypasses=[*self._inventory.findings.bypasses, *primary.own_roles.notes] if primary else [],
-                tuned=self._instance.tuned,
-                release=self._instance.release,
-                session_count_max=session_count_max(self._instance.setup),
-                free_bytes=self._space.free_bytes,
-                work_count=work_count,
-                load=self._meter.load,
-                port_refusal=port.refusal if port else "",
-                client_hosts=port.client_hosts if port else {},
-            )
-            self._link.send(report)
-            time.sleep(LOOK_S)
-
-    def _problems(self) -> Iterator[str]:
-        """Yield what the record does not show."""
-        record, port, watch = self._link.seen.record, self._router.port.report, self._watch
-        if record is not None and not (self._programs(record) if record.version else self._inventory.versions):
-            yield why_missing(self._setup.programs, record.version)
-        if release := self._inventory.findings.installed_release:
-            yield f"{release} is installed, but {self._instance.release} still runs; run `quorate rollout restart`"
-        if self._failures.problem:
-            yield self._failures.problem
-        if self._space.level is Space.FULL:
-            yield "the disk is nearly full, so PostgreSQL is stopped; it starts again when there is room"
-        if watch is not None and (suspicion := watch.suspicion()):
-            yield f"seen from here, the primary {suspicion}"
-        if watch is not None and watch.own_trouble:
-            yield f"this node cannot watch the primary: {watch.own_trouble}"
-        if port is None:
-            yield f"the port does not listen on {self._setup.listen}"
-        elif port.problem:
-            yield port.problem
 
 
 def _wait_for_record(link: NodeLink) -> Record | None:

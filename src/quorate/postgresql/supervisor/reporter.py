@@ -1,0 +1,82 @@
+"""Tells the node twice a second what its supervisor does, also while the main thread is in a long step."""
+
+import time
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+
+from quorate.postgresql.channel import Report
+from quorate.postgresql.settings import session_count_max
+from quorate.postgresql.supervisor.failures import Failures
+from quorate.postgresql.supervisor.instance import Instance
+from quorate.postgresql.supervisor.inventory import Inventory
+from quorate.postgresql.supervisor.meter import Meter
+from quorate.postgresql.supervisor.node_link import NodeLink
+from quorate.postgresql.supervisor.primary import Primary
+from quorate.postgresql.supervisor.router import Router
+from quorate.postgresql.supervisor.routine import LOOK_S
+from quorate.postgresql.supervisor.space import Space, SpaceGuard
+from quorate.postgresql.supervisor.watch import Watch
+from quorate.postgresql.versions import why_missing
+
+
+@dataclass(frozen=True, kw_only=True)
+class Reporter:
+    """It changes nothing of the server."""
+
+    link: NodeLink
+    instance: Instance
+    router: Router
+    inventory: Inventory
+    failures: Failures
+    space: SpaceGuard
+    meter: Meter
+    # Returns what the main thread does, in words, and what belongs to its role and its epoch.
+    state: Callable[[], tuple[str, Primary | None, Watch | None]]
+
+    def run(self) -> None:
+        """Never return. This thread also replaces a port that hangs, and keeps the addresses current."""
+        work_count = 0
+        while True:
+            if self.link.is_stopping or not self.failures.problem:  # a server that keeps failing makes no progress
+                work_count = self.instance.work_count
+            self.router.port.look()
+            self.router.update_hosts()
+            port, (activity, primary, watch) = self.router.port.report, self.state()
+            report = Report(
+                activity=activity,
+                is_listening=port is not None,
+                session_count=port.session_count if port else 0,
+                lag_bytes=dict(primary.lags.lag_bytes) if primary else {},
+                problems=list(self._problems(watch)),
+                bypasses=[*self.inventory.findings.bypasses, *primary.own_roles.notes] if primary else [],
+                tuned=self.instance.tuned,
+                release=self.instance.release,
+                session_count_max=session_count_max(self.instance.setup),
+                free_bytes=self.space.free_bytes,
+                work_count=work_count,
+                load=self.meter.load,
+                port_refusal=port.refusal if port else "",
+                client_hosts=port.client_hosts if port else {},
+            )
+            self.link.send(report)
+            time.sleep(LOOK_S)
+
+    def _problems(self, watch: Watch | None) -> Iterator[str]:
+        """Yield what the record does not show."""
+        record, port, versions = self.link.seen.record, self.router.port.report, self.inventory.versions
+        if record is not None and not (record.version in versions if record.version else versions):
+            yield why_missing(self.link.setup.programs, record.version)
+        if release := self.inventory.findings.installed_release:
+            yield f"{release} is installed, but {self.instance.release} still runs; run `quorate rollout restart`"
+        if self.failures.problem:
+            yield self.failures.problem
+        if self.space.level is Space.FULL:
+            yield "the disk is nearly full, so PostgreSQL is stopped; it starts again when there is room"
+        if watch is not None and (suspicion := watch.suspicion()):
+            yield f"seen from here, the primary {suspicion}"
+        if watch is not None and watch.own_trouble:
+            yield f"this node cannot watch the primary: {watch.own_trouble}"
+        if port is None:
+            yield f"the port does not listen on {self.link.setup.listen}"
+        elif port.problem:
+            yield port.problem
