@@ -69,7 +69,8 @@ class LeaseRenewal:
 
     def _run(self, node: int, epoch: int) -> None:
         while self._is_asker_of(node):
-            if (record := self._last_record()) is not None and record.epoch == epoch:
+            # After a restore or an adoption, a member may not have registered yet.
+            if (record := self._last_record()) is not None and record.epoch == epoch and node in record.nodes:
                 self._keep_asking(node, record)
             time.sleep(_RETRY_S)
 
