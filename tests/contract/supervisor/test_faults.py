@@ -169,6 +169,27 @@ def test_a_primary_that_is_deposed_unawares_acknowledges_nothing(rig, primary):
         time.sleep(1)
 
 
+@pytest.mark.long
+def test_a_deposed_primary_that_still_asks_its_former_standbys_gets_no_lease(rig, primary):
+    """Its supervisor reaches their servers again, but its node is frozen, so it does not learn of the election."""
+    with checked_load(rig) as load, psycopg.connect(rig.url("app", primary), autocommit=True) as stale:
+
+        def hide():
+            send(primary.processes("quorate serve"), signal.SIGSTOP)
+            primary.cut(*rig.others(primary))
+
+        fail_over(rig, load, hide, rig.others(primary))
+        for machine in rig.running():
+            machine.host.mend()
+        stale.pgconn.send_query(b"SELECT 1")
+        time.sleep(6)  # it has connected to them again
+        with contextlib.suppress(psycopg.OperationalError):  # the port may have given the session up
+            stale.pgconn.consume_input()
+            assert stale.pgconn.is_busy()
+        stale.close()
+        send(primary.processes(), signal.SIGCONT)
+
+
 def test_the_second_primary_dies_while_the_first_starts(rig, primary):
     with checked_load(rig) as load:
         second = fail_over(rig, load, primary.kill)
