@@ -219,7 +219,7 @@ class KnownHosts(_Message, frozen=True):
 
 
 class BeginDrain(_Message, frozen=True, kw_only=True):
-    """Let the sessions of this port leave. It holds new connections until the next route, and answers `Drained`."""
+    """Drain the sessions of this port. It holds new connections until the next route, and answers `Drained`."""
 
     # It refuses new connections instead, and never listens again.
     is_stopping: bool = False

@@ -91,6 +91,7 @@ def test_a_switchover_names_the_sessions_that_it_ends_or_is_abandoned_for_them(r
 
         assert f"had to end {named}" in printed
         assert "silent outside a transaction: 1" in printed
+        busy.close()
     rig.heal()
     assert "is now the primary" in rig.cli("quorate postgresql switchover --abandon-if-busy")
 

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 _FALSE_WORDS: Final = ("", "0", "of", "off", "n", "no", "f", "fa", "fal", "fals", "false")
 
 
-_DURATION: Final = re.compile(r"\s*\+?(\d+\.?\d*|\.\d+)\s*(us|ms|s|min|h|d)?\s*")
+_DURATION: Final = re.compile(r"\+?(\d+(?:\.\d*)?|\.\d+) *(us|ms|s|min|h|d)?")
 _UNITS_MS: Final = {"us": 0.001, "ms": 1, "s": 1_000, "min": 60_000, "h": 3_600_000, "d": 86_400_000}
 # Those of Linux, which refuses larger values.
 _KEEPALIVE_S_MAX: Final = 32_767
@@ -35,7 +35,7 @@ def tcp_settings(settings: Mapping[str, str]) -> TcpSettings:
     """Return the settings for TCP. A value of 0 means the default, and so does one that the server refuses."""
 
     def number(name: str, unit: str, most: int) -> int:
-        if (found := _DURATION.fullmatch(settings.get(name, ""))) is None:
+        if (found := _DURATION.fullmatch(settings.get(name, "").strip())) is None:
             return 0
         return round(min(float(found[1]) * _UNITS_MS[found[2] or unit] / _UNITS_MS[unit], most))
 
