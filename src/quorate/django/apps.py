@@ -18,6 +18,7 @@ class QuorateConfig(AppConfig):
     def ready(self) -> None:
         """Declare the databases that can have tickets, and learn where their primaries are."""
         from quorate.api.celery_scheme import register_scheme
+        from quorate.django.deployment_checks import check_databases, check_deployment
         from quorate.django.host_order import follow_primaries
         from quorate.django.locations import has_celery_broker, project_url
         from quorate.django.tickets.checks import check_grants, check_settings
@@ -36,6 +37,8 @@ class QuorateConfig(AppConfig):
                 from quorate.django.tickets.on_commit import replace_methods
 
                 replace_methods()
+        checks.register(check_deployment, deploy=True)
+        checks.register(check_databases, checks.Tags.database, deploy=True)
         if project_url() is not None:
             declare_sources()
             checks.register(check_settings)

@@ -316,7 +316,7 @@ def hide_from_captured_hooks(kind: type) -> None:
         finally:
             hooks[:] = [hook for hook in hooks if not isinstance(hook, kind)]
 
-    TestCase.captureOnCommitCallbacks = classmethod(capture_others)  # type: ignore[method-assign, assignment]
+    TestCase.captureOnCommitCallbacks = classmethod(capture_others)  # type: ignore[method-assign, assignment, arg-type]
 
 
 def outermost_block(wrapper: object) -> object | None:

@@ -42,7 +42,7 @@ def ticket_tables(metadata: sa.MetaData) -> None:
         column("error", sa.Text),
         column("made_at", sa.DateTime(timezone=True)),
         column("due_at", sa.DateTime(timezone=True)),
-        sa.Column("padding", sa.Text),  # see SEPARATE_PAYLOADS; without this line, Alembic would drop it
+        sa.Column("padding", sa.Text, server_default=sa.text(f"({tickets.statements.PADDING})")),
         sa.Index("quorate_tickets_due", "state", "due_at"),
         sa.Index("quorate_tickets_new", "number", postgresql_where=sa.text("state = 'new'")),
         sa.Index("quorate_tickets_line", "line", "number", postgresql_where=sa.text("state = 'new' AND line > ''")),

@@ -11,7 +11,7 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 
 def test_a_task_follows_its_transaction_however_it_is_sent(shop):
-    shop.check("producer_cases")
+    shop.check("producer_cases", "migration_cases")
 
 
 @pytest.mark.long

@@ -7,7 +7,7 @@ import pytest
 
 from quorate.client import RemoteExecutor
 from quorate.services import Drop
-from quorate.services.tickets import offers, sources, statements, visits
+from quorate.services.tickets import offers, sources, statements, sweeps, visits
 from quorate.sql.alchemy import connection_of
 from tests.sim.services.test_tickets import run
 
@@ -125,5 +125,22 @@ def test_many_sweepers_do_not_repeat_a_bulk_and_take_over_from_a_dead_one(monkey
         assert await shop.count("quorate_tickets WHERE state = 'offered'") == page_count * statements.PAGE_COUNT
         assert (await db.queue("bulk").counts()).ready == page_count * statements.PAGE_COUNT
         assert len(made) <= 2.5 * page_count
+
+    run(story)
+
+
+@pytest.mark.parametrize("has_migrated", [True, False])
+def test_a_bulk_in_a_table_without_its_migration_is_offered_with_a_warning(monkeypatch, has_migrated):
+    warnings = record_calls(monkeypatch, sweeps, "warn_once")
+
+    async def story(shop, db):
+        if not has_migrated:
+            await shop.ask(statements.JOIN_PAYLOADS, "execute")
+        await commit(db, shop.connect(db)[0], {"bulk": statements.PAGE_COUNT})
+        await asyncio.sleep(5)
+        assert await shop.count("quorate_tickets WHERE state = 'offered'") == statements.PAGE_COUNT
+        assert len(warnings) == (not has_migrated)
+        for (text,) in warnings:
+            await shop.ask(text.partition("run: ")[2], "execute")
 
     run(story)

@@ -93,10 +93,12 @@ LIST_SCHEMAS: Final = """SELECT CAST(nspname AS text) FROM pg_class JOIN pg_name
 # The padding takes each new row over that size, and is then compressed to a few bytes. The first parameter makes
 # PostgreSQL go on to move the payload out. The second leaves room for the change of each ticket to `offered` in its
 # own page, where only the changed bytes are logged. No statement names the column, so release 0.5.0 gains the same.
-_PADDING: Final = "repeat(' ', 2048)"
+PADDING: Final = "repeat(' ', 2048)"
 SEPARATE_PAYLOADS: Final = f"""ALTER TABLE IF EXISTS quorate_tickets
-    ADD COLUMN IF NOT EXISTS padding text DEFAULT {_PADDING}, ALTER COLUMN padding SET DEFAULT {_PADDING},
+    ADD COLUMN IF NOT EXISTS padding text DEFAULT {PADDING}, ALTER COLUMN padding SET DEFAULT {PADDING},
     SET (toast_tuple_target = 384, fillfactor = 50)"""
+READ_SEPARATION: Final = """SELECT starts_with(option, 'toast_tuple_target=')
+    FROM pg_class, unnest(reloptions) AS option WHERE oid = to_regclass(%s)"""
 JOIN_PAYLOADS: Final = """ALTER TABLE IF EXISTS quorate_tickets
     DROP COLUMN IF EXISTS padding, RESET (toast_tuple_target, fillfactor)"""
 

@@ -17,6 +17,7 @@ from quorate.kernel.errors import BadPayload
 from quorate.services.running import OUTAGES
 from quorate.services.tickets import statements
 from quorate.services.tickets.calls import decode_call, lane_of
+from quorate.services.tickets.duties import warn_once
 from quorate.services.tickets.schemas import SchemaLink
 from quorate.services.tickets.sources import Rows
 from quorate.services.tickets.statements import PAGE_COUNT, TicketState
@@ -34,6 +35,7 @@ class DueSweep:
         # While another process works through a bulk: the oldest due ticket in the last round.
         self._watched_id: str | None = None
         self._pass_at = -math.inf
+        self._is_storage_checked = False
 
     async def visit_page(self, new_visit: Callable[[], TicketVisit]) -> bool:
         """Visit the oldest due tickets. Return whether this process should go on with the next page at once."""
@@ -47,10 +49,22 @@ class DueSweep:
         if self._watched_id not in (None, oldest_id):
             self._watched_id = oldest_id
             return False
+        await self._check_storage()
         await self._maybe_pass_bulk(new_visit(), rows)
         is_first = await visit.settle_due(rows) >= PAGE_COUNT / 2
         self._watched_id = None if is_first else oldest_id
         return is_first
+
+    async def _check_storage(self) -> None:
+        """Warn at the first bulk if the table lacks its migration. Alembic does not generate that."""
+        schema = self._tables.schema
+        if self._is_storage_checked or not schema:
+            return
+        options = await self._tables.fetch(statements.READ_SEPARATION, f"{statements.quote(schema)}.quorate_tickets")
+        self._is_storage_checked = True
+        if not any(is_separated for (is_separated,) in options):
+            remedy = " ".join(statements.qualify(statements.SEPARATE_PAYLOADS, schema).split())
+            warn_once(f"each check of a waiting ticket copies its payload; unless migrate is pending, run: {remedy}")
 
     async def _maybe_pass_bulk(self, visit: TicketVisit, oldest: Rows) -> None:
         """Offer the latest tickets of small lanes. If their producer has ended, they would wait for the whole bulk."""

@@ -1,0 +1,164 @@
+"""What `check --deploy` says about settings that work, but surprise in production. Each message has the level Info.
+
+Only `check_databases` connects, and only for `check --deploy --database`.
+"""
+
+import sys
+from collections.abc import Iterator, Sequence
+from typing import Any, Final
+
+from django.conf import settings
+from django.core import checks
+
+from quorate.django.locations import is_url, locate_service, project_url
+from quorate.django.tickets.checks import primaries, task_backends
+from quorate.django.tickets.outbox import run_on
+from quorate.services import handler_calls
+
+_TIMEOUTS: Final = {"connect_timeout": 5, "tcp_user_timeout": 10_000, "keepalives_idle": 2, "keepalives_interval": 2}
+_OWN_MACHINE: Final = ("localhost", "127.0.0.1", "::1")
+_CACHE_FLAGS: Final = ("MISS_WHEN_DOWN", "SKIP_SETS_WHEN_DOWN")
+_COUNTING_BACKENDS: Final = ("django-db", "django-cache", "django_celery_results.", "cache+")
+_NAMED_COUNT_MAX: Final = 10
+_READ_DATABASE: Final = "SELECT pg_is_in_recovery(), CAST('Zebra' AS text) < 'apple'"
+
+
+def _info(number: int, text: str, hint: str) -> checks.Info:
+    return checks.Info(text, hint=hint, id=f"quorate.I{number}")
+
+
+def check_deployment(**_options: object) -> list[checks.CheckMessage]:
+    """Report the traps that the settings show."""
+    found = list(_check_caches())
+    if project_url() is not None:
+        found += [*_check_login(), *_check_task_backends()]
+    if (app := _celery_app()) is not None:
+        found += [*_check_celery_options(app), *_check_celery_tasks(app)]
+    return [*found, *_check_timeouts()]
+
+
+def _check_login() -> Iterator[checks.Info]:
+    url = project_url()
+    if not url or "directory=" in url:  # locating an embedded store would start it
+        return
+    options = locate_service(url).options
+    if options.get("password") and options.get("user", "default") == "default":
+        yield _info(
+            101,
+            "the application logs in to the cluster as the user 'default', who may use and delete all its data",
+            "make a login for the project with `quorate security login NAME`",
+        )
+
+
+def _check_timeouts() -> Iterator[checks.Info]:
+    for wrapper in primaries():
+        options = wrapper.settings_dict.get("OPTIONS", {})
+        host = str(options.get("host") or wrapper.settings_dict.get("HOST") or "")
+        if not host or host.startswith("/") or host in _OWN_MACHINE:
+            continue
+        if missing := {name: value for name, value in _TIMEOUTS.items() if name not in options}:
+            yield _info(
+                102,
+                f"if the machine of DATABASES[{wrapper.alias!r}] is switched off, a request can wait for hours",
+                f"add {missing} to its OPTIONS",
+            )
+
+
+def _check_task_backends() -> Iterator[checks.Info]:
+    if not any(primaries()):
+        return
+    for alias, options in task_backends().items():
+        if not options.get("REQUIRE_TICKETS"):
+            yield _info(
+                103,
+                f"if a migration or a grant is missing, TASKS[{alias!r}] only warns, and a crash can then lose tasks",
+                'add "REQUIRE_TICKETS": True to its OPTIONS',
+            )
+        if options.get("ATTEMPTS", 1) == 1:
+            yield _info(
+                104,
+                f"a failover of PostgreSQL fails the running tasks of TASKS[{alias!r}] that lack exactly_once",
+                'decorate them with exactly_once, or allow more "ATTEMPTS" if they can be repeated',
+            )
+
+
+def _celery_app() -> Any:
+    """Return the current app of Celery if Quorate is its broker; otherwise None."""
+    app = getattr(sys.modules.get("celery"), "current_app", None)
+    return app if app is not None and is_url(app.conf.broker_write_url) else None
+
+
+def _check_celery_options(app: Any) -> Iterator[checks.Info]:
+    if any(primaries()) and not (app.conf.broker_transport_options or {}).get("require_tickets"):
+        yield _info(
+            103,
+            "if a migration or a grant is missing, Celery's delay only warns, and a crash can then lose tasks",
+            'add "require_tickets": True to CELERY_BROKER_TRANSPORT_OPTIONS',
+        )
+    backend = str(app.conf.result_backend or "")
+    remedy = "if you use chords, set CELERY_RESULT_BACKEND to 'quorate://'"
+    if backend.startswith(_COUNTING_BACKENDS):
+        yield _info(105, "Celery's result backend counts a repeated part of a chord twice", remedy)
+    elif backend and not (is_url(backend) or backend.startswith("rpc:")):
+        yield _info(
+            106,
+            "Celery's results are not in the quorate:// backend, so a restore or an outage can break a chord",
+            remedy,
+        )
+
+
+def _check_celery_tasks(app: Any) -> Iterator[checks.Info]:
+    try:
+        app.loader.import_default_modules()
+    except Exception as error:  # noqa: BLE001  (a module may need what only the machines of workers have)
+        yield _info(104, f"the tasks of Celery were not checked: {error!r}", "run this check where the workers run")
+        return
+    names = sorted(
+        name
+        for name, task in app.tasks.items()
+        if not (name.startswith("celery.") or task.acks_late or handler_calls.is_declared(task.run))
+    )
+    if names:
+        more = f" and {len(names) - _NAMED_COUNT_MAX} more" if len(names) > _NAMED_COUNT_MAX else ""
+        yield _info(
+            104,
+            "these tasks of Celery are not repeated if their worker dies, or if PostgreSQL fails over while they run: "
+            f"{', '.join(names[:_NAMED_COUNT_MAX])}{more}",
+            "decorate them with exactly_once, or set acks_late=True if they can be repeated",
+        )
+
+
+def _check_caches() -> Iterator[checks.Info]:
+    for alias, cache in settings.CACHES.items():
+        if not str(cache.get("BACKEND", "")).startswith("quorate."):
+            continue
+        options = cache.get("OPTIONS", {})
+        if "MAX_ENTRIES" in options or cache.get("TIMEOUT", 300) is None:
+            yield _info(
+                107,
+                f"MAX_ENTRIES does not limit CACHES[{alias!r}], so it can grow until the nodes are out of memory",
+                "set the cluster's maxmemory with the policy volatile-lru, and give all entries a timeout",
+            )
+        if missing := [flag for flag in _CACHE_FLAGS if flag not in options]:
+            yield _info(
+                108,
+                f"while the cluster is down, CACHES[{alias!r}] raises errors, and so fails each request that uses it",
+                f"set {' and '.join(missing)} in its OPTIONS; False keeps the errors, and ends this message",
+            )
+
+
+def check_databases(databases: Sequence[str] | None = None, **_options: object) -> list[checks.CheckMessage]:
+    """Report the traps that the servers show."""
+    found: list[checks.CheckMessage] = []
+    for wrapper in primaries():
+        if wrapper.alias not in (databases or ()):
+            continue
+        [[is_replica, sorts_by_code]] = run_on(wrapper, _READ_DATABASE)
+        title = f"DATABASES[{wrapper.alias!r}]"
+        if is_replica:
+            text = f"{title} is a replica. If it is down when a worker starts, tasks may wait for it"
+            found.append(_info(109, text, 'name its primary in its setting TEST["MIRROR"]'))
+        elif sorts_by_code:
+            text = f"{title} sorts text by code points, so 'Zebra' comes before 'apple'"
+            found.append(_info(110, text, 'give the columns that people read an ICU collation, such as "en-x-icu"'))
+    return found

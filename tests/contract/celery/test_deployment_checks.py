@@ -1,0 +1,66 @@
+"""`check --deploy` names the traps in the settings, and is silent once they are removed."""
+
+import json
+import re
+
+import pytest
+
+pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+CACHE = "quorate.django.cache.QuorateCache"
+URL = "quorate://db1/shop"
+REMOTE = {"ENGINE": "django.db.backends.postgresql", "NAME": "shop", "HOST": "db1"}
+TIMEOUTS = {"connect_timeout": 5, "tcp_user_timeout": 9_000, "keepalives_idle": 2, "keepalives_interval": 2}
+
+
+def check(shop, settings, *options):
+    shop.environment["SETTINGS"] = json.dumps(settings)
+    output = shop.call(
+        f"from django.core.management import call_command\ncall_command('check', '--deploy', *{options})"
+    )
+    return re.findall(r"\(quorate\.(\w+)\) (.*)", output)
+
+
+def tasks(**options):
+    return {"default": {"BACKEND": "quorate.django.tasks.QuorateBackend", "OPTIONS": {"LOCATION": URL, **options}}}
+
+
+def test_each_trap_in_the_settings_is_named_until_it_is_removed(shop):
+    careless = {
+        "CELERY_BROKER_URL": "quorate://default:secret@db1/shop",
+        "CELERY_RESULT_BACKEND": "django-db",
+        "DATABASES": {"default": REMOTE},
+        "CACHES": {"default": {"BACKEND": CACHE, "LOCATION": URL, "OPTIONS": {"MAX_ENTRIES": 9}}},
+        "TASKS": tasks(LOCATION="quorate://default:secret@db1/shop"),
+    }
+    found = check(shop, careless)
+    assert sorted(number for number, _ in found) == [f"I10{digit}" for digit in "123344578"]
+    [names] = [text for _, text in found if "tasks of Celery" in text]
+    assert "hold_early" in names
+    assert "hold_late" not in names
+    assert "crash_until" not in names
+
+    flags = {"MISS_WHEN_DOWN": True, "SKIP_SETS_WHEN_DOWN": False}
+    careful = {
+        "CELERY_BROKER_URL": "quorate://shop:secret@db1/shop",
+        "CELERY_BROKER_TRANSPORT_OPTIONS": {"require_tickets": True},
+        "CELERY_RESULT_BACKEND": "quorate://",
+        "CELERY_TASK_ACKS_LATE": True,
+        "DATABASES": {"default": REMOTE | {"OPTIONS": TIMEOUTS}},
+        "CACHES": {"default": {"BACKEND": CACHE, "LOCATION": URL, "OPTIONS": flags}},
+        "TASKS": tasks(REQUIRE_TICKETS=True, ATTEMPTS=3),
+    }
+    assert check(shop, careful) == []
+
+
+@pytest.mark.long
+def test_the_order_of_text_is_asked_of_the_server(shop):
+    assert [number for number, _ in check(shop, {}, "--database=default")] == ["I103", "I104", "I106"]
+    shop.call("connection.cursor().execute(\"CREATE DATABASE by_code TEMPLATE template0 LOCALE 'C'\")")
+    rows = shop.environment["ROWS"]
+    shop.environment["ROWS"] = re.sub(r"/test_\d+\?", "/by_code?", rows)
+    try:
+        assert "I110" in dict(check(shop, {}, "--database=default"))
+    finally:
+        shop.environment["ROWS"] = rows
+        shop.call("connection.cursor().execute('DROP DATABASE by_code')")
