@@ -430,12 +430,17 @@ def postgresql(
 
 
 @app.command()
-def backups(size_mb: Annotated[int, typer.Option(min=1, help="The size of the database.")] = 2_000) -> None:
-    """Compare backups and restores of the nodes' PostgreSQL with those of pgBackRest."""
+def backups(
+    size_mb: Annotated[int, typer.Option(min=1, help="The size of the database.")] = 2_000,
+    delay_ms: Annotated[int, typer.Option(min=0, help="The round trip to the bucket.")] = 50,
+    *,
+    peer: Annotated[bool, typer.Option(help="Also measure pgBackRest.")] = True,
+) -> None:
+    """Compare backups and restores of the nodes' PostgreSQL with those of pgBackRest, under writes, in MinIO."""
     from benchmarks.postgresql.backups import measure_backups
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are stopped
-    measure_backups(size_mb, typer.echo)
+    measure_backups(size_mb, typer.echo, delay_ms=delay_ms, has_peer=peer)
 
 
 @app.command()

@@ -1,16 +1,19 @@
-"""Backs up and restores the same data with Quorate and with pgBackRest, to a directory on the same disk.
+"""Backs up and restores the same data with Quorate and with pgBackRest, under writes, to MinIO behind a delay.
 
-Both compress and encrypt. pgBackRest has one process and its default gzip. A restore ends when PostgreSQL has replayed
-its WAL, and its files are on disk. The times include the start of the programs.
+Both have all cores, the same level of zstd, and encryption. After the base backup, each archives the WAL of some more
+writes. A restore ends when PostgreSQL has replayed that WAL, and its files are on disk; it must have each acknowledged
+write. The times include the start of the programs.
 """
 
 import contextlib
+import json
 import os
 import re
 import shutil
 import subprocess
 import sys
 import tempfile
+import threading
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -19,37 +22,68 @@ from typing import Any, NamedTuple
 import psutil
 import psycopg
 
+from benchmarks.postgresql.distant_bucket import SECRET, USER, Bucket, distant_bucket
 from quorate.base.runtime.encryption import add_key
-from quorate.kernel.errors import Unreachable
+from quorate.cli.access import Access
+from quorate.kernel.errors import Corrupt, Unreachable
 from quorate.lab.processes import free_address, program
+from quorate.node.backups.compression import LEVEL
+from quorate.operating_system import core_count
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.server import Server
 from quorate.postgresql.versions import find_versions
 
-_START_S_MAX = 600
-# With its index, a row takes this much. It compresses to about a third, as business data does.
+_WAIT_S_MAX = 900
+_LATER_WRITES_S = 10
+_URL = "s3://backups/ours"
+# With its index, a row takes this much. It compresses to about a fifth.
 _ROW_BYTES = 210
-_TABLE = """CREATE TABLE orders AS SELECT n AS id, md5(n::text) AS token, now() - n * interval '1 s' AS placed_at,
-n % 1000 AS customer, repeat(md5((n % 5000)::text), 3) AS note FROM generate_series(1::bigint, {}) AS n;
-ALTER TABLE orders ADD PRIMARY KEY (id)"""
+_TABLE_ROW_COUNT = 250_000
+_SEED = f"""CREATE TABLE seed WITH (autovacuum_enabled = off) AS SELECT n AS id, md5(n::text) AS token,
+now() - n * interval '1 s' AS placed_at, n % 1000 AS customer, repeat(md5((n % 5000)::text), 3) AS note
+FROM generate_series(1::bigint, {_TABLE_ROW_COUNT}) AS n; ALTER TABLE seed ADD PRIMARY KEY (id);
+CREATE TABLE writes (LIKE seed)"""
+_TABLE = """CREATE TABLE orders_{0} WITH (autovacuum_enabled = off) AS SELECT id + {0} * 1000000::bigint AS id,
+token, placed_at + {0} * interval '1 day' AS placed_at, customer, note FROM seed;
+ALTER TABLE orders_{0} ADD PRIMARY KEY (id)"""
+# Ten of these a second write about 1 MB/s of WAL.
+_WRITE_ROW_COUNT = 450
+_WRITE = f"INSERT INTO writes SELECT * FROM seed WHERE id <= {_WRITE_ROW_COUNT}"
 
 
 class Cost(NamedTuple):
     """Of one command."""
 
     elapsed_s: float
-    # The peak of the command's own process.
+    # The peak of the sum of its processes, without servers of PostgreSQL.
     memory_bytes: int
+
+
+class Result(NamedTuple):
+    """Of one tool."""
+
+    backup: Cost
+    restore: Cost
+    stored_bytes: int
+
+
+def _memory_bytes(process: psutil.Process) -> int:
+    with contextlib.suppress(psutil.Error):
+        family = [process, *process.children(recursive=True)]
+        # A child that has not yet started its own program shares the memory of its parent.
+        own = [child for child in family[1:] if child.name() not in ("postgres", "python", "python3")]
+        return sum(member.memory_info().rss for member in (process, *own))
+    return 0
 
 
 def _run(*command: str | Path, **options: Any) -> Cost:
     began_s, memory_bytes = time.monotonic(), 0
     with tempfile.TemporaryFile() as output:
         with subprocess.Popen(command, stdout=output, stderr=output, **options) as process:
+            watched = psutil.Process(process.pid)
             while process.poll() is None:
-                with contextlib.suppress(psutil.Error):
-                    memory_bytes = max(memory_bytes, psutil.Process(process.pid).memory_info().rss)
-                time.sleep(0.02)
+                memory_bytes = max(memory_bytes, _memory_bytes(watched))
+                time.sleep(0.1)
         if process.returncode:
             output.seek(0)
             raise Unreachable(f"{command[0]} has failed: {output.read().decode(errors='replace')[-2_000:]}")
@@ -60,12 +94,49 @@ def _quorate(*arguments: str | Path) -> list[str | Path]:
     return [sys.executable, "-m", "quorate", *arguments]
 
 
+def _wait_until(is_reached: Callable[[], object], what: str) -> None:
+    deadline_s = time.monotonic() + _WAIT_S_MAX
+    while not is_reached():
+        if time.monotonic() > deadline_s:
+            raise Unreachable(f"{what} did not come within {_WAIT_S_MAX} s")
+        time.sleep(0.5)
+
+
 @contextlib.contextmanager
-def _cluster(directory: Path) -> Iterator[tuple[str, str]]:
+def _writing(url: str) -> Iterator[None]:
+    """Write steadily during a block. No write may fail."""
+    is_over, errors = threading.Event(), list[psycopg.Error]()
+
+    def write() -> None:
+        try:
+            with psycopg.connect(url, autocommit=True) as sql:
+                while not is_over.wait(0.1):
+                    sql.execute(_WRITE.encode())
+        except psycopg.Error as error:
+            errors.append(error)
+
+    (thread := threading.Thread(target=write)).start()
+    try:
+        yield
+    finally:
+        is_over.set()
+        thread.join()
+    if errors:
+        raise Unreachable(f"a write has failed: {errors[0]}")
+
+
+def _write_count(url: str) -> int:
+    with psycopg.connect(url) as sql:
+        [[count]] = sql.execute("SELECT count(*) FROM writes")
+    return int(count)
+
+
+@contextlib.contextmanager
+def _cluster(directory: Path, variables: dict[str, str]) -> Iterator[tuple[str, str]]:
     """Run one node, and yield its address and the URL of its PostgreSQL."""
     log, at = directory / "up.log", free_address()
     command = _quorate("up", "--nodes", "1", "--run-postgresql", "--dir", directory / "cluster", "--port", str(at.port))
-    with log.open("w") as output, subprocess.Popen(command, stdout=output, stderr=output) as process:
+    with log.open("w") as output, subprocess.Popen(command, stdout=output, stderr=output, env=variables) as process:
         try:
             while not (found := re.search(r"(postgresql://\S+).*Ctrl-C", log.read_text(), re.DOTALL)):
                 if process.poll() is not None:
@@ -76,81 +147,129 @@ def _cluster(directory: Path) -> Iterator[tuple[str, str]]:
             process.terminate()
 
 
-def _measure_quorate(directory: Path, size_mb: int) -> tuple[int, list[Cost]]:
-    """Return the size of the data, and the costs of a backup, a second one and a restore."""
+def _fill(url: str, size_mb: int) -> int:
+    with psycopg.connect(url, autocommit=True) as sql:
+        sql.execute(_SEED.encode())
+        for number in range(1, size_mb * 1_000_000 // (_ROW_BYTES * _TABLE_ROW_COUNT)):
+            sql.execute(_TABLE.format(number).encode())
+        [[size_bytes]] = sql.execute("SELECT pg_database_size('app')")
+    return int(size_bytes)
+
+
+def _measure_quorate(directory: Path, bucket: Bucket, size_mb: int) -> tuple[Result, int, int]:
+    """Return also the size of the data, and the number of its written rows."""
     add_key(key := directory / "key")
-    repository: list[str | Path] = [directory / "ours", "--backup-key", key]
-    with _cluster(directory) as (at, url):
-        with psycopg.connect(url, autocommit=True) as sql:
-            sql.execute(_TABLE.format(size_mb * 1_000_000 // _ROW_BYTES).encode())
-            sql.execute("VACUUM FREEZE orders")
-            [[size_bytes]] = sql.execute("SELECT pg_database_size('app')")
+    variables = os.environ | bucket.variables | {"QUORATE_BACKUP_KEY": str(key)}
+    with _cluster(directory, variables) as (at, url):
         login = ["--at", at, "--admin-password", f"@{directory}/cluster/admin-password"]
-        subprocess.run(_quorate("postgresql", "shell", *login, "-qc", "CHECKPOINT"), check=True)
+
+        def ask(*words: str) -> bytes:
+            return subprocess.run(_quorate(*words, *login), check=True, capture_output=True).stdout
+
+        def restorable_s() -> float:
+            access = Access(at, {"user": "admin", "password": (directory / "cluster" / "admin-password").read_text()})
+            return float(json.loads(access.ask(b"STATUS"))["restorable_ms"]) / 1_000
+
+        ask("postgresql", "settings", "max_wal_size=1GB")
+        size_bytes = _fill(url, size_mb)
+        ask("postgresql", "shell", "-qc", "CHECKPOINT")
         os.sync()
-        costs = [_run(*_quorate("backup", "create", *repository, *login)) for _ in range(2)]
+        with _writing(url):
+            backup = _run(*_quorate("backup", "create", _URL, *login), env=variables)
+            table = {"repository": _URL, "key": str(key), "log_every": "1s", "test_every": ""}
+            with (directory / "cluster" / "node-1.toml").open("a") as config:
+                config.writelines(["\n[backups]\n", *(f"{name} = {json.dumps(table[name])}\n" for name in table)])
+            ask("cluster", "reload")
+            time.sleep(_LATER_WRITES_S)
+        ended_s, count = time.time(), _write_count(url)
+        _wait_until(lambda: restorable_s() > ended_s, "the archive of the last write")
     shutil.rmtree(directory / "cluster")
     os.sync()
-    return size_bytes, [*costs, _run(*_quorate("backup", "restore", *repository, "--dir", directory / "restored"))]
+    restore = _run(*_quorate("backup", "restore", _URL, "--dir", directory / "restored"), env=variables)
+    return Result(backup, restore, bucket.size_bytes("ours")), size_bytes, count
 
 
-def _measure_pgbackrest(directory: Path, programs: Programs) -> list[Cost]:
-    """Return the same costs, for the data that Quorate has restored."""
-    home, port, path = directory / "theirs", free_address().port, program("pgbackrest", package="pgbackrest")
-    home.mkdir()
-    data = (directory / "restored" / "node-1" / "postgresql" / "data").rename(home / "data")
-    (home / "conf").write_text(f"""[global]
-repo1-path={home}/repository
-repo1-cipher-type=aes-256-cbc
-repo1-cipher-pass=benchmark
-repo1-retention-full=9
-process-max=1
-start-fast=y
-log-level-file=off
-lock-path={home}/locks
-[shop]
-pg1-path={data}
-pg1-port={port}
-pg1-socket-path={home}
-pg1-user=postgres
-""")
-    command = [path, f"--config={home}/conf", "--stanza=shop"]
-    (data / "pg_hba.conf").write_text("local all all trust\n")
-    (data / "postgresql.conf").write_text(
-        f"listen_addresses = ''\nport = {port}\nunix_socket_directories = '{home}'\nhot_standby = off\n"
-        f"archive_mode = on\narchive_command = '{' '.join(command)} archive-push %p'\n"
-    )
-    programs.give(home)
-    server, options = Server(programs, data, directory / "theirs.log"), programs.process_options()
-    try:
-        server.start()
-        server.wait_until_ready(_START_S_MAX)
+class _PlainServer:
+    """A server without Quorate, on the data that Quorate has restored."""
+
+    def __init__(self, directory: Path) -> None:
+        self.home, self.port = directory / "theirs", free_address().port
+        self.home.mkdir()
+        self.data = (directory / "restored" / "node-1" / "postgresql" / "data").rename(self.home / "data")
+        self.version = int((self.data / "PG_VERSION").read_text())
+        self.programs: Programs = find_versions()[self.version]
+        self.url = f"host={self.home} port={self.port} user=postgres dbname=app"
+        self._server = Server(self.programs, self.data, directory / "theirs.log")
+        (self.data / "pg_hba.conf").write_text("local all all trust\n")
+        (self.data / "postgresql.conf").write_text(
+            f"listen_addresses = ''\nport = {self.port}\nunix_socket_directories = '{self.home}'\nhot_standby = off\n"
+        )
+        self.programs.give(self.home)
+
+    @contextlib.contextmanager
+    def running(self, *options: str) -> Iterator[None]:
+        try:
+            self._server.start(*options)
+            self._server.wait_until_ready(_WAIT_S_MAX)
+            yield
+            self._server.stop()
+        finally:
+            self._server.kill()
+
+    def require_writes(self, count: int) -> None:
+        with self.running():
+            if (found := _write_count(self.url)) != count:
+                raise Corrupt(f"the restore has {found:,} of {count:,} written rows")
+
+
+def _measure_pgbackrest(server: _PlainServer, bucket: Bucket) -> Result:
+    home, options = server.home, server.programs.process_options()
+    settings = {"type": "s3", "path": "/theirs", "s3-bucket": "backups", "s3-endpoint": bucket.address.host}
+    settings |= {"storage-port": str(bucket.address.port), "storage-verify-tls": "n", "s3-uri-style": "path"}
+    settings |= {"s3-region": "us-east-1", "s3-key": USER, "s3-key-secret": SECRET, "bundle": "y"}
+    settings |= {"cipher-type": "aes-256-cbc", "cipher-pass": "benchmark", "retention-full": "9"}
+    lines = ["[global]", *(f"repo1-{name}={value}" for name, value in settings.items())]
+    lines += [f"process-max={core_count()}", "compress-type=zst", f"compress-level={LEVEL}", "start-fast=y"]
+    lines += ["archive-async=y", "log-level-file=off", f"lock-path={home}/locks", f"spool-path={home}/spool"]
+    lines += ["[shop]", f"pg1-path={server.data}", f"pg1-port={server.port}", f"pg1-socket-path={home}"]
+    (home / "conf").write_text("\n".join([*lines, "pg1-user=postgres", ""]))
+    command = [program("pgbackrest", package="pgbackrest"), f"--config={home}/conf", "--stanza=shop"]
+    with server.running("-c", "archive_mode=on", "-c", f"archive_command={' '.join(command)} archive-push %p"):
         _run(*command, "stanza-create", **options)
         os.sync()
-        costs = [_run(*command, "backup", f"--type={kind}", **options) for kind in ("full", "incr")]
-        server.stop()
-        shutil.rmtree(data)
-        os.sync()
-        began_s, restore = time.monotonic(), _run(*command, "restore", **options)
-        server.start()
-        server.wait_until_ready(_START_S_MAX)
-        server.stop()
-    finally:
-        server.kill()
-    return [*costs, restore._replace(elapsed_s=time.monotonic() - began_s)]
+        with _writing(server.url):
+            backup = _run(*command, "backup", "--type=full", **options)
+            time.sleep(_LATER_WRITES_S)
+        count = _write_count(server.url)
+        _run(*command, "check", **options)  # archives the last segment
+    shutil.rmtree(server.data)
+    os.sync()
+    began_s, restore = time.monotonic(), _run(*command, "restore", **options)
+    with server.running():
+        pass
+    restore = restore._replace(elapsed_s=time.monotonic() - began_s)
+    server.require_writes(count)
+    return Result(backup, restore, bucket.size_bytes("theirs"))
 
 
-def measure_backups(size_mb: int, show: Callable[[str], None]) -> None:
+def measure_backups(size_mb: int, show: Callable[[str], None], *, delay_ms: int = 50, has_peer: bool = True) -> None:
     """Show a table in Markdown."""
-    program("pgbackrest", package="pgbackrest")
+    if has_peer:
+        program("pgbackrest", package="pgbackrest")
     with tempfile.TemporaryDirectory(prefix="quorate-benchmark-") as name:
         (directory := Path(name)).chmod(0o755)
-        size_bytes, ours = _measure_quorate(directory, size_mb)
-        version = (directory / "restored/node-1/postgresql/data/PG_VERSION").read_text().strip()
-        theirs = _measure_pgbackrest(directory, find_versions()[int(version)])
-    title = f"{size_bytes / 1e6:,.0f} MB, PostgreSQL {version}"
+        with distant_bucket(directory / "s3", delay_ms / 1_000) as bucket:
+            ours, size_bytes, count = _measure_quorate(directory, bucket, size_mb)
+            (server := _PlainServer(directory)).require_writes(count)
+            theirs = _measure_pgbackrest(server, bucket) if has_peer else None
+    title = f"{size_bytes / 1e6:,.0f} MB, PostgreSQL {server.version}, {core_count()} cores, {delay_ms} ms"
     show(f"| {title} | Quorate, s | pgBackRest, s | rate / pgBackRest | our memory, MB |")
     show("|---|--:|--:|--:|--:|")
-    for step, own, other in zip(("full backup", "next backup, no changes", "restore"), ours, theirs, strict=True):
-        times = f"{own.elapsed_s:.1f} | {other.elapsed_s:.1f} | {other.elapsed_s / own.elapsed_s:.2f}"
-        show(f"| {step} | {times} | {own.memory_bytes / 1e6:.0f} |")
+    for step, own, other in (
+        ("full backup", ours.backup, theirs and theirs.backup),
+        ("restore", ours.restore, theirs and theirs.restore),
+    ):
+        peer = f"{other.elapsed_s:.1f} | {other.elapsed_s / own.elapsed_s:.2f}" if other else "– | –"
+        show(f"| {step} | {own.elapsed_s:.1f} | {peer} | {own.memory_bytes / 1e6:.0f} |")
+    stored = f"Quorate has stored {ours.stored_bytes / 1e6:,.0f} MB"
+    show(f"\n{stored}, and pgBackRest {theirs.stored_bytes / 1e6:,.0f} MB." if theirs else f"\n{stored}.")

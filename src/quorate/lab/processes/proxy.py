@@ -49,6 +49,8 @@ class Conditions:
     loss: float = 0.0
     # Bytes per second; 0 for no limit.
     bandwidth_bytes: int = 0
+    # What one connection may have on its way. With the delay, this limits its rate, as the window of TCP does.
+    window_bytes: int = WAITING_BYTES_MAX
 
 
 CLEAR = Conditions()
@@ -202,7 +204,7 @@ class Pipe:
     def _read_or_not(self) -> None:
         # Read even before the sink exists, to detect clients that disconnect before the target is connected.
         is_cut = self._sink is not None and self._direction.conditions.cut
-        wanted = not is_cut and not self._sink_is_full and self._waiting_bytes < WAITING_BYTES_MAX
+        wanted = not is_cut and not self._sink_is_full and self._waiting_bytes < self._direction.conditions.window_bytes
         if self._source is None or wanted == self._is_reading or self._source.is_closing():
             return
         self._is_reading = wanted
