@@ -232,7 +232,7 @@ groups:
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: The last backup is older than 26 hours or dated in the future, the log is not archived or has a gap, or a prune fails.
+          summary: The last backup is older than 26 hours or dated in the future, the log is not archived or has a gap, a prune fails, or a restore test fails or lacks room.
           runbook: docs/operations/runbook.md#quoratebackupstale
       - alert: QuorateRestoreUntested
         expr: >-

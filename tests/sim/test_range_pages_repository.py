@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from quorate.client import Connection
-from quorate.node.backups.restore import rehearse
+from quorate.node.backups.rehearsal import rehearse
 from quorate.node.server import Keyspace, Placement
 from tests.sim.test_backups import Bed, simulated
 

@@ -47,6 +47,10 @@ app = typer.Typer(help="Back up a cluster, stopped nodes or an embedded store; r
 
 _SCHEDULE: Final = 'an interval such as 6h, or a cron expression in UTC such as "0 3 * * *"'
 _KEEP: Final = "Remove what is not needed to restore this much of the past, such as 7d."
+_GENTLY: Final = "Take only a share of the bandwidth, cores and memory, because production runs on this machine."
+_KEEP_FREE: Final = "The storage.free_bytes_min of a node that shares the disk of TMPDIR. The test stays well above it."
+_NEEDS: Final = "The bytes that the copy needs, if the estimate is too low."
+_NICENESS: Final = 5
 _SEARCH_LAG_S_MAX: Final = 20
 # An idle cluster has a moment every ten minutes.
 _MOMENT_AGE_US_MAX: Final = 660_000_000
@@ -263,15 +267,22 @@ def _restore(
     timeline: "backups.Timeline", point: "backups.Point", nodes: "list[Config]", *, skipped_count: int, programs: str
 ) -> None:
     from quorate.node import backups
+    from quorate.node.backups.founding import has_attempt
 
     amend = None
     if skipped_count:
         from quorate.sql import _undo
 
         amend = functools.partial(_undo.skip_all_ids, count=skipped_count, report=echo)
-    asyncio.run(
-        backups.restore(timeline, point, nodes, echo, amend=amend, programs=programs, skipped_count=skipped_count)
-    )
+    _stop_at_signals()
+    try:
+        asyncio.run(
+            backups.restore(timeline, point, nodes, echo, amend=amend, programs=programs, skipped_count=skipped_count)
+        )
+    except BaseException:
+        for node in filter(lambda node: has_attempt(Path(node.data)), nodes):
+            echo(f"what has arrived of PostgreSQL stays in {node.data}; the same command continues there", err=True)
+        raise
     if not skipped_count:
         echo("warning: SQL ids and sequences continue from that time, so numbers may repeat; --skip-ids avoids that")
     echo(
@@ -284,29 +295,43 @@ def _restore(
 def test(
     location: RepositoryArgument,
     every: Annotated[str | None, typer.Option(help=f"Repeat until stopped: {_SCHEDULE}.")] = None,
+    gently: Annotated[bool, typer.Option("--gently", help=_GENTLY, envvar="QUORATE_TEST_GENTLY")] = False,
+    keep_free: Annotated[int, typer.Option(help=_KEEP_FREE, min=0, envvar="QUORATE_TEST_KEEP_FREE")] = 0,
+    needs: Annotated[int, typer.Option(help=_NEEDS, min=0, envvar="QUORATE_TEST_NEEDS")] = 0,
     backup_key: BackupKey = "",
     postgresql_programs: PostgresqlPrograms = "",
 ) -> None:
-    """Restore to a temporary directory, start a node and compare digests (exit status 1: failed)."""
+    """Restore to a temporary directory, start a node and compare digests (exit status 1: failed; 2: no room)."""
     from quorate.base.runtime import unblock_output
-    from quorate.node import backups
+    from quorate.node.backups.rehearsal import Unrestored, rehearse
+    from quorate.operating_system import die_first_without_memory
 
     if next_test := _schedule(every) if every else None:
         unblock_output()
-    signal.signal(signal.SIGTERM, signal.default_int_handler)  # removes the temporary data
+    if gently:
+        os.nice(_NICENESS)
+        die_first_without_memory()
+    _stop_at_signals()
+    run = functools.partial(rehearse, free_bytes_min=keep_free, is_gentle=gently, needed_bytes_min=needs)
     while True:
         try:
-            asyncio.run(backups.rehearse(open_timeline(location, backup_key), echo, programs=postgresql_programs))
+            asyncio.run(run(open_timeline(location, backup_key), echo, programs=postgresql_programs))
             echo("the restore test passed")
         except (QuorateError, OSError) as cause:
             if next_test is None and isinstance(cause, OSError | UsageError | DiskError | DiskFull):
                 raise  # this says nothing about the backup
-            echo(f"the restore test failed: {cause}", err=True)
+            echo(cause if isinstance(cause, Unrestored) else f"the restore test failed: {cause}", err=True)
             if next_test is None:
                 raise typer.Exit(1) from cause
         if next_test is None:
             return
         time.sleep(max(0, next_test(time.time()) - time.time()))
+
+
+def _stop_at_signals() -> None:
+    """Interrupt the work at once, so that it cleans up. asyncio's own handler would wait for the end of a long step."""
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, functools.partial(signal.default_int_handler))
 
 
 @app.command()

@@ -51,7 +51,10 @@ def open_(
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # removes the temporary data
     with backups.private_copy(programs, archive, backup, moment, before_us=before_us, port=port) as copy:
         if database and database not in copy.databases:
-            raise UsageError(f"at that time the databases were {', '.join(copy.databases)}, got {database!r}")
+            raise UsageError(
+                f"at that time the databases were {', '.join(copy.databases)}, got {database!r}. For a dropped one, "
+                "give a time before its DROP DATABASE began"
+            )
         state = f"as of {to_date(moment.time_us)}" if before_us is None else f"before {to_date(before_us)}"
         echo(f"PostgreSQL {moment.system.version} {state}; read-only. Ctrl-C stops and deletes this copy.", err=True)
         for name in [database] if database else copy.databases:

@@ -15,8 +15,9 @@ from quorate.node.backups.ownership import Ownership
 from quorate.node.backups.postgresql.founding import find_programs, private_copy
 from quorate.node.backups.postgresql.primary import LocalFiles
 from quorate.node.backups.progress import Progress
+from quorate.node.backups.rehearsal import rehearse
 from quorate.node.backups.repository import Repository
-from quorate.node.backups.restore import embedded_config, local_configs, rehearse, restore, serving
+from quorate.node.backups.restore import embedded_config, local_configs, restore, serving
 from quorate.node.backups.source import Source
 from quorate.node.backups.stopped import back_up_stopped
 from quorate.node.backups.table_search import TableSearch

@@ -9,16 +9,18 @@ import shutil
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, AsyncExitStack, ExitStack, closing, contextmanager, nullcontext, suppress
+from functools import partial
 from itertools import islice, product
 from pathlib import Path
 from typing import Final, NamedTuple
 
 from quorate.api.asynchronous import Member
 from quorate.base.common.keys import GARBAGE_ROWS, PAGES, is_page_row
-from quorate.base.runtime import free_address, lock_directory, sync_directory, worker
+from quorate.base.runtime import free_address, lock_directory, read_identity, sync_directory, worker
 from quorate.client import RangeKeyspace
-from quorate.kernel.errors import ConfigError, Corrupt, HistoryCollected, Unreachable, UsageError
+from quorate.kernel.errors import ConfigError, Corrupt, ForeignData, HistoryCollected, Unreachable, UsageError
 from quorate.node.backups.celery_queues import store_restore_time
+from quorate.node.backups.postgresql.attempts import NOTE, read_attempt, remove
 from quorate.node.backups.progress import Progress
 from quorate.node.backups.range_backup import BLOCK_ROW_COUNT, MARKER, Row, write_rows
 from quorate.node.backups.repository import Digest, Pair
@@ -48,6 +50,8 @@ CHUNK_BYTES: Final = 1 << 20
 _START_TIMEOUT_S: Final = 120
 _ETCD_KEYS: Final = bytes([SYSTEM_DB]) + b"etcd:k"
 _BATCH_BYTES: Final = 512 << 10
+_UNFINISHED: Final = "unfinished restore"
+_MARKS: Final = ("lock", "identity.json")
 
 
 class Contents(NamedTuple):
@@ -70,7 +74,8 @@ async def found_cluster(
 ) -> dict[str, int]:
     """Fill the empty data directories of all nodes; return the number of keys of each keyspace in ranges.
 
-    After an error the directories are empty again.
+    After an error the directories are empty again. Only what has arrived of a PostgreSQL stays, unless it is damaged.
+    The next call accepts such directories, and those of a call that was killed.
 
     Args:
         contents: The data.
@@ -80,6 +85,8 @@ async def found_cluster(
         is_tested: Start the nodes and compare digests, even if there are no keyspaces in ranges.
     """
     with _staged(configs) as staged:
+        for config in staged:
+            _clear(Path(config.data), keeps_attempt=contents.postgresql is not None)
         for number, load in enumerate(contents.groups, 1):
             await _found_group(number, load, staged, floor, contents.progress)
         for config in staged:
@@ -160,6 +167,39 @@ def require_empty(directory: Path) -> None:
         raise UsageError(f"{directory} is not empty; nothing was written")
 
 
+def is_unfinished(directory: Path) -> bool:
+    """Return whether a directory has nothing but what an interrupted restore has left."""
+    with suppress(ForeignData, OSError):
+        if (identity := read_identity(directory)) is not None and identity["cluster"] == _UNFINISHED:
+            return {path.name for path in directory.iterdir()} <= {*_MARKS, "restore", "lost+found"}
+    return False
+
+
+def has_attempt(directory: Path) -> bool:
+    """Return whether a restore to a data directory can be continued."""
+    return read_attempt(directory / "restore" / "postgresql") is not None
+
+
+def _clear(staged: Path, *, keeps_attempt: bool) -> None:
+    """Remove what an earlier call has staged."""
+    kept = "postgresql" if keeps_attempt and has_attempt(staged.parent) else ""
+    for path in staged.glob("*"):
+        if path.name != kept:
+            remove(path)
+
+
+def _undo(directory: Path, is_new: bool, _kind: object, error: BaseException | None, _traceback: object) -> None:  # noqa: FBT001
+    if has_attempt(directory) and not isinstance(error, Corrupt):
+        _clear(directory / "restore", keeps_attempt=True)
+        return
+    (directory / "restore" / "postgresql" / NOTE).unlink(missing_ok=True)
+    shutil.rmtree(directory / "restore", ignore_errors=True)
+    for name in reversed(_MARKS):
+        (directory / name).unlink()
+    if is_new:
+        directory.rmdir()
+
+
 @contextmanager
 def _staged(configs: Sequence[Config]) -> Iterator[list[Config]]:
     """Yield configurations for private ports and subdirectories. No node can start from a restore that was killed."""
@@ -167,17 +207,15 @@ def _staged(configs: Sequence[Config]) -> Iterator[list[Config]]:
     if len(set(directories)) < len(directories):
         raise ConfigError("two nodes have the same data directory; add --dir, and copy the results to the machines")
     for directory in directories:
-        require_empty(directory)
+        if not is_unfinished(directory):
+            require_empty(directory)
     peers = {config.node: str(free_address()) for config in configs}
     with ExitStack() as locks, ExitStack() as undo:
         for config, directory in zip(configs, directories, strict=True):
-            if not directory.exists():
-                directory.mkdir(0o700, parents=True)
-                undo.callback(directory.rmdir)
-            locks.enter_context(closing(lock_directory(directory, node=config.node_id, cluster="unfinished restore")))
-            for name in ("lock", "identity.json"):
-                undo.callback((directory / name).unlink)
-            undo.callback(shutil.rmtree, directory / "restore", ignore_errors=True)
+            is_new = not directory.exists()
+            directory.mkdir(0o700, parents=True, exist_ok=True)
+            locks.enter_context(closing(lock_directory(directory, node=config.node_id, cluster=_UNFINISHED)))
+            undo.push(partial(_undo, directory, is_new))
         yield [
             Config(
                 **{

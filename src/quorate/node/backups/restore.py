@@ -4,9 +4,8 @@ import json
 import secrets
 import time
 from collections.abc import AsyncIterator, Callable, Container, Iterable, Iterator, Sequence
-from contextlib import asynccontextmanager, closing, contextmanager, suppress
+from contextlib import asynccontextmanager, closing, contextmanager
 from functools import partial
-from itertools import islice
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -14,23 +13,23 @@ import msgspec
 from msgspec.structs import asdict, replace
 
 from quorate.api.asynchronous import Member
-from quorate.base.runtime import RealDisk, worker, write_secret
+from quorate.base.runtime import RealDisk, is_directory_in_use, write_secret
 from quorate.kernel import NodeId
-from quorate.kernel.errors import ConfigError, Corrupt
+from quorate.kernel.errors import ConfigError, UsageError
+from quorate.node.backups.allowance import Allowance
 from quorate.node.backups.founding import (
     Amendment,
     Contents,
     check_configs,
     found_cluster,
+    is_unfinished,
     is_witness,
     require_empty,
-    require_equal,
 )
-from quorate.node.backups.objects import Unreadable
 from quorate.node.backups.postgresql.founding import PostgresqlFounding, find_programs, has_served
-from quorate.node.backups.repository import Backup, Digest, Image, Pair, is_group
+from quorate.node.backups.repository import Image, Pair, is_group
 from quorate.node.backups.scratch import DiskMap
-from quorate.node.backups.thawing import is_cold, naming_cold_objects
+from quorate.node.backups.thawing import naming_cold_objects
 from quorate.node.backups.timeline import Point, Timeline
 from quorate.node.process.config_file import load_config
 from quorate.node.process.local_configs import write_local_configs
@@ -50,7 +49,7 @@ from quorate.node.server import (
     share_pieces,
     write_record,
 )
-from quorate.node.storage import Base, LMDBBase
+from quorate.node.storage import Base
 from quorate.node.store import KeyValueStore, log_time
 from quorate.postgresql.programs import Programs
 from quorate.protocols.ordering import Design
@@ -69,9 +68,10 @@ async def restore(
     amend: Amendment | None = None,
     programs: str = "",
     skipped_count: int = 0,
+    allowance: Allowance | None = None,
     is_test: bool = False,
 ) -> None:
-    """Fill the empty data directories of all nodes of a new cluster. After an error they are empty again.
+    """Fill the empty data directories of all nodes of a new cluster; see `found_cluster` for errors.
 
     With `only`, other keyspaces stay empty, and the nodes are not tested. For `amend`, see `Contents`.
     A point with a moment also restores PostgreSQL, whose `programs` may be in another folder than those of the nodes.
@@ -80,7 +80,7 @@ async def restore(
     """
     backup, layout, floor = point.backup, point.backup.cluster.layout, time.time_ns() // 1_000
     _check_layout(layout, configs)
-    postgresql = _postgresql_of(timeline, point, configs, report, programs, is_test=is_test)
+    postgresql = _postgresql_of(timeline, point, configs, report, programs, allowance or Allowance(), is_test=is_test)
     report(f"restoring {backup}")
 
     async def load(image: Image, base: Base) -> KeyValueStore:
@@ -131,7 +131,14 @@ async def restore(
 
 
 def _postgresql_of(
-    timeline: Timeline, point: Point, configs: Sequence[Config], report: Report, programs: str, *, is_test: bool
+    timeline: Timeline,
+    point: Point,
+    configs: Sequence[Config],
+    report: Report,
+    programs: str,
+    allowance: Allowance,
+    *,
+    is_test: bool,
 ) -> PostgresqlFounding | None:
     if (moment := point.moment) is None:
         return None
@@ -149,6 +156,7 @@ def _postgresql_of(
         is_exact=bool(moment.name) and point.cut is None,
         nodes=[config.node for config in hosts],
         is_test=is_test,
+        allowance=allowance,
         report=report,
     )
 
@@ -230,49 +238,12 @@ def embedded_config(cluster: exports.Description, directory: Path) -> Config:
     return Config(1, str(directory), {1: ""}, "embedded", **asdict(alone))
 
 
-async def rehearse(timeline: Timeline, report: Report, *, programs: str = "") -> None:
-    """Restore the latest state to one temporary node, check the log between two backups, and record the result."""
-    try:
-        backup = await _rehearse(timeline, report, programs)
-    except Corrupt:
-        with suppress(OSError):  # the damage is the more important error
-            timeline.repository.note_failed_test(time.time_ns() // 1_000)
-        raise
-    timeline.repository.note_test(time.time_ns() // 1_000, backup.cluster.postgresql_id)
-
-
-async def _rehearse(timeline: Timeline, report: Report, programs: str) -> Backup:
-    point = timeline.with_postgresql(timeline.latest())
-    with TemporaryDirectory(prefix="quorate-restore-") as scratch:
-        config = embedded_config(point.backup.cluster, Path(scratch))
-        await restore(timeline, point, [config], report, programs=programs, is_test=True)
-    try:
-        await _compare_with_previous(timeline, point, report)
-    except Unreadable as error:
-        if not is_cold(error):
-            raise
-        report(f"the previous backup was not compared: {error}")
-    return point.backup
-
-
-async def _compare_with_previous(timeline: Timeline, point: Point, report: Report) -> None:
-    ends = {image.part: image for image in point.backup.logged if is_group(image.part)}
-    for previous in islice(timeline.repository.newest_first(), 1, 2):
-        for image in previous.logged:
-            end = ends.get(image.part)
-            if end and image.position < (index := end.position - end.tail_count) <= timeline.reach(image).position:
-                with TemporaryDirectory() as scratch, closing(LMDBBase(Path(scratch), worker("restore"))) as base:
-                    await timeline.load_group(Point(previous, before_entry=(end.part, index + 1)), image, base)
-                    require_equal(end.part, Digest(base.scan(b"", None)), end.digest)
-                report(f"{end.part}: backup {previous.number} with the log equals backup {point.backup.number}")
-
-
 @contextmanager
 def local_configs(
     cluster: exports.Description, directory: Path, first_port: int, *, postgresql: Programs | None = None
 ) -> Iterator[list[Config]]:
     """Write the files of a cluster on this machine, like a saved one. Remove them after an error."""
-    require_empty(directory)
+    _require_empty_or_unfinished(directory)
     ids = {old: NodeId(new) for new, old in enumerate(sorted(cluster.members), 1)}
     layout = replace(cluster.layout, nodes={ids[old]: site for old, site in cluster.layout.nodes.items() if old in ids})
     signs = Design(str(layout.replication.get("by", "raft"))).machine.SIGNS
@@ -292,6 +263,18 @@ def local_configs(
         for path in (*paths, *directory.glob("*-password")):
             path.unlink()
         raise
+
+
+def _require_empty_or_unfinished(directory: Path) -> None:
+    """If the directory has nothing but an unfinished restore, remove the files that `local_configs` has written."""
+    written = [*directory.glob("node-[1-9].toml"), *directory.glob("*-password")]
+    nodes = {path for path in directory.glob("node-[1-9]") if is_unfinished(path)}
+    if not nodes or {*directory.iterdir()} - {*written, *nodes, directory / "lost+found"}:
+        require_empty(directory)
+    if in_use := [path for path in nodes if is_directory_in_use(path)]:
+        raise UsageError(f"another restore is writing to {in_use[0]}; nothing was written")
+    for path in written:
+        path.unlink()
 
 
 def _assignments(table: dict[object, object]) -> list[str]:

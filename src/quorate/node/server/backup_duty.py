@@ -25,6 +25,7 @@ from quorate.node.server.majorities import has_majority
 from quorate.node.server.members import Members
 from quorate.node.server.postgresql.stored_record import PostgresqlRecord
 from quorate.node.server.raft_recovery import BACKUP_TIMES
+from quorate.node.server.restore_tests import RESTORE_DURATION, UNRESTORED, duration_text
 from quorate.node.store import NodeInfo
 
 log = logging.getLogger("quorate.backups")
@@ -42,6 +43,7 @@ _SIDE_FAILURES: Final = {
     "damage": "a damaged backup was reported",
     "postgresql": "PostgreSQL is not archived",
 }
+_NO_ROOM: Final = "the restore test had no room"
 _LOOK_S: Final = 0.5
 _AWAY_LOOK_COUNT: Final = 6
 _LEAVING_LOOK_S: Final = 0.1
@@ -234,7 +236,8 @@ class BackupDuty:
     async def note(self, work: str, cause: str) -> None:
         """Tell all nodes why some work, such as "log", has failed; without a cause, that it has succeeded."""
         key = _PROBLEMS if work in _FAILURES else _SIDE_PROBLEMS
-        text = cause and f"{(_FAILURES | _SIDE_FAILURES)[work]} on node {self._own}: {cause[:1_000]}"
+        failure = _NO_ROOM if cause.startswith(UNRESTORED) else (_FAILURES | _SIDE_FAILURES)[work]
+        text = cause and f"{failure} on node {self._own}: {cause[:1_000]}"
         if text.encode() != (self._members.query([b"HGET", key, work.encode()]) or b""):
             if text:
                 log.warning("%s", text)
@@ -254,7 +257,7 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
             facts.append("with PostgreSQL" if is_included else "without PostgreSQL so far")
             tested_ms = tested_ms if is_included else 0
     info.is_restore_tested = bool(tested_ms)
-    facts.append(f"restore tested at {_date(tested_ms)}" if tested_ms else "no restore tested yet")
+    facts += _facts_of_tests(members, settings, info, tested_ms)
     if info.restorable_ms > members.first.context.clock.wall_ns() // MILLISECOND + _AHEAD_MS_MAX:
         info.backup_problems.append("the last backup or log is dated in the future, so its age is unknown")
     if settings.repository:
@@ -269,6 +272,20 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
     if settings.repository or info.restorable_ms:
         info.counters["backup_is_forked"] = int(bool(forks))
     info.backups = "; ".join(facts) if settings.repository or info.restorable_ms else ""
+
+
+def _facts_of_tests(members: Members, settings: Backups, info: NodeInfo, tested_ms: int) -> list[str]:
+    facts = [f"restore tested at {_date(tested_ms)}" if tested_ms else "no restore tested yet"]
+    if tested_ms and (duration_s := _number(members, RESTORE_DURATION)):
+        facts.append(f"a restore takes about {duration_text(duration_s)}")
+        info.counters["restore_duration_seconds"] = duration_s
+    if settings.repository:
+        problem = members.query([b"HGET", _PROBLEMS, b"test"])
+        is_unrestored = isinstance(problem, bytes) and problem.startswith(_NO_ROOM.encode())
+        info.counters["backup_is_unrestored"] = int(is_unrestored)
+        if is_unrestored:
+            facts.append(UNRESTORED)
+    return facts
 
 
 def _archived_lsn(members: Members, system_id: int, kind: str = "postgresql") -> int | None:

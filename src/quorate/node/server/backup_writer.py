@@ -13,13 +13,22 @@ import msgspec
 from quorate.kernel.errors import Refused
 from quorate.node.server.members import Members
 from quorate.node.server.raft_recovery import BACKUP_TIMES
+from quorate.node.server.restore_tests import RESTORE_DURATION
 from quorate.node.store import OK, Reply
 
 FORKED: Final = "the repository has forked: "
 _MARKS: Final = b"backup:marks"
 _FORKS: Final = b"backup:forks"
 _PROBLEMS: Final = (b"backup:problems", b"backup:side-problems")
-_OF_HISTORY: Final = (b"backup:history", b"backup:archived", _MARKS, _FORKS, *_PROBLEMS, *BACKUP_TIMES)
+_OF_HISTORY: Final = (
+    b"backup:history",
+    b"backup:archived",
+    _MARKS,
+    _FORKS,
+    *_PROBLEMS,
+    *BACKUP_TIMES,
+    RESTORE_DURATION,
+)
 
 
 class Place(msgspec.Struct, frozen=True):

@@ -50,6 +50,7 @@ from quorate.node.server.part import KeyspacePart, Part
 from quorate.node.server.raft_part import Replica
 from quorate.node.server.raft_recovery import BACKUP_TIMES, SYSTEM_DB
 from quorate.node.server.ranges.part import RangesPart
+from quorate.node.server.restore_tests import RESTORE_DURATION
 from quorate.node.server.unarchived import Unarchived, memory_of
 from quorate.node.storage import chunks_of
 from quorate.node.store import OK, Backend, Caller, Command, Reply, decisions, leaderless, log_time, range_calls
@@ -236,6 +237,10 @@ class Exports:
             case [b"DONE", history, *times] if all(name in (*BACKUP_TIMES, _ARCHIVED) for name in times[::2]):
                 await self._require(history)
                 await self._members.run([b"MSET", *times])
+                return OK
+            case [b"TOOK", duration_s] if _is_number(duration_s):
+                if self._members.query([b"GET", RESTORE_DURATION]) != duration_s:
+                    await self._members.run([b"SET", RESTORE_DURATION, duration_s])
                 return OK
         raise Refused("QUORATE.BACKUP is for `quorate backup`; it takes DESCRIBE, CUT, OPEN, READ, KEEP and DONE")
 

@@ -13,6 +13,10 @@ archiver   joins those for one archiver
 stopped    takes the copy of a stopped node instead
 archive    reads the moments and the WAL of a backup
 recovery   turns a moment into a data directory, runs its server, and checks it
+unpacking  writes the files of a base backup, which tar_stream takes from its blocks
+wal_feed   gives that server its WAL; stops finds where a recovery to a time ends
+attempts   what an interrupted recovery leaves for the next one
+copies     copies the result to the other nodes
 folders    lets the user of that server reach it
 tickets    binds the tickets in that server to another cluster
 founding   gives it to the nodes of a new cluster, or serves it as a private copy

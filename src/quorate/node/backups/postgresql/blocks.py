@@ -5,7 +5,7 @@ its own, at fixed offsets. Small files share a block, which ends after a file wh
 """
 
 import tarfile
-from collections.abc import Iterable, Iterator
+from collections.abc import Generator, Iterable, Iterator
 from typing import IO, Final
 from zlib import crc32
 
@@ -18,7 +18,6 @@ from quorate.node.backups.repository import Backup, Repository
 BLOCK_BYTES: Final = 4 << 20
 _LARGE_FILE_BYTES: Final = 1 << 20
 _FILES_PER_BLOCK: Final = 128
-_THREAD_COUNT: Final = 4
 
 
 def split_tar(stream: IO[bytes]) -> Iterator[bytes]:
@@ -90,6 +89,6 @@ def store_blocks(
     return stored, total_bytes
 
 
-def read_blocks(repository: Repository, blocks: list[tuple[str, int]]) -> Iterator[bytes]:
+def read_blocks(repository: Repository, blocks: list[tuple[str, int]]) -> Generator[bytes, None, None]:
     """Yield the tar file again."""
-    return in_threads(lambda block: repository.read(f"blocks/{block[0]}", bytes), blocks, _THREAD_COUNT)
+    return in_threads(lambda block: repository.read(f"blocks/{block[0]}", bytes), blocks)

@@ -13,8 +13,10 @@ from typing import Final, NamedTuple
 
 from quorate.api.asynchronous import Member
 from quorate.kernel.errors import UsageError
+from quorate.node.backups.allowance import Allowance, NoRoom, size_text
 from quorate.node.backups.founding import Amendment
 from quorate.node.backups.postgresql.archive import Archive
+from quorate.node.backups.postgresql.copies import Original
 from quorate.node.backups.postgresql.folders import admit_server
 from quorate.node.backups.postgresql.formats import Moment
 from quorate.node.backups.postgresql.recovery import Recovery, prepared_transactions, roll_back_prepared
@@ -90,6 +92,7 @@ class PostgresqlFounding:
     nodes: Sequence[int]
     # A test checks the contents instead of making them durable.
     is_test: bool
+    allowance: Allowance
     report: Callable[[str], None]
     _settings: dict[str, str] = field(default_factory=dict)
 
@@ -110,8 +113,18 @@ class PostgresqlFounding:
                 admit_server(directory.parent)
             elif self.programs.account is not None:  # a copy to another machine keeps the mode, but not the group
                 directory.parent.chmod(directory.parent.stat().st_mode | stat.S_IXGRP | stat.S_IXOTH)
-        recovery = Recovery(self.programs, directories[0] / "postgresql", secret)
-        timeline = recovery.recover(self.archive, self.backup, moment)
+        for directory in directories[1:]:
+            shutil.rmtree(directory / "postgresql", ignore_errors=True)
+        self._warn_of_full_disks(directories)
+        folder = directories[0] / "postgresql"
+        recovery = Recovery(self.programs, folder, secret, self.allowance, is_durable=not self.is_test)
+        timeline = recovery.recover(self.archive, self.backup, moment, report=self.report)
+        # The long part of the copying comes first, while an interruption still loses nothing that was fetched.
+        others = [Home(directory / "postgresql") for directory in directories[1:]]
+        original = Original(recovery.home.data)
+        for home in others:
+            self.report(f"copying PostgreSQL to {home.path.parent.parent}")
+            self._copy(original, home)
         # All members have the same copy, so an ordinary election follows.
         record = Record(
             secret=secret,
@@ -126,11 +139,12 @@ class PostgresqlFounding:
             databases = open_databases(login, self.report)
             for name, database in prepared_transactions(login):
                 self.report(f"the prepared transaction {name} of the database {database} is still open, with its locks")
-            if skipped_count:
-                moved_count = skip_ids(login, databases, skipped_count)
-                self.report(f"sequences of PostgreSQL that were moved ahead: {moved_count:,}")
 
             async def amend(member: Member) -> None:
+                recovery.end_attempt()
+                if skipped_count:
+                    moved_count = await asyncio.to_thread(skip_ids, login, databases, skipped_count)
+                    self.report(f"sequences of PostgreSQL that were moved ahead: {moved_count:,}")
                 rebinding = Rebinding(
                     member,
                     former_id=moment.cluster_id,
@@ -144,21 +158,34 @@ class PostgresqlFounding:
             yield amend
         self.report(f"PostgreSQL {moment.system.version}: as of {to_date(moment.time_us)}, at {moment.position}")
         if self.is_test:
-            recovery.check_contents()
+            with self.allowance.uncounted():
+                recovery.check_contents()
             self.report("PostgreSQL started; its tables, indexes and checksums are sound")
             return
         recovery.tidy()
-        for directory in directories:
-            self._install(recovery.home, Home(directory / "postgresql"), record)
+        for home in others:
+            self._copy(original, home)
+        for home in (recovery.home, *others):
+            home.save_note(Note(secret=record.secret, served_system_id=record.system_id))
+            sync_directory(home.path)
 
-    def _install(self, source: Home, home: Home, record: Record) -> None:
-        if home.path != source.path:
-            self.report(f"copying PostgreSQL to {home.path.parent.parent}")
-            shutil.copytree(source.data, home.data)
-            self.programs.give(home.data)
+    def _warn_of_full_disks(self, directories: list[Path]) -> None:
+        """It is no error, because a file system may compress, and because the restore can be continued."""
+        assert self.backup.postgresql is not None, "it has moments"
+        devices = [directory.stat().st_dev for directory in directories]
+        for device, directory in dict(zip(devices, directories, strict=True)).items():
+            count = devices.count(device) - (device == devices[0] and (directories[0] / "postgresql").exists())
+            needed_bytes, free_bytes = count * self.backup.postgresql.size_bytes, shutil.disk_usage(directory).free
+            if needed_bytes > free_bytes:
+                self.report(
+                    f"warning: PostgreSQL needs at least {size_text(needed_bytes)} on the disk of {directory.parent}, "
+                    f"but only {size_text(free_bytes)} are free"
+                )
+
+    def _copy(self, original: Original, home: Home) -> None:
+        original.copy_to(home.data, self.archive.repository.progress)
+        self.programs.give(home.data)
         run_while(self.programs, ["initdb", "--sync-only", "-D", str(home.data)], lambda: True)
-        home.save_note(Note(secret=record.secret, served_system_id=record.system_id))
-        sync_directory(home.path)
 
 
 class PrivateCopy(NamedTuple):
@@ -179,7 +206,11 @@ def private_copy(
     secret = secrets.token_hex(16)
     with TemporaryDirectory(prefix="quorate-copy-") as scratch:
         admit_server(Path(scratch))
-        recovery = Recovery(programs, Path(scratch, "postgresql"), secret, scratch=Path(scratch))
+        assert backup.postgresql is not None, "it has moments"
+        if backup.postgresql.size_bytes > (free_bytes := shutil.disk_usage(scratch).free):
+            lack = NoRoom(Path(scratch).parent, backup.postgresql.size_bytes, free_bytes)
+            raise UsageError(f"{lack}; set TMPDIR to a disk with room")
+        recovery = Recovery(programs, Path(scratch, "postgresql"), secret, Allowance(), scratch=Path(scratch))
         recovery.recover(archive, backup, moment, before_us=before_us)
         with recovery.running() as login:
             databases = open_databases(login, lambda _warning: None)  # the others get no URL

@@ -4,28 +4,37 @@ import contextlib
 import os
 import re
 import subprocess
+import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
-from itertools import groupby
 from pathlib import Path
 from typing import Final
+
+import msgspec
 
 from quorate.base.env import Address
 from quorate.base.runtime import free_address
 from quorate.kernel.errors import Corrupt, UsageError
-from quorate.node.backups.postgresql.archive import Archive, timeline_of_file
-from quorate.node.backups.postgresql.blocks import read_blocks
+from quorate.node.backups.allowance import Allowance
+from quorate.node.backups.postgresql import attempts
+from quorate.node.backups.postgresql.archive import Archive
+from quorate.node.backups.postgresql.attempts import Attempt, Stage
 from quorate.node.backups.postgresql.formats import BaseBackup, Moment
+from quorate.node.backups.postgresql.stops import last_commit_before
+from quorate.node.backups.postgresql.tar_stream import MANIFEST
 from quorate.node.backups.postgresql.tickets import open_databases
-from quorate.node.backups.repository import Backup, to_date
+from quorate.node.backups.postgresql.unpacking import Unpacking
+from quorate.node.backups.postgresql.wal_feed import RESTORE_COMMAND, Wal, WalFeed
+from quorate.node.backups.repository import Backup, Repository, to_date
+from quorate.postgresql.positions import lsn_text
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.scram import stored_password
-from quorate.postgresql.server import Server
+from quorate.postgresql.server import Server, run_while
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Login, Session, password_of, quoted_text
 from quorate.postgresql.settings import settings_text
-from quorate.postgresql.supervisor.home import Home
+from quorate.postgresql.supervisor.home import Home, sync_directory
 from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES, read_history, segment_name
 from quorate.postgresql.versions import why_closed
 
@@ -34,14 +43,26 @@ _START_S_MAX: Final = 120
 _FINDINGS_BYTES_MAX: Final = 700
 # The old cluster may have begun a few timelines that it has not archived.
 _TIMELINE_JUMP: Final = 16
+_BUFFERS_BYTES_MIN: Final = 128 << 20
+_BUFFERS_BYTES_MAX: Final = 16 << 30
+# `pg_amcheck` wants two bytes for each row of a table, and uses at most this much. With less, it overlooks more.
+_CHECK_BYTES_MAX: Final = 512 << 20
+_CHECK_BYTES_MIN: Final = 64 << 20
+# What the log of a server says if the machine is at fault, and not the backup.
+_OF_THE_MACHINE: Final = re.compile(
+    "No space left|quota exceeded|Input/output error|Read-only file system|out of memory|Cannot allocate memory|"
+    "could not (bind|create|access file|load library)|lock file|pre-existing shared memory|by signal (9|15)\\b|"
+    "shutdown request"
+)
 _SETTINGS: Final = {
     "listen_addresses": "127.0.0.1",
     "unix_socket_directories": "",
     "lc_messages": "C",
     "timezone": "UTC",
     "log_timezone": "UTC",
-    # `sync` writes everything once at the end.
-    "fsync": "off",
+    # Each restart point ends soon, and removes the WAL before it.
+    "checkpoint_completion_target": "0.1",
+    "wal_recycle": "off",
     # A standby that serves reads would need all limits of the primary.
     "hot_standby": "off",
     "restart_after_crash": "off",
@@ -81,102 +102,164 @@ def roll_back_prepared(login: Login, databases: Sequence[str]) -> None:
                 session.rows(f"ROLLBACK PREPARED {quoted_text(name)}")
 
 
+def _target(wal: Wal, base: BaseBackup, before_us: int | None) -> dict[str, str]:
+    """Return the settings that end a recovery at its moment, or before a time."""
+    target = {"recovery_target_timeline": str(wal.moment.history.timeline), "recovery_target_action": "promote"}
+    if before_us is None:
+        return target | ({"recovery_target_name": wal.moment.name} if wal.moment.name else {})
+    if (lsn := last_commit_before(wal, before_us, after_lsn=base.moment.lsn)) is not None:
+        return target | {"recovery_target_lsn": lsn_text(lsn)}
+    time_text = to_date(before_us).replace("T", " ").replace("Z", "+00")
+    return target | {"recovery_target_time": time_text, "recovery_target_inclusive": "off"}
+
+
 class Recovery:
     """A folder like that of a node. Its methods raise Corrupt if the backup is at fault, and otherwise UsageError.
 
     Args:
         programs: The major version of the backup.
-        path: The folder; it must not exist.
+        path: The folder. If it is that of an interrupted recovery, that one is continued where possible.
         secret: The passwords of the two superusers are derived from it.
+        allowance: What it may take from this machine.
+        is_durable: Whether the result must be on the disk. Only then can a recovery be continued.
         scratch: A folder to remove if this process is killed while the server runs.
     """
 
-    def __init__(self, programs: Programs, path: Path, secret: str, *, scratch: Path | None = None) -> None:
+    def __init__(
+        self,
+        programs: Programs,
+        path: Path,
+        secret: str,
+        allowance: Allowance,
+        *,
+        is_durable: bool = False,
+        scratch: Path | None = None,
+    ) -> None:
         if obstacle := why_closed(programs, path.parent):
             raise UsageError(obstacle)
         self.home = Home(path)
-        self._programs, self._secret = programs, secret
+        self._programs, self._secret, self._allowance, self._is_durable = programs, secret, allowance, is_durable
         self._server = Server(programs, self.home.data, path / "postgresql.log", scratch=scratch)
         self._settings = _SETTINGS | {"hba_file": str(path / "pg_hba.conf"), "ident_file": str(path / "pg_ident.conf")}
-        self.home.write(path / "pg_hba.conf", "host all all 127.0.0.1/32 scram-sha-256\n")
-        self.home.write(path / "pg_ident.conf", "")
+        self._settings["fsync"] = "on" if is_durable else "off"
+        if sys.platform == "linux":  # the server would otherwise open and sync each file at its start
+            self._settings["recovery_init_sync_method"] = "syncfs"
 
-    def recover(self, archive: Archive, backup: Backup, moment: Moment, *, before_us: int | None = None) -> int:
+    def recover(
+        self,
+        archive: Archive,
+        backup: Backup,
+        moment: Moment,
+        *,
+        before_us: int | None = None,
+        report: Callable[[str], None] = lambda _line: None,
+    ) -> int:
         """Replay the WAL up to a moment, or to a time before it. Return the new timeline, which no archived WAL has."""
         base, home = backup.postgresql, self.home
         assert base is not None, "it has moments"
-        archive.pieces(backup, moment)  # reports a gap before the long part
-        self._unpack(archive, base)
+        wal = Wal(archive, backup, moment)  # reports a gap before the long part
+        attempt = self._resume(attempts.first_attempt(base, moment), report)
+        home.write(home.path / "pg_hba.conf", "host all all 127.0.0.1/32 scram-sha-256\n")
+        home.write(home.path / "pg_ident.conf", "")
+        self._server.log.write_bytes(b"")
+        buffers_bytes = min(self._allowance.memory_bytes // 2, base.size_bytes, wal.size_bytes, _BUFFERS_BYTES_MAX)
+        self._settings |= moment.settings
+        if attempt.stage is Stage.FETCHING:
+            self._unpack(archive.repository, base)
+        elif attempt.stage is Stage.REPLAYING:
+            self._remove_end_of(attempt.moment, wal)
+        if attempt.stage is not Stage.RECOVERED:
+            timeline = max(archive.highest_timeline(), moment.history.timeline) + _TIMELINE_JUMP
+            attempt = self._note(attempt, stage=Stage.REPLAYING, moment=moment, timeline=timeline)
+            self._prepare(moment, timeline)
+            settings = _target(wal, base, before_us) | {"restore_command": RESTORE_COMMAND}
+            settings["shared_buffers"] = f"{max(_BUFFERS_BYTES_MIN, buffers_bytes) >> 20}MB"
+            with contextlib.closing(WalFeed(wal, home, self._allowance)) as feed:
+                self._start(settings, feed.serve)
+            # PostgreSQL 15.18 resets unlogged sequences before it has written those that it has replayed, which leaves
+            # them unreadable. Its checkpoint at the end has written them now, and a crash repeats the reset.
+            self._server.stop(is_immediate=True)
+        history = read_history(home.wal, attempt.timeline)
+        if history is None or (before_us is None and not history.contains(moment.position)):
+            raise Corrupt(f"the recovery of PostgreSQL has ended before {moment.position}")
+        self._note(attempt, stage=Stage.RECOVERED)
+        self._start({}, time.sleep)  # after a crash it syncs all files, for which `_change_passwords` has no time
+        self._server.stop()
+        self._change_passwords()
+        return attempt.timeline
+
+    def _resume(self, wanted: Attempt, report: Callable[[str], None]) -> Attempt:
+        """Return the earlier attempt if it can be continued, and otherwise begin a new one."""
+        folder, found = self.home.path, attempts.read_attempt(self.home.path)
+        if found is not None and found.stage is Stage.REPLAYING and self.home.checkpoint_timeline() == found.timeline:
+            found = msgspec.structs.replace(found, stage=Stage.RECOVERED)
+        if found is not None and found.leads_to(wanted):
+            report("continuing the interrupted restore of PostgreSQL")
+            return found
+        if found is not None:
+            report(f"the interrupted restore was to {to_date(found.moment.time_us)}, and is of no use for this one")
+        attempts.discard_attempt(folder)
+        return self._note(wanted)
+
+    def _note(self, attempt: Attempt, **changes: object) -> Attempt:
+        attempt = msgspec.structs.replace(attempt, **changes)
+        if self._is_durable:
+            self.home.write(self.home.path / attempts.NOTE, msgspec.json.encode(attempt), is_durable=True)
+        return attempt
+
+    def end_attempt(self) -> None:
+        """Call this before the rows are changed for a new cluster. No later restore can continue from here."""
+        (self.home.path / attempts.NOTE).unlink(missing_ok=True)
+        sync_directory(self.home.path)
+
+    def _unpack(self, repository: Repository, base: BaseBackup) -> None:
+        home, partial = self.home, self.home.path / attempts.PARTIAL
+        if home.data.exists():  # the earlier attempt has ended just before its first start
+            os.chown(home.data, os.geteuid(), os.getegid())
+            home.data.rename(partial)
+        Unpacking(repository, base, partial, home.path / attempts.JOURNAL).run(self._allowance)
+        if (account := self._programs.account) is not None:
+            os.chown(partial, account.user_id, account.group_id)
+        partial.rename(home.data)
+        if self._is_durable:
+            run_while(self._programs, ["initdb", "--sync-only", "-D", str(home.data)], lambda: True)
+
+    def _remove_end_of(self, earlier: Moment, wal: Wal) -> None:
+        """Remove the incomplete last segment of an earlier attempt, and what its promotion has begun to write."""
+        for path in self.home.histories_after(earlier.history.timeline):
+            for segment in self.home.wal.glob(f"{path.stem}????????????????"):
+                segment.unlink()
+            path.unlink()
+        if earlier.lsn - earlier.lsn % SEGMENT_BYTES in wal.starts:
+            (self.home.wal / segment_name(earlier.history.timeline, earlier.lsn)).unlink(missing_ok=True)
+        sync_directory(self.home.wal)
+
+    def _prepare(self, moment: Moment, timeline: int) -> None:
+        home = self.home
         home.forbid_tablespaces()
-        self._write_wal(archive.wal(backup, moment), moment)
-        if moment.name:
-            self._check("pg_verifybackup", "--quiet", str(home.data))
-            (home.data / "backup_manifest").unlink()
-        timeline = max(archive.highest_timeline(), moment.history.timeline) + _TIMELINE_JUMP
         home.write_histories(moment.history, below=timeline)
         home.write(home.data / "postgresql.auto.conf", "")
         home.write(home.data / "recovery.signal", "")
-        for name in ("standby.signal", "promote"):  # of a stopped node
+        for name in (MANIFEST, "standby.signal", "promote"):  # the last two are of a stopped node
             (home.data / name).unlink(missing_ok=True)
-        target = {"recovery_target_name": moment.name} if moment.name else {}
-        if before_us is not None:
-            time_text = to_date(before_us).replace("T", " ").replace("Z", "+00")
-            target = {"recovery_target_time": time_text, "recovery_target_inclusive": "off"}
-        target |= {"recovery_target_timeline": str(moment.history.timeline), "recovery_target_action": "promote"}
-        self._settings |= moment.settings
-        self._replay(target | {"restore_command": "exit 1"}, archive.repository.progress.tell)
-        history = read_history(home.wal, timeline)
-        if history is None or (before_us is None and not history.contains(moment.position)):
-            raise Corrupt(f"the recovery of PostgreSQL has ended before {moment.position}")
-        self._change_passwords()
-        return timeline
 
-    def _unpack(self, archive: Archive, base: BaseBackup) -> None:
-        self.home.make_new_data()
-        command = ["tar", "-x", "-f", "-", "-C", str(self.home.new_data)]
-        options, done_bytes = self._programs.process_options(), 0
-        with self._server.log.open("wb") as log:
-            process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log, **options)
-        with contextlib.suppress(BrokenPipeError), process:  # the status tells
-            assert process.stdin is not None, "it is a pipe"
-            for block in read_blocks(archive.repository, base.blocks):
-                process.stdin.write(block)
-                done_bytes += len(block)
-                archive.repository.progress.tell("reading PostgreSQL", done_bytes, base.size_bytes, "bytes")
-        if process.wait():
-            raise OSError(f"cannot write {self.home.new_data}: {self._server.last_words()}")
-        self.home.new_data.rename(self.home.data)
-
-    def _write_wal(self, wal: Iterator[tuple[int, bytes]], moment: Moment) -> None:
-        account = self._programs.account
-        for _number, parts in groupby(wal, key=lambda part: part[0] // SEGMENT_BYTES):
-            lsn, content = next(parts)
-            with (self.home.wal / segment_name(timeline_of_file(moment.history, lsn), lsn)).open("wb") as file:
-                os.fchmod(file.fileno(), 0o600)
-                if account is not None:
-                    os.fchown(file.fileno(), account.user_id, account.group_id)
-                file.write(content)
-                file.writelines(content for _lsn, content in parts)  # noqa: B031  (the rest of the group)
-                file.write(bytes(SEGMENT_BYTES - file.tell()))
-
-    def _replay(self, settings: dict[str, str], tell: Callable[[str, int, int, str], None]) -> None:
-        """It takes as long as it needs."""
+    def _start(self, settings: dict[str, str], wait: Callable[[float], None]) -> None:
+        """Start the server, and let it recover for as long as it needs."""
         self._launch(free_address().port, settings)
-        began_s = time.monotonic()
         try:
-            while not self._server.is_ready():
-                tell("replaying the WAL of PostgreSQL", round(time.monotonic() - began_s), 0, "s")
-                time.sleep(_POLL_S)
-        except UsageError as cause:
-            if re.search("No space left|could not (bind|create|access file|load library)|out of memory", str(cause)):
-                raise
-            raise Corrupt(f"the recovery has failed. {cause}") from cause
+            while not self._is_recovered():
+                wait(_POLL_S)
         except BaseException:
             self._server.kill()
             raise
-        # PostgreSQL 15.18 resets unlogged sequences before it has written those that it has replayed, which leaves them
-        # unreadable. Its checkpoint at the end of the recovery has written them now, and a crash repeats the reset.
-        self._server.stop(is_immediate=True)
+
+    def _is_recovered(self) -> bool:
+        try:
+            return self._server.is_ready()
+        except UsageError as cause:
+            if _OF_THE_MACHINE.search(str(cause)):
+                raise
+            raise Corrupt(f"the recovery has failed. {cause}") from cause
 
     def _launch(self, port: int, settings: dict[str, str]) -> None:
         self._configure(settings | {"port": str(port)})
@@ -222,7 +305,10 @@ class Recovery:
 
         This changes the copy, so it must be thrown away afterwards.
         """
-        with self.running() as login:
+        memory_bytes = self._allowance.memory_bytes
+        job_count = max(1, min(self._allowance.core_count, memory_bytes // _CHECK_BYTES_MAX))
+        check_bytes = min(max(memory_bytes, _CHECK_BYTES_MIN), _CHECK_BYTES_MAX)
+        with self.running(maintenance_work_mem=f"{check_bytes >> 20}MB") as login:
             with Session(login, None) as session:  # a database's timeout or role would fail the check of sound tables
                 session.rows("DELETE FROM pg_db_role_setting")
             databases = open_databases(login, lambda _warning: None)  # `pg_amcheck` reports the others
@@ -237,7 +323,8 @@ class Recovery:
             path = re.sub(r"['\\]", r"\\\g<0>", str(passfile))
             source = f"host=127.0.0.1 port={login.address.port} user={login.user} dbname=postgres passfile='{path}'"
             source += " sslmode=disable"
-            self._check("pg_amcheck", "--all", "--install-missing", "--heapallindexed", "--maintenance-db", source)
+            options = ["--all", "--install-missing", "--heapallindexed", f"--jobs={job_count}"]
+            self._check("pg_amcheck", *options, "--maintenance-db", source)
         self._check("pg_checksums", "--check", "-D", str(self.home.data))
 
     def _check(self, name: str, *arguments: str) -> None:
@@ -255,5 +342,5 @@ class Recovery:
 
     def tidy(self) -> None:
         """Remove the files of this server, so that only the data directory is left."""
-        for name in ("postgresql.conf", "postgresql.log", "pg_hba.conf", "pg_ident.conf"):
+        for name in ("postgresql.conf", "postgresql.log", "pg_hba.conf", "pg_ident.conf", attempts.JOURNAL):
             (self.home.path / name).unlink()

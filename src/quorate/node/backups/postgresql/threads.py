@@ -15,6 +15,7 @@ R = TypeVar("R")
 _COUNT_MAX: Final = 10
 # They mostly wait for the repository, so a busy machine can afford them.
 _COUNT_WHEN_BUSY: Final = 4
+_WEIGHT_MIN: Final = 0.25
 _SLOW_ITEM_S: Final = 4.0
 _INTERVAL_S: Final = 0.5
 _SPARE_SHARE_MIN: Final = 0.1
@@ -42,8 +43,13 @@ class Window:
             self.count = min(self.count_max, self.count + 1)
 
 
-def in_threads(work: Callable[[T], R], items: Iterable[T], count: int = _COUNT_MAX) -> Generator[R, None, None]:
-    """Like `map`. At most `count` items are in progress or wait as results, which bounds the memory; see `Window`."""
+def in_threads(
+    work: Callable[[T], R], items: Iterable[T], count: int = _COUNT_MAX, *, weight: Callable[[T], float] = lambda _: 1
+) -> Generator[R, None, None]:
+    """Like `map`. At most `count` items are in progress or wait as results, which bounds the memory; see `Window`.
+
+    An item counts as many times as its `weight` says, so that more small ones are in progress than large ones.
+    """
     window, durations_s = Window(core_count()), list[float]()
     looked_s, idle_s = time.monotonic(), idle_processor_s()
 
@@ -51,17 +57,17 @@ def in_threads(work: Callable[[T], R], items: Iterable[T], count: int = _COUNT_M
         began_s = time.monotonic()
         return work(item), time.monotonic() - began_s
 
-    with ThreadPoolExecutor(min(count, window.count_max)) as threads:
-        begun: deque[Future[tuple[R, float]]] = deque()
+    with ThreadPoolExecutor(round(window.count_max / _WEIGHT_MIN)) as threads:
+        begun: deque[tuple[Future[tuple[R, float]], float]] = deque()
         for item in items:
-            while len(begun) >= min(count, window.count):
-                result, duration_s = begun.popleft().result()
+            while sum(share for _future, share in begun) >= min(count, window.count):
+                result, duration_s = begun.popleft()[0].result()
                 durations_s.append(duration_s)
                 yield result
-            begun.append(threads.submit(timed, item))
+            begun.append((threads.submit(timed, item), max(_WEIGHT_MIN, weight(item))))
             if len(durations_s) >= min(2, window.count) and (span_s := time.monotonic() - looked_s) >= _INTERVAL_S:
                 earlier_idle_s, idle_s, looked_s = idle_s, idle_processor_s(), looked_s + span_s
                 window.adapt(item_s=min(durations_s), idle_cores=(idle_s - earlier_idle_s) / span_s)
                 durations_s.clear()
         while begun:
-            yield begun.popleft().result()[0]
+            yield begun.popleft()[0].result()[0]

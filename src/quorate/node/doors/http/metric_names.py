@@ -73,6 +73,8 @@ NODE: Final = {
     "backup_is_forked": "1 if a copy of the cluster has written to its repository, or it is such a copy.",
     "backup_time_seconds": "When the last backup ended, in seconds since 1970.",
     "backup_log_time_seconds": "Up to when the log is archived, in seconds since 1970; updated within ten minutes.",
+    "backup_is_unrestored": "1 if the last restore test had no room for a copy, and has only read the backup.",
+    "restore_duration_seconds": "How long the last successful restore test needed for its restore.",
     "restore_test_time_seconds": "When a restore test last succeeded, in seconds since 1970.",
     "log_blocks_total": "Blocks written to the write-ahead log.",
     "log_bytes": "Size of the write-ahead log.",
