@@ -11,7 +11,8 @@ from quorate.base.runtime import lock_directory, worker
 from quorate.kernel import NodeId
 from quorate.kernel.errors import Refused, UsageError
 from quorate.lab.simulated import SimCluster
-from quorate.node.backups import Archiver, Repository, back_up_stopped
+from quorate.node.backups import Repository, back_up_stopped
+from quorate.node.backups.backup_run import BackupRun
 from quorate.node.backups.range_backup import write_rows
 from quorate.node.backups.repository import is_group
 from quorate.node.backups.source import Source
@@ -259,12 +260,12 @@ async def test_a_plain_commit_in_ranges_is_restored_without_any_joint_commit(bed
 
 @simulated(keyspaces=KEYSPACES, node_count=1)
 async def test_a_slow_backup_keeps_more_entries_than_the_node_does(bed, monkeypatch):
-    async def fill_slowly(*args, fill=Archiver._fill):
+    async def fill_slowly(*args, fill=BackupRun._fill):
         await asyncio.sleep(12)
         return await fill(*args)
 
     monkeypatch.setattr(exports, "_RECENT_BYTES_MAX", 10_000)
-    monkeypatch.setattr(Archiver, "_fill", fill_slowly)
+    monkeypatch.setattr(BackupRun, "_fill", fill_slowly)
     task = asyncio.create_task(bed.archiver().create())
     for _ in range(15):
         await bed.run("INCR a", 10)

@@ -172,6 +172,7 @@ def test_a_later_backup_stores_only_the_changed_blocks(original):
     total_bytes, new_bytes = sizes_in(original.backup("create"))
     assert new_bytes < total_bytes / 20
     assert "from the base of backup" in original.backup("list")
+    original.backup("create", "--keep", "0s")
     printed = original.backup("create", "--keep", "0s")
     total_bytes, new_bytes = sizes_in(printed)
     assert "a new base backup of PostgreSQL begins, because the last one is older than half" in printed

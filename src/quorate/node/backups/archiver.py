@@ -7,7 +7,7 @@ thread. So none of them delays the rounds, which are what keeps the restorable t
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import closing, contextmanager, nullcontext, suppress
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from typing import Final, TypeAlias
 
@@ -15,7 +15,6 @@ import msgspec
 
 from quorate.base.env import Address
 from quorate.client import LocalExecutor, RemoteExecutor
-from quorate.kernel import NodeId
 from quorate.kernel.errors import (
     Corrupt,
     Fenced,
@@ -23,26 +22,22 @@ from quorate.kernel.errors import (
     OperationError,
     Refused,
     TooLarge,
-    Unreachable,
     UsageError,
 )
+from quorate.node.backups.backup_run import BackupRun, start_of
 from quorate.node.backups.expiry import remove_expired
-from quorate.node.backups.images import add_backup, readable, store_pairs
+from quorate.node.backups.images import fetch_readable
 from quorate.node.backups.log_pieces import pieces_after
 from quorate.node.backups.ownership import Ownership
 from quorate.node.backups.pacing import CLOCK_ERROR_US_MAX, ClusterTime, Stopwatch, is_own_report, quiet_s
-from quorate.node.backups.postgresql.archive import Archive
 from quorate.node.backups.postgresql.archiver import PostgresqlArchiver
-from quorate.node.backups.postgresql.bases import NewBase, SharedBase
 from quorate.node.backups.postgresql.primary import LocalFiles
 from quorate.node.backups.postgresql.rounds import PostgresqlRounds
-from quorate.node.backups.repository import CONTINUOUS, FLAT, Backup, Image, Repository, Segment, is_group, to_date
+from quorate.node.backups.repository import CONTINUOUS, FLAT, Backup, Repository, Segment, is_group, to_date
 from quorate.node.backups.source import Relay, Source
-from quorate.node.backups.tails import Tails
 from quorate.node.backups.upkeep import Pruner, find_loss
 from quorate.node.backups.waiting import answer_of, in_thread
-from quorate.node.server import copies_of_all, exports, load_share
-from quorate.node.storage import MemoryBase
+from quorate.node.server import exports
 from quorate.node.store import decisions, range_calls
 
 _REPORT_INTERVAL_US: Final = 60_000_000
@@ -52,8 +47,6 @@ _INVENTORY_INTERVAL_S: Final = 300
 # Where requests cost money: the time between two inventories, and between two checks while the cluster is idle.
 _METERED_INTERVAL_S: Final = 3_600
 _GAP_SHOWN_S: Final = 3_600
-# For the age of a base backup, where this archiver does not prune.
-_USUAL_KEEP_S: Final = 7 * 86_400
 _Claim: TypeAlias = Callable[[Source, exports.Description], Awaitable[None]]
 
 
@@ -89,8 +82,8 @@ class Archiver:
         self._highest = 0
         # Whether the archived log may have commits after its last cut.
         self._lacks_cut = True
-        # Where the log must continue the groups of the backup in progress.
-        self._begun: dict[str, Segment] = {}
+        # The backup in progress.
+        self._run: BackupRun | None = None
         # The archived rows that the nodes were not told about, besides the entries that tell them.
         self._untold_count = 0
         clock = executor.env.clock
@@ -166,10 +159,19 @@ class Archiver:
         async with self._lock:
             with closing(self._source):
                 await claim(self._source, cluster := await self._source.describe())
+                self._run = BackupRun(
+                    source=self._source,
+                    ownership=self.ownership,
+                    postgresql=self._postgresql,
+                    keep_s=self._keep_s,
+                    report=self._report,
+                    on_added=self._continue_from,
+                    on_gap=self._note_gap,
+                )
                 try:
-                    backup = await self._create(cluster, is_full=is_full, needs_postgresql=needs_postgresql)
+                    backup = await self._run.create(cluster, is_full=is_full, needs_postgresql=needs_postgresql)
                 finally:
-                    self._begun = {}
+                    self._run = None
                 self._report(str(backup))
                 await self._look_for_test(backup.cluster)
                 if backup.postgresql is not None:
@@ -180,114 +182,11 @@ class Archiver:
                     await self._publish(self._source, "backup", backup.cluster.time_us)
         return backup
 
-    async def _create(self, cluster: exports.Description, *, is_full: bool, needs_postgresql: bool) -> Backup:
-        repository = self._repository
-        number = await answer_of(repository.highest, "backups") + 1
-        parent, warnings = None if is_full else await self._readable(number - 1), []
-        if cluster.postgresql_id:
-            try:
-                return await self._create_with_postgresql(Backup(number, cluster, [], []), parent)
-            except OperationError as cause:
-                if needs_postgresql or isinstance(cause, Fenced):
-                    raise
-                warnings.append(f"it lacks PostgreSQL: {cause}")
-        return await self._save_and_add(Backup(number, cluster, [], warnings), parent, None)
-
-    async def _readable(self, number: int) -> Backup | None:
-        lines: list[str] = []
-        backup = await answer_of(readable, self._repository, number, lines.append)
-        for line in lines:  # not from that thread
-            self._report(line)
-        return backup
-
-    async def _create_with_postgresql(self, empty: Backup, parent: Backup | None) -> Backup:
-        repository, time_us = self._repository, empty.cluster.time_us
-        tested_us, failed_us = await answer_of(repository.last_tests_us, time_us)
-        trusted = None if failed_us > tested_us else parent  # its blocks are not read, and one may be damaged
-        if trusted is not None and repository.format >= CONTINUOUS:
-            keep_s = _USUAL_KEEP_S if self._keep_s is None else self._keep_s
-            shared = await self._postgresql.shared_base(self._source, repository, trusted, time_us, keep_s)
-            if isinstance(shared, SharedBase):
-                try:
-                    return await self._save_and_add(empty, parent, shared)
-                except HistoryCollected as cause:
-                    if not shared.has_gap:
-                        raise
-                    self._note_gap(str(cause))
-                    shared = str(cause)
-            self._report(f"a new base backup of PostgreSQL begins, because {shared}")
-        async with self._postgresql.new_base(self._source, repository, empty.number, trusted) as base:
-            return await self._save_and_add(empty, parent, base)
-
-    async def _save_and_add(self, empty: Backup, parent: Backup | None, base: NewBase | SharedBase | None) -> Backup:
-        if base is not None:  # an upgrade may have changed it since the description
-            empty.cluster = msgspec.structs.replace(empty.cluster, postgresql_id=base.primary.system.id)
-        backup = await add_backup(self._repository, parent, partial(self._save, empty, base), self._report)
+    def _continue_from(self, backup: Backup) -> None:
         self._newest, self._highest = backup, backup.number
         self._time.has_gone_back = False
         self._time.note(backup.cluster.time_us)
         self._postgresql.continue_from(self._repository, backup, backup.cluster.postgresql_id)
-        return backup
-
-    async def _save(self, empty: Backup, base: NewBase | SharedBase | None, parents: list[Image]) -> Backup:
-        source, number, cluster = self._source, empty.number, empty.cluster
-        backup, has_tails = Backup(number, cluster, [], list(empty.warnings)), cluster.needs_cut or base is not None
-        tails = Tails(source, self._repository, number)
-
-        async def save(part: str, position: tuple[int | str, ...], at: Address) -> Image:
-            image = _image_of(part, 0, view := await source.open(at, part, *position))
-            if is_group(part):
-                tails.images[part], self._begun[part] = image, _start(image)
-            return await self._fill(number, parents, image, at, view)
-
-        async with tails.kept() if has_tails else nullcontext():
-            for group in range(1, cluster.layout.group_count + 1):
-                backup.images.append(await source.on_any(partial(save, f"group.{group}", ())))
-        # In this order, so that the groups have all decisions up to `cut_us` at the moment.
-        backup.cut_us = await source.cut("ALL") if cluster.needs_cut else 0
-        moment = await self._postgresql.cut(source, base.primary) if base is not None else None
-        if has_tails:
-            await tails.finish()
-        keyspaces = sorted(cluster.layout.keyspaces.items())
-        for part in (f"keyspace.{name}" for name, one in keyspaces if one.kind == "ranges"):
-            backup.images.append(
-                await source.on_any(partial(save, part, ("AT", backup.cut_us) if backup.cut_us else ()))
-            )
-        for part in (f"keyspace.{name}" for name, one in keyspaces if one.is_leaderless):
-            backup.images += await self._shares(backup, parents, part)
-        if base is not None and moment is not None:
-            backup.postgresql = await base.complete(moment)
-            await in_thread(Archive(self._repository).pieces, backup, moment)  # no backup is added without its WAL
-        after = await source.describe()
-        if after.needs_cut and not cluster.needs_cut:  # the upgrade was finalized meanwhile
-            return await self._save(msgspec.structs.replace(empty, cluster=after), base, parents)
-        await self.ownership.confirm(source, after)
-        backup.cluster = msgspec.structs.replace(cluster, time_us=after.time_us)
-        return backup
-
-    async def _shares(self, backup: Backup, parents: list[Image], part: str) -> list[Image]:
-        images: dict[int, Image] = {}
-        reason = "give their addresses in --at"
-        for at in self._source.addresses:
-            try:
-                view = await self._source.open(at, part)
-                if view.node not in images:
-                    images[view.node] = await self._fill(
-                        backup.number, parents, _image_of(part, view.node, view), at, view
-                    )
-            except OperationError as cause:
-                reason = str(cause)
-        missing = f"{part} lacks the copies of nodes {sorted(backup.cluster.members.keys() - images)} ({reason})"
-        if not copies_of_all(load_share(NodeId(node), MemoryBase(image.meta)) for node, image in images.items()):
-            raise Unreachable(f"{missing}, and some keys have no other copy; nothing was saved")
-        if backup.cluster.members.keys() - images:
-            backup.warnings.append(f"{missing}; writes that only they have are not saved")
-        return list(images.values())
-
-    async def _fill(self, number: int, parents: list[Image], image: Image, at: Address, view: exports.Opened) -> Image:
-        await store_pairs(self._repository, number, parents, image, self._source.pairs(at, view))
-        image.meta = self._source.meta
-        return image
 
     async def _look_for_test(self, cluster: exports.Description) -> None:
         with suppress(OSError):  # only the status needs it
@@ -349,7 +248,7 @@ class Archiver:
         with closing(self._log_source):
             repository = self._repository
             self._highest = await answer_of(repository.highest, "backups")
-            self._newest = await self._readable(self._highest)
+            self._newest = await fetch_readable(repository, self._highest, self._report)
             if not repository.is_metered:
                 await self._take_inventory()  # a directory may have been unmounted for a part of the log
             self._postgresql.continue_from(repository, None, 0)  # it may have been another history
@@ -415,13 +314,14 @@ class Archiver:
             on_archived, self._on_archived = self._on_archived, None
             self._is_hurried.clear()
             self._moments.waited_s = 0
+            was_busy = self._moments.is_busy  # the moment of this round may then be from before the hurry
             try:
                 if await self._round(heads):
                     if self._moments.needs_base(self._newest):
                         self.is_following.clear()
                     else:
                         self.is_following.set()
-                    if on_archived is not None and not self._moments.is_storing:
+                    if on_archived is not None and not (was_busy or self._moments.is_busy):
                         on_archived()
                     if not self._since_gap.is_within(_GAP_SHOWN_S):
                         self._on_outcome("gap", "")
@@ -502,7 +402,7 @@ class Archiver:
         self._highest = highest
         if highest > newest.number and cluster.postgresql_id:
             # `backup create` has added one. A restore takes that, so the next moments must continue it.
-            added = await self._readable(highest)
+            added = await fetch_readable(self._repository, highest, self._report)
             if self._newest is newest:
                 self._newest = added
         elif highest < newest.number:
@@ -515,7 +415,7 @@ class Archiver:
         if self._newest is None or self._newest.cluster.layout.keyspaces != cluster.layout.keyspaces:
             self._newest = None
             # Otherwise the log of a busy cluster would have its next gap before a long backup ends.
-            await self._extend(list(self._begun.values()), heads)
+            await self._extend(list(self._run.begun.values()) if self._run else [], heads)
             return False
         starts = _starts(self._newest)
         groups = [start for start in starts.values() if is_group(start.part)]
@@ -581,12 +481,4 @@ class Archiver:
 
 def _starts(backup: Backup | None) -> dict[str, Segment]:
     """Return an empty segment at the position of each image."""
-    return {one.part: _start(one) for one in (backup.logged if backup else [])}
-
-
-def _start(image: Image) -> Segment:
-    return Segment(image.position, image.time_us, image.position, image.checksum, 0, image.part)
-
-
-def _image_of(part: str, node: int, view: exports.Opened) -> Image:
-    return Image(part, node, view.position, view.checksum, view.time_us)
+    return {one.part: start_of(one) for one in (backup.logged if backup else [])}

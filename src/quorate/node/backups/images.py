@@ -7,7 +7,7 @@ from typing import Final
 from quorate.kernel.errors import Corrupt
 from quorate.node.backups.objects import Unreadable
 from quorate.node.backups.repository import Backup, Change, Digest, Image, Pair, Repository, is_group
-from quorate.node.backups.waiting import in_thread
+from quorate.node.backups.waiting import answer_of, in_thread
 from quorate.node.store import range_calls
 
 BLOCK_BYTES: Final = 1 << 20
@@ -21,6 +21,15 @@ def readable(repository: Repository, number: int, report: Callable[[str], None])
     except (Corrupt, Unreadable) as cause:
         report(f"warning: {cause}")
         return None
+
+
+async def fetch_readable(repository: Repository, number: int, report: Callable[[str], None]) -> Backup | None:
+    """Like `readable`, without blocking the event loop."""
+    lines: list[str] = []
+    backup = await answer_of(readable, repository, number, lines.append)
+    for line in lines:  # not from that thread
+        report(line)
+    return backup
 
 
 async def add_backup(

@@ -5,8 +5,9 @@ them. So a prune always leaves a backup that can be restored. With K for the num
 that has taken its base, this is the evidence for each deletion:
 
     backups/N   N < K. The date of K decides that, also if an earlier prune has already hidden N
-    a block     its number is below K, and no backup that stays names it. Or its number is that of the newest backup,
-                which does not name it; only that backup could have passed it on
+    a block     its number is below K, and no backup that stays names it. Or an interrupted run has left it: it has
+                the number before the newest backup, and neither of those two backups names it. Before format 5, it
+                has the number of the newest backup, which does not name it
     a segment   it is filed below K or under no number, and its position and its date are both before those of K
     a piece     it is filed below B-1. Or it is filed under B-1, and ends before the base of B begins or is from
                 another PostgreSQL. In format 4, it belongs to a backup below B
@@ -25,9 +26,9 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import Final
 
-from quorate.kernel.errors import Corrupt
+from quorate.kernel.errors import Corrupt, UsageError
 from quorate.node.backups import folders
-from quorate.node.backups.objects import Objects
+from quorate.node.backups.objects import Objects, Unreadable
 from quorate.node.backups.postgresql.archive import Archive
 from quorate.node.backups.postgresql.formats import Moment, MomentName, System, WalPiece
 from quorate.node.backups.repository import CONTINUOUS, Backup, Repository, Segment
@@ -108,12 +109,24 @@ def remove_before(repository: Repository, number: int) -> int:
         finally:
             repository.objects.delete_all(expired)
     # Only the remains of interrupted runs, which a login without the right to delete may leave.
-    unused = repository.blocks_of(newest.number).keys() - newest.blocks.keys()
-    repository.discard([f"blocks/{name}" for name in sorted(unused)])
+    repository.discard([f"blocks/{name}" for name in _left_over(repository, newest, kept)])
     if not repository.is_metered:  # a directory has files of uploads, which are named after the time of their start
         time_us = min(repository.backup(kept[0]).cluster.time_us, newest.cluster.time_us)
         repository.discard(repository.below("unfinished", time_us - _DAY_US))
     return len(numbers) - len(kept) if expired else 0
+
+
+def _left_over(repository: Repository, newest: Backup, kept: list[int]) -> list[str]:
+    """Return blocks that no backup names, and no later one can use."""
+    if repository.format < CONTINUOUS:
+        return sorted(repository.blocks_of(newest.number).keys() - newest.blocks.keys())
+    if (number := newest.number - 1) not in kept:
+        return []
+    unnamed = repository.blocks_of(number).keys() - newest.blocks.keys()
+    try:
+        return sorted(unnamed - repository.backup(number).blocks.keys())
+    except (Corrupt, Unreadable, UsageError):  # they go when that backup expires
+        return []
 
 
 def _with_last_base(repository: Repository, number: int, numbers: list[int]) -> int:

@@ -22,8 +22,9 @@ Every object is MAGIC, the SHA-256 of its name and body, and the body: compresse
 body is sealed with the name as its context (`base/runtime/encryption.py`), and blocks are named by a keyed hash. The
 checksum tells damage from a wrong key. The identity and objects without content stay readable, and need no old key.
 
-There are no locks. Backup N uses only its own blocks and those of backup N-1, and only one run can create it. `prune`
-keeps the newest backup and all that has a higher number, so it removes nothing from a run that can still succeed.
+There are no locks. Backup N uses only its own blocks, those that backup N-1 names, and in format 5 those that an
+interrupted run has left under N-1. Only one run can create it. `prune` keeps all of those for the backup after the
+newest one, so it removes nothing from a run that can still succeed.
 Segments hold committed entries, so those of two runs may overlap but cannot disagree.
 """
 

@@ -213,9 +213,10 @@ class Timeline:
 
     def with_postgresql(self, point: Point) -> Point:
         """Move a point back to the last moment that has both rows and log, if its cluster runs PostgreSQL."""
-        backup = point.backup
-        if not backup.cluster.postgresql_id:
+        if not point.backup.cluster.postgresql_id:
             return point
+        point = self._within_next_backup(point)
+        backup = point.backup
         if backup.postgresql is None:
             raise UsageError(
                 f"backup {backup.number} lacks PostgreSQL, so nothing was written. Choose an earlier state with "
@@ -232,6 +233,16 @@ class Timeline:
                     self.archive.pieces(previous, later.moment)
                     return later
         return self.of_backup(backup.number)._replace(moment=first)
+
+    def _within_next_backup(self, point: Point) -> Point:
+        """Take the next backup if a time is between its moment and its end, unless it has later keys without a log."""
+        if 0 < point.before_us < math.inf and not point.before_entry[0]:
+            with suppress(Corrupt, Unreadable, UsageError):
+                backup = self.repository.backup(point.backup.number + 1)
+                is_logged = len(backup.logged) == len(backup.images)
+                if backup.postgresql and backup.postgresql.moment.time_us < point.before_us < backup.cluster.time_us:
+                    return Point(backup, point.before_us) if is_logged else point
+        return point
 
     def nearest_with_postgresql(self, other: Backup) -> Backup | None:
         """Return the backup closest to another one that has PostgreSQL and can be read."""

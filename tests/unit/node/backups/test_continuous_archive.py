@@ -60,7 +60,10 @@ class Writer:
         """A new base spans a round. `later_count` rounds follow its moment before it is added."""
         repository, number, previous = self.repository, self.number + 1, self.newest
         if is_new or previous is None:
-            first_lsn, known = self.lsn, reusable_blocks(repository, previous)
+            first_lsn, known = (
+                self.lsn,
+                arrived_blocks(repository, number, previous) | reusable_blocks(repository, previous),
+            )
             blocks, size_bytes = store_blocks(repository, number, [b"never changes", b"base %d" % number], known)
             moment = self._advance(self.number if previous and is_joined and repository.format == 5 else number)
             base = BaseBackup(blocks=blocks, size_bytes=size_bytes, first_lsn=first_lsn, moment=moment)
@@ -132,6 +135,26 @@ def test_a_private_copy_finds_a_commit_between_the_last_moment_of_a_backup_and_t
     assert (backup.number, moment) == (1, second.postgresql.moment)
 
 
+def test_a_time_between_the_moment_of_a_backup_and_its_end_is_restored_from_that_backup(writer, objects):
+    """The status has called that moment restorable."""
+    backup = writer.fill("Ns").newest
+    del objects["backups/2"]
+    writer.repository.add(replace(backup, cluster=replace(backup.cluster, time_us=backup.cluster.time_us + 10)))
+    assert restored(writer.repository, backup.postgresql.moment) == 2
+
+
+def test_an_earlier_base_leads_to_the_same_moment_unless_the_wal_has_a_gap(writer, objects):
+    newest, archive = writer.fill().newest, Archive(writer.repository)
+    changed = archive.with_base_of(newest, 5)
+    assert (changed.images, changed.postgresql.blocks) == (newest.images, writer.repository.backup(4).postgresql.blocks)
+    assert archive.pieces(changed, writer.moments[-1])[0][1] == writer.repository.backup(4).postgresql.first_lsn
+    assert archive.pieces(newest, writer.moments[-1])[0][1] == newest.postgresql.first_lsn
+    del objects[first_name(objects, folders.WAL, 5)]
+    for number, cause in ((5, "has a gap between backups 5 and 8"), (9, "a backup up to 8"), (0, "a backup up to 8")):
+        with pytest.raises(UsageError, match=cause):
+            Archive(writer.repository).with_base_of(newest, number)
+
+
 def test_the_latest_state_needs_no_listing_that_grows_with_the_archive():
     def listed_count(kinds):
         objects, counts = Memory(), []
@@ -169,7 +192,9 @@ def test_a_search_for_blocks_skips_those_of_other_backups(objects, monkeypatch):
 def test_an_interrupted_base_sends_only_what_has_not_arrived(writer, objects):
     store_blocks(writer.repository, 1, [b"one", b"two"], {})
     objects.change_count = 1
-    blocks, _size = store_blocks(writer.repository, 1, [b"one", b"two", b"three"], arrived_blocks(writer.repository, 1))
+    blocks, _size = store_blocks(
+        writer.repository, 1, [b"one", b"two", b"three"], arrived_blocks(writer.repository, 1, None)
+    )
     assert [writer.repository.read(f"blocks/{name}", bytes) for name, _size in blocks] == [b"one", b"two", b"three"]
     assert folders.missing_blocks(objects, dict(blocks)) == []
 
@@ -342,15 +367,17 @@ def test_positions_of_another_postgresql_say_nothing_about_what_is_needed(writer
     assert numbers_in(objects, folders.WAL) == numbers_in(objects, folders.MOMENTS) == [3]
 
 
-def test_the_remains_of_an_interrupted_base_go_only_when_its_number_is_taken(writer, objects):
+def test_the_remains_of_an_interrupted_base_stay_for_as_long_as_a_run_may_use_them(writer, objects):
+    """Another backup may take its number, such as one that saves only the keys while PostgreSQL is down."""
     writer.fill("N")
-    [(name, _size)], _ = store_blocks(writer.repository, 2, [b"has changed since"], {})
-    remove_before(writer.repository, 1)
-    assert f"blocks/{name}" in objects
-    writer.fill("N")
-    remove_before(writer.repository, 1)
-    assert f"blocks/{name}" not in objects
-    require_restorable_from(writer, 1)
+    [(used, _), (unused, _)], _ = store_blocks(writer.repository, 2, [b"base 3", b"has changed since"], {})
+    for kinds in ("", "s"):
+        remove_before(writer.fill(kinds).repository, writer.number)
+        assert {used, unused} <= {*objects.names("blocks")}
+    remove_before(writer.fill("N").repository, 2)
+    assert used in writer.newest.blocks
+    assert unused not in objects.names("blocks")
+    require_restorable_from(writer, 2)
 
 
 def test_a_repository_of_format_4_is_continued_in_format_5_and_pruned_until_nothing_old_is_left(objects):

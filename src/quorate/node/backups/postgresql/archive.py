@@ -5,6 +5,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Final, TypeAlias
 
+from msgspec.structs import replace
+
 from quorate.kernel.errors import Corrupt, UsageError
 from quorate.node.backups.folders import MOMENTS, WAL, filed, flat_of
 from quorate.node.backups.pacing import CLOCK_ERROR_US_MAX
@@ -50,7 +52,7 @@ class Archive:
     def __init__(self, repository: Repository) -> None:
         self.repository = repository
         self._moments: tuple[int, list[MomentName]] | None = None
-        self._chain: tuple[tuple[int, Moment], list[Needed]] | None = None
+        self._chain: tuple[tuple[int, int, Moment], list[Needed]] | None = None
         self._highest_timeline = 0
 
     def names(self, backup: Backup) -> list[MomentName]:
@@ -109,7 +111,8 @@ class Archive:
     def pieces(self, backup: Backup, moment: Moment) -> list[Needed]:
         """Return the pieces from the base of a backup up to a moment. Raise Corrupt for a gap."""
         assert backup.postgresql is not None, "it has moments"
-        if self._chain is None or self._chain[0] != (backup.number, moment):
+        question = (backup.base_number, backup.number, moment)
+        if self._chain is None or self._chain[0] != question:
             first_lsn, base = backup.postgresql.first_lsn, backup.base_number
             # `around` may choose the moment of the next backup.
             found = [*self._owned(base), *self._listed(base - 1, backup.number + 1)]
@@ -119,8 +122,26 @@ class Archive:
                     f"the WAL of backup {backup.number} is missing from the repository at {lsn_text(lsn)}. Create a "
                     "backup, or restore with --before or --backup"
                 )
-            self._chain = (backup.number, moment), chain
+            self._chain = question, chain
         return self._chain[1]
+
+    def with_base_of(self, backup: Backup, number: int) -> Backup:
+        """Return a backup with the base of an earlier one, in case its own is damaged. Raise UsageError or Corrupt."""
+        if number > backup.number or number not in self.repository.numbers():
+            raise UsageError(
+                f"--base must be a backup up to {backup.number}, which has that state, got {number}; "
+                "see `quorate backup list`"
+            )
+        earlier, own = self.repository.backup(number), backup.postgresql
+        if earlier.postgresql is None or own is None or not own.moment.follows(earlier.postgresql.moment):
+            raise UsageError(f"backup {number} has no base of the PostgreSQL that backup {backup.number} has")
+        base = replace(earlier.postgresql, moment=own.moment, base_number=earlier.base_number)
+        changed = replace(backup, postgresql=base)
+        try:
+            self.pieces(changed, own.moment)
+        except Corrupt:
+            raise UsageError(f"the archived WAL has a gap between backups {number} and {backup.number}") from None
+        return changed
 
     def end_lsn(self, backup: Backup, moment: Moment) -> int:
         """Return how far the WAL after the moment of a backup is stored, in the history of a later moment."""

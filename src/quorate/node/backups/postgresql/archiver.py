@@ -144,9 +144,10 @@ class PostgresqlArchiver:
             self._may_work.clear()
             try:
                 await in_thread(cut.begin, hold_s)
-                return await in_thread(cut.confirm, await read_ends(source.addresses[0]))
+                ends = await read_ends(source.addresses[0])
             finally:
                 self._may_work.set()
+            return await in_thread(cut.confirm, ends)  # the standbys may be minutes behind
 
     def can_continue(self, backup: Backup | None, system_id: int) -> bool:
         """Return whether a backup has a base of the present PostgreSQL, and no known gap in the WAL after it."""

@@ -94,7 +94,7 @@ class NewBase:
         self._archive, self._is_joined = archive, is_joined
         self._writer: WalWriter | None = None
         self._writing = asyncio.Lock()
-        self._is_complete = False
+        self._watches: list[asyncio.Task[None]] = []
         self._is_unwanted = threading.Event()
         self._blocks: list[tuple[str, int]] = []
         self._size_bytes = 0
@@ -106,13 +106,21 @@ class NewBase:
         """The end of the WAL that it has stored itself, where the archive will go on; None if there is none."""
         return None if self._writer is None else self._writer.lsn
 
+    @property
+    def is_lost(self) -> bool:
+        """Whether a failover or a gap in its WAL has made the copy useless."""
+        return any(task.done() for task in self._watches)
+
     @asynccontextmanager
     async def copied(self, parent: Backup | None, epoch: Callable[[], Awaitable[int]]) -> AsyncIterator[None]:
         """Copy the data directory, and go on with the WAL during the block. `epoch` returns the present one."""
         with WalHold(self.primary) as hold:
             await in_thread(hold.begin)
             copying = asyncio.create_task(in_thread(self._copy, parent))
-            watches = [asyncio.create_task(self._keep_wal(hold)), asyncio.create_task(self._watch(epoch))]
+            watches = self._watches = [
+                asyncio.create_task(self._keep_wal(hold)),
+                asyncio.create_task(self._watch(epoch)),
+            ]
             try:
                 for task in (await asyncio.wait([copying, *watches], return_when=asyncio.FIRST_COMPLETED))[0]:
                     task.result()  # the watches end only with an error
@@ -124,7 +132,7 @@ class NewBase:
                 await asyncio.gather(copying, *watches, return_exceptions=True)
 
     def _copy(self, parent: Backup | None) -> None:
-        known = arrived_blocks(self._repository, self._number) | reusable_blocks(self._repository, parent)
+        known = arrived_blocks(self._repository, self._number, parent) | reusable_blocks(self._repository, parent)
         with self.primary.base_backup(self._is_unwanted) as stream:
             blocks = split_tar(stream)
             first = next(blocks, b"")  # it has the file `backup_label`
@@ -172,7 +180,7 @@ class NewBase:
     async def _maybe_store_stretch(self, hold: WalHold) -> bool:
         """Release the WAL that is stored. Return whether more is waiting."""
         async with self._writing:
-            if not self._first_lsn or self._is_complete:
+            if not self._first_lsn:
                 return False
             if archive := self._joined_archive():
                 await in_thread(hold.advance, archive.stored_lsn)
@@ -199,7 +207,6 @@ class NewBase:
     async def complete(self, moment: Moment) -> BaseBackup:
         """Store the WAL up to a moment of the same primary, which also proves that no failover has undone the copy."""
         async with self._writing:
-            self._is_complete = True
             if archive := self._joined_archive():
                 with suppress(HistoryCollected):  # the WAL that it lacks may be from before this base
                     await archive.store_wal(self.primary, moment)

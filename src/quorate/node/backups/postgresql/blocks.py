@@ -13,7 +13,7 @@ from quorate.kernel.errors import Corrupt
 from quorate.node.backups.folders import missing_blocks, split_name
 from quorate.node.backups.objects import Unreadable
 from quorate.node.backups.postgresql.threads import in_threads
-from quorate.node.backups.repository import Backup, Repository
+from quorate.node.backups.repository import CONTINUOUS, Backup, Repository
 
 BLOCK_BYTES: Final = 4 << 20
 _LARGE_FILE_BYTES: Final = 1 << 20
@@ -60,9 +60,16 @@ def reusable_blocks(repository: Repository, parent: Backup | None) -> dict[str, 
     return _by_hash(sizes)
 
 
-def arrived_blocks(repository: Repository, number: int) -> dict[str, tuple[str, int]]:
-    """Return what interrupted runs have stored for a backup. The hashes of another key match no block."""
-    return _by_hash(repository.blocks_of(number))
+def arrived_blocks(repository: Repository, number: int, parent: Backup | None) -> dict[str, tuple[str, int]]:
+    """Return what interrupted runs have stored for a backup. The hashes of another key match no block.
+
+    Their number may since have gone to the parent. A prune of 0.5.0 would remove such blocks at any time.
+    """
+    sizes = repository.blocks_of(number)
+    if parent is not None and repository.format >= CONTINUOUS:
+        named = parent.blocks
+        sizes |= {name: size for name, size in repository.blocks_of(parent.number).items() if name not in named}
+    return _by_hash(sizes)
 
 
 def _by_hash(sizes: dict[str, int]) -> dict[str, tuple[str, int]]:

@@ -1,13 +1,13 @@
 """PostgreSQL's part in each round of the archiver: a cut before the log is archived, and its WAL afterwards.
 
-A failure here never stops the archive of the log. Nor does a backlog of WAL: a round waits for it only briefly, and
-its moment is stored when the WAL has arrived.
+A failure here never stops the archive of the log. Nor do standbys that are slow to confirm a cut, or a backlog of WAL.
+A round waits only briefly for either, and a later one takes the result.
 """
 
 import asyncio
 from collections.abc import Callable
 from contextlib import closing
-from typing import Final
+from typing import Any, Final
 
 from quorate.base.env import Clock
 from quorate.kernel.errors import HistoryCollected, OperationError
@@ -33,9 +33,10 @@ class PostgresqlRounds:
         self.restorable_us = 0
         # Whether the archived log has entries that may be later than the last cut.
         self.has_later_entries = True
-        # How long the last round has waited for its WAL.
+        # How long the last round has waited for its cut and its WAL.
         self.waited_s = 0.0
         self._archiver, self._source, self._clock, self._on_problem = archiver, source, clock, on_problem
+        self._cutting: asyncio.Task[Moment] | None = None
         self._storing: asyncio.Task[None] | None = None
         self._has_new_moment = False
         self._system_id = 0
@@ -45,16 +46,15 @@ class PostgresqlRounds:
         self._is_failing = False
 
     @property
-    def is_storing(self) -> bool:
-        """Whether the WAL of a moment is still on its way."""
-        return self._storing is not None
+    def is_busy(self) -> bool:
+        """Whether a cut is not yet confirmed, or its WAL is still on its way."""
+        return self._cutting is not None or self._storing is not None
 
     def stop(self) -> None:
         """End the work between the rounds."""
-        if self._storing is not None:
-            if not self._storing.cancel() and not self._storing.cancelled():
-                self._storing.exception()  # no round will report it
-            self._storing = None
+        self._drop_cut()
+        _end(self._storing)
+        self._storing = None
 
     def needs_base(self, newest: Backup | None) -> bool:
         """Return whether the cluster has a PostgreSQL that no moment after a backup can have."""
@@ -63,7 +63,7 @@ class PostgresqlRounds:
     async def is_idle(self) -> bool:
         """Return whether the last moment still has all rows, and all of the archived log."""
         is_complete = self._since_moment.is_within(2 * QUIET_S_MAX) and not self.has_later_entries
-        return is_complete and await self._archiver.is_idle(self._source)
+        return is_complete and not self.is_busy and await self._archiver.is_idle(self._source)
 
     async def begin(self, repository: Repository, cluster: exports.Description, *, is_idle: bool) -> None:
         """Make a cut. A directory gets the log of an idle cluster in each round, but needs a moment only rarely."""
@@ -74,29 +74,45 @@ class PostgresqlRounds:
             return
         self._since_moment.forget()
         if last is None:
+            self._drop_cut()
             self._fail("it waits for a base backup")
             return
         self.restorable_us = max(self.restorable_us, last.time_us)
-        try:
-            self._pending = await self._archiver.cut(self._source)
-        except OperationError as cause:
-            self._fail(str(cause))
-        else:
-            self.has_later_entries = False
+        if self._cutting is None:
+            self._cutting, self.has_later_entries = asyncio.create_task(self._cut()), False
+        await self._wait_for(cutting := self._cutting)
+        if cutting.done():
+            self._cutting = None
+            try:
+                self._pending = cutting.result()
+            except OperationError as cause:
+                self.has_later_entries = True
+                self._fail(str(cause))
+
+    def _drop_cut(self) -> None:
+        _end(self._cutting)
+        self._cutting, self.has_later_entries = None, True
+
+    async def _cut(self) -> Moment:
+        with closing(self._source.fork()) as source:
+            return await self._archiver.cut(source)
+
+    async def _wait_for(self, task: asyncio.Task[Any]) -> None:
+        began_at = self._clock.now()
+        await asyncio.wait([task], timeout=_WAIT_S_MAX)
+        self.waited_s += (self._clock.now() - began_at) / 1e9
 
     async def finish(self) -> bool:
         """Store the cut, now that its log is archived. Return whether there is a new moment since the last call."""
         if self._pending is not None:
             self._archiver.add(self._pending)
             self._pending = None
-        began_at = self._clock.now()
         self._note_outcome()
         if self._storing is None and self._archiver.has_waiting_moments:
             self._storing = asyncio.create_task(self._store())
         if self._storing is not None:
-            await asyncio.wait([self._storing], timeout=_WAIT_S_MAX)
+            await self._wait_for(self._storing)
             self._note_outcome()
-        self.waited_s = (self._clock.now() - began_at) / 1e9
         has_new_moment, self._has_new_moment = self._has_new_moment, False
         return has_new_moment
 
@@ -131,3 +147,8 @@ class PostgresqlRounds:
             self._since_failure.start()
         if not self._since_failure.is_within(_PATIENCE_S):
             self._on_problem("postgresql", cause)
+
+
+def _end(task: asyncio.Task[Any] | None) -> None:
+    if task is not None and not task.cancel() and not task.cancelled():
+        task.exception()  # no round will report it
