@@ -171,7 +171,7 @@ EVENTS = {
     "standby-stays-off": Event(
         partial(lose_first_machine, "switch_off", is_primary=False), Bounds(write_s=7), wait_s=12
     ),
-    "names-silent": Event(partial(delay_names, None), UNNOTICED, wait_s=24),
+    "names-silent": Event(partial(delay_names, None), UNNOTICED, wait_s=22),
     "names-slow": Event(partial(delay_names, 4), UNNOTICED, wait_s=14),
     "standby-disk-hangs": Event(partial(slow_down_standbys, count=1, sync_ms=0), Bounds(write_s=7), wait_s=14),
     # The orders share a row, so each waits for the sync of the one before it, and for that of its ticket.

@@ -12,7 +12,7 @@ from tests.contract.supervisor.rig import new_rig
 
 # Each of the two machines of a round trip adds this.
 LINK_DELAY_MS = 1
-RATE_S = 6
+RATE_S = 8
 
 
 class Site:
@@ -41,7 +41,6 @@ class Site:
 
     def _check_books(self):
         shop = self.shop
-        shop.wait_for_orders()
         shop.wait_for_invoices()
         placed, declined, invoices = shop.answered(PLACED), shop.answered(DECLINED), shop.invoices()
         orders = shop.orders()

@@ -105,10 +105,10 @@ class Shop:
                 due = time.monotonic() + period_s
                 action()
 
-        habits = [(self._buy, 0.5 if has_visitors else 0.25)] * 2
+        habits = [(self._buy, 1 if has_visitors else 0.25)] * 2
         if has_visitors:
-            habits += [(lambda: self._send("page", "GET", "/show/1"), 0.2)] * 2
-            habits += [(lambda: self._send("start", "POST", "/count"), 0.5)]
+            habits += [(lambda: self._send("page", "GET", "/show/1"), 0.4)] * 2
+            habits += [(lambda: self._send("start", "POST", "/count"), 2)]
         is_over = threading.Event()
         threads = [threading.Thread(target=repeat, args=habit, daemon=True) for habit in habits]
         with self._running(f"gunicorn --bind={SITE} --threads={len(habits)} django.core.wsgi:get_wsgi_application()"):
@@ -165,4 +165,5 @@ class Shop:
 
     def wait_for_invoices(self):
         placed = self.answered(PLACED)
-        wait_until(lambda: placed <= self.invoices().keys(), "the invoices of all orders so far", PATIENCE_S)
+        what = "the invoices of all orders so far"
+        wait_until(lambda: placed <= self.invoices().keys(), what, PATIENCE_S, interval_s=0.5)

@@ -31,12 +31,12 @@ WAIT_S = 60
 SETTINGS = {"shared_buffers": "16MB", "dynamic_shared_memory_type": "mmap", "wal_keep_size": "48MB"}
 
 
-def wait_until(is_so, what="", timeout_s=WAIT_S):
+def wait_until(is_so, what="", timeout_s=WAIT_S, interval_s=0.1):
     deadline = time.monotonic() + timeout_s
     while not (found := is_so()):
         if time.monotonic() > deadline:
             raise TimeoutError(f"not within {timeout_s} s: {what or is_so}")
-        time.sleep(0.1)
+        time.sleep(interval_s)
     return found
 
 
