@@ -21,7 +21,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.real]
     [
         ([], {"lose-disk", "cut-links"}),
         pytest.param(["--postgresql"], {"kill-rows", "lose-disk", "cut-links"}, marks=pytest.mark.long),
-        (["--run-postgresql"], {"wipe-standby", "kill-primary", "cut-primary"}),
+        (["--run-postgresql"], {"switchover", "wipe-standby", "kill-primary", "cut-primary"}),
     ],
     ids=["quorate", "postgresql", "run-postgresql"],
 )
@@ -36,4 +36,7 @@ def test_only_the_planted_bug_makes_the_demo_invalid(tmp_path, monkeypatch, rows
     report = (tmp_path / "demo/report.html").read_text()
     assert words in report
     assert set(re.findall(r'"fault":"([a-z-]+)"', report)) == {"kill-web", "kill-worker", "kill-leader", *faults}
+    assert bool(re.search(r"switchover +from node \d: 0 of \d\d+ requests failed", result.stdout)) == (
+        "switchover" in faults
+    ), result.stdout
     assert " ".join(["demo", *rows, "--serve"]) in result.stdout

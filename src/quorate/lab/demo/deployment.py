@@ -8,6 +8,7 @@ import random
 import secrets
 import shutil
 import signal
+import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -104,6 +105,15 @@ class Deployment:
     def start_node(self, node: NodeId) -> None:
         """Start one node."""
         self._start(node, [sys.executable, "-m", "quorate", "serve", "--config", f"node-{node}.toml"])
+
+    async def switch_over(self) -> None:
+        """Move the primary with the operator's command. Raise Unreachable if that fails."""
+        login = ("--at", self.listen[NODES[0]].redis, "--admin-password", f"@{self.cluster / 'admin-password'}")
+        command = [sys.executable, "-m", "quorate", "postgresql", "switchover", *login]
+        variables = {name: value for name, value in os.environ.items() if not name.startswith("QUORATE_")}
+        done = await asyncio.to_thread(subprocess.run, command, env=variables, capture_output=True, text=True)
+        if done.returncode:
+            raise errors.Unreachable(f"the switchover has failed: {done.stderr.strip()}")
 
     def kill_node(self, node: NodeId) -> None:
         """Kill a node and all its processes at once, as if its machine had died."""

@@ -55,7 +55,7 @@ class ShopFaults:
         leader_faults = [self._lose_disk, self._cut_links, self._kill_leader]
         if self._deployment.rows is Rows.CLUSTER_POSTGRESQL:
             leader_faults = [self._kill_leader]
-            for fault in (self._wipe_standby, self._kill_primary, self._cut_off_primary):
+            for fault in (self._switch_over, self._wipe_standby, self._kill_primary, self._cut_off_primary):
                 await self._deployment.wait_until_healthy()
                 await fault(await self._deployment.wait_for_copies())
                 await self._wait_for_orders()
@@ -63,6 +63,18 @@ class ShopFaults:
             await leader_fault(await self._deployment.wait_until_healthy())
             await self._wait_for_orders()
         await self._deployment.wait_until_healthy()
+
+    async def _switch_over(self, primary: NodeId) -> None:
+        """Unlike the other faults, this one is announced at its end, with what it has cost."""
+        calls = self._buyers.recorder.calls
+        first_index = len(calls)
+        earlier = [call for call in calls if call.outcome == "open"]
+        with self._span("switchover", f"from node {primary}", is_announced=False) as span:
+            await self._deployment.switch_over()
+            await self._wait_for_next_primary(primary)
+            met = [call for call in earlier + calls[first_index:] if call.outcome != "open"]
+            span.detail += f": {sum(call.outcome != 'ok' for call in met)} of {len(met)} requests failed"
+        self._announce(span)
 
     async def _wipe_standby(self, primary: NodeId) -> None:
         standby = max(node for node in NODES if node != primary)
@@ -138,11 +150,12 @@ class ShopFaults:
             await self._deployment.pause()
 
     @contextmanager
-    def _span(self, name: str, detail: str) -> Iterator[None]:
+    def _span(self, name: str, detail: str, *, is_announced: bool = True) -> Iterator[FaultSpan]:
         recorder = self._buyers.recorder
         self.spans.append(span := FaultSpan(name, detail, recorder.now_ns()))
         recorder.fault(name, detail)
-        self._announce(span)
-        yield
+        if is_announced:
+            self._announce(span)
+        yield span
         span.end_ns = recorder.now_ns()
         recorder.fault("heal", name)
