@@ -153,11 +153,10 @@ def test_a_test_without_room_writes_nothing_and_still_finds_damage(original):
     assert "a restore takes about" in original.backup("test")
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="mounts a volume")
 def test_the_status_is_not_green_until_a_test_has_had_room_and_then_has_its_duration(original):
     (volume := original.directory / "volume").mkdir()
     if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=120m", "tmpfs", volume], check=False).returncode:
-        pytest.skip("cannot mount")
+        pytest.skip("a volume of its own needs root")
     try:
         shutil.rmtree(original.repository / "tested", ignore_errors=True)
         text = original.node.config.read_text()

@@ -26,7 +26,7 @@ from quorate.node.backups.repository import Digest, Repository, is_group
 from quorate.node.backups.restore import Report, embedded_config, restore
 from quorate.node.backups.thawing import is_cold, naming_cold_objects
 from quorate.node.backups.timeline import Point, Timeline
-from quorate.node.server.restore_tests import UNRESTORED, duration_text
+from quorate.node.server import UNRESTORED, duration_text
 from quorate.node.storage import LMDBBase
 
 # The repository knows only the compressed size of the keys.

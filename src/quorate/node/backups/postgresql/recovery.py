@@ -4,7 +4,6 @@ import contextlib
 import os
 import re
 import subprocess
-import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -28,6 +27,7 @@ from quorate.node.backups.postgresql.tickets import open_databases
 from quorate.node.backups.postgresql.unpacking import Unpacking
 from quorate.node.backups.postgresql.wal_feed import RESTORE_COMMAND, Wal, WalFeed
 from quorate.node.backups.repository import Backup, Repository, to_date
+from quorate.operating_system import IS_MACOS
 from quorate.postgresql.positions import lsn_text
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.scram import stored_password
@@ -142,7 +142,7 @@ class Recovery:
         self._server = Server(programs, self.home.data, path / "postgresql.log", scratch=scratch)
         self._settings = _SETTINGS | {"hba_file": str(path / "pg_hba.conf"), "ident_file": str(path / "pg_ident.conf")}
         self._settings["fsync"] = "on" if is_durable else "off"
-        if sys.platform == "linux":  # the server would otherwise open and sync each file at its start
+        if not IS_MACOS:  # the server would otherwise open and sync each file at its start
             self._settings["recovery_init_sync_method"] = "syncfs"
 
     def recover(
