@@ -3,12 +3,12 @@
 import math
 import mmap
 import re
-import sys
 from collections.abc import Mapping
 from functools import partial
 from typing import Final
 
 from quorate.base.env import parse_address
+from quorate.operating_system import IS_MACOS
 from quorate.postgresql.channel import OPERATOR_SESSION_COUNT, Setup
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE
 
@@ -137,7 +137,7 @@ def changeable_settings(setup: Setup, *, disk_bytes: int) -> dict[str, str]:
         # A statement ends when the port has closed its session. A commit keeps waiting for the standbys.
         "client_connection_check_interval": "1s",
     }
-    if sys.platform == "linux":
+    if not IS_MACOS:
         # After a crash, the server would otherwise open and sync each of its files, which takes minutes for many.
         defaults["recovery_init_sync_method"] = "syncfs"
     if not _may_generate_code():
@@ -166,7 +166,7 @@ def held_wal_size(settings: Mapping[str, str]) -> str:
     """Return a `wal_keep_size` that keeps as much WAL as a slot may."""
 
     def size_bytes(value: str) -> float:
-        found = re.fullmatch(r"\s*(\d+(?:\.\d*)?)\s*([kMGT]?B)?\s*", value)
+        found = re.fullmatch(r"(\d+(?:\.\d*)?)\s*([kMGT]?B)?", value.strip())
         # The server may refuse any other text, which must not be hidden.
         return float(found[1]) * _UNIT_BYTES[found[2] or "MB"] if found else math.inf
 

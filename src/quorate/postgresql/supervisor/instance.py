@@ -53,6 +53,7 @@ _SIGNAL_S: Final = 0.5
 _RECEIVER_IDLE_S: Final = 2.0
 _KILL_S: Final = 10.0
 _LOG_BYTES_MAX: Final = 16 << 20
+_RECOVERY_TITLE: Final = re.compile(r"startup (?:recovering|waiting for) ([0-9A-F]{24})")
 
 
 class Instance:
@@ -133,8 +134,8 @@ class Instance:
 
     def replayed_segment_lsn(self) -> int:
         """Return where the file begins that the recovery reads or waits for; 0 if its title does not say."""
-        title = re.compile(rf"postgres: {self._name}: startup (?:recovering|waiting for) ([0-9A-F]{{24}})")
-        found = (title.match(line) for line in command_lines().values())
+        own = f"postgres: {self._name}: "
+        found = (_RECOVERY_TITLE.match(line, len(own)) for line in command_lines().values() if line.startswith(own))
         return max((segment_start(match[1]) for match in found if match), default=0)
 
     def progress(self, *kinds: str, polls: bool = False) -> Progress:
