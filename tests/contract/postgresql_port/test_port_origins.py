@@ -4,6 +4,7 @@ import socket
 
 import pytest
 
+from quorate.postgresql.channel import KnownHosts, Route
 from quorate.postgresql.port.greetings import Greeting, Purpose, encode_greeting
 from tests.contract.postgresql_port.rig import HOST, PASSWORD, read_to_end, wait_until
 
@@ -63,3 +64,13 @@ def test_a_client_cannot_claim_the_address_of_another(make_port):
     assert read_to_end(primary.open_socket(encode_greeting(greeting, "a guess"))) == b"N"
     with primary.open_socket(encode_greeting(greeting, PASSWORD)) as accepted:
         assert accepted.recv(1, socket.MSG_WAITALL) == b"Y"
+
+
+def test_it_reaches_the_primary_by_the_addresses_that_its_supervisor_knows(make_port):
+    """No name server knows that name, and nothing listens at its first address."""
+    primary, other = make_port().route(1), make_port()
+    other.send(KnownHosts({"db1.invalid": ["::1", HOST]}))
+    other.send(Route(1, f"db1.invalid:{primary.port}"))
+
+    with other.connect() as session:
+        assert session.execute("SELECT 42").fetchone() == (42,)

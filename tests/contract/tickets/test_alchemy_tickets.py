@@ -250,6 +250,27 @@ def test_our_connection_ignores_the_defaults_of_its_role_and_leaves_a_silent_ser
     asyncio.run(main())
 
 
+@pytest.mark.parametrize(
+    ("driver", "create"),
+    [("psycopg", sa.create_engine), ("psycopg2", sa.create_engine), ("asyncpg", create_async_engine)],
+)
+def test_our_connection_has_its_name_and_is_replaced_if_the_server_has_closed_it(url, driver, create):
+    """A port that drains closes it between any two statements."""
+    use_tickets(engine_for(url, driver, create), quorate.App(directory="unused"))
+    who = "SELECT pg_backend_pid(), current_setting('application_name')"
+
+    async def main():
+        link = links.LimitedLink(*tickets.registry.sources)
+        [(first_pid, name)] = await link.fetch(who)
+        with psycopg.connect(url) as sql:
+            sql.execute("SELECT pg_terminate_backend(%s, 30000)", [first_pid])
+        [(second_pid, _name)] = await link.fetch(who)
+        await link.close()
+        return name, second_pid != first_pid
+
+    assert asyncio.run(main()) == ("quorate tickets", True)
+
+
 def test_a_sweep_reads_only_the_due_tickets(url):
     with psycopg.connect(url, autocommit=True, cursor_factory=psycopg.ClientCursor) as sql:
         sql.execute(

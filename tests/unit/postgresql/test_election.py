@@ -215,6 +215,12 @@ def test_a_primary_hands_over_only_to_a_standby_that_has_replayed_its_wal():
     assert step_of(1, LEADING, record, current=(3,), waited_s=6, **signs).record == SERVING
 
 
+def test_a_handover_whose_drain_was_abandoned_is_not_tried_again():
+    signs = {"streaming": (2, 3), "current": (2, 3), "is_handover_abandoned": True}
+
+    assert step_of(1, LEADING, replace(SERVING, preferred=2), **signs).record == SERVING
+
+
 def test_a_primary_that_must_leave_chooses_the_most_advanced_standby():
     record = replace(SERVING, leaving=(1,))
 
