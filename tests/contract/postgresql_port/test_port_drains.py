@@ -1,6 +1,7 @@
 """Before a switchover or a stop, sessions leave where their drivers connect again, and no request is cut off."""
 
 import asyncio
+import time
 
 import psycopg
 import psycopg2
@@ -165,3 +166,21 @@ def test_a_port_that_stops_sends_new_connections_away_and_has_only_its_own_sessi
             forwarded.execute("SELECT 1")
 
         assert outcome().port == wait_until(lambda: primary.drains)[0].port == stopping.address
+
+
+def test_connections_are_held_through_a_slow_switch_for_longer_than_in_a_failover(make_port, threads):
+    limits = PATIENT | {"hold_s": 2, "planned_hold_s": 60}
+    primary = make_port(**limits).route(1)
+    other = make_port(**limits).route(1, primary)
+    with other.connect() as session:
+        session.execute("BEGIN")
+        outcome = primary.begin_drain()
+        held = [threads.submit(port.connect) for port in (primary, other)]
+    outcome()
+    primary.route(0), other.route(0)
+
+    time.sleep(5)
+
+    other.route(2), primary.route(2, other)
+    for connection in held:
+        connection.result().close()

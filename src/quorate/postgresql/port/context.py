@@ -38,6 +38,8 @@ class Context:
         self.limits = limits
         self.newcomers: Newcomers[Link] = Newcomers()
         self.hosts = Hosts()
+        # Until then, the lack of a primary is taken for a planned switch.
+        self.expects_primary_until = -math.inf
         # Gets the exception of a background task, which is a bug and ends the process.
         self.failure: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         # To the supervisor.
@@ -71,6 +73,10 @@ class Context:
         self._tasks.add(task)
         task.add_done_callback(self._forget)
         return task
+
+    def expect_switch(self) -> None:
+        """Handle a drain of the primary, after which a new one will serve."""
+        self.expects_primary_until = now_s() + self.limits.planned_hold_s
 
     def announce_change(self) -> None:
         """Wake the held connections, because the route or the state of the primary has changed."""

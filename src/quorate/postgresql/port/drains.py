@@ -30,6 +30,7 @@ class Drains:
         """Hold new connections, and drain all sessions."""
         limits = self._context.limits
         self._holds_until = now_s() + limits.drain_s + limits.hold_s
+        self._context.expect_switch()
         drain = await self._run(lambda _connection: True, may_end_sessions=may_end_sessions)
         if drain.phase is Phase.ABANDONED:
             self._holds_until = -math.inf

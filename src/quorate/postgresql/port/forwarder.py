@@ -131,6 +131,8 @@ class Forwarder:
             self._error = str(cause) or "it does not answer"
             return None
         self.is_draining = answer == greetings.DRAINING or (self.is_draining and purpose is Purpose.CANCEL)
+        if answer == greetings.DRAINING:
+            self._context.expect_switch()
         if answer in (messages.ACCEPTED, greetings.DRAINING):
             self._error, self.usable_at = "", now_s()
         else:

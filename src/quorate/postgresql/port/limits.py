@@ -16,7 +16,9 @@ class Limits(NamedTuple):
     # those of another port that has been silent for that long.
     hold_s: float = 6.0
     outage_s: float = 20.0
-    # It replaces both while the node is cut off, because the other ports will then lead to a primary.
+    # After a drain a new primary is about to serve, and no other port leads to one sooner. So it holds them longer.
+    planned_hold_s: float = 15.0
+    # It replaces all three while the node is cut off, because the other ports will then lead to a primary.
     cut_off_s: float = 3.0
     # The replies of one session that wait for a barrier.
     held_reply_s: float = 15.0

@@ -181,8 +181,10 @@ class _Port:
             limits, target = self._context.limits, self._target
             obstacle = "the cluster has no primary" if target is None else target.obstacle
             hold_s, outage_s = limits.hold_s, limits.outage_s
+            holds_until = max(self._holds_for_route_until, self._context.expects_primary_until)
             if self._is_cut_off:
                 hold_s = outage_s = limits.cut_off_s
+                holds_until = self._holds_for_route_until
                 obstacle = f"this node reaches too few members, and {obstacle}"
             if target is not None:
                 self._usable_at = max(self._usable_at, target.usable_at)
@@ -191,7 +193,7 @@ class _Port:
                     self._context.report_loss(obstacle)
             if self._is_stopping:
                 self._refuse("its node is stopping", logging.INFO)
-            elif now_s() > max(self._usable_at + hold_s, self._holds_for_route_until):
+            elif now_s() > max(self._usable_at + hold_s, holds_until):
                 self._refuse(obstacle)
             elif self._listener is None:
                 try:
@@ -293,7 +295,7 @@ class _Port:
         """Hold a client until a primary takes it. Raise Refusal if none does."""
         gives_up_at = now_s() + 2 * self._context.limits.hold_s  # for a primary that passes only the probes
         purpose = None  # only a drain needs to know it
-        while not self._refusal and now_s() < gives_up_at:
+        while not self._refusal and now_s() < max(gives_up_at, self._context.expects_primary_until):
             target = self._target
             if target is None or not target.is_ready() or (target.is_draining and purpose is Purpose.CLIENT):
                 await self._context.wait_for_change()
