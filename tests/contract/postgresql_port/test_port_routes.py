@@ -89,7 +89,13 @@ def test_it_ends_with_its_supervisor_while_a_barrier_waits(pair):
 def test_it_imports_little():
     program = "import sys, quorate.postgresql.port.process; print(*sys.modules)"
     modules = subprocess.check_output([sys.executable, "-c", program], text=True).split()
-    allowed = ("quorate.kernel", "quorate.base.env", "quorate.operating_system", "quorate.postgresql")
+    allowed = (
+        "quorate.kernel",
+        "quorate.base.env",
+        "quorate.operating_system",
+        "quorate.tcp_liveness",
+        "quorate.postgresql",
+    )
 
     others = {name for name in modules if name.startswith("quorate.") and not name.startswith(allowed)}
 
