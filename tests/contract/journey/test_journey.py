@@ -6,6 +6,7 @@ Each step has its own tests. This one finds what fails only when they are used t
 import json
 import shutil
 import subprocess
+import time
 
 import pytest
 
@@ -32,6 +33,15 @@ def lose_a_worker_within_a_task(shop):
         (shop.folder / "hold").touch()
         wait_until((shop.folder / "held").exists)
     (shop.folder / "hold").unlink()
+
+
+def switch_over_without_a_failed_request(rig, shop):
+    former, _info = rig.heal()
+    began = time.monotonic()
+    rig.cli("quorate postgresql switchover")
+    shop.wait_for_orders()
+    assert rig.serving()[0] is not former
+    assert [call for call in shop.calls(began) if call.has_failed] == []
 
 
 def lose_the_primary(rig, shop):
@@ -81,6 +91,7 @@ def test_a_shop_is_searched_loses_a_worker_and_the_primary_and_is_restored_with_
         with shop.customers():
             lose_a_worker_within_a_task(shop)
             with shop.worker():
+                switch_over_without_a_failed_request(rig, shop)
                 lose_the_primary(rig, shop)
             shop.wait_for_orders()  # their tasks wait in the backup
             restorable = shop.answered(PLACED)
