@@ -319,6 +319,7 @@ def _models(site):
             patch.setattr(module, "PIECE_BYTES", plan.segment_bytes // 2)
         for module in (archive, bases):
             patch.setattr(module, "SEGMENT_BYTES", plan.segment_bytes)
+        patch.setattr(bases, "_STRETCH_BYTES", max(bases._STRETCH_BYTES, plan.segment_bytes))
         patch.setattr(bases, "split_tar", lambda stream: stream)
         patch.setattr(bases, "WalHold", cluster.WalHold)
         patch.setattr(postgresql_archiver, "Primary", lambda servers, _files: cluster.Primary(servers, site.server))

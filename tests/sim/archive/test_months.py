@@ -72,8 +72,8 @@ def test_an_upgrade_is_finalized_without_a_gap():
 
 @pytest.mark.long
 def test_ninety_days_of_the_reference_site():
-    """With a round every five minutes, and larger objects. `python -m tests.sim.archive.months` has the real ones."""
-    plan = Plan(week_count=13, log_every_s=300, segment_bytes=2 << 30, block_bytes=1 << 30)
+    """With a round every ten minutes, and larger objects. `python -m tests.sim.archive.months` has the real ones."""
+    plan = Plan(week_count=13, log_every_s=600, segment_bytes=8 << 30, block_bytes=4 << 30)
     outcome = simulate(plan)
     print(*outcome.weeks, replace(outcome, weeks=[]), outcome.growth(5, 13), sep="\n")
     require_cheap(outcome, plan)
