@@ -20,7 +20,7 @@ from quorate.node.backups.repository import MAGIC
 from tests.releases.trees import FIFTH, HERE, SIXTH, environment_of, run_python, source_tree
 from tests.sim.test_backups import Memory
 from tests.unit.node.backups.test_continuous_archive import Writer, restored
-from tests.unit.node.backups.test_postgresql_archive import DAY_US, add_backup, moment_at
+from tests.unit.node.backups.test_postgresql_archive import DAY_US, add_backup, moment_at, wal_of
 
 pytestmark = pytest.mark.real
 
@@ -34,7 +34,7 @@ def test_format_4_is_read(tmp_path, name):
     point = timeline.with_postgresql(timeline.latest())
     assert point.moment == moment_at(120, time_us=DAY_US + 1, index=10)
     assert list(read_blocks(timeline.repository, point.backup.postgresql.blocks)) == [b"base 1"]
-    assert list(timeline.archive.wal(point.backup, point.moment)) == [(100, b"\2" * 10), (110, b"\2" * 10)]
+    assert wal_of(timeline.repository, point.backup, point.moment) == [(100, b"\2" * 10), (110, b"\2" * 10)]
 
 
 @pytest.mark.parametrize("name", ["plain", "encrypted"])

@@ -22,6 +22,7 @@ from quorate.cli.backup_old_nodes import steps_against_old_nodes
 from quorate.cli.backup_options import (
     TIME,
     BackupKey,
+    EarlierBase,
     Encrypt,
     PostgresqlPrograms,
     RepositoryArgument,
@@ -198,6 +199,7 @@ def restore(
     ] = False,
     backup_key: BackupKey = "",
     postgresql_programs: PostgresqlPrograms = "",
+    base: EarlierBase = None,
 ) -> None:
     """Create the directories of a new cluster; by default with the latest state."""
     from quorate.node import backups
@@ -218,6 +220,8 @@ def restore(
         if embedded and point.backup.cluster.postgresql_id:
             raise UsageError("an embedded store runs no PostgreSQL; restore a cluster, or give --without-postgresql")
         point = _with_postgresql(timeline, point)
+    if base is not None:
+        point = point._replace(backup=timeline.archive.with_base_of(point.backup, base))
     run = functools.partial(_restore, timeline, point, skipped_count=skip_ids, programs=postgresql_programs)
     if directory and embedded:
         if (count := point.backup.cluster.layout.group_count) != 1:

@@ -35,6 +35,9 @@ PostgresqlPrograms = Annotated[
         envvar="QUORATE_POSTGRESQL_PROGRAMS",
     ),
 ]
+EarlierBase = Annotated[
+    int | None, typer.Option(help="Recover PostgreSQL from the base of this earlier backup, if a later one is damaged.")
+]
 Encrypt = Annotated[bool, typer.Option("--encrypt", help="Encrypt the exported file with --backup-key.")]
 
 

@@ -11,6 +11,7 @@ import typer
 from quorate.cli.backup_options import (
     TIME,
     BackupKey,
+    EarlierBase,
     PostgresqlPrograms,
     RepositoryArgument,
     open_timeline,
@@ -34,6 +35,7 @@ def open_(
     port: Annotated[int, typer.Option(help="Its port on 127.0.0.1. Default: a free one.", min=0, max=65_535)] = 0,
     backup_key: BackupKey = "",
     postgresql_programs: PostgresqlPrograms = "",
+    base: EarlierBase = None,
 ) -> None:
     """Run a private, read-only copy of PostgreSQL as of a past time, and print its URL. Ctrl-C deletes it."""
     from quorate.node import backups
@@ -44,6 +46,8 @@ def open_(
         raise UsageError(f"--before is in the future: it is {to_date(now_us)} now, got {to_date(before_us)}")
     archive = _covering(open_timeline(location, backup_key).repository, before_us)
     backup, moment = archive.around(before_us)
+    if base is not None:
+        backup = archive.with_base_of(backup, base)
     if before_us is not None and moment.commit_us < before_us:
         echo(f"warning: the archive has no commit between {to_date(moment.commit_us)} and that time", err=True)
         before_us = None

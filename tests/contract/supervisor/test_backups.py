@@ -342,6 +342,24 @@ def test_several_groups_and_ranges_are_restored_and_a_stop_archives_the_last_com
             compare(site, {("payment", "last")})
 
 
+@pytest.mark.long
+def test_the_latest_rows_are_restored_from_an_earlier_base_if_the_last_one_is_damaged(programs):
+    with new_original(programs, test_every="") as original:
+        earlier = max(map(int, original.names("backups")))
+        original.backup("create", "--full")
+        with original.site.sql() as sql:
+            sql.execute("UPDATE reviews SET text = 'latest' WHERE id = 1")
+        original.archived_us()
+        blocks = (original.repository / "blocks" / f"{earlier + 1:010}").iterdir()
+        max(blocks, key=lambda path: path.stat().st_size).write_bytes(b"damaged")
+        assert f"backup {earlier + 1}: blocks/" in original.backup("verify", status=1)
+        with original.restored("--base", earlier) as site, site.sql() as sql:
+            assert sql.execute("SELECT text FROM reviews WHERE id = 1").fetchone() == ("latest",)
+        command = quorate_command("backup", "open", "--database", "app", "--base", earlier)
+        with private_copy(command, env=original.variables) as url, psycopg.connect(url) as past:
+            assert past.execute("SELECT text FROM reviews WHERE id = 1").fetchone() == ("latest",)
+
+
 def test_wal_that_was_removed_before_it_was_archived_is_a_gap_and_a_new_backup_follows(programs):
     with new_original(programs, test_every="") as original:
         node, names = original.node, original.names("backups")

@@ -68,6 +68,11 @@ def add_moment(repository, number, start_lsn, moment):
     return moment
 
 
+def wal_of(repository, backup, moment):
+    archive = Archive(repository)
+    return [*map(archive.read_piece, archive.pieces(backup, moment))]
+
+
 def add_log(repository, since, position, time_us):
     repository.write(str(Segment(position, time_us, since, 0, 0, "group.1")), [])
 
@@ -131,7 +136,7 @@ def test_wal_of_a_stray_timeline_of_another_system_or_beyond_a_fork_is_never_rep
     with pytest.raises(Corrupt, match="missing from the repository at 0/82"):
         Archive(repository).pieces(backup, moment)
     add_wal(repository, 1, 120, 170, timeline=4)
-    assert b"".join(content for _lsn, content in Archive(repository).wal(backup, moment)) == b"\2" * 30 + b"\4" * 30
+    assert b"".join(content for _lsn, content in wal_of(repository, backup, moment)) == b"\2" * 30 + b"\4" * 30
     assert Archive(repository).highest_timeline() == 4
 
 

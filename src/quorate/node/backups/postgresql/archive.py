@@ -1,7 +1,7 @@
 """Reads the moments and the WAL of a repository."""
 
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from contextlib import suppress
 from typing import Final, TypeAlias
 
@@ -155,12 +155,6 @@ class Archive:
         piece, start_lsn, end_lsn = needed
         content = self.repository.read(str(piece), bytes)
         return start_lsn, content[start_lsn - piece.start_lsn : end_lsn - piece.start_lsn]
-
-    def wal(self, backup: Backup, moment: Moment) -> Iterator[tuple[int, bytes]]:
-        """Yield the WAL up to a moment in order, as positions with the bytes there. Each is within one segment."""
-        chain = self.pieces(backup, moment)
-        found = in_threads(self.read_piece, chain, _THREAD_COUNT)
-        return self.repository.progress.each("reading the WAL of PostgreSQL", found, len(chain), "pieces")
 
     def require_complete(self, backup: Backup) -> None:
         """Raise Corrupt if a piece is missing that the last moment of a backup needs."""
