@@ -1,4 +1,4 @@
-"""What a default task with a ticket costs on the side of the worker and the cluster."""
+"""What a default task with a ticket costs."""
 
 import json
 
@@ -46,3 +46,24 @@ def test_a_default_task_needs_no_receipt_and_shares_its_entries_and_statements(s
     print(entry_count / TASK_COUNT, statement_count / TASK_COUNT)
     expect_in_time(entry_count <= 0.7 * TASK_COUNT, "0.7 entries for a task")
     expect_in_time(0 < statement_count <= 0.45 * TASK_COUNT, "0.45 statements for a task")
+
+
+def test_a_task_with_a_row_writes_little_wal_and_its_transaction_has_five_statements(shop):
+    """With the worker's share above, that is at most 5.5 statements. The sweeps add a few in each second."""
+    shop.environment["SETTINGS"] = json.dumps({"CELERY_TASK_IGNORE_RESULT": True})
+    log = installation()._directory / "log"
+    wal_query = "SELECT pg_current_wal_insert_lsn() - '0/0'"
+    order = "    with transaction.atomic(): write('order'); record.delay('counted')"
+    with psycopg.connect(shop.rows_url, autocommit=True) as sql, shop.queue() as queue, shop.worker():
+        [(wal_before,)] = sql.execute(wal_query)
+        shop.call(f"for _ in range({TASK_COUNT}):\n{order}")
+        wait_until(lambda: queue.counts().done == TASK_COUNT)
+        wait_until(lambda: not sql.execute("SELECT FROM quorate_tickets").fetchall())
+        [(wal_after,)] = sql.execute(wal_query)
+        log_start = len(log.read_text())
+        logged = "connection.cursor().execute('SET log_statement = \"all\"; SET log_min_messages = warning')"
+        shop.call(f"for _ in range(2):\n{order}\n    {logged}")
+    messages = log.read_text()[log_start:].split("statement: ")[1:-1]
+
+    assert (wal_after - wal_before) / TASK_COUNT <= 2_500
+    assert sum(1 + message.count("; ") for message in messages) == 5
