@@ -61,3 +61,12 @@ def test_the_last_release_works_beside_this_one_before_and_after_migrate_with_it
     assert sorted(shop.calls()) == [
         f"{kind} {number}" for kind in ("held", "new", "old") for number in ("0001", "0002")
     ]
+
+
+def test_celery_discovers_the_tasks_of_a_project_that_lacks_the_framework_of_django(shop):
+    """It imports the module `tasks` of each installed app, and so ours."""
+    shop.environment["MORE_APPS"] = "quorate.django.work_admin"
+    hide = "import sys; sys.modules.update({'django_tasks': None, 'django.tasks': None})"
+    discover = "from shop import app; app.autodiscover_tasks(force=True); print('quorate.django.tasks' in sys.modules)"
+
+    assert shop.python("-c", f"{hide}\n{discover}").strip() == "True"
