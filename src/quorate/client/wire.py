@@ -4,10 +4,10 @@ import asyncio
 import ssl
 from collections import deque
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from typing import Any, Final, Protocol, cast
 
 from quorate.base.env import Address, Streams
-from quorate.client import plain_resp
 from quorate.client.identity import cluster_id_in
 from quorate.client.tracing import request_span
 from quorate.kernel.deprecation import warn_deprecated
@@ -27,18 +27,21 @@ class Reader(Protocol):
         """Return the next reply, or `NO_REPLY`."""
 
 
-def _find_hiredis() -> Any:
-    """Return hiredis, or None. Before version 3.2 it cannot tell a push message from a reply."""
-    try:
+def _find_codec() -> Any:
+    """Return hiredis, or else our own module. Before version 3.2, hiredis cannot tell a push message from a reply."""
+    with suppress(ImportError):
         import hiredis
-    except ImportError:
-        return None
-    return hiredis if hasattr(hiredis, "PushNotification") else None
+
+        if hasattr(hiredis, "PushNotification"):
+            return hiredis
+    from quorate.client import plain_resp
+
+    return plain_resp
 
 
-_hiredis: Final = _find_hiredis()
-_pack: Final[Callable[[Any], bytes]] = (_hiredis or plain_resp).pack_command
-PushNotification: Final[type[list[Any]]] = (_hiredis or plain_resp).PushNotification
+_codec: Final = _find_codec()
+_pack: Final[Callable[[Any], bytes]] = _codec.pack_command
+PushNotification: Final[type[list[Any]]] = _codec.PushNotification
 
 
 def encode_request(args: Sequence[bytes]) -> bytes:
@@ -59,9 +62,9 @@ def to_error(text: str) -> QuorateError:
 
 def new_reader() -> Reader:
     """Return a parser of replies. It returns error replies as exceptions, and raises ConnectionLost for other data."""
-    if _hiredis is None:
-        return plain_resp.Reader(protocol_error=ConnectionLost, reply_error=to_error, not_enough_data=NO_REPLY)
-    return cast("Reader", _hiredis.Reader(protocolError=ConnectionLost, replyError=to_error, notEnoughData=NO_REPLY))
+    if _codec.__name__ == "hiredis":
+        return cast("Reader", _codec.Reader(protocolError=ConnectionLost, replyError=to_error, notEnoughData=NO_REPLY))
+    return cast("Reader", _codec.Reader(protocol_error=ConnectionLost, reply_error=to_error, not_enough_data=NO_REPLY))
 
 
 def hello(user: str, password: str, name: str = "") -> list[bytes]:
