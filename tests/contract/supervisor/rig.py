@@ -9,7 +9,6 @@ import signal
 import subprocess
 import sys
 import tempfile
-import time
 from functools import cached_property
 from pathlib import Path
 
@@ -26,18 +25,9 @@ from quorate.node.process import provisioning
 from quorate.postgresql.programs import Programs
 from tests.contract.supervisor.names import name_of, own_names
 from tests.contract.supervisor.network import Host, host_of, own_network
+from tests.waiting import WAIT_S, wait_until
 
-WAIT_S = 60
 SETTINGS = {"shared_buffers": "16MB", "dynamic_shared_memory_type": "mmap", "wal_keep_size": "48MB"}
-
-
-def wait_until(is_so, what="", timeout_s=WAIT_S, interval_s=0.1):
-    deadline = time.monotonic() + timeout_s
-    while not (found := is_so()):
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"not within {timeout_s} s: {what or is_so}")
-        time.sleep(interval_s)
-    return found
 
 
 def send(processes, number):

@@ -12,7 +12,7 @@ from quorate.postgresql import addresses
 from quorate.postgresql.record import Record
 from quorate.postgresql.session import Login
 from quorate.postgresql.supervisor.watch import Watch
-from tests.contract.supervisor.rig import wait_until
+from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
