@@ -25,6 +25,8 @@ def test_delay_on_commit_survives_its_producer_also_as_its_first_task(shop):
     with shop.worker():
         shop.wait_for("kept")
 
+    assert shop.calls() == ["kept"]
+
 
 @pytest.mark.long
 def test_the_last_release_works_beside_this_one_before_and_after_migrate_with_its_grants(shop):

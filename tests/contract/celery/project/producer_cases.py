@@ -194,7 +194,8 @@ class RequiredTickets(unittest.TestCase):
             record.delay_on_commit("first")
             sql("SET LOCAL ROLE pg_monitor")
             record.delay("second")
-        self.assertEqual(take_all(), ["first", "second"])
+        # After the commit, one hook writes a ticket and the other puts its job directly. Either may arrive first.
+        self.assertCountEqual(take_all(), ["first", "second"])
 
 
 class Caller(unittest.TestCase):
