@@ -7,6 +7,7 @@ from typing import Any, Final
 
 import sqlalchemy as sa
 from sqlalchemy import Connection, Engine, event
+from sqlalchemy.ext.compiler import compiles
 from sqlalchemy.util import await_only, greenlet_spawn
 
 from quorate.api import SyncDatabase
@@ -22,6 +23,17 @@ from quorate.sqlalchemy.ticket_outbox import in_style, watch_transactions
 from quorate.workers.app import App
 
 _DRIVERS: Final = ("psycopg", "psycopg2", "asyncpg")
+
+
+class _Padding(sa.ColumnElement[str]):
+    """The default of the padding. Only a real PostgreSQL has a use for it, and SQLite lacks its function."""
+
+    inherit_cache = True
+
+
+@compiles(_Padding)
+def _compile_padding(_element: _Padding, compiler: Any, **_options: object) -> str:
+    return tickets.statements.PADDING if compiler.dialect.driver in _DRIVERS else "NULL"
 
 
 def ticket_tables(metadata: sa.MetaData) -> None:
@@ -42,7 +54,7 @@ def ticket_tables(metadata: sa.MetaData) -> None:
         column("error", sa.Text),
         column("made_at", sa.DateTime(timezone=True)),
         column("due_at", sa.DateTime(timezone=True)),
-        sa.Column("padding", sa.Text, server_default=sa.text(f"({tickets.statements.PADDING})")),
+        sa.Column("padding", sa.Text, server_default=_Padding()),
         sa.Index("quorate_tickets_due", "state", "due_at"),
         sa.Index("quorate_tickets_new", "number", postgresql_where=sa.text("state = 'new'")),
         sa.Index("quorate_tickets_line", "line", "number", postgresql_where=sa.text("state = 'new' AND line > ''")),

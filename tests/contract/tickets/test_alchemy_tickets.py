@@ -294,3 +294,16 @@ def test_a_sweep_reads_only_the_due_tickets(url):
             assert plan["Plan"]["Shared Hit Blocks"] + plan["Plan"]["Shared Read Blocks"] < 150, (statement, plan)
             if statement == statements.READ_OLDEST:
                 sql.execute("ANALYZE quorate_tickets")
+
+
+@pytest.mark.parametrize("other_url", ["sqlite://", "postgresql+quorate:///app?directory=:memory:"])
+def test_the_tables_take_a_row_without_padding_in_other_databases(other_url):
+    """The tests of a project often create all its tables in SQLite."""
+    table = TABLES.tables["quorate_tickets"]
+    row = {"number": 1, "id": "a", "line": "", "call": b"", "payload": b"", "state": "new", "error": ""}
+    engine = sa.create_engine(other_url)
+    TABLES.create_all(engine)
+    with engine.begin() as sql:
+        sql.execute(table.insert().values(**row, made_at=sa.func.now(), due_at=sa.func.now()))
+        assert sql.execute(sa.select(table.c.id, table.c.padding)).all() == [("a", None)]
+    engine.dispose()
