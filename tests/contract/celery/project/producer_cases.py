@@ -116,6 +116,13 @@ class CommitHooks(unittest.TestCase):
             transaction.on_commit(look)
         self.assertEqual(seen, [(True, []), (True, ["in its place"])])
 
+    def test_it_keeps_its_place_in_the_queue_among_other_hooks_that_publish(self):
+        with transaction.atomic():
+            for number in range(0, 20, 2):
+                record.delay_on_commit(number)
+                transaction.on_commit(functools.partial(record.delay, number + 1))
+        self.assertEqual(take_all(), list(range(20)))
+
     def test_no_sweep_passes_a_slow_hook(self):
         seen = []
 
