@@ -29,6 +29,7 @@ from quorate.client.transaction import SqlConnection, Transaction, add_command
 from quorate.client.values import Key, Value, encode_value, to_bytes, value_reader
 from quorate.client.watch import Watch
 from quorate.client.wire import NO_REPLY, Connection, encode_request, new_reader
+from quorate.client.wire import PushNotification as PushNotification
 from quorate.kernel.deprecation import keep_old_names
 
 __all__ = [

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import pwd
 import re
 import subprocess
 from pathlib import Path
@@ -39,7 +40,8 @@ class Clients:
         self._start(program("haproxy", package="haproxy"), "-f", self._write("haproxy.cfg", RECIPES["HAProxy"]))
         settings = self._write("pgbouncer.ini", f"{RECIPES['PgBouncer']}unix_socket_dir =\n")
         (rig.directory / "ca.pem").chmod(0o644)
-        self._start(program("pgbouncer", package="pgbouncer"), "--user", "nobody", settings)
+        unprivileged = pwd.getpwuid(65534).pw_name
+        self._start(program("pgbouncer", package="pgbouncer"), "--user", unprivileged, settings)
         exec(RECIPES["asyncpg"], recipe := {"asyncpg": asyncpg})
         self._create_pool = recipe["create_pool"]
 

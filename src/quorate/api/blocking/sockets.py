@@ -11,9 +11,8 @@ from collections.abc import Sequence
 from typing import Any, Final
 
 from quorate.base.runtime import keep_from_children, numeric_host
-from quorate.client import NO_REPLY, RemoteExecutor, Route, encode_request, new_reader
+from quorate.client import NO_REPLY, PushNotification, RemoteExecutor, Route, encode_request, new_reader
 from quorate.client.identity import cluster_id_in
-from quorate.client.wire import PushNotification
 from quorate.kernel.errors import ConnectionLost, QuorateError, TimedOut, Unreachable
 
 log = logging.getLogger("quorate.client")

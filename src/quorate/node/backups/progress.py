@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from typing import Final, TypeVar
 
-from quorate.node.server import duration_text
+from quorate.base.common.restore_tests import duration_text
 
 T = TypeVar("T")
 

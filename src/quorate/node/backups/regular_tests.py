@@ -12,12 +12,13 @@ from pathlib import Path
 from subprocess import DEVNULL, PIPE
 from typing import Final
 
+from quorate.base.common.restore_tests import UNRESTORED
 from quorate.node.backups.allowance import room_bytes
 from quorate.node.backups.archiver import Archiver
 from quorate.node.backups.histories import history_location
 from quorate.node.backups.postgresql.folders import admit_server
 from quorate.node.backups.rehearsal import Record, Unrestored, last_records
-from quorate.node.server import UNRESTORED, Backups
+from quorate.node.server import Backups
 
 _RETRY_S: Final = 600
 # How often it looks for the tests of other machines: in a directory, and in S3.

@@ -13,6 +13,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
 
+from quorate.base.common.restore_tests import UNRESTORED, duration_text
 from quorate.base.runtime import worker
 from quorate.kernel.errors import Corrupt, UsageError
 from quorate.node.backups.allowance import Allowance, NoRoom, room_bytes, size_text
@@ -26,7 +27,6 @@ from quorate.node.backups.repository import Digest, Repository, is_group
 from quorate.node.backups.restore import Report, embedded_config, restore
 from quorate.node.backups.thawing import is_cold, naming_cold_objects
 from quorate.node.backups.timeline import Point, Timeline
-from quorate.node.server import UNRESTORED, duration_text
 from quorate.node.storage import LMDBBase
 
 # The repository knows only the compressed size of the keys.

@@ -58,7 +58,6 @@ from quorate.node.server.raft_recovery import SYSTEM_DB, founding_mark, initial_
 from quorate.node.server.ranges.exchange import Move
 from quorate.node.server.ranges.part import RangesPart
 from quorate.node.server.ranges.salvage import SavedRange, choose_ranges, saved_ranges, unresolved_writes
-from quorate.node.server.restore_tests import UNRESTORED, duration_text
 from quorate.node.server.routing import (
     EMBEDDED,
     Route,

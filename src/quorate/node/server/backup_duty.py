@@ -16,6 +16,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
+from quorate.base.common.restore_tests import RESTORE_DURATION, UNRESTORED, duration_text
 from quorate.kernel import MILLISECOND, NodeId
 from quorate.kernel.errors import Corrupt, QuorateError
 from quorate.node.server.backup_postgresql import served_system_id
@@ -25,7 +26,6 @@ from quorate.node.server.majorities import has_majority
 from quorate.node.server.members import Members
 from quorate.node.server.postgresql.stored_record import PostgresqlRecord
 from quorate.node.server.raft_recovery import BACKUP_TIMES
-from quorate.node.server.restore_tests import RESTORE_DURATION, UNRESTORED, duration_text
 from quorate.node.store import NodeInfo
 
 log = logging.getLogger("quorate.backups")

@@ -10,10 +10,10 @@ from typing import Final
 
 import msgspec
 
+from quorate.base.common.restore_tests import RESTORE_DURATION
 from quorate.kernel.errors import Refused
 from quorate.node.server.members import Members
 from quorate.node.server.raft_recovery import BACKUP_TIMES
-from quorate.node.server.restore_tests import RESTORE_DURATION
 from quorate.node.store import OK, Reply
 
 FORKED: Final = "the repository has forked: "

@@ -30,6 +30,7 @@ import msgspec
 from msgspec.msgpack import encode
 
 from quorate.base.common.caller import reply_to
+from quorate.base.common.restore_tests import RESTORE_DURATION
 from quorate.client import LocalExecutor, RangeKeyspace
 from quorate.kernel import GroupId, Instant, seconds
 from quorate.kernel.errors import Conflict, HistoryCollected, Refused, StorageError, TooLarge, Unreachable
@@ -50,7 +51,6 @@ from quorate.node.server.part import KeyspacePart, Part
 from quorate.node.server.raft_part import Replica
 from quorate.node.server.raft_recovery import BACKUP_TIMES, SYSTEM_DB
 from quorate.node.server.ranges.part import RangesPart
-from quorate.node.server.restore_tests import RESTORE_DURATION
 from quorate.node.server.unarchived import Unarchived, memory_of
 from quorate.node.storage import chunks_of
 from quorate.node.store import OK, Backend, Caller, Command, Reply, decisions, leaderless, log_time, range_calls
