@@ -183,4 +183,5 @@ def test_connections_are_held_through_a_slow_switch_for_longer_than_in_a_failove
 
     other.route(2), primary.route(2, other)
     for connection in held:
-        connection.result().close()
+        with connection.result() as new:
+            assert new.info.parameter_status("quorate.primary") == other.address

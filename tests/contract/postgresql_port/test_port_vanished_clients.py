@@ -3,7 +3,6 @@
 import ctypes
 import socket
 import struct
-import sys
 import time
 
 import pytest
@@ -11,7 +10,7 @@ from msgspec.structs import replace
 
 from tests.contract.postgresql_port.rig import log_in, query, receive_message, wait_until
 
-pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.skipif(sys.platform != "linux", reason="needs Linux")]
+pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 SO_ATTACH_FILTER = 26
 SHORT_KEEPALIVES = {"tcp_keepalives_idle": "1", "tcp_keepalives_interval": "1s", "tcp_keepalives_count": "1"}
@@ -30,6 +29,9 @@ def exists(pair, key):
 
 @pytest.fixture(params=["direct", "forwarded"])
 def make_entry(request, make_port):
+    if not hasattr(socket, "TCP_USER_TIMEOUT"):
+        pytest.skip("only Linux tells whether a peer answers")
+
     def make(**options):
         primary = make_port(has_tls=False, **options).route(1)
         return primary if request.param == "direct" else make_port(has_tls=False, **options).route(1, primary)
@@ -46,7 +48,7 @@ def test_a_session_ends_when_its_machine_acknowledges_nothing(pair, make_entry, 
         wait_until(lambda: pair.wait_event_of(key.pid) in ("PgSleep", "ClientWrite"))
         vanish(client)
 
-        wait_until(lambda: not exists(pair, key))
+        assert wait_until(lambda: not exists(pair, key))
 
 
 def test_a_client_that_does_not_read_stays_until_the_server_gets_a_user_timeout(pair, make_entry):
@@ -60,4 +62,4 @@ def test_a_client_that_does_not_read_stays_until_the_server_gets_a_user_timeout(
 
         port.send(replace(port.setup, settings={"tcp_user_timeout": "1s"}))
 
-        wait_until(lambda: not exists(pair, key))
+        assert wait_until(lambda: not exists(pair, key))
