@@ -38,9 +38,9 @@ def in_read_committed(run: Callable[..., Rows], *, needs_transactions: bool = Fa
     transaction that ends by itself. A process that is paused before a COMMIT would keep its tickets from the others.
     """
     # The name tells the port of a cluster that this connection need not delay a switchover; see `LimitedLink`.
-    naming = f"SET application_name = '{RECONNECTING_APPLICATION}'"
-    level = run(naming if needs_transactions else f"{naming}; SHOW default_transaction_isolation")
-    is_plain = not needs_transactions and level[0][0] == "read committed"
+    # In one text with the next statement, it would be a point for the race finder.
+    run(f"SET application_name = '{RECONNECTING_APPLICATION}'")
+    is_plain = not needs_transactions and run("SHOW default_transaction_isolation")[0][0] == "read committed"
 
     def run_after(locks: list[str], statement: str, parameters: tuple[object, ...], schema: str) -> Rows:
         first = [statements.qualify(lock, schema) for lock in locks]
