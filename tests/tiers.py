@@ -13,6 +13,8 @@ class Tier(NamedTuple):
     # The tests of these places that are not `slow`, except for those in `left_out`.
     fast: tuple[str, ...] = ()
     left_out: tuple[str, ...] = ()
+    # The tests of `whole` for which the tier has no time.
+    too_slow: tuple[str, ...] = ()
 
     def has(self, item):
         """Return whether a run without `--long` has a test."""
@@ -20,7 +22,7 @@ class Tier(NamedTuple):
 
     def lists(self, item):
         if item.nodeid.startswith(self.whole):
-            return True
+            return not item.nodeid.startswith(self.too_slow)
         is_fast = item.get_closest_marker("slow") is None
         return is_fast and item.nodeid.startswith(self.fast) and not item.nodeid.startswith(self.left_out)
 
@@ -85,7 +87,6 @@ CI = Tier(
         "tests/contract/tickets/",
         "tests/contract/finder/",
         "tests/contract/races/",
-        "tests/sim/races/",
         "tests/contract/postgresql_port/test_port_gate.py",
         "tests/contract/postgresql_port/test_port_routes.py",
         "tests/contract/supervisor/test_commands.py",
@@ -121,6 +122,14 @@ CI = Tier(
         "tests/unit/node/storage/test_key_filter.py",
     ),
     fast=("tests/releases/", "tests/unit/"),
+    too_slow=(
+        "tests/contract/finder/test_planted_races.py",
+        "tests/contract/finder/test_whole_suites.py::test_each_kind_of_race_",
+        # The journey searches a Django project with tickets.
+        "tests/contract/finder/test_with_tickets.py::test_a_race_of_two_tasks_",
+        "tests/contract/races/test_true_verdicts.py",
+        "tests/contract/tickets/test_generated_projects.py::test_the_same_holds_if_each_task_",
+    ),
 )
 # All tests of the three steps, for `.ci/full steps`.
 STEPS = Tier(
