@@ -19,10 +19,14 @@ def assert_within(factor, work, reference, what):
     """Assert that some work costs at most a multiple of a reference.
 
     A first import, a garbage collection or a busy neighbour can slow a run, so the fastest of three counts.
+    That holds for the reference too: it is short, and one slow run of it would excuse any work.
     """
     for _ in range(3):
         spent_s = processor_s(work)
-        if spent_s < NEGLIGIBLE_S or spent_s < factor * (reference_s := processor_s(reference)):
+        if spent_s < NEGLIGIBLE_S:
+            return
+        reference_s = min(processor_s(reference) for _ in range(3))
+        if spent_s < factor * reference_s:
             return
     raise AssertionError(f"{what} took {spent_s / reference_s:.0f} times as long; the limit is {factor:.0f}")
 

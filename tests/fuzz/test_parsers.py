@@ -1,5 +1,6 @@
 """No input makes one of our parsers raise an unexpected error, or take more than linear time."""
 
+import itertools
 import os
 import random
 import subprocess
@@ -99,9 +100,16 @@ def test_sql_is_split_where_sqlite_ends_a_statement_and_in_linear_time():
 
 def test_the_comparisons_find_a_quadratic_parser_and_one_that_trusts_a_number():
     with pytest.raises(AssertionError, match="8 times as much of the input"):
-        assert_linear(lambda data: [sum(data[start:]) for start in range(len(data))], bytes, 3_000)
+        assert_linear(lambda data: [sum(data[start:]) for start in range(len(data))], bytes, 8_000)
     with pytest.raises(AssertionError, match="times as long"):
-        check(Target(lambda data: sum(range(int(data))), [b"1000"], []), b"5000000")
+        check(Target(lambda data: sum(range(int(data))), [b"1000"], []), b"20000000")
+
+
+def test_one_slow_run_of_the_reference_excuses_nothing(monkeypatch):
+    times_s = itertools.cycle([0.064, 0.005, 0.001, 0.001])
+    monkeypatch.setattr("tests.costs.processor_s", lambda _: next(times_s))
+    with pytest.raises(AssertionError, match="took 64 times as long"):
+        assert_linear(len, bytes, 8)
 
 
 @pytest.mark.parametrize("name", TARGETS)
