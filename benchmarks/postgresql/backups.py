@@ -1,8 +1,8 @@
 """Backs up and restores the same data with Quorate and with pgBackRest, under writes, to MinIO behind a delay.
 
 Both have all cores, the same level of zstd, and encryption. After the base backup, each archives the WAL of some more
-writes. A restore ends when PostgreSQL has replayed that WAL, and its files are on disk; it must have each acknowledged
-write. The times include the start of the programs.
+writes. A restore ends when PostgreSQL has replayed that WAL, and its files are on disk. It must have each acknowledged
+write, the rows of all tables, and right checksums in all pages. The times include the start of the programs.
 """
 
 import contextlib
@@ -16,6 +16,7 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterator
+from itertools import product
 from pathlib import Path
 from typing import Any, NamedTuple
 
@@ -39,22 +40,25 @@ _URL = "s3://backups/ours"
 # With its index, a row takes this much. It compresses to about a fifth.
 _ROW_BYTES = 210
 _TABLE_ROW_COUNT = 250_000
-_SEED = f"""CREATE TABLE seed WITH (autovacuum_enabled = off) AS SELECT n AS id, md5(n::text) AS token,
-now() - n * interval '1 s' AS placed_at, n % 1000 AS customer, repeat(md5((n % 5000)::text), 3) AS note
-FROM generate_series(1::bigint, {_TABLE_ROW_COUNT}) AS n; ALTER TABLE seed ADD PRIMARY KEY (id);
-CREATE TABLE writes (LIKE seed)"""
+_DATABASE_MB = 500
+_ROWS = """SELECT n AS id, md5(n::text) AS token, now() - n * interval '1 s' AS placed_at, n % 1000 AS customer,
+repeat(md5((n % 5000)::text), 3) AS note FROM generate_series(1::bigint, {}) AS n"""
+_SEED = f"CREATE TABLE seed WITH (autovacuum_enabled = off) AS {_ROWS}; ALTER TABLE seed ADD PRIMARY KEY (id)"
 _TABLE = """CREATE TABLE orders_{0} WITH (autovacuum_enabled = off) AS SELECT id + {0} * 1000000::bigint AS id,
 token, placed_at + {0} * interval '1 day' AS placed_at, customer, note FROM seed;
 ALTER TABLE orders_{0} ADD PRIMARY KEY (id)"""
 # Ten of these a second write about 1 MB/s of WAL.
 _WRITE_ROW_COUNT = 450
-_WRITE = f"INSERT INTO writes SELECT * FROM seed WHERE id <= {_WRITE_ROW_COUNT}"
+_DIGEST = "count(*), sum(id % 1000000), sum(hashtext(token))"
+_WRITE = "INSERT INTO writes SELECT * FROM seed"
 
 
 class Cost(NamedTuple):
     """Of one command."""
 
     elapsed_s: float
+    # Of all programs of the benchmark, so with PostgreSQL, MinIO and the proxy.
+    processor_s: float
     # The peak of the sum of its processes, without servers of PostgreSQL.
     memory_bytes: int
 
@@ -76,8 +80,17 @@ def _memory_bytes(process: psutil.Process) -> int:
     return 0
 
 
+def _processor_s() -> float:
+    total_s = 0.0
+    for process in (psutil.Process(), *psutil.Process().children(recursive=True)):
+        with contextlib.suppress(psutil.Error):
+            times = process.cpu_times()
+            total_s += times.user + times.system + times.children_user + times.children_system
+    return total_s
+
+
 def _run(*command: str | Path, **options: Any) -> Cost:
-    began_s, memory_bytes = time.monotonic(), 0
+    began_s, used_s, memory_bytes = time.monotonic(), _processor_s(), 0
     with tempfile.TemporaryFile() as output:
         with subprocess.Popen(command, stdout=output, stderr=output, **options) as process:
             watched = psutil.Process(process.pid)
@@ -87,7 +100,7 @@ def _run(*command: str | Path, **options: Any) -> Cost:
         if process.returncode:
             output.seek(0)
             raise Unreachable(f"{command[0]} has failed: {output.read().decode(errors='replace')[-2_000:]}")
-    return Cost(time.monotonic() - began_s, memory_bytes)
+    return Cost(time.monotonic() - began_s, _processor_s() - used_s, memory_bytes)
 
 
 def _quorate(*arguments: str | Path) -> list[str | Path]:
@@ -125,9 +138,13 @@ def _writing(url: str) -> Iterator[None]:
         raise Unreachable(f"a write has failed: {errors[0]}")
 
 
-def _write_count(url: str) -> int:
+def _rows(url: str, query: str) -> list[tuple[Any, ...]]:
     with psycopg.connect(url) as sql:
-        [[count]] = sql.execute("SELECT count(*) FROM writes")
+        return sql.execute(query.encode()).fetchall()
+
+
+def _write_count(url: str) -> int:
+    [[count]] = _rows(url, "SELECT count(*) FROM writes")
     return int(count)
 
 
@@ -147,12 +164,25 @@ def _cluster(directory: Path, variables: dict[str, str]) -> Iterator[tuple[str, 
             process.terminate()
 
 
+def _layout(size_mb: int) -> tuple[list[str], range]:
+    """Return the databases besides `app`, and the numbers of the tables in each."""
+    database_count = max(1, round(size_mb / _DATABASE_MB))
+    table_count = round(size_mb * 1_000_000 / database_count / (_ROW_BYTES * _TABLE_ROW_COUNT))
+    return [f"part_{number}" for number in range(database_count)], range(1, table_count)
+
+
 def _fill(url: str, size_mb: int) -> int:
+    """Copies of a database are much quicker to make than rows. Each of their pages differs, by its place in the WAL."""
+    (first, *others), numbers = _layout(size_mb)
     with psycopg.connect(url, autocommit=True) as sql:
-        sql.execute(_SEED.encode())
-        for number in range(1, size_mb * 1_000_000 // (_ROW_BYTES * _TABLE_ROW_COUNT)):
-            sql.execute(_TABLE.format(number).encode())
-        [[size_bytes]] = sql.execute("SELECT pg_database_size('app')")
+        sql.execute(f"{_SEED.format(_WRITE_ROW_COUNT)}; CREATE TABLE writes (LIKE seed)".encode())
+        sql.execute(f"CREATE DATABASE {first}".encode())
+        with psycopg.connect(url, dbname=first, autocommit=True) as part:
+            for statement in (_SEED.format(_TABLE_ROW_COUNT), *map(_TABLE.format, numbers)):
+                part.execute(statement.encode())
+        for name in others:
+            sql.execute(f"CREATE DATABASE {name} TEMPLATE {first} STRATEGY WAL_LOG".encode())
+        [[size_bytes]] = sql.execute("SELECT sum(pg_database_size(oid)) FROM pg_database WHERE datname ^@ 'part_'")
     return int(size_bytes)
 
 
@@ -221,6 +251,15 @@ class _PlainServer:
             if (found := _write_count(self.url)) != count:
                 raise Corrupt(f"the restore has {found:,} of {count:,} written rows")
 
+    def require_tables(self, size_mb: int) -> None:
+        names, numbers = _layout(size_mb)
+        with self.running():
+            [expected] = _rows(self.url, f"SELECT {_DIGEST} FROM ({_ROWS.format(_TABLE_ROW_COUNT)}) AS seed")
+            for name, table in product(names, ["seed", *(f"orders_{number}" for number in numbers)]):
+                if _rows(f"{self.url} dbname={name}", f"SELECT {_DIGEST} FROM {table}") != [expected]:
+                    raise Corrupt(f"the restore has other rows in the table {table} of {name}")
+        _run(self.programs.path("pg_checksums"), "--check", "-D", self.data, **self.programs.process_options())
+
 
 def _measure_pgbackrest(server: _PlainServer, bucket: Bucket) -> Result:
     home, options = server.home, server.programs.process_options()
@@ -244,10 +283,11 @@ def _measure_pgbackrest(server: _PlainServer, bucket: Bucket) -> Result:
         _run(*command, "check", **options)  # archives the last segment
     shutil.rmtree(server.data)
     os.sync()
-    began_s, restore = time.monotonic(), _run(*command, "restore", **options)
+    began_s, used_s = time.monotonic(), _processor_s()
+    restore = _run(*command, "restore", **options)
     with server.running():
         pass
-    restore = restore._replace(elapsed_s=time.monotonic() - began_s)
+    restore = restore._replace(elapsed_s=time.monotonic() - began_s, processor_s=_processor_s() - used_s)
     server.require_writes(count)
     return Result(backup, restore, bucket.size_bytes("theirs"))
 
@@ -261,15 +301,17 @@ def measure_backups(size_mb: int, show: Callable[[str], None], *, delay_ms: int 
         with distant_bucket(directory / "s3", delay_ms / 1_000) as bucket:
             ours, size_bytes, count = _measure_quorate(directory, bucket, size_mb)
             (server := _PlainServer(directory)).require_writes(count)
+            server.require_tables(size_mb)
             theirs = _measure_pgbackrest(server, bucket) if has_peer else None
     title = f"{size_bytes / 1e6:,.0f} MB, PostgreSQL {server.version}, {core_count()} cores, {delay_ms} ms"
-    show(f"| {title} | Quorate, s | pgBackRest, s | rate / pgBackRest | our memory, MB |")
-    show("|---|--:|--:|--:|--:|")
+    show(f"| {title} | Quorate, s | pgBackRest, s | rate / pgBackRest | processor, s | our memory, MB |")
+    show("|---|--:|--:|--:|--:|--:|")
     for step, own, other in (
         ("full backup", ours.backup, theirs and theirs.backup),
         ("restore", ours.restore, theirs and theirs.restore),
     ):
         peer = f"{other.elapsed_s:.1f} | {other.elapsed_s / own.elapsed_s:.2f}" if other else "– | –"
-        show(f"| {step} | {own.elapsed_s:.1f} | {peer} | {own.memory_bytes / 1e6:.0f} |")
+        used = " and ".join(f"{cost.processor_s:.1f}" for cost in (own, other) if cost)
+        show(f"| {step} | {own.elapsed_s:.1f} | {peer} | {used} | {own.memory_bytes / 1e6:.0f} |")
     stored = f"Quorate has stored {ours.stored_bytes / 1e6:,.0f} MB"
     show(f"\n{stored}, and pgBackRest {theirs.stored_bytes / 1e6:,.0f} MB." if theirs else f"\n{stored}.")
