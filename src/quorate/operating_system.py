@@ -30,6 +30,9 @@ WALL_CLOCK_IDS: Final = (0,) if IS_MACOS else (0, 5, 8, 11)
 """CLOCK_REALTIME; on Linux also CLOCK_REALTIME_COARSE, CLOCK_REALTIME_ALARM and CLOCK_TAI."""
 LEASE_CLOCK_ID: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 """A clock that never steps, and also runs while the machine is suspended. On macOS, CLOCK_MONOTONIC does that."""
+_M_TRIM_THRESHOLD: Final = -1  # from malloc.h
+_M_MMAP_THRESHOLD: Final = -3
+_M_ARENA_MAX: Final = -8
 _TOOL_ENVIRONMENT: Final = {"PATH": "/bin:/usr/bin:/usr/sbin", "LC_ALL": "C"}
 
 # -- files --------
@@ -192,6 +195,15 @@ def die_first_without_memory() -> None:
     """Ask Linux to end this process before any other if the machine has no memory left."""
     with suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")
+
+
+def reuse_freed_memory() -> None:
+    """Have glibc keep freed buffers of several MiB. Linux would otherwise map and clear the pages of each new one."""
+    with suppress(AttributeError):  # other libraries lack the function, or ignore it
+        set_option = ctypes.CDLL(None).mallopt
+        set_option(_M_ARENA_MAX, 1)  # so that the limit below holds for all threads together
+        set_option(_M_MMAP_THRESHOLD, 32 << 20)
+        set_option(_M_TRIM_THRESHOLD, 128 << 20)
 
 
 # -- other processes --------

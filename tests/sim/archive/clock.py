@@ -80,7 +80,7 @@ class Event:
         self._loop.block(span_s)
 
 
-def in_threads(work, items, count=4):
+def in_threads(work, items, count=4, weight=None):
     """The requests follow each other, but share their latency."""
     thread = getcurrent()
     thread.lane_count = count

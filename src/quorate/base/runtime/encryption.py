@@ -59,6 +59,20 @@ class KeyRing:
         """Return a name for data that does not allow guesses of the data to be tested."""
         return hmac.digest(hmac.digest(self._keys[self.current], b"names", "sha256"), data, "sha256").hex()
 
+    def quick_fingerprint(self, data: bytes) -> str:
+        """Like `fingerprint`, with other names. It takes a fraction of the time where SHA-256 has no instructions.
+
+        GMAC with a fixed nonce is a universal hash, and the HMAC keeps its value secret. So without the key, two blocks
+        of 4 MiB get the same name with a chance of 2**-110. Source: Boneh and Shoup, "A Graduate Course in Applied
+        Cryptography", the composition PRF(UHF).
+        """
+        _cobblestone()  # reports a missing package
+        from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+        key = self._keys[self.current]
+        tag = AESGCM(hmac.digest(key, b"universal hash", "sha256")).encrypt(bytes(12), b"", data)
+        return hmac.digest(hmac.digest(key, b"quick names", "sha256"), tag, "sha256").hex()
+
     def seal(self, pieces: Iterable[bytes], context: bytes) -> Iterator[bytes]:
         """Encrypt a message, which only the same context decrypts."""
         encryptor = _cobblestone().Cobblestone256Encryptor(self._cipher_key(self.current), context)

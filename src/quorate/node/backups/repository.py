@@ -3,7 +3,7 @@
     cluster/identity   name and history of the cluster
     identity/HISTORY   empty; in S3, it tells the history while `cluster/identity` is in cold storage
     backups/N          a `Backup`, written after its blocks
-    blocks/N/SHA256    pairs, rows of the tail of an image, or part of a base backup; first written for backup N
+    blocks/N/HASH      pairs, rows of the tail of an image, or part of a base backup; first written for backup N
     archive/log/N/SEGMENT   rows of the committed log, archived while N was the newest backup; the name is a `Segment`
     archive/wal/, archive/moments/   the same for a real PostgreSQL; see `postgresql/formats.py`
     keys/N-ID          the Nth key that has encrypted objects; no run may use an earlier one, or none
@@ -243,8 +243,17 @@ class Repository:
         return {name: size for name, size in found if name.removeprefix(prefix).isalnum()}
 
     def digest(self, data: bytes) -> str:
-        """Return the hash in the name of a block."""
+        """Return the hash in the name of a new block."""
+        return self.keys.quick_fingerprint(data) if self.has_quick_digests else self.earlier_digest(data)
+
+    def earlier_digest(self, data: bytes) -> str:
+        """Return the hash of formats before 5."""
         return self.keys.fingerprint(data) if self.keys else sha256(data).hexdigest()
+
+    @property
+    def has_quick_digests(self) -> bool:
+        """Whether the two hashes differ."""
+        return bool(self.keys) and self.format >= CONTINUOUS
 
     def add(self, backup: Backup) -> None:
         """Store a backup whose blocks are written. Raise Conflict if another run was faster."""

@@ -6,6 +6,7 @@ import random
 import pytest
 from msgspec.structs import replace
 
+from quorate.base.runtime.encryption import KeyRing, add_key
 from quorate.kernel.errors import Corrupt, UsageError
 from quorate.node.backups import Repository, Timeline, folders, open_objects
 from quorate.node.backups.expiry import remove_expired
@@ -399,3 +400,15 @@ def test_a_directory_keeps_no_empty_folders(tmp_path):
     remove_before(writer.repository, 8)
     require_restorable_from(writer, 8)
     assert [path for path in tmp_path.glob("**/00*") if path.is_dir() and not os.listdir(path)] == []
+
+
+def test_encrypted_bases_share_their_unchanged_blocks_also_with_those_of_format_4(objects, tmp_path):
+    add_key(tmp_path / "key")
+    writer = Writer(Repository(objects, KeyRing(tmp_path / "key")), cluster_format=5)
+    unchanged = writer.back_up().postgresql.blocks[0]
+    writer.finalize()
+    blocks = writer.back_up(is_new=True).postgresql.blocks
+    assert blocks[0] == unchanged
+    assert store_blocks(writer.repository, 3, [b"base 2"], reusable_blocks(writer.repository, writer.newest))[0] == [
+        blocks[1]
+    ]

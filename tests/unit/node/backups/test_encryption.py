@@ -90,3 +90,12 @@ def test_the_stored_repository_and_export_open(tmp_path):
     assert [restored(tmp_path, tmp_path / "key", one, str(one)) for one in (1, 2)] == [b"first", b"rotated"]
     with decrypted(tmp_path / "export", tmp_path / "key") as plain:
         assert plain.read_text() == "exported"
+
+
+def test_the_name_of_a_block_depends_on_the_key_on_each_byte_and_on_the_length(key):
+    keys, block = KeyRing(key), bytes(100)
+    blocks = [block, block + b"\0", b"", *(block[:place] + b"\1" + block[place + 1 :] for place in range(100))]
+    assert len({*map(keys.quick_fingerprint, blocks)}) == len(blocks)
+    assert KeyRing(key).quick_fingerprint(block) == keys.quick_fingerprint(block)
+    add_key(key)
+    assert KeyRing(key).quick_fingerprint(block) != keys.quick_fingerprint(block)

@@ -80,8 +80,11 @@ def store_blocks(
     repository: Repository, number: int, blocks: Iterable[bytes], known: dict[str, tuple[str, int]]
 ) -> tuple[list[tuple[str, int]], int]:
     """Write the blocks of a backup that are not known. Return the names and stored sizes of all, and their bytes."""
+    has_earlier_names = repository.has_quick_digests and any("/" not in name for name, _size in known.values())
 
     def store(block: bytes) -> tuple[tuple[str, int], int]:
+        if has_earlier_names and (entry := known.get(repository.earlier_digest(block))):
+            return entry, len(block)
         digest = repository.digest(block)
         if digest not in known:
             name = repository.block_name(number, digest)
@@ -89,7 +92,7 @@ def store_blocks(
         return known[digest], len(block)
 
     stored, total_bytes = [], 0
-    for entry, size_bytes in in_threads(store, blocks):
+    for entry, size_bytes in in_threads(store, blocks, weight=lambda block: len(block) / BLOCK_BYTES):
         stored.append(entry)
         total_bytes += size_bytes
         repository.progress.tell("saving PostgreSQL", total_bytes, 0, "bytes")
