@@ -48,7 +48,7 @@ app = typer.Typer(help="Back up a cluster, stopped nodes or an embedded store; r
 
 _SCHEDULE: Final = 'an interval such as 6h, or a cron expression in UTC such as "0 3 * * *"'
 _KEEP: Final = "Remove what is not needed to restore this much of the past, such as 7d."
-_GENTLY: Final = "Take only a share of the bandwidth, cores and memory, because production runs on this machine."
+_GENTLY: Final = "Take only a share of the disk, link, cores and memory, because production runs on this machine."
 _KEEP_FREE: Final = "The storage.free_bytes_min of a node that shares the disk of TMPDIR. The test stays well above it."
 _NEEDS: Final = "The bytes that the copy needs, if the estimate is too low."
 _NICENESS: Final = 5
@@ -300,7 +300,7 @@ def test(
     location: RepositoryArgument,
     every: Annotated[str | None, typer.Option(help=f"Repeat until stopped: {_SCHEDULE}.")] = None,
     gently: Annotated[bool, typer.Option("--gently", help=_GENTLY, envvar="QUORATE_TEST_GENTLY")] = False,
-    keep_free: Annotated[int, typer.Option(help=_KEEP_FREE, min=0, envvar="QUORATE_TEST_KEEP_FREE")] = 0,
+    keep_free: Annotated[int | None, typer.Option(help=_KEEP_FREE, min=0, envvar="QUORATE_TEST_KEEP_FREE")] = None,
     needs: Annotated[int, typer.Option(help=_NEEDS, min=0, envvar="QUORATE_TEST_NEEDS")] = 0,
     backup_key: BackupKey = "",
     postgresql_programs: PostgresqlPrograms = "",
@@ -315,6 +315,7 @@ def test(
     if gently:
         os.nice(_NICENESS)
         die_first_without_memory()
+        keep_free = keep_free or 0
     _stop_at_signals()
     run = functools.partial(rehearse, free_bytes_min=keep_free, is_gentle=gently, needed_bytes_min=needs)
     while True:

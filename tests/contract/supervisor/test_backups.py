@@ -168,15 +168,11 @@ def test_barriers_and_beats_alone_add_no_moment_but_the_commit_of_earlier_rows_d
 
 
 def test_a_later_backup_stores_only_the_changed_blocks(original):
-    assert "a new base backup" not in original.backup("create")
-    total_bytes, new_bytes = sizes_in(original.backup("create"))
-    assert new_bytes < total_bytes / 20
-    assert "from the base of backup" in original.backup("list")
-    original.backup("create", "--keep", "0s")
-    printed = original.backup("create", "--keep", "0s")
-    total_bytes, new_bytes = sizes_in(printed)
-    assert "a new base backup of PostgreSQL begins, because the last one is older than half" in printed
+    """One that is made by hand has a base of its own, as in version 0.5.0."""
+    original.backup("create")
+    total_bytes, new_bytes = sizes_in(original.backup("create", "--keep", "0s"))
     assert new_bytes < total_bytes / 2
+    assert "from the base of backup" not in original.backup("list")
     assert "all checksums match" in original.backup("verify")
 
 
@@ -247,7 +243,7 @@ def test_a_backup_says_that_no_slot_is_free(original):
     with original.superuser() as sql:
         sql.rows(f"SELECT pg_create_physical_replication_slot('tool_' || n) FROM {free} AS n")
         try:
-            printed = original.backup("create", "--full", status=1)
+            printed = original.backup("create", status=1)
         finally:
             sql.rows("SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name ^@ 'tool_'")
     assert "all of the primary's are in use" in printed

@@ -10,7 +10,9 @@ import subprocess
 import psycopg
 import pytest
 
+from quorate.base.runtime import lock_directory
 from quorate.cli.backup_options import open_timeline
+from quorate.kernel.errors import ForeignData
 from tests.contract.drill.postgresql_rig import PATIENCE_S, LocalNode, private_copy, quorate_command
 from tests.contract.supervisor.rig import wait_until
 from tests.contract.supervisor.test_backups import PASSWORD, new_original
@@ -116,6 +118,9 @@ def test_a_restore_that_is_ended_while_it_copies_to_other_nodes_continues_withou
     with subprocess.Popen(quorate_command("backup", *words), env=original.variables, stdout=subprocess.PIPE) as first:
         assert any(b"copying PostgreSQL" in line for line in first.stdout)
         first.send_signal(number)
+    for n in (1, 2):
+        with pytest.raises(ForeignData, match="unfinished restore"):
+            lock_directory(directory / f"node-{n}", node=n, cluster="two")
     with Hidden([*set(base_blocks(original)), *wal_pieces(original)]):
         assert "continuing the interrupted" in original.backup(*words)
     copies = [directory / f"node-{n}/postgresql/data" for n in (1, 2)]

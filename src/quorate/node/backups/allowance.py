@@ -26,7 +26,7 @@ class NoRoom(UsageError):
             f"a copy needs about {size_text(needed_bytes)}, but the disk of {directory} can spare only "
             f"{size_text(max(0, room_bytes))}"
         )
-        self.needed_bytes = needed_bytes
+        self.needed_bytes, self.room_bytes = needed_bytes, room_bytes
 
 
 def size_text(size_bytes: int) -> str:
@@ -67,14 +67,20 @@ class Allowance:
         self._probe_bytes, self._bytes_per_s, self._due_s = 0, 0.0, 0.0
 
     @contextmanager
-    def within_room(self, directory: Path, needed_bytes: int, free_bytes_min: int) -> Iterator[None]:
-        """Raise NoRoom unless a copy seems to fit. During the block, `take` raises it if that was wrong."""
-        first_bytes = room_bytes(directory, free_bytes_min)
+    def within_room(self, directory: Path, needed_bytes: int, free_bytes_min: int | None) -> Iterator[None]:
+        """Raise NoRoom unless a copy seems to fit. During the block, `take` raises it if that was wrong.
+
+        `free_bytes_min` is that of a node on this disk. If no node is known to be there, half of the free space may
+        always be used, so that a small copy also works on a disk that is nearly full.
+        """
+        free_bytes, first_bytes = shutil.disk_usage(directory).free, room_bytes(directory, free_bytes_min or 0)
+        if free_bytes_min is None:
+            first_bytes = max(first_bytes, free_bytes // 2)
         if first_bytes < needed_bytes:
             raise NoRoom(directory, needed_bytes, first_bytes)
 
         def check() -> None:
-            if room_bytes(directory, free_bytes_min) < 0:
+            if shutil.disk_usage(directory).free < free_bytes - first_bytes:
                 raise NoRoom(directory, max(needed_bytes, first_bytes * 5 // 4), first_bytes)
 
         self._check_room = check

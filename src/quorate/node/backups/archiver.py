@@ -144,18 +144,22 @@ class Archiver:
             self._pruner.is_paused, self._untold_count = False, 1
 
     async def create(self, *, is_full: bool = False) -> Backup:
-        """Add a backup. After an error, the repository has the complete backup or only unused blocks."""
-        backup = await self._add(self.ownership.claim, is_full=is_full, needs_postgresql=True)
+        """Add a backup. After an error, the repository has the complete backup or only unused blocks.
+
+        It takes a base of its own. So it checks all pages of the primary, and needs no WAL from before its start.
+        """
+        backup = await self._add(self.ownership.claim, is_full=is_full, needs_postgresql=True, may_share_base=False)
         if self._keep_s is not None:
             await in_thread(remove_expired, self._repository, backup.cluster.time_us, self._keep_s)
         return backup
 
     async def _add_and_try_to_prune(self) -> None:
         # While an earlier backup and the log have the keys, a backup without PostgreSQL would add nothing.
-        backup = await self._add(self.ownership.renew, is_full=False, needs_postgresql=self._newest is not None)
+        has_keys = self._newest is not None
+        backup = await self._add(self.ownership.renew, is_full=False, needs_postgresql=has_keys, may_share_base=True)
         self._pruner.request(backup.cluster.time_us)
 
-    async def _add(self, claim: _Claim, *, is_full: bool, needs_postgresql: bool) -> Backup:
+    async def _add(self, claim: _Claim, *, is_full: bool, needs_postgresql: bool, may_share_base: bool) -> Backup:
         async with self._lock:
             with closing(self._source):
                 await claim(self._source, cluster := await self._source.describe())
@@ -164,6 +168,7 @@ class Archiver:
                     ownership=self.ownership,
                     postgresql=self._postgresql,
                     keep_s=self._keep_s,
+                    may_share_base=may_share_base,
                     report=self._report,
                     on_added=self._continue_from,
                     on_gap=self._note_gap,

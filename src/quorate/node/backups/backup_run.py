@@ -39,6 +39,8 @@ class BackupRun:
     ownership: Ownership
     postgresql: PostgresqlArchiver
     keep_s: float | None
+    # Whether the backup may name the base of the previous one. Otherwise it reads the whole primary.
+    may_share_base: bool
     report: Callable[[str], None]
     # Is called while the servers still keep the WAL after the new backup, so that the archive can go on from there.
     on_added: Callable[[Backup], None]
@@ -68,7 +70,7 @@ class BackupRun:
         repository, time_us = self._repository, empty.cluster.time_us
         tested_us, failed_us = await answer_of(repository.last_tests_us, time_us)
         trusted = None if failed_us > tested_us else parent  # its blocks are not read, and one may be damaged
-        if trusted is not None and repository.format >= CONTINUOUS:
+        if self.may_share_base and trusted is not None and repository.format >= CONTINUOUS:
             keep_s = _USUAL_KEEP_S if self.keep_s is None else self.keep_s
             shared = await self.postgresql.shared_base(self.source, repository, trusted, time_us, keep_s)
             if isinstance(shared, SharedBase):

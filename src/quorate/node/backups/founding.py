@@ -188,16 +188,19 @@ def _clear(staged: Path, *, keeps_attempt: bool) -> None:
             remove(path)
 
 
-def _undo(directory: Path, is_new: bool, _kind: object, error: BaseException | None, _traceback: object) -> None:  # noqa: FBT001
-    if has_attempt(directory) and not isinstance(error, Corrupt):
-        _clear(directory / "restore", keeps_attempt=True)
-        return
-    (directory / "restore" / "postgresql" / NOTE).unlink(missing_ok=True)
-    shutil.rmtree(directory / "restore", ignore_errors=True)
-    for name in reversed(_MARKS):
-        (directory / name).unlink()
-    if is_new:
-        directory.rmdir()
+def _undo(were_missing: dict[Path, bool], _kind: object, error: BaseException | None, _traceback: object) -> None:
+    """If one directory keeps an attempt, all keep their marks. The other nodes would otherwise found an empty cluster."""
+    is_kept = any(map(has_attempt, were_missing)) and not isinstance(error, Corrupt)
+    for directory, was_missing in were_missing.items():
+        if is_kept:
+            _clear(directory / "restore", keeps_attempt=True)
+            continue
+        (directory / "restore" / "postgresql" / NOTE).unlink(missing_ok=True)
+        shutil.rmtree(directory / "restore", ignore_errors=True)
+        for name in reversed(_MARKS):
+            (directory / name).unlink()
+        if was_missing:
+            directory.rmdir()
 
 
 @contextmanager
@@ -211,11 +214,13 @@ def _staged(configs: Sequence[Config]) -> Iterator[list[Config]]:
             require_empty(directory)
     peers = {config.node: str(free_address()) for config in configs}
     with ExitStack() as locks, ExitStack() as undo:
+        were_missing: dict[Path, bool] = {}
+        undo.push(partial(_undo, were_missing))
         for config, directory in zip(configs, directories, strict=True):
-            is_new = not directory.exists()
+            was_missing = not directory.exists()
             directory.mkdir(0o700, parents=True, exist_ok=True)
             locks.enter_context(closing(lock_directory(directory, node=config.node_id, cluster=_UNFINISHED)))
-            undo.push(partial(_undo, directory, is_new))
+            were_missing[directory] = was_missing
         yield [
             Config(
                 **{

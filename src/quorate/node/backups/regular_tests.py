@@ -58,7 +58,7 @@ class RegularTests:
                 self.note("test", "")
                 await self._rest(postgresql_id, min(left_s, look_s))
             elif (left_s := verified.time_us / 1e6 + every_s - time.time()) > 0 and not self._has_room(verified.amount):
-                self.note("test", str(Unrestored(self._disk(), verified.amount, self.free_bytes_min)))
+                self.note("test", str(Unrestored(self._disk(), verified.amount, self._room_bytes())))
                 await self._rest(postgresql_id, min(left_s, look_s), verified.amount)
             elif (cause := await self._test(postgresql_id)) and not cause.startswith(UNRESTORED):
                 await self._rest(postgresql_id, min(every_s, _RETRY_S))
@@ -77,8 +77,11 @@ class RegularTests:
     def _disk(self) -> Path:
         return next(folder for folder in self.scratch.absolute().parents if folder.exists())
 
+    def _room_bytes(self) -> int:
+        return room_bytes(self._disk(), self.free_bytes_min)
+
     def _has_room(self, needed_bytes: int) -> bool:
-        return room_bytes(self._disk(), self.free_bytes_min) >= needed_bytes
+        return self._room_bytes() >= needed_bytes
 
     async def _rest(self, postgresql_id: int, span_s: float, needed_bytes: int | None = None) -> None:
         """Sleep, but only until there is room, or the backups have another PostgreSQL, which no test has had."""
@@ -93,7 +96,7 @@ class RegularTests:
         """Run a test, and report it. Return why it has not passed."""
         with self.archiver.testing():
             try:
-                first_bytes = room_bytes(self._disk(), self.free_bytes_min)
+                first_bytes = self._room_bytes()
                 needed_bytes = 0
                 while (cause := await self._attempt(needed_bytes)) is None:
                     needed_bytes = max(first_bytes, needed_bytes, 1 << 20) * 5 // 4

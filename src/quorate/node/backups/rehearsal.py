@@ -16,7 +16,7 @@ from typing import Final, NamedTuple
 from quorate.base.common.restore_tests import UNRESTORED, duration_text
 from quorate.base.runtime import worker
 from quorate.kernel.errors import Corrupt, UsageError
-from quorate.node.backups.allowance import Allowance, NoRoom, room_bytes, size_text
+from quorate.node.backups.allowance import Allowance, NoRoom, size_text
 from quorate.node.backups.chains import require_one_history
 from quorate.node.backups.founding import require_equal
 from quorate.node.backups.objects import Unreadable
@@ -39,8 +39,8 @@ _NEW_ROWS_SHARE: Final = 0.25
 class Unrestored(UsageError):
     """A test had no room for a copy. Everything that can be checked without one is sound."""
 
-    def __init__(self, directory: Path, needed_bytes: int, free_bytes_min: int) -> None:
-        room = size_text(max(0, room_bytes(directory, free_bytes_min)))
+    def __init__(self, directory: Path, needed_bytes: int, room_bytes: int) -> None:
+        room = size_text(max(0, room_bytes))
         super().__init__(
             f"{UNRESTORED}: a copy needs about {size_text(needed_bytes)}, but the disk of {directory} can spare only "
             f"{room}. Set backups.test_directory to a disk with room, or run `quorate backup test` with TMPDIR on one"
@@ -76,7 +76,7 @@ async def rehearse(
     report: Report,
     *,
     programs: str = "",
-    free_bytes_min: int = 0,
+    free_bytes_min: int | None = None,
     is_gentle: bool = False,
     needed_bytes_min: int = 0,
 ) -> None:
@@ -87,6 +87,7 @@ async def rehearse(
         report: Gets lines for the user.
         programs: The folder of PostgreSQL's programs.
         free_bytes_min: What a node on the disk of the temporary directory needs; the test stays well above it.
+            Without it, the test begins unless the copy certainly does not fit.
         is_gentle: See `Allowance`.
         needed_bytes_min: What a copy needs, if an earlier attempt has shown that the estimate is too low.
 
@@ -97,7 +98,8 @@ async def rehearse(
     repository, scratch, allowance = timeline.repository, Path(tempfile.gettempdir()), Allowance(is_gentle=is_gentle)
     try:
         point = timeline.with_postgresql(timeline.latest())
-        needed_bytes = max(_needed_bytes(point), needed_bytes_min)
+        estimate = _least_bytes if free_bytes_min is None else _most_bytes
+        needed_bytes = max(estimate(point), needed_bytes_min)
         try:
             with allowance.within_room(scratch, needed_bytes, free_bytes_min):
                 duration_s = await _restore_and_compare(timeline, point, report, programs, allowance)
@@ -106,7 +108,7 @@ async def rehearse(
             with naming_cold_objects(timeline, point):
                 _verify(timeline, point, allowance)
             _note(repository, "verified", lack.needed_bytes)
-            raise Unrestored(scratch, lack.needed_bytes, free_bytes_min) from None
+            raise Unrestored(scratch, lack.needed_bytes, lack.room_bytes) from None
     except Corrupt:
         with suppress(OSError):  # the damage is the more important error
             repository.note_failed_test(time.time_ns() // 1_000)
@@ -116,7 +118,12 @@ async def rehearse(
     repository.note_test(time.time_ns() // 1_000, point.backup.cluster.postgresql_id)
 
 
-def _needed_bytes(point: Point) -> int:
+def _least_bytes(point: Point) -> int:
+    base = point.backup.postgresql
+    return base.size_bytes if point.moment is not None and base is not None else 0
+
+
+def _most_bytes(point: Point) -> int:
     layers = [layer for image in point.backup.images for layer in (*image.layers, image.tail)]
     needed_bytes = _KEY_EXPANSION * sum(size for layer in layers for _name, size in layer)
     if point.moment is not None and (base := point.backup.postgresql) is not None:

@@ -66,6 +66,19 @@ def test_a_copy_that_outgrows_its_estimate_ends_before_the_node_takes_any_measur
     assert space_level(Space.ENOUGH, free_bytes=disk.free, disk_bytes=total, free_bytes_min=64 << 20) is Space.ENOUGH
 
 
+def test_a_small_copy_fits_on_a_nearly_full_disk_unless_a_node_is_there(disk, tmp_path):
+    """Version 0.5.0 passes such a test."""
+    allowance, disk.free = Allowance(), GIB
+    with pytest.raises(NoRoom), allowance.within_room(tmp_path, GIB // 10, 0):
+        pytest.fail("it has begun")
+    with allowance.within_room(tmp_path, GIB // 10, None):
+        disk.free -= GIB // 4
+        allowance.take(GIB // 4)
+        disk.free -= GIB // 2
+        with pytest.raises(NoRoom):
+            allowance.take(GIB // 2)
+
+
 def test_the_remaining_time_counts_only_the_work_of_this_attempt():
     clock, lines = Clock(), []
     progress = backups.Progress(lines.append, clock)
