@@ -178,7 +178,7 @@ def _fill(url: str, size_mb: int) -> int:
         sql.execute(f"{_SEED.format(_WRITE_ROW_COUNT)}; CREATE TABLE writes (LIKE seed)".encode())
         sql.execute(f"CREATE DATABASE {first}".encode())
         with psycopg.connect(url, dbname=first, autocommit=True) as part:
-            for statement in (_SEED.format(_TABLE_ROW_COUNT), *map(_TABLE.format, numbers)):
+            for statement in (_SEED.format(_TABLE_ROW_COUNT), *map(_TABLE.format, numbers), "VACUUM FREEZE"):
                 part.execute(statement.encode())
         for name in others:
             sql.execute(f"CREATE DATABASE {name} TEMPLATE {first} STRATEGY WAL_LOG".encode())
