@@ -12,7 +12,8 @@ from urllib.parse import parse_qsl, urlsplit
 
 import pytest
 
-from quorate.node.backups import open_objects
+from quorate.kernel.errors import Corrupt
+from quorate.node.backups import Repository, open_objects
 from tests.contract.test_backup_buckets import URL, log_in
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -23,7 +24,7 @@ ROW = "<Contents><Key>{}</Key><Size>{}</Size><LastModified>2026-06-01T00:00:00Z<
 
 
 class Handler(BaseHTTPRequestHandler):
-    """`server.trouble(kind, name)` returns None, "stall", "mute", a status with a code, or how many bytes to send."""
+    """`server.trouble(kind, name)` returns None, "stall", "mute", "garble", a status with a code, or how many bytes to send."""
 
     def log_message(self, *_):
         pass
@@ -46,6 +47,8 @@ class Handler(BaseHTTPRequestHandler):
         if trouble in ("stall", "mute"):
             server.over.wait()
             return
+        if trouble == "garble":
+            data = data[: len(data) // 2]
         with suppress(ConnectionError):
             self.send_response(status)
             for header in (headers | {"Content-Length": len(data), "ETag": '"1"'}).items():
@@ -239,3 +242,23 @@ def test_an_overloaded_provider_is_not_taken_for_one_without_bulk_deletion(bucke
     bucket.trouble = lambda _kind, _name: None
     objects.delete_all(names)
     assert (bucket.objects, bucket.counts["DELETE"]) == ({}, 0)
+
+
+def test_a_listing_or_a_deletion_whose_xml_ends_early_is_repeated(bucket):
+    names, objects = fill(bucket, 10), open_objects(URL)
+    once(bucket, "LIST", "garble")
+    assert [f"wal/{name}" for name in objects.names("wal")] == names
+    once(bucket, "POST", "garble")
+    objects.delete_all(names)
+    assert (bucket.objects, bucket.counts["POST"], bucket.counts["DELETE"]) == ({}, 2, 0)
+
+
+def test_an_object_counts_as_damaged_only_if_a_second_download_is_wrong_too(bucket):
+    repository = Repository(open_objects(URL))
+    repository.write("blocks/1-a", b"rows")
+    once(bucket, "GET", "garble")
+    assert repository.read("blocks/1-a", bytes) == b"rows"
+    bucket.objects["blocks/1-a"] += b"!"
+    with pytest.raises(Corrupt, match="damaged"):
+        repository.read("blocks/1-a", bytes)
+    assert bucket.counts["GET"] == 4

@@ -177,3 +177,20 @@ def test_the_status_is_not_green_until_a_test_has_had_room_and_then_has_its_dura
         assert "not restored" not in original.node.status()["backups"]
     finally:
         subprocess.run(["umount", "--lazy", volume], check=True)
+
+
+def test_a_full_disk_is_not_taken_for_damage_and_the_restore_continues_with_more_room(original):
+    (volume := original.directory / "small").mkdir()
+    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=20m,mode=755", "tmpfs", volume], check=False).returncode:
+        pytest.skip("a volume of its own needs root")
+    try:
+        words = ("restore", "--dir", volume / "restored")
+        assert f"No space left on device: '{volume}" in original.backup(*words, status=1)
+        started = subprocess.run(
+            quorate_command("up", "--nodes", 1, *words[1:]), capture_output=True, timeout=PATIENCE_S, check=False
+        )
+        assert b"has an unfinished restore" in started.stderr
+        subprocess.run(["mount", "-o", "remount,size=2g", volume], check=True)
+        assert "continuing the interrupted" in original.backup(*words)
+    finally:
+        subprocess.run(["umount", "--lazy", volume], check=True)

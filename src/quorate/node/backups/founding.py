@@ -16,15 +16,16 @@ from typing import Final, NamedTuple
 
 from quorate.api.asynchronous import Member
 from quorate.base.common.keys import GARBAGE_ROWS, PAGES, is_page_row
-from quorate.base.runtime import free_address, lock_directory, read_identity, sync_directory, worker
+from quorate.base.runtime import free_address, lock_directory, sync_directory, worker
 from quorate.client import RangeKeyspace
-from quorate.kernel.errors import ConfigError, Corrupt, ForeignData, HistoryCollected, Unreachable, UsageError
+from quorate.kernel.errors import ConfigError, Corrupt, HistoryCollected, Unreachable, UsageError
 from quorate.node.backups.celery_queues import store_restore_time
 from quorate.node.backups.postgresql.attempts import NOTE, read_attempt, remove
 from quorate.node.backups.progress import Progress
 from quorate.node.backups.range_backup import BLOCK_ROW_COUNT, MARKER, Row, write_rows
 from quorate.node.backups.repository import Digest, Pair
 from quorate.node.backups.scratch import DiskMap
+from quorate.node.process.local_configs import UNFINISHED_RESTORE, is_being_restored
 from quorate.node.process.running import serve_real
 from quorate.node.server import (
     SYSTEM_DB,
@@ -50,7 +51,6 @@ CHUNK_BYTES: Final = 1 << 20
 _START_TIMEOUT_S: Final = 120
 _ETCD_KEYS: Final = bytes([SYSTEM_DB]) + b"etcd:k"
 _BATCH_BYTES: Final = 512 << 10
-_UNFINISHED: Final = "unfinished restore"
 _MARKS: Final = ("lock", "identity.json")
 
 
@@ -169,10 +169,8 @@ def require_empty(directory: Path) -> None:
 
 def is_unfinished(directory: Path) -> bool:
     """Return whether a directory has nothing but what an interrupted restore has left."""
-    with suppress(ForeignData, OSError):
-        if (identity := read_identity(directory)) is not None and identity["cluster"] == _UNFINISHED:
-            return {path.name for path in directory.iterdir()} <= {*_MARKS, "restore", "lost+found"}
-    return False
+    allowed = {*_MARKS, "restore", "lost+found"}
+    return is_being_restored(directory) and {path.name for path in directory.iterdir()} <= allowed
 
 
 def has_attempt(directory: Path) -> bool:
@@ -189,7 +187,7 @@ def _clear(staged: Path, *, keeps_attempt: bool) -> None:
 
 
 def _undo(were_missing: dict[Path, bool], _kind: object, error: BaseException | None, _traceback: object) -> None:
-    """If one directory keeps an attempt, all keep their marks. The other nodes would otherwise found an empty cluster."""
+    """If one directory keeps an attempt, all keep their marks, or the other nodes could found an empty cluster."""
     is_kept = any(map(has_attempt, were_missing)) and not isinstance(error, Corrupt)
     for directory, was_missing in were_missing.items():
         if is_kept:
@@ -219,7 +217,7 @@ def _staged(configs: Sequence[Config]) -> Iterator[list[Config]]:
         for config, directory in zip(configs, directories, strict=True):
             was_missing = not directory.exists()
             directory.mkdir(0o700, parents=True, exist_ok=True)
-            locks.enter_context(closing(lock_directory(directory, node=config.node_id, cluster=_UNFINISHED)))
+            locks.enter_context(closing(lock_directory(directory, node=config.node_id, cluster=UNFINISHED_RESTORE)))
             were_missing[directory] = was_missing
         yield [
             Config(

@@ -5,7 +5,7 @@ import re
 import tempfile
 import time
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -64,6 +64,16 @@ def open_objects(location: str, *, patience_s: float = _PATIENCE_S) -> Objects:
     return _Directory(Path(location))
 
 
+@contextmanager
+def naming_file(path: Path) -> Iterator[None]:
+    """Add a path to an error that has none. That of a failed write would not say which disk is full."""
+    try:
+        yield
+    except OSError as error:
+        error.filename = error.filename or str(path)
+        raise
+
+
 class _Directory:
     def __init__(self, root: Path) -> None:
         self._root = root
@@ -73,7 +83,10 @@ class _Directory:
         self._root.parent.mkdir(parents=True, exist_ok=True)
         _make_folder(unfinished)
         _make_folder(path.parent)
-        with tempfile.NamedTemporaryFile(dir=unfinished, prefix=f"{time.time_ns() // 1_000}-") as file:
+        with (
+            naming_file(path),
+            tempfile.NamedTemporaryFile(dir=unfinished, prefix=f"{time.time_ns() // 1_000}-") as file,
+        ):
             _hand_over(file.fileno(), self._root)
             file.write(data)
             file.flush()

@@ -265,7 +265,13 @@ class Repository:
 
     def read(self, name: str, kind: type[T]) -> T:
         """Return the content of an object. Raise UsageError if its key is missing."""
-        return msgspec.msgpack.decode(self._content(name, self._fetch(name)), type=kind)
+        data = self._fetch(name)
+        try:
+            content = self._content(name, data)
+        except Corrupt:
+            # A download may be damaged on its way. That must not discard a restore, or fail a test.
+            content = self._content(name, self._fetch(name))
+        return msgspec.msgpack.decode(content, type=kind)
 
     def _fetch(self, name: str) -> bytes:
         try:

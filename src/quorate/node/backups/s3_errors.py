@@ -41,6 +41,8 @@ _REMEDIES: Final = {
     "XMinioAdminBucketQuotaExceeded": _FULL,
 }
 _BROKEN_CONNECTION: Final = re.compile(r"error sending request|response body")
+# S3 may send the status 200 before a listing or a deletion fails, and then ends the XML early.
+_INVALID_ANSWER: Final = re.compile(r"Got invalid \w+ response")
 _STATUS: Final = re.compile(r"status code: (\d{3})")
 _CODE: Final = re.compile(r"<Code>([\w.]+)</Code>|\(code: ([\w.]+)\)")
 
@@ -77,7 +79,8 @@ class S3Error:
     def is_temporary(self) -> bool:
         """Whether to repeat the request. That is also safe after a broken connection, because no upload overwrites."""
         is_overloaded = self.status in (408, 429) or (self.status >= 500 and self.status not in (501, 507))
-        return is_overloaded or self.code in _TEMPORARY_CODES or self.is_unanswered
+        is_garbled = not self.status and bool(_INVALID_ANSWER.search(self.text))
+        return is_overloaded or is_garbled or self.code in _TEMPORARY_CODES or self.is_unanswered
 
     @property
     def may_lack_feature(self) -> bool:

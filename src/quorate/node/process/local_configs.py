@@ -3,14 +3,15 @@
 import re
 import secrets
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
 from quorate.base.env import Address, parse_address
-from quorate.base.runtime import free_address, is_directory_in_use, write_secret
-from quorate.kernel.errors import ConfigError
+from quorate.base.runtime import free_address, is_directory_in_use, read_identity, write_secret
+from quorate.kernel.errors import ConfigError, ForeignData
 from quorate.node.process.config_file import checked_config, load_config, read_text
 from quorate.node.process.config_paths import LOCAL_HEADER
 from quorate.node.server import Config, naming_lines, parse_toml
@@ -19,6 +20,8 @@ from quorate.operating_system import is_port_taken
 HTTP_PASSWORD_FILE: Final = "http-password"
 ADMIN_PASSWORD_FILE: Final = "admin-password"
 """File in the directory of a local cluster, from which the command line reads the password."""
+UNFINISHED_RESTORE: Final = "unfinished restore"
+"""The cluster in the identity file of a directory until its restore is complete, so that no node starts from it."""
 
 _GENERATED_KEYS: Final = (
     *("node", "cluster", "data", "admin_password", "http_password", "drills"),
@@ -97,6 +100,21 @@ def _stored_password(path: Path) -> str:
     return msgspec.json.encode(password).decode()
 
 
+def is_being_restored(data: Path) -> bool:
+    """Return whether a restore to a data directory is running, or was interrupted."""
+    with suppress(ForeignData, OSError):
+        return (identity := read_identity(data)) is not None and identity["cluster"] == UNFINISHED_RESTORE
+    return False
+
+
+def _require_no_unfinished_restore(directory: Path) -> None:
+    """The files of a new cluster would keep the restore from continuing."""
+    if any(map(is_being_restored, directory.glob("node-[1-9]"))):
+        raise ConfigError(
+            f"{directory} has an unfinished restore; repeat `quorate backup restore`, or delete the directory"
+        )
+
+
 def prepare_local_configs(
     node_count: int, directory: Path, first_port: int, keyspaces: Path | None, etcd_port: int
 ) -> list[Path]:
@@ -105,6 +123,7 @@ def prepare_local_configs(
     Raises:
         ConfigError: It names that file and its line, if the mistake is there.
     """
+    _require_no_unfinished_restore(directory)
     tables, name = (read_text(keyspaces), str(keyspaces)) if keyspaces else ("", "quorate up")
     is_new = not (directory / "node-1.toml").exists()
     passwords = [directory / file for file in (ADMIN_PASSWORD_FILE, HTTP_PASSWORD_FILE)]

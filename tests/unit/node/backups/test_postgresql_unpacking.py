@@ -16,6 +16,7 @@ from quorate.node.backups.allowance import Allowance
 from quorate.node.backups.objects import Unreadable
 from quorate.node.backups.postgresql import blocks
 from quorate.node.backups.postgresql.copies import Original
+from quorate.node.backups.postgresql.recovery import is_fault_of_machine
 from quorate.node.backups.postgresql.unpacking import Unpacking, verify_base
 from tests.sim.test_backups import Memory
 
@@ -156,3 +157,16 @@ def test_a_second_copy_brings_every_change_and_leaves_the_other_files_alone(tmp_
     original.copy_to(copy, Progress())
     assert (files_in(copy), (copy / "kept").stat().st_ctime_ns) == (files_in(data), copied_ns)
     assert not (copy / "dropped").exists()
+
+
+@pytest.mark.parametrize(
+    ("words", "is_of_machine"),
+    [
+        ('FATAL:  could not extend file "base/5/16387": wrote only 4096 of 8192 bytes at block 4109', True),
+        ('FATAL:  could not write block 7 in file "base/5/16387": wrote only 4096 of 8192 bytes', True),
+        ("PANIC:  could not locate a valid checkpoint record", False),
+    ],
+)
+def test_a_server_that_ends_on_a_full_disk_says_nothing_about_the_backup(words, is_of_machine):
+    """Damage discards a restore, and makes the next backup a full one."""
+    assert is_fault_of_machine(words) == is_of_machine

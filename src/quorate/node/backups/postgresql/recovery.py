@@ -52,7 +52,7 @@ _CHECK_BYTES_MIN: Final = 64 << 20
 _OF_THE_MACHINE: Final = re.compile(
     "No space left|quota exceeded|Input/output error|Read-only file system|out of memory|Cannot allocate memory|"
     "could not (bind|create|access file|load library)|lock file|pre-existing shared memory|by signal (9|15)\\b|"
-    "shutdown request"
+    "shutdown request|could not (extend|write)"  # after a partial write, the server does not name the cause
 )
 _SETTINGS: Final = {
     "listen_addresses": "127.0.0.1",
@@ -86,6 +86,11 @@ FROM pg_proc p JOIN pg_language l ON l.oid = prolang
 WHERE lanname NOT IN ('c', 'internal') AND NOT EXISTS (SELECT FROM unnest(proconfig) s WHERE s ^@ 'search_path=')
   AND p.oid IN (SELECT refobjid FROM pg_depend JOIN pg_index ON indexrelid = objid
     WHERE classid = 'pg_class'::regclass AND refclassid = 'pg_proc'::regclass)"""
+
+
+def is_fault_of_machine(last_words: str) -> bool:
+    """Return whether the end of a server says nothing about the backup."""
+    return bool(_OF_THE_MACHINE.search(last_words))
 
 
 def prepared_transactions(login: Login) -> list[list[str]]:
@@ -257,7 +262,7 @@ class Recovery:
         try:
             return self._server.is_ready()
         except UsageError as cause:
-            if _OF_THE_MACHINE.search(str(cause)):
+            if is_fault_of_machine(str(cause)):
                 raise
             raise Corrupt(f"the recovery has failed. {cause}") from cause
 

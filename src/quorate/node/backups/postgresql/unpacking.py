@@ -15,6 +15,7 @@ from typing import IO
 import msgspec
 
 from quorate.node.backups.allowance import Allowance
+from quorate.node.backups.objects import naming_file
 from quorate.node.backups.postgresql.blocks import read_blocks
 from quorate.node.backups.postgresql.formats import BaseBackup
 from quorate.node.backups.postgresql.tar_stream import Checksums, Kind, Part, Place, parts_of
@@ -73,7 +74,8 @@ class Unpacking:
             for block in _blocks(self._repository, self._base, allowance, self._block_count):
                 parts = []
                 for part in parts_of(block, self._place):
-                    self._write(part)
+                    with naming_file(self._folder / part.name):
+                        self._write(part)
                     self._checksums.add(part, checksum := self._checksums.checksum_with(part))
                     parts.append((part.kind, part.name, part.offset, len(part.data), checksum))
                 # Only `json` can write a name that is not UTF-8.
