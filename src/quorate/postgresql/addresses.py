@@ -12,6 +12,7 @@ import math
 import socket
 import threading
 import time
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -81,6 +82,13 @@ def _name_of(host: str) -> _Name | None:
     except ValueError:
         return _names.by_host.get(host) or _names.by_host.setdefault(host, _Name(host))
     return None
+
+
+def assume_addresses(addresses: Mapping[str, list[str]]) -> None:
+    """Use the addresses that another process knows, for each host that has had no answer in this one."""
+    for host, assumed in addresses.items():
+        if (name := _name_of(host)) is not None and not name.addresses:
+            name.addresses = assumed
 
 
 def known_addresses(host: str) -> list[str]:

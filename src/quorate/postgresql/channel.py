@@ -64,6 +64,8 @@ class View(_Message, frozen=True):
     unreached: tuple[int, ...]
     # In this epoch, an administrator wants the switchover abandoned if it would have to end a session.
     abandoning_epoch: int = 0
+    # What the node knows about the names of the members, for a supervisor that starts while the name server is down.
+    addresses: dict[str, list[str]] = {}
 
 
 class WalBytes(_Message, frozen=True):

@@ -82,14 +82,28 @@ def crash_server(rig, _shop):
     yield
 
 
-def delay_names(delay_s, rig, _shop):
+@contextlib.contextmanager
+def _delayed_names(rig, delay_s):
     """Only the nodes are affected. A site that cannot look up names fails beside one plain server too."""
-    yield
     rig.names.delays_s = {machine.host.address: delay_s for machine in rig.machines.values()}
     try:
         yield
     finally:
         rig.names.delays_s = {}
+
+
+def delay_names(delay_s, rig, _shop):
+    yield
+    with _delayed_names(rig, delay_s):
+        yield
+
+
+def restart_without_names(rig, _shop):
+    """Each node must find its peers at the addresses that it has stored."""
+    yield
+    with _delayed_names(rig, None):
+        rig.cli("quorate rollout restart", timeout_s=COMMAND_S)
+        yield
 
 
 def slow_down_standbys(rig, _shop, *, count, sync_ms):
@@ -173,6 +187,7 @@ EVENTS = {
     ),
     "names-silent": Event(partial(delay_names, None), UNNOTICED, wait_s=22),
     "names-slow": Event(partial(delay_names, 4), UNNOTICED, wait_s=14),
+    "rollout-without-names": Event(restart_without_names, PLANNED),
     "standby-disk-hangs": Event(partial(slow_down_standbys, count=1, sync_ms=0), Bounds(write_s=7), wait_s=14),
     # The orders share a row, so each waits for the sync of the one before it, and for that of its ticket.
     "standby-disks-slow": Event(

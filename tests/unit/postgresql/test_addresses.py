@@ -86,6 +86,19 @@ def test_a_name_that_was_never_known_fails_with_the_reason(names, place):
         peer_of(place)
 
 
+def test_the_addresses_of_the_node_count_until_the_name_server_answers(names, place):
+    names.may_answer.clear()
+    names.answer = ["127.0.0.3"]
+
+    addresses.assume_addresses({names.host: ["127.0.0.1"]})
+
+    assert peer_of(place) == "127.0.0.1"
+    names.may_answer.set()
+    wait_until(lambda: addresses.current_addresses(names.host) == ["127.0.0.3"])
+    addresses.assume_addresses({names.host: ["127.0.0.1"]})
+    assert addresses.known_addresses(names.host) == ["127.0.0.3"]
+
+
 def test_an_address_that_fails_is_tried_last(names, place):
     names.answer = ["127.0.0.3", "127.0.0.1"]
 

@@ -32,7 +32,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.base.runtime.pem import plain_pem
     from quorate.base.runtime.ports import free_address
     from quorate.base.runtime.real import has_green_threads, new_loop, new_thread_loop, real_env, run, worker
-    from quorate.base.runtime.resolver import numeric_host
+    from quorate.base.runtime.resolver import Resolver, numeric_host
     from quorate.base.runtime.shipped import shared_files
     from quorate.base.runtime.systemd import extend_timeout, report_ready
     from quorate.base.runtime.text import STANDARD_INPUT, input_lines, read_lines, read_text
@@ -58,6 +58,7 @@ __all__ = [
     "RealDisk",
     "RealNetwork",
     "RealStreams",
+    "Resolver",
     "client_context",
     "describe_encryption",
     "describe_key_exchange",

@@ -122,6 +122,11 @@ class Resolver:
             self._lookups[host] = _Lookup(loop.create_task(_ask_name_server(host), name="look up a name"), loop.time())
         return self._lookups[host]
 
+    def assume(self, host: str, addresses: list[str]) -> None:
+        """Let the process use these addresses until the name server answers, unless it knows others."""
+        if host not in _known.names:
+            _known.store(host, addresses)
+
     def demote(self, host: str, address: str) -> None:
         """Try an address last from now on. Otherwise a silent one would use up the time of every attempt."""
         if (name := _known.names.get(host)) is not None:

@@ -16,6 +16,7 @@ from typing import Final
 from quorate.base.env import parse_address
 from quorate.base.runtime import extend_timeout
 from quorate.kernel.errors import ConfigError, QuorateError, UsageError
+from quorate.node.process.member_addresses import MemberAddresses
 from quorate.node.process.postgresql_wal import WalRelay
 from quorate.node.server import Config, Node
 from quorate.node.storage import memory_bytes
@@ -99,8 +100,8 @@ def _count_on_machine(config: Config) -> int:
 class SupervisorProcess:
     """Keeps the supervisor running from its creation until `close`."""
 
-    def __init__(self, node: Node) -> None:
-        self._node, self._stored = node, node.postgresql
+    def __init__(self, node: Node, addresses: MemberAddresses) -> None:
+        self._node, self._stored, self._addresses = node, node.postgresql, addresses
         self._wal = WalRelay(node, _home_of(node.config) / "data" / "pg_wal")
         self._writer: asyncio.StreamWriter | None = None
         self._puts: set[asyncio.Task[None]] = set()
@@ -170,9 +171,8 @@ class SupervisorProcess:
             data, version = max((data, version), self._stored.applied(), key=lambda pair: pair[1])
             voters = node.members.first.configuration.voters
             unreached = tuple(voter for voter in voters if voter != node.config.node and not node.links.is_up(voter))
-            view = channel.View(
-                data, version, voters, self._stored.removed(), unreached, self._stored.drains.abandoning_epoch
-            )
+            removed, abandoning_epoch = self._stored.removed(), self._stored.drains.abandoning_epoch
+            view = channel.View(data, version, voters, removed, unreached, abandoning_epoch, self._addresses.known)
             if view != last:
                 self._send(last := view)
             await asyncio.sleep(_POLL_S)

@@ -52,6 +52,7 @@ from quorate.node.process.local_configs import (
 from quorate.node.process.local_configs import write_local_configs as write_local_configs  # noqa: PLC0414  (its former place)
 from quorate.node.process.local_postgresql import add_postgresql, postgresql_url, require_postgresql
 from quorate.node.process.local_start import LocalNode, wait_for_postgresql, wait_until_serving
+from quorate.node.process.member_addresses import MemberAddresses
 from quorate.node.process.migration import migrate, read_settings, with_first_meaning, write_settings
 from quorate.node.process.mount import require_mount
 from quorate.node.process.postgresql_port import maybe_open_port
@@ -221,7 +222,10 @@ async def _serve_until_stopped(config: Config, path: Path) -> int | None:
         f", etcd {server.etcd_address}" if server.etcd_address else "",
         f", postgresql {port.address}" if port else "",
     )
-    await lifecycle.run(port, SupervisorProcess(server.node) if config.postgresql.listen else None)
+    addresses = MemberAddresses(Path(config.data), lambda: server.node.members.addresses().values())
+    storing = server.node.env.background.keep(addresses.run, "store the addresses of the members")
+    await lifecycle.run(port, SupervisorProcess(server.node, addresses) if config.postgresql.listen else None)
+    storing.cancel()
     log.info("node %d has stopped", config.node)
     if server.node.failed.done():
         return None if has_damage_note(config) else 1

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 from quorate.base.env import parse_address
 from quorate.kernel.errors import Unreachable
+from quorate.postgresql.addresses import assume_addresses
 from quorate.postgresql.channel import LogLine, Message, Put, ReadWal, Setup, Stop, View, WalBytes, framed, read_message
 from quorate.postgresql.record import Record, decode_record, encode_record, is_majority
 
@@ -92,7 +93,8 @@ class NodeLink(logging.Handler):
     def _read(self) -> None:
         while (message := read_message(self._input)) is not None:
             match message:
-                case View(data, version, voters, removed, unreached, abandoning_epoch):
+                case View(data, version, voters, removed, unreached, abandoning_epoch, addresses):
+                    assume_addresses(addresses)
                     record = decode_record(data) if data else None
                     self.seen = Seen(record, version, voters, removed, unreached, abandoning_epoch)
                     self.on_view()
