@@ -2,6 +2,7 @@
 
 import contextlib
 import time
+from datetime import UTC, datetime
 
 import psycopg
 
@@ -13,6 +14,7 @@ from tests.contract.supervisor.rig import new_rig
 # Each of the two machines of a round trip adds this.
 LINK_DELAY_MS = 1
 RATE_S = 8
+NOTICED_S = 0.8
 
 
 class Site:
@@ -26,10 +28,10 @@ class Site:
                 next(steps)
                 self.shop.wait_for_invoices()
                 epoch = self.rig.serving()[1].epoch
-                before = _span()
+                before = _span("before the event")
                 next(steps)
                 time.sleep(event.wait_s)
-                during = _span()
+                during = _span("while the fault lasts")
                 closed_port_count = sum(map(_is_closed, self.rig.running()))
                 next(steps, None)
             finally:
@@ -37,7 +39,9 @@ class Site:
                 _primary, info = self.rig.heal()
         self._check_books()
         counts = {"election_count": info.epoch - epoch, "closed_port_count": closed_port_count}
-        return sight_of(self.shop.calls(before[0]), before=before, during=during, **counts)
+        calls = self.shop.calls(before[0])
+        _print_noticed(calls)
+        return sight_of(calls, before=before, during=during, **counts)
 
     def _check_books(self):
         shop = self.shop
@@ -63,10 +67,23 @@ def _is_closed(machine):
     return False
 
 
-def _span():
+def _span(name):
     began = time.monotonic()
     time.sleep(RATE_S)
+    print(f"the rates {name} are those from {_time_of_day(began)} to {_time_of_day(time.monotonic())}")
     return began, time.monotonic()
+
+
+def _print_noticed(calls):
+    """Print the calls that a customer would notice, with times that can be compared with the logs of the nodes."""
+    for call in sorted(calls, key=lambda call: call.began):
+        if call.has_failed or call.ended - call.began > NOTICED_S:
+            outcome = "failed" if call.has_failed else "succeeded"
+            print(f"{_time_of_day(call.began)} {call.kind} {outcome} after {call.ended - call.began:.1f} s")
+
+
+def _time_of_day(moment):
+    return f"{datetime.fromtimestamp(time.time() - time.monotonic() + moment, UTC):%T.%f}"[:-3]
 
 
 @contextlib.contextmanager

@@ -47,7 +47,7 @@ from quorate.postgresql.supervisor.tuning import follow_settings
 from quorate.postgresql.supervisor.turns import may_be_cloned, may_restart_for_programs
 from quorate.postgresql.supervisor.upgrader import Upgrader
 from quorate.postgresql.supervisor.wal_fetch import fetch_wal, history_of_donor
-from quorate.postgresql.supervisor.watch import Watch
+from quorate.postgresql.supervisor.watch import Watch, Watches
 
 log = logging.getLogger("quorate.postgresql")
 
@@ -86,8 +86,7 @@ class Supervisor:
         # What belongs to the roles `Leading` and `Following`.
         self._primary: Primary | None = None
         self._standby: Standby | None = None
-        self._watch: Watch | None = None
-        self._was_cut_off = False
+        self._watches = Watches(self._begin_watch)
         self._is_handover_abandoned = False
         self._activity = "starting"
 
@@ -111,7 +110,7 @@ class Supervisor:
             failures=self._failures,
             space=self._space,
             meter=self._meter,
-            state=lambda: (self._activity, self._primary, self._watch),
+            state=lambda: (self._activity, self._primary, self._watches.current),
         )
         threading.Thread(target=reporter.run, name="report", daemon=True).start()
         while not self._link.is_stopping and self._take_next_step():
@@ -211,7 +210,8 @@ class Supervisor:
         )
 
     def _observe(self, record: Record, seen: Seen) -> Signs:
-        clock, watch, primary = self._clock, self._watch_of(record, seen), self._primary
+        self._watches.follow(record, is_cut_off=seen.is_cut_off)
+        clock, watch, primary = self._clock, self._watches.current, self._primary
         if (shape := (record.epoch, [*record.votes], [*record.nodes], record.preferred)) != self._last_shape:
             self._last_shape, self._changed_s = shape, clock.now_s
         self._is_handover_abandoned &= record.preferred != 0
@@ -228,7 +228,7 @@ class Supervisor:
             awaits_restart=self._awaits_restart(record),
             waited_s=clock.since(self._changed_s),
             history=watch.history if watch and not watch.suspicion() else None,
-            suspects_primary=bool(watch and watch.suspicion()) and not seen.is_cut_off,
+            suspects_primary=self._watches.suspects_primary(),
             sightings=self._instance.high_water.sightings(record.system_id),
             streaming=primary.streaming if primary else (),
             current=primary.lags.current if primary else (),
@@ -270,25 +270,16 @@ class Supervisor:
             return False
         return not may_be_cloned(self._setup.node, record, lags)
 
-    def _watch_of(self, record: Record, seen: Seen) -> Watch | None:
-        # The silence that a node has seen while it was cut off may have been its own.
-        has_returned, self._was_cut_off = self._was_cut_off and not seen.is_cut_off, seen.is_cut_off
-        if self._watch is not None and (self._watch.epoch != record.epoch or has_returned):
-            self._watch.close()
-            self._watch = None
-        if self._watch is None and record.primary:
-            self._watch = Watch(
-                record,
-                self._instance.login_at(record, is_replication=True),
-                self._clock,
-                own_server=self._instance.login.address,
-                suspect_after_s=self._setup.suspect_after_s,
-                on_history=self._link.has_news,
-                is_linked=lambda: record.primary not in self._link.seen.unreached,
-            )
-        if self._watch is not None:
-            self._watch.note_beat(record.beat)
-        return self._watch
+    def _begin_watch(self, record: Record) -> Watch:
+        return Watch(
+            record,
+            self._instance.login_at(record, is_replication=True),
+            self._clock,
+            own_server=self._instance.login.address,
+            suspect_after_s=self._setup.suspect_after_s,
+            on_history=self._link.has_news,
+            is_linked=lambda: record.primary not in self._link.seen.unreached,
+        )
 
     def _is_epoch(self, epoch: int) -> bool:
         """Return whether a long step should go on."""
@@ -470,11 +461,12 @@ class Supervisor:
             return True
         if not record.primary:
             return record.is_quorum(record.votes)
-        return self._watch is None or self._watch.epoch != record.epoch or not self._has_primary_failed(self._watch)
+        watch = self._watches.current
+        return watch is None or watch.epoch != record.epoch or not self._has_primary_failed(watch)
 
     def _repair(self, step: steps.Repair, record: Record) -> None:
         assert isinstance(self._role, Fenced), "the election has read its copy"
-        copy, watch = self._role.copy, self._watch
+        copy, watch = self._role.copy, self._watches.current
         is_whole = copy is not None and copy.position is not None and copy.system_id == record.system_id
         could_replicate = is_whole and not step.may_rewind and not self._failures.needs_clone()
 

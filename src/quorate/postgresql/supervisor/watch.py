@@ -154,3 +154,32 @@ class Watch:
                     return isinstance(error.__cause__, ssl.SSLCertVerificationError)
             return False
         return isinstance(cause, socket.gaierror) or (isinstance(cause, OSError) and cause.errno in _OWN_ERRORS)
+
+
+class Watches:
+    """Keeps a watch on the primary of each epoch. Only the main thread changes it.
+
+    The silence that a node sees while it is cut off may be its own. So it suspects no primary then, and begins a new
+    watch when it returns. Otherwise two members that return together would depose a primary that works.
+    """
+
+    def __init__(self, begin: Callable[[Record], Watch]) -> None:
+        # None while the record names no primary.
+        self.current: Watch | None = None
+        self._begin = begin
+        self._is_cut_off = False
+
+    def follow(self, record: Record, *, is_cut_off: bool) -> None:
+        """Handle a view."""
+        has_returned, self._is_cut_off = self._is_cut_off and not is_cut_off, is_cut_off
+        if self.current is not None and (self.current.epoch != record.epoch or has_returned):
+            self.current.close()
+            self.current = None
+        if self.current is None and record.primary:
+            self.current = self._begin(record)
+        if self.current is not None:
+            self.current.note_beat(record.beat)
+
+    def suspects_primary(self) -> bool:
+        """Return whether this node has evidence against the primary."""
+        return self.current is not None and bool(self.current.suspicion()) and not self._is_cut_off

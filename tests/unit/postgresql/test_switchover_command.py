@@ -1,0 +1,73 @@
+"""`quorate postgresql switchover` picks by replay, and says truly what has happened."""
+
+import asyncio
+import json
+from types import SimpleNamespace
+
+import pytest
+from msgspec.structs import replace
+
+from quorate.kernel.errors import Refused
+from quorate.node.server.postgresql.commands import PostgresqlCommands
+from quorate.node.server.postgresql.stored_record import PostgresqlRecord
+from quorate.postgresql.channel import Report
+from quorate.postgresql.record import Entry, Record, decode_record, encode_record
+
+NODES = {node: Entry(f"db{node}:5432", f"db{node}:7280") for node in (1, 2, 3)}
+SERVING = Record(secret="", nodes=NODES, members=(1, 2, 3), primary=1, is_serving=True, has_served=True)
+
+
+class StoredInMemory(PostgresqlRecord):
+    """`outcome` stands for the supervisors: it returns the record that follows one with a successor."""
+
+    def __init__(self, outcome):
+        super().__init__(None)
+        self.successors, self._outcome, self._record = [], outcome, SERVING
+        load = json.dumps({"replay_lag_bytes": {2: 90 << 20, 3: 100}})
+        self.report = Report(activity="primary", load=load)
+
+    def applied(self):
+        return encode_record(self._record), 0
+
+    async def read(self):
+        return self.applied()
+
+    async def put(self, data, _version):
+        self.successors.append((record := decode_record(data)).preferred)
+        self._record = replace(self._outcome(record), preferred=0)
+
+
+def elected(record, node):
+    return replace(record.next_epoch(), primary=node, is_serving=True)
+
+
+def switch_over(stored, node=0):
+    commands = PostgresqlCommands(SimpleNamespace())
+    commands.stored = stored
+    return asyncio.run(commands.run([b"SWITCHOVER", b"%d" % node]))
+
+
+def test_the_successor_is_the_standby_with_the_least_to_replay():
+    assert switch_over(StoredInMemory(lambda record: elected(record, record.preferred))) == 3
+
+
+def test_the_answer_is_the_node_that_was_elected_and_not_the_one_that_was_asked_for():
+    assert switch_over(StoredInMemory(lambda record: elected(record, 2)), 3) == 2
+
+
+def test_an_old_primary_that_is_elected_again_is_no_success_and_sessions_are_not_ended_twice():
+    stored = StoredInMemory(lambda record: elected(record, 1))
+
+    with pytest.raises(Refused, match=r"node 3 has not taken over, and node 1 was elected again\. Open sessions have"):
+        switch_over(stored)
+
+    assert stored.successors == [3]
+
+
+def test_each_standby_is_tried_while_the_primary_has_not_stopped():
+    stored = StoredInMemory(lambda record: record)
+
+    with pytest.raises(Refused, match="no standby can take over, so node 1 stays the primary; node 2 has 90 MiB to"):
+        switch_over(stored)
+
+    assert stored.successors == [3, 2]
