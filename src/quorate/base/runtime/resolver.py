@@ -7,11 +7,15 @@ because a name often moves to another machine exactly when its connection breaks
 """
 
 import asyncio
+import contextlib
 import ipaddress
 import logging
 import socket
+import sys
+import threading
+from concurrent.futures import Future
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Any, Final
 
 from quorate.kernel.processes import per_process
 
@@ -65,9 +69,32 @@ def _is_numeric(host: str) -> bool:
     return True
 
 
+async def _get_address_info(host: str) -> list[Any]:
+    """With uvloop, a lookup gets a thread of its own.
+
+    uvloop runs only two lookups at a time in the whole process, and also needs one to connect a socket to a numeric
+    address, or to listen. So two names without an answer would delay all connections, also those to known addresses.
+    """
+    loop, uvloop = asyncio.get_running_loop(), sys.modules.get("uvloop")
+    if uvloop is not None and isinstance(loop, uvloop.Loop):
+        result: Future[list[Any]] = Future()
+        with contextlib.suppress(RuntimeError):  # no thread can be started
+            threading.Thread(target=_look_up_into, args=[result, host], name="lookup", daemon=True).start()
+            return await asyncio.wrap_future(result)
+    return await loop.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+
+
+def _look_up_into(result: Future[list[Any]], host: str) -> None:
+    if result.set_running_or_notify_cancel():
+        try:
+            result.set_result(socket.getaddrinfo(host, None, type=socket.SOCK_STREAM))
+        except (OSError, ValueError) as cause:  # the latter for a malformed name
+            result.set_exception(cause)
+
+
 async def _ask_name_server(host: str) -> OSError | None:
     try:
-        answers = await asyncio.get_running_loop().getaddrinfo(host, None, type=socket.SOCK_STREAM)
+        answers = await _get_address_info(host)
     except OSError as cause:
         if cause.errno == socket.EAI_NONAME:  # the name is gone, and its address may be another machine's by now
             _known.names.pop(host, None)

@@ -2,6 +2,7 @@
 
 import asyncio
 import socket
+import threading
 from dataclasses import replace
 
 import pytest
@@ -159,3 +160,26 @@ def test_a_silent_first_address_does_not_hide_the_second(names):
         silent.power_cut()
         names.answer = [silent.ip, second.ip]
         assert world.run(main()) == second.ip
+
+
+@pytest.mark.real
+def test_with_uvloop_lookups_without_an_answer_wait_in_threads_of_their_own(monkeypatch):
+    """Its two threads for lookups are also needed for each connection to a numeric address."""
+    uvloop = pytest.importorskip("uvloop")
+    hosts = [f"db{number}.invalid" for number in range(8)]
+    all_are_asked = threading.Barrier(len(hosts))
+
+    def getaddrinfo(host, *_args, **_hints):
+        all_are_asked.wait(60)
+        if host == hosts[0]:
+            raise socket.gaierror(socket.EAI_AGAIN, "no answer")
+        return [(socket.AF_INET, socket.SOCK_STREAM, 0, "", ("127.0.0.2", 0))]
+
+    async def main():
+        return await asyncio.gather(*map(resolver.Resolver().addresses, hosts), return_exceptions=True)
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    monkeypatch.setattr(resolver._known, "names", {})
+    failure, *answers = uvloop.run(main())
+
+    assert (failure.errno, answers) == (socket.EAI_AGAIN, [["127.0.0.2"]] * 7)
