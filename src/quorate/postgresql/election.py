@@ -57,12 +57,13 @@ from quorate.postgresql.steps import (
     Wait,
 )
 
+REPLAY_PATIENCE_S: Final = 5.0
+"""A successor gets this long to replay what a burst has written."""
+
 # The best candidate waits this long for further votes, if one of those might be better. Others wait twice as long.
 _PATIENCE_S: Final = 0.5
 # The others wait this long for the successor of a handover, whose vote may be late on a busy machine.
 _SUCCESSOR_PATIENCE_S: Final = 3.0
-# A successor gets this long to replay what a burst has written.
-_REPLAY_PATIENCE_S: Final = 5.0
 # The founding waits this long for nodes that have not started, and for a founder that has.
 _FOUNDING_PATIENCE_S: Final = 15.0
 # A server that has the newest WAL gets this long to start, before another node fetches its files.
@@ -316,7 +317,7 @@ class Election:
             return Change(replace(record, preferred=0), "the switchover is abandoned, because sessions are busy")
         if record.preferred in current:
             return HandOver()
-        if record.preferred in successors and signs.waited_s < _REPLAY_PATIENCE_S:
+        if record.preferred in successors and signs.waited_s < REPLAY_PATIENCE_S:
             return None
         if record.preferred:
             return Change(replace(record, preferred=0), f"node {record.preferred} cannot take over")

@@ -19,18 +19,18 @@ from msgspec.structs import replace
 from quorate.base.runtime import free_address
 from quorate.kernel.errors import ForeignData, Refused, Stopped
 from quorate.postgresql.channel import Setup
-from quorate.postgresql.positions import parse_lsn
+from quorate.postgresql.positions import History, parse_lsn
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import Entry, Readiness, Record
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Login, Session, SqlFailed, password_of
-from quorate.postgresql.supervisor import analysis
+from quorate.postgresql.supervisor import analysis, instance
 from quorate.postgresql.supervisor.clock import AwakeClock
 from quorate.postgresql.supervisor.home import Home, Note
 from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.inventory import NEEDS_RESTART, Inventory
 from quorate.postgresql.supervisor.primary import Primary
 from quorate.postgresql.supervisor.repair import create
-from quorate.postgresql.supervisor.wal_files import segment_name
+from quorate.postgresql.supervisor.wal_files import read_history, segment_name
 from quorate.postgresql.versions import find_versions
 from tests.contract.supervisor.rig import SETTINGS, WAIT_S, send, wait_until
 
@@ -115,6 +115,34 @@ def member(first_copy):
             yield member
         finally:
             member.instance.kill()
+
+
+def test_a_standby_aims_at_the_next_timeline_before_it_gets_a_source(member, monkeypatch):
+    """Otherwise it would receive its last segment twice, once on each timeline."""
+    monkeypatch.setattr(instance, "_NEW_TIMELINE_S", WAIT_S)
+    member.instance.stop(WAIT_S)
+    fork = member.position()
+    member.start()
+    wait_until(lambda: member.instance.readiness() is Readiness.READY)
+    history = History(fork.timeline + 2, (*read_history(member.home.wal, fork.timeline).forks, fork))
+
+    member.instance.aim_at(history)
+
+    assert f"new target timeline is {history.timeline}" in (member.home.path / "postgresql.log").read_text()
+
+
+def test_the_epoch_can_end_while_the_postmaster_of_a_stopped_primary_frees_its_buffers(member, monkeypatch):
+    before = parse_lsn(member.rows("SELECT pg_current_wal_flush_lsn()")[0][0])
+
+    with monkeypatch.context() as slow_exit:
+        slow_exit.setattr(Instance, "is_running", True)
+        member.instance.stop(5, waits_for_exit=False)
+
+    assert not member.instance.was_started, "its end would count as a crash"
+    assert member.home.control().checkpoint_lsn >= before
+    assert member.position().lsn > before
+    member.promote()
+    assert member.instance.was_started
 
 
 def test_a_copy_keeps_its_vote_wherever_a_promotion_is_interrupted(member):

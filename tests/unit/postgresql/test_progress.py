@@ -1,8 +1,10 @@
 """Which standbys could take over at once, and when a process of the server counts as working."""
 
+from types import SimpleNamespace
+
 import pytest
 
-from quorate.postgresql.supervisor import progress
+from quorate.postgresql.supervisor import checkpoints, progress
 from quorate.postgresql.supervisor.lags import Lags, Sender
 
 MIB = 1 << 20
@@ -72,3 +74,18 @@ def test_a_process_works_while_it_computes_or_its_disk_answers(monkeypatch, poll
     idle_s = Process(monkeypatch, polls=polls).longest_idle_s(**work)
 
     assert idle_s < 4 if is_working else idle_s > 55
+
+
+@pytest.mark.parametrize(
+    ("durations_s", "count"), [([0.1, 0.1], 1), ([200, 20, 0.5, 0.1], 3), ([30] * 9, 4)], ids=["idle", "usual", "peak"]
+)
+def test_the_checkpoint_before_a_stop_is_repeated_until_it_is_short_but_not_forever(monkeypatch, durations_s, count):
+    clock, left_s = Process(monkeypatch, polls=False), list(durations_s)
+
+    def complete(*_arguments):
+        clock.now_s += left_s.pop(0)
+
+    monkeypatch.setattr(checkpoints, "complete_checkpoint", complete)
+    checkpoints.shorten_stop(SimpleNamespace(clock=clock), 4, lambda: True)
+
+    assert len(durations_s) - len(left_s) == count

@@ -22,7 +22,7 @@ from quorate.kernel.errors import TimedOut, UsageError
 from quorate.operating_system import command_lines, is_port_taken
 from quorate.postgresql.addresses import current_addresses
 from quorate.postgresql.channel import Setup, Tuned
-from quorate.postgresql.positions import parse_lsn
+from quorate.postgresql.positions import History, parse_lsn
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import Copy, Readiness, Record
 from quorate.postgresql.server import Server
@@ -41,7 +41,7 @@ from quorate.postgresql.supervisor.clock import AwakeClock
 from quorate.postgresql.supervisor.high_water import HighWater
 from quorate.postgresql.supervisor.home import Control, Home
 from quorate.postgresql.supervisor.progress import Progress
-from quorate.postgresql.supervisor.wal_files import segment_start
+from quorate.postgresql.supervisor.wal_files import read_history, segment_start
 
 log = logging.getLogger("quorate.postgresql")
 
@@ -51,8 +51,12 @@ _CONNECT_TIMEOUT_S: Final = 20
 # A process that takes longer to obey a signal is killed.
 _SIGNAL_S: Final = 0.5
 _RECEIVER_IDLE_S: Final = 2.0
+# A few times `wal_retrieve_retry_interval`.
+_NEW_TIMELINE_S: Final = 0.25
 _KILL_S: Final = 10.0
 _LOG_BYTES_MAX: Final = 16 << 20
+# The state in the control file after the last checkpoint of a primary.
+_SHUT_DOWN: Final = 1
 _RECOVERY_TITLE: Final = re.compile(r"startup (?:recovering|waiting for) ([0-9A-F]{24})")
 
 
@@ -86,6 +90,8 @@ class Instance:
         self._of_start: dict[str, str] = {}
         self._of_role: dict[str, str] = {}
         self._holds_wal = False
+        # Whether a primary has shut down, and only its postmaster may be left.
+        self._is_exiting = False
         # Where the lines of this run begin in the log.
         self._log_offset = 0
         self._identity: tuple[int, ...] = ()
@@ -102,7 +108,7 @@ class Instance:
     @property
     def was_started(self) -> bool:
         """Whether it should run, because it has not been stopped since its start."""
-        return self.server is not None
+        return self.server is not None and not self._is_exiting
 
     @property
     def is_stopping(self) -> bool:
@@ -128,9 +134,15 @@ class Instance:
 
     def has_been_consistent(self) -> bool:
         """Return whether the last run has replayed up to the minimum recovery point that it began with."""
+        return self._has_logged(b"consistent recovery state reached at", self._log_offset)
+
+    def _has_logged(self, text: bytes, offset: int) -> bool:
         with self._log.open("rb") as file:
-            file.seek(self._log_offset)
-            return any(b"consistent recovery state reached at" in line for line in file)
+            file.seek(offset)
+            return any(text in line for line in file)
+
+    def _log_bytes(self) -> int:
+        return self._log.stat().st_size if self._log.exists() else 0
 
     def replayed_segment_lsn(self) -> int:
         """Return where the file begins that the recovery reads or waits for; 0 if its title does not say."""
@@ -195,6 +207,19 @@ class Instance:
             settings["wal_keep_size"] = held_wal_size(settings)
         self.home.write(self.home.path / "postgresql.conf", settings_text(settings))
         self.reload()
+
+    def aim_at(self, history: History) -> None:
+        """Give a standby the history of its next primary, and a moment to notice it before it gets a source.
+
+        Each stream repeats the present segment from its beginning, and the first commits of the new primary wait
+        behind that. A server that has not noticed the history would first stream on its old timeline, and so receive
+        the segment twice. It looks for a history only while it waits for WAL, and says so only in its log.
+        """
+        is_new, offset = read_history(self.home.wal, history.timeline) is None, self._log_bytes()
+        self.home.write_histories(history)
+        if is_new and offset:
+            line = b"new target timeline is %d" % history.timeline
+            self.wait_until(lambda: self._has_logged(line, offset), _NEW_TIMELINE_S)
 
     def hold_wal(self, *, is_needed: bool) -> None:
         """Keep the server from removing old WAL, within the limit of a slot, or allow that again.
@@ -318,7 +343,7 @@ class Instance:
         self.loaded, self._of_start = self.setup, self._settings_of(self.setup, programs)
         self._of_role = {"synchronous_standby_names": NO_STANDBY}
         self._holds_wal = True
-        self._log_offset = self._log.stat().st_size if self._log.exists() else 0
+        self._log_offset = self._log_bytes()
         self.note_settings()
         home.prepare_start()
         if self._of_start.get("wal_level") != "logical":
@@ -365,7 +390,12 @@ class Instance:
         return reason
 
     def stop(
-        self, idle_s_max: float, *, may_wait: Callable[[], bool] = lambda: True, slow_senders: Collection[int] = ()
+        self,
+        idle_s_max: float,
+        *,
+        may_wait: Callable[[], bool] = lambda: True,
+        slow_senders: Collection[int] = (),
+        waits_for_exit: bool = True,
     ) -> None:
         """End the server with a checkpoint, after which a primary sends all its WAL.
 
@@ -373,6 +403,8 @@ class Instance:
             idle_s_max: it is killed after this time without progress.
             may_wait: while this returns False, progress does not count.
             slow_senders: the processes for standbys that a primary should not wait for.
+            waits_for_exit: if False, return as soon as a primary has sent its last WAL. Its postmaster then needs about
+                a second for each 4 GB of buffers to free them, for which the next fence or start waits.
         """
         self.sql.close()
         if self.is_running:
@@ -381,10 +413,17 @@ class Instance:
                 _send([pid for pid in self._processes("walsender") if pid in slow_senders], signal.SIGTERM)
             progress, free_s = self.progress("checkpointer", "startup"), self.clock.now_s
             while self.is_running and max(progress.idle_s(), self.clock.since(free_s)) < idle_s_max:
+                if not waits_for_exit and self._has_shut_down_as_primary():
+                    self._is_exiting = True
+                    return
                 if may_wait():
                     free_s = self.clock.now_s
                 time.sleep(_POLL_S)
         self.kill()
+
+    def _has_shut_down_as_primary(self) -> bool:
+        control = self.home.control()
+        return control is not None and control.state == _SHUT_DOWN and not self._processes("checkpointer", "walsender")
 
     def quit(self) -> None:
         """Have the server end at once, without waiting. Another thread may call this."""
@@ -409,11 +448,11 @@ class Instance:
         # It may name a process that has ended, but has not been reaped yet.
         with contextlib.suppress(FileNotFoundError, NotADirectoryError):
             (self.home.data / "postmaster.pid").unlink()
-        self.server, self.may_be_primary = None, False
+        self.server, self.may_be_primary, self._is_exiting = None, False, False
 
     def limit_log(self) -> None:
         """Keep the log below a size, with one older part."""
-        if self._log.exists() and self._log.stat().st_size > _LOG_BYTES_MAX:
+        if self._log_bytes() > _LOG_BYTES_MAX:
             shutil.copyfile(self._log, self._log.with_suffix(".log.1"))
             os.truncate(self._log, 0)
             self._log_offset = 0

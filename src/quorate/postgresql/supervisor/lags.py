@@ -27,6 +27,7 @@ class Lags:
     def __init__(self) -> None:
         # For each standby that streams: the WAL that it has not flushed.
         self.lag_bytes: dict[int, int] = {}
+        self.flushed_lsns: dict[int, int] = {}
         # The standbys that would be promoted at once, the one with the least to replay first.
         self.current: tuple[int, ...] = ()
         # The standbys that have flushed all but the newest WAL.
@@ -47,6 +48,7 @@ class Lags:
         if now_s - ends[0][0] >= _DELAY_S_MAX:
             due_lsn = max(due_lsn, ends[0][1])
         self.lag_bytes = {sender.node: max(0, end_lsn - sender.flushed_lsn) for sender in senders}
+        self.flushed_lsns = {sender.node: sender.flushed_lsn for sender in senders}
         self._seen_s |= {node: now_s for node, lag_bytes in self.lag_bytes.items() if lag_bytes <= LAG_BYTES_MAX}
         self.current = tuple(sender.node for sender in senders if sender.replayed_lsn >= due_lsn)
         self.acknowledging = tuple(sender.node for sender in senders if sender.flushed_lsn >= due_lsn)

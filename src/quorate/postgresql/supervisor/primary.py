@@ -21,7 +21,7 @@ from quorate.postgresql.supervisor.lags import Lags, Sender
 from quorate.postgresql.supervisor.own_roles import OwnRoles, is_lockout
 from quorate.postgresql.supervisor.subscriptions import make_subscriptions_synchronous
 from quorate.postgresql.supervisor.unlogged_sequences import BlankSequences
-from quorate.postgresql.supervisor.wal_files import has_first_page, read_history, segment_name
+from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES, has_first_page, read_history, segment_name
 
 log = logging.getLogger("quorate.postgresql")
 
@@ -29,9 +29,12 @@ _POLL_S: Final = 0.01
 _BEAT_S: Final = 1.0
 _CONFIRM_S: Final = 0.25
 _RELOAD_S: Final = 5.0
+# Half a segment reaches two standbys in this time at 30 Mbit/s.
+_SEGMENT_S: Final = 5.0
 _CHECKPOINT_IDLE_S: Final = 60.0
 # The first checkpoint must not delay the first commits.
 _CHECKPOINT_DELAY_S: Final = 2.0
+_END_OF_WAL: Final = "SELECT pg_current_wal_flush_lsn()"
 # A commit is flushed only if it has a transaction id and has written WAL. This one needs no table and no lock.
 _LOCAL_COMMIT: Final = "SET synchronous_commit = local; SELECT pg_logical_emit_message(true, 'quorate', '')"
 # Before a wraparound, the server assigns no transaction ids. This record needs none, and is flushed within a second.
@@ -193,7 +196,7 @@ class Primary:
         if not self._marker:
             try:
                 instance.sql.rows(_LOCAL_COMMIT)
-                self._marker = instance.sql.value("SELECT pg_current_wal_flush_lsn()")
+                self._marker = instance.sql.value(_END_OF_WAL)
             except SqlFailed as error:
                 if error.state != _NO_TRANSACTION_ID:
                     raise
@@ -203,7 +206,7 @@ class Primary:
     def _look_at_standbys(self) -> list[int]:
         """Note their lag, and return those that have the marker."""
         instance = self._instance
-        end_lsn = parse_lsn(instance.sql.value("SELECT pg_current_wal_flush_lsn()"))
+        end_lsn = parse_lsn(instance.sql.value(_END_OF_WAL))
         rows = instance.sql.rows(_STANDBYS.format(quoted_text(self._marker) if self._marker else "NULL"))
         senders, holders = [], []
         for name, pid, flushed, replayed, has_marker in rows:
@@ -241,6 +244,30 @@ class Primary:
         elif record.is_serving:
             self._analysis = Analysis(self._instance.login)
 
+    def maybe_end_segment(self, goes_on: Callable[[], bool]) -> bool:
+        """Before a planned stop, begin a new segment of WAL if the present one is more than half full.
+
+        Each standby receives the present segment again from the next primary, whose first commits wait for that. It
+        also receives the unused rest of an ended segment, but that delays no read, and is over before the drain.
+
+        Args:
+            goes_on: calls `look` when that is due, and returns whether the stop is still wanted.
+        """
+        instance, standbys = self._instance, self.lags.acknowledging
+        try:
+            if not standbys or parse_lsn(instance.sql.value(_END_OF_WAL)) % SEGMENT_BYTES <= SEGMENT_BYTES // 2:
+                return False
+            instance.sql.rows("SELECT pg_switch_wal()")
+            end_lsn = parse_lsn(instance.sql.value(_END_OF_WAL))
+        except SqlFailed:  # the stop only takes longer
+            return False
+
+        def has_arrived() -> bool:
+            return all(self.lags.flushed_lsns.get(node, end_lsn) >= end_lsn for node in standbys)
+
+        instance.wait_until(lambda: not goes_on() or has_arrived(), _SEGMENT_S)
+        return True
+
     def close(self) -> None:
         """End its work in the background."""
         if self._analysis is not None:
@@ -258,7 +285,7 @@ class Primary:
         instance = self._instance
 
         def last_lsn() -> int:
-            return parse_lsn(instance.sql.value("SELECT pg_current_wal_flush_lsn()")) - 1
+            return parse_lsn(instance.sql.value(_END_OF_WAL)) - 1
 
         timeline, lsn = self._record.epoch, last_lsn()
         name = segment_name(timeline, lsn)

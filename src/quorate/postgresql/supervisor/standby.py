@@ -59,7 +59,7 @@ class Standby:
         self.error = ""
         # Set by the routine, after a look.
         self.fault: Fault | None = None
-        instance.home.write_histories(history)
+        instance.aim_at(history)
         self._addresses = self._addresses_of_primary()
         stream_from(instance, record, record.standby_name(instance.setup.node))
 

@@ -23,7 +23,7 @@ from msgspec.structs import replace
 from quorate.kernel.errors import QuorateError, Stopped
 from quorate.postgresql import steps
 from quorate.postgresql.channel import LEASE_S, BeginDrain, Waiting
-from quorate.postgresql.election import Election
+from quorate.postgresql.election import REPLAY_PATIENCE_S, Election
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import Entry, Readiness, Record, listed
 from quorate.postgresql.steps import Fault, Fenced, Following, Leading, Role, Signs, Step, Unfenced
@@ -421,6 +421,9 @@ class Supervisor:
             return self._is_epoch(record.epoch) and newest is not None and newest.preferred == record.preferred
 
         shorten_stop(instance, _CHECKPOINT_IDLE_S, goes_on)
+        primary.maybe_end_segment(goes_on)
+        # A checkpoint causes a burst of WAL, and may have used up the election's patience.
+        instance.wait_until(lambda: not goes_on() or record.preferred in primary.lags.current, REPLAY_PATIENCE_S)
         if goes_on() and record.preferred in primary.lags.current:
             if self._router.port.drain(BeginDrain(may_end_sessions=may_end_sessions)) or may_end_sessions:
                 self._stop_in_order()
@@ -442,6 +445,8 @@ class Supervisor:
             return newest is not None and newest.epoch == role.epoch and self._may_delay_vote()
 
         shorten_stop(self._instance, _STOP_IDLE_S, goes_on)
+        if self._primary is not None:
+            self._primary.maybe_end_segment(goes_on)
 
     def _stop_in_order(self) -> None:
         slow_senders = self._primary.lags.slow_senders if self._primary else ()
@@ -450,7 +455,7 @@ class Supervisor:
         self._become(Unfenced())
         if self._instance.may_be_primary:
             with self._router.closed():
-                stop()
+                stop(waits_for_exit=False)  # the next step ends the epoch
         else:
             stop()
 

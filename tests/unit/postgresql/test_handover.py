@@ -1,0 +1,89 @@
+"""What a primary waits for between its checkpoint and its drain."""
+
+from functools import partial
+from types import SimpleNamespace
+
+import pytest
+
+from quorate.postgresql.election import REPLAY_PATIENCE_S
+from quorate.postgresql.positions import lsn_text
+from quorate.postgresql.record import Record
+from quorate.postgresql.supervisor import instance, supervisor
+from quorate.postgresql.supervisor.lags import Sender
+from quorate.postgresql.supervisor.node_link import Seen
+from quorate.postgresql.supervisor.primary import Primary
+from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES
+
+MIB = 1 << 20
+RECORD = Record(secret="", members=(1, 2, 3), primary=1, preferred=2)
+
+
+class Handover(supervisor.Supervisor):
+    """The supervisor of node 1, whose server is only the end of its WAL. The standbys advance at a rate."""
+
+    def __init__(self, monkeypatch, *, end_lsn, burst_bytes=0, rate_bytes):
+        self.now_s, self.end_lsn, self.standby_lsn, self._rate_bytes = 0.0, end_lsn, end_lsn, rate_bytes
+        self.left_bytes_at_drain, self.has_stopped = None, False
+        self._clock, self._link = self, SimpleNamespace(seen=Seen(RECORD))
+        self._router = SimpleNamespace(port=self)
+        self._instance = SimpleNamespace(
+            setup=SimpleNamespace(node=1), clock=self, sql=self, operator_sql=None, work_count=0
+        )
+        self._instance.wait_until = partial(instance.Instance.wait_until, self._instance)
+        self._primary = Primary(self._instance, RECORD)
+        self._do_routine(RECORD, None)
+        monkeypatch.setattr(instance, "time", self)
+        monkeypatch.setattr(supervisor, "shorten_stop", lambda *_: self._write(burst_bytes))
+        self._hand_over(RECORD, None)
+
+    def _write(self, size_bytes):
+        self.end_lsn += size_bytes
+        self._do_routine(RECORD, None)
+
+    def since(self, moment_s):
+        return self.now_s - moment_s
+
+    def sleep(self, span_s):
+        self.now_s += span_s
+        self.standby_lsn = min(self.end_lsn, self.standby_lsn + int(span_s * self._rate_bytes))
+
+    def value(self, _end_of_wal):
+        return lsn_text(self.end_lsn)
+
+    def rows(self, statement):
+        assert statement == "SELECT pg_switch_wal()"
+        self.end_lsn += -self.end_lsn % SEGMENT_BYTES
+
+    def drain(self, _order):
+        self.left_bytes_at_drain = self.end_lsn - self.standby_lsn
+        return True
+
+    def _is_epoch(self, _epoch):
+        return True
+
+    def _do_routine(self, _record, _signs):
+        senders = [Sender(node, node, self.standby_lsn, self.standby_lsn) for node in (2, 3)]
+        self._primary.lags.note(self.now_s, self.end_lsn, senders)
+
+    def _stop_in_order(self):
+        self.has_stopped = True
+
+
+@pytest.mark.parametrize(("used_mib", "left_mib"), [(1, 1), (8, 8), (9, 0), (15, 0)])
+def test_at_most_half_a_segment_is_sent_while_the_clients_wait(monkeypatch, used_mib, left_mib):
+    """The standbys get the used part of the last segment again, and the unused part of an ended one."""
+    handover = Handover(monkeypatch, end_lsn=SEGMENT_BYTES + used_mib * MIB, rate_bytes=5 * MIB)
+
+    assert (handover.end_lsn % SEGMENT_BYTES, handover.left_bytes_at_drain) == (left_mib * MIB, 0)
+    assert handover.has_stopped
+
+
+def test_a_successor_gets_time_for_the_wal_that_a_checkpoint_has_caused(monkeypatch):
+    assert Handover(monkeypatch, end_lsn=MIB, burst_bytes=160 * MIB, rate_bytes=100 * MIB).has_stopped
+
+
+def test_no_session_is_drained_for_a_successor_that_stays_behind(monkeypatch):
+    handover = Handover(monkeypatch, end_lsn=MIB, burst_bytes=160 * MIB, rate_bytes=MIB)
+
+    assert (handover.left_bytes_at_drain, handover.has_stopped) == (None, False)
+    assert handover.now_s == pytest.approx(REPLAY_PATIENCE_S, abs=0.1)
