@@ -5,8 +5,10 @@ yields again, and then undoes what `Rig.heal` would not.
 """
 
 import contextlib
+import shutil
 import signal
 import subprocess
+import time
 from collections.abc import Callable
 from functools import partial
 from typing import NamedTuple
@@ -21,6 +23,7 @@ from tests.contract.supervisor.rig import send, wait_until
 
 MEGABIT_COUNT = 100
 COMMAND_S = 400
+CLONE_MB = 100
 # 16 MB for each standby at this rate are like 2 GB at 1 Gbit/s.
 INDEX_MEGABIT_COUNT = 10
 INDEXED = """CREATE TABLE events AS SELECT (SELECT string_agg(md5(n || '-' || m), '') FROM generate_series(1, 8) m) AS name
@@ -34,8 +37,16 @@ class Event(NamedTuple):
     wait_s: float = 0
 
 
+def _fill_segment(rig, size_mb):
+    """Begin a segment of WAL with this much in it. The standbys get the last segment again from a new primary."""
+    with rig.serving()[0].superuser() as sql:
+        sql.execute("SELECT pg_switch_wal()")
+        sql.execute("SELECT pg_logical_emit_message(true, 'trial', repeat('x', %s))", [size_mb << 20])
+
+
 def switch_over(rig, _shop):
     former, _info = rig.serving()
+    _fill_segment(rig, 14)
     yield
     rig.cli("quorate postgresql switchover")
     assert rig.serving()[0] is not former, "the primary has not moved"
@@ -54,8 +65,20 @@ def switch_over_beside_late_replay(rig, _shop):
     send(replay, signal.SIGCONT)
 
 
+def switch_over_without_a_standby(rig, _shop):
+    """The first commit of the new primary must wait for the old one."""
+    lost, successor = rig.others(rig.serving()[0])
+    lost.switch_off()
+    time.sleep(SILENCE_S)
+    yield
+    rig.cli("quorate postgresql switchover")
+    assert rig.serving()[0] is successor, "the primary has not moved"
+    yield
+
+
 def change_settings(rig, shop):
     [count] = shop.column("SHOW max_locks_per_transaction")
+    _fill_segment(rig, 6)
     yield
     changes = f"max_locks_per_transaction={int(count) + 1} \"search_path='shop, public'\""
     rig.cli(f"quorate postgresql settings {changes}", timeout_s=COMMAND_S)
@@ -69,16 +92,82 @@ def restart_all(rig, _shop):
 
 
 def lose_first_machine(end, rig, _shop, *, is_primary):
+    """It also has the cluster's own leader."""
     rig.make_primary(rig.machines[1 if is_primary else 2])
+    rig.cli("quorate cluster transfer-leader 1")
     yield
     getattr(rig.machines[1], end)()
     yield
+
+
+def lose_first_machine_under_backlog(rig, shop):
+    """The rate of tasks is the highest that the worker reaches, and not that of the customers."""
+    rig.make_primary(rig.machines[1])
+    began = time.monotonic()
+    with shop.backlog():
+        wait_until(lambda: sum(call.kind == "task" for call in shop.calls(began)) > 100, "a backlog", interval_s=0.5)
+        yield
+        rig.machines[1].switch_off()
+        yield
 
 
 def crash_server(rig, _shop):
     primary, _info = rig.serving()
     yield
     send(primary.server(), signal.SIGKILL)
+    yield
+
+
+def crash_port(rig, _shop):
+    primary, _info = rig.serving()
+    yield
+    send(primary.processes(r"quorate\.postgresql\.port"), signal.SIGKILL)
+    yield
+
+
+def cut_off_primary(rig, _shop):
+    """The site still reaches it."""
+    primary, _info = rig.serving()
+    yield
+    primary.cut(*rig.others(primary))
+    yield
+
+
+def hang_disk_of_primary(rig, _shop):
+    primary, _info = rig.serving()
+    yield
+    primary.hanging.touch()
+    yield
+
+
+def interrupt_link(rig, _shop):
+    primary, _info = rig.serving()
+    yield
+    primary.host.unplug()
+    time.sleep(1)
+    primary.host.mend()
+    yield
+
+
+def clone_standby(rig, _shop):
+    """The clone takes all of the primary's link for longer than the rates are measured."""
+    standby = rig.others(rig.serving()[0])[0]
+    with rig.connect() as sql:
+        sql.execute(TABLES)
+        for _ in range(CLONE_MB * 5):
+            sql.execute(HEAVY)
+        yield
+        clone_count = standby.count_in_log("cloning")
+        shutil.rmtree(standby.home.rename(standby.home.with_name("deleted")), ignore_errors=True)
+        wait_until(lambda: standby.count_in_log("cloning") > clone_count, "a clone")
+        yield
+        sql.execute("TRUNCATE ballast")
+
+
+def renew_certificates(rig, _shop):
+    names = [f"node-{node}" for node in rig.machines]
+    yield
+    rig.cli(f"quorate security certs postgresql {' '.join(names)} --dir {rig.directory} --renew")
     yield
 
 
@@ -162,39 +251,50 @@ def spoil_other_databases(rig, _shop):
 
 
 UNNOTICED = Bounds()
-PLANNED = Bounds(read_s=4.5, write_s=4.5, election_count=1)
+PLANNED = Bounds(election_count=1).with_pause(read_s=4.5, write_s=4.5)
 # The five customers and the two children of the worker may each lose the call that they have in progress.
-CRASH = Bounds(failed_request_count=5, failed_task_count=2, read_s=10, write_s=10, election_count=1)
+CRASH = Bounds(failed_request_count=5, failed_task_count=2, election_count=1).with_pause(read_s=10, write_s=10)
 # A driver needs 10 s to give up an open connection, and 5 s for a new one.
 SILENCE_S = 10 + 5 + 2
+LOSS = CRASH.with_pause(read_s=SILENCE_S, write_s=SILENCE_S)
 
 EVENTS = {
     "switchover": Event(switch_over, PLANNED),
     "switchover-beside-late-replay": Event(switch_over_beside_late_replay, PLANNED),
+    "switchover-without-a-standby": Event(switch_over_without_a_standby, PLANNED),
     "settings": Event(change_settings, PLANNED),
     "rollout": Event(restart_all, PLANNED),
     "primary-stops": Event(partial(lose_first_machine, "stop", is_primary=True), PLANNED),
     "standby-stops": Event(partial(lose_first_machine, "stop", is_primary=False), PLANNED._replace(election_count=0)),
     "server-crashes": Event(crash_server, CRASH, wait_s=CRASH.write_s),
-    "primary-stays-off": Event(
-        partial(lose_first_machine, "switch_off", is_primary=True),
-        CRASH._replace(read_s=SILENCE_S, write_s=SILENCE_S),
-        wait_s=SILENCE_S + 5,
-    ),
+    "port-crashes": Event(crash_port, CRASH._replace(election_count=0), wait_s=CRASH.write_s),
+    # Its port must refuse connections, so that the site tries another one.
+    "primary-is-cut-off": Event(cut_off_primary, CRASH._replace(closed_port_count=1), wait_s=CRASH.write_s),
+    # The members need 10 s to tell a disk that hangs from a slow one.
+    "primary-disk-hangs": Event(hang_disk_of_primary, CRASH.with_pause(read_s=20, write_s=20), wait_s=20),
+    # TCP repeats a segment after 0.2, 0.6, 1.4 and 3 s, and a SYN after 1 and 3 s.
+    "link-is-interrupted": Event(interrupt_link, UNNOTICED.with_pause(read_s=3.5, write_s=3.5), wait_s=4),
+    "primary-stays-off": Event(partial(lose_first_machine, "switch_off", is_primary=True), LOSS, wait_s=SILENCE_S + 5),
+    "primary-stays-off-under-backlog": Event(lose_first_machine_under_backlog, LOSS, wait_s=SILENCE_S + 5),
     # The cluster may have to elect its own leader, and the worker to find it.
     "standby-stays-off": Event(
-        partial(lose_first_machine, "switch_off", is_primary=False), Bounds(write_s=7), wait_s=12
+        partial(lose_first_machine, "switch_off", is_primary=False), UNNOTICED.with_pause(write_s=7), wait_s=12
     ),
     "names-silent": Event(partial(delay_names, None), UNNOTICED, wait_s=22),
     "names-slow": Event(partial(delay_names, 4), UNNOTICED, wait_s=14),
     "rollout-without-names": Event(restart_without_names, PLANNED),
-    "standby-disk-hangs": Event(partial(slow_down_standbys, count=1, sync_ms=0), Bounds(write_s=7), wait_s=14),
+    "standby-disk-hangs": Event(
+        partial(slow_down_standbys, count=1, sync_ms=0), UNNOTICED.with_pause(write_s=7), wait_s=14
+    ),
     # The orders share a row, so each waits for the sync of the one before it, and for that of its ticket.
     "standby-disks-slow": Event(
-        partial(slow_down_standbys, count=2, sync_ms=200), Bounds(write_s=5, write_share=0.2), wait_s=10
+        partial(slow_down_standbys, count=2, sync_ms=200), Bounds(write_share=0.2).with_pause(write_s=5), wait_s=10
     ),
     # A commit waits for all WAL before it, as with any synchronous standby.
-    "large-index": Event(build_large_index, Bounds(write_s=60), wait_s=5),
+    "large-index": Event(build_large_index, UNNOTICED.with_pause(write_s=60), wait_s=5),
+    "standby-is-cloned": Event(clone_standby, UNNOTICED, wait_s=2),
+    # A node reads them every 10 s.
+    "certificates-are-renewed": Event(renew_certificates, UNNOTICED, wait_s=12),
     "web-server-off": Event(lose_web_server, UNNOTICED),
     # A primary looks at its collations every 30 s.
     "spoiled-databases": Event(spoil_other_databases, UNNOTICED, wait_s=32),

@@ -44,3 +44,7 @@ def test_each_kind_of_harm_breaks_its_bound():
     assert broken([*steady, Call("task", 12, 15, True)], 1) == [["failed_task_count", "election_count"], ["write_s"]]
     assert broken([*steady, Call("page", 12, 15, False)]) == [[], ["read_s"]]
     assert broken([call for call in steady if call.kind != "task" or call.began < 27]) == [[], ["write_share"]]
+    assert broken([call for call in steady if call.kind != "task" or not 12 < call.began < 18]) == [
+        [],
+        ["task_pause_s"],
+    ]

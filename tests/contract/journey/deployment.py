@@ -94,6 +94,10 @@ class Shop:
         """Run Celery's worker, and kill it with its children at the end of the block."""
         return self._running("celery --quiet --app=shop worker --concurrency=2")
 
+    def backlog(self):
+        """Keep tasks waiting for the worker, which has run some before."""
+        return self._running("backlog")
+
     @contextlib.contextmanager
     def customers(self, *, has_visitors=False):
         """Run the site with two buyers. Visitors also read pages, and start tasks outside of transactions."""
