@@ -286,6 +286,7 @@ def test_a_sweep_reads_only_the_due_tickets(url):
             (statements.CHANGE, ["offered", "", 3, "new", ["2"]]),
             (statements.SETTLE, ["offered", "", 3, "new", ["4"], "offered", ""]),
             (statements.POSTPONE, [["3"]]),
+            (statements.READ_DUE_STATES, ["new", "offered"]),
             (statements.READ_LATEST_DUE, []),
             (statements.DELETE_DONE, [["1"]]),
             (statements.READ_OLDEST, []),

@@ -7,7 +7,7 @@ import pytest
 
 from quorate.client import RemoteExecutor
 from quorate.services import Drop
-from quorate.services.tickets import offers, sources, statements, sweeps, visits
+from quorate.services.tickets import links, offers, sources, statements, sweeps, visits
 from quorate.sql.alchemy import connection_of
 from tests.sim.services.test_tickets import run
 
@@ -142,5 +142,40 @@ def test_a_bulk_in_a_table_without_its_migration_is_offered_with_a_warning(monke
         assert len(warnings) == (not has_migrated)
         for (text,) in warnings:
             await shop.ask(text.partition("run: ")[2], "execute")
+
+    run(story)
+
+
+def test_a_sweep_that_finds_nothing_is_one_statement(monkeypatch):
+    async def story(shop, db):
+        await commit(db, shop.connect(db)[0], {"unserved": 1}, delay="1d")
+        await asyncio.sleep(4.5)
+        fetches = record_calls(monkeypatch, links.LimitedLink, "fetch")
+        await asyncio.sleep(2)
+        sent = [statement for _link, statement, *_ in fetches]
+        assert sent.count(statements.READ_DUE_STATES) == 2
+        assert statements.READ_DUE not in sent
+
+    run(story)
+
+
+def test_a_stream_of_commits_shares_its_offers_and_a_single_commit_does_not_wait(monkeypatch):
+    """Otherwise a commit that follows a fast offer would be offered alone, and cost the worker three steps."""
+
+    async def story(shop, db):
+        engine, _, _ = shop.connect(db)
+        await commit(db, engine, {"mail": 1})
+        await asyncio.sleep(1)
+        offers_made = record_calls(monkeypatch, visits.TicketVisit, "offer_own")
+        await asyncio.gather(*(commit(db, engine, {"mail": 1}) for _ in range(4)))
+        for _ in range(60):
+            await commit(db, engine, {"mail": 1})
+            await asyncio.sleep(0.015)
+        await asyncio.sleep(1)
+        assert len(offers_made) <= 20
+        for count in range(66, 69):
+            await commit(db, engine, {"mail": 1})
+            await asyncio.sleep(0.03)
+            assert (await db.queue("mail").counts()).ready == count
 
     run(story)

@@ -31,7 +31,7 @@ from quorate.services.tickets.visits import TicketVisit
 
 _SWEEP_S: Final = 1.0
 _PRUNE_S: Final = 10.0
-# After an offer, the commits of this time share the next one.
+# While commits follow each other faster than their offers, those of this time share the next one.
 _LINGER_S: Final = 0.06
 # It ends, and disconnects, this long after the last call of `wake`.
 _IDLE_S: Final = 30.0
@@ -54,6 +54,8 @@ class TicketRelay:
         self.link = LimitedLink(source)
         self._lock = threading.Lock()
         self._waiting = OfferLanes()
+        # Since the last offer began.
+        self._commit_count = 0
         self._renewal = HoldRenewal(source, self.link)
         # Those that can be offered without reading them, and when they have committed.
         self._own: dict[str, tuple[NewTicket, float]] = {}
@@ -83,6 +85,7 @@ class TicketRelay:
                 if not ticket.line and len(ticket.payload) <= statements.INLINE_BYTES_MAX:
                     self._own[ticket.id] = (ticket, self._loop.time())
             if lanes:
+                self._commit_count += 1
                 self._settled.clear()
         if not is_busy:
             self._loop.call_soon_threadsafe(self._start)
@@ -198,6 +201,8 @@ class TicketRelay:
             page = self._waiting.next_page()
             own = self._own
             self._own = {}
+            is_stream = self._commit_count > 1
+            self._commit_count = 0
         ticket_ids = [ticket_id for lane in page.values() for ticket_id in lane]
         if not ticket_ids:
             return
@@ -216,7 +221,7 @@ class TicketRelay:
             self._waiting.remove(page)
             if not self._waiting:
                 self._settled.set()
-        if 0 < len(self._waiting) < PAGE_COUNT:
+        if (self._waiting or is_stream) and len(self._waiting) < PAGE_COUNT:
             await asyncio.sleep(_LINGER_S)
 
     async def _sweep(self) -> bool:
@@ -234,8 +239,16 @@ class TicketRelay:
 
     async def _offer_due(self, binding: SourceBinding) -> bool:
         """Visit a page of new tickets, and one of offered ones. Return whether more are due."""
-        has_more_new = await self._visit_due(binding, TicketState.NEW)
-        return await self._visit_due(binding, TicketState.OFFERED) or has_more_new
+        states = (TicketState.NEW, TicketState.OFFERED)
+        tables = SchemaLink(self.link, binding.schema)
+        [found] = await tables.fetch(statements.READ_DUE_STATES, *(state.value for state in states))
+        has_more = False
+        for state, due_state in zip(states, found, strict=True):
+            if due_state is not None:
+                has_more |= await self._visit_due(binding, state)
+            else:  # a bulk that it has watched is over
+                self._sweeps.pop((binding.schema, state), None)
+        return has_more
 
     async def _visit_due(self, binding: SourceBinding, state: TicketState) -> bool:
         if (binding.schema, state) not in self._sweeps:

@@ -151,6 +151,9 @@ _DUE: Final = f"""ANY (ARRAY(SELECT id FROM quorate_tickets WHERE state = %s AND
     ORDER BY due_at LIMIT {PAGE_COUNT} FOR UPDATE SKIP LOCKED))"""
 READ_DUE: Final = f"""SELECT {_COLUMNS} FROM quorate_tickets WHERE state = %s AND due_at <= {_NOW}
     ORDER BY due_at LIMIT {PAGE_COUNT}"""
+_FIRST_DUE: Final = f"(SELECT state FROM quorate_tickets WHERE state = %s AND due_at <= {_NOW} ORDER BY due_at LIMIT 1)"
+# Each of two states if it has a due ticket, and otherwise NULL. Most sweeps need no other statement.
+READ_DUE_STATES: Final = f"SELECT {_FIRST_DUE}, {_FIRST_DUE}"
 READ_LATEST_DUE: Final = f"""SELECT id, call FROM quorate_tickets WHERE state = 'new' AND due_at <= {_NOW}
     ORDER BY due_at DESC LIMIT {2 * PAGE_COUNT}"""
 DELETE_DUE: Final = f"DELETE FROM quorate_tickets WHERE id = {_DUE} RETURNING id, call"
