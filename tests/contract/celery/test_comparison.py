@@ -68,6 +68,7 @@ def test_a_program_has_the_outcome_that_it_has_on_redis(seed, node, tmp_path):
 FAULTS = {
     "reminders without a zone": (4, ["has run 0 times, and on Redis 1 times"]),
     "a bulk for another queue": (5, ["beside an idle worker"]),
+    "a busy worker": (83, ["beside an idle worker"]),
     "a revocation before a deployment": (49, ["has run 1 times, and on Redis 0 times"]),
 }
 
