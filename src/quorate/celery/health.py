@@ -16,6 +16,7 @@ from celery.exceptions import ImproperlyConfigured
 from kombu.exceptions import OperationalError
 from kombu.utils.functional import retry_over_time
 
+from quorate.base.common import queue_messages as messages
 from quorate.base.common.celery_messages import decode_celery_message
 from quorate.celery.broker import Broker
 from quorate.kernel.errors import QuorateError
@@ -92,15 +93,15 @@ def counts_of(broker: Broker, name: str, timeout_s: float = _TIMEOUT_S) -> Count
     return _ask(broker, count(), timeout_s)
 
 
-async def _first_contents(queue: Queue, count: int) -> list[bytes]:
-    """Return the next ready messages as Kombu stores them."""
-    contents: list[bytes] = []
+async def _first_contents(queue: Queue, count: int) -> list[tuple[bytes, messages.Found]]:
+    """Return the next ready messages as Kombu stores them, each with its job."""
+    contents: list[tuple[bytes, messages.Found]] = []
     cursor = None
     while len(contents) < count:
         jobs, cursor = await stored_jobs(queue, "ready", min(count - len(contents), _PAGE_COUNT), cursor)
         for job in jobs:
             payload = await queue.payloads.load(job.payload, f"job {job.id}")
-            contents.append(decode_celery_message(payload).content.encode())
+            contents.append((decode_celery_message(payload).content.encode(), job))
         if cursor is None:
             break
     return contents
@@ -114,11 +115,13 @@ class RedisView:
 
     def __init__(self, broker: Broker) -> None:
         self._broker = broker
+        # The jobs of the last listing, by queue and message, so that a loop of `lrem` lists its queue once.
+        self._listed: dict[tuple[str, bytes], messages.Found] = {}
 
     def __getattr__(self, name: str) -> NoReturn:
         raise AttributeError(
-            f"the broker is Quorate, whose channel.client has only ping, llen, lindex, lrange, exists and pipeline, "
-            f"not {name}; for other commands, connect a client of Redis to the Redis port"
+            "the broker is Quorate, whose channel.client has only ping, llen, lindex, lrange, lrem, exists and "
+            f"pipeline, not {name}; for keys of your own, connect a client of Redis to the Redis port"
         )
 
     def ping(self) -> bool:
@@ -148,7 +151,19 @@ class RedisView:
         queue = self._broker.queue(_as_text(name))
         # It can take long, and each of its requests has a limit.
         contents = _ask(self._broker, _first_contents(queue, length - start), 3_600)
-        return contents[::-1][: end - start + 1]
+        self._listed = {(_as_text(name), content): job for content, job in contents}
+        return [content for content, _ in reversed(contents)][: end - start + 1]
+
+    def lrem(self, name: str | bytes, count: int, value: str | bytes) -> int:
+        """Remove a message that still waits, and return 1; otherwise 0. No two are equal, so `count` has no effect."""
+        place = (_as_text(name), value.encode() if isinstance(value, str) else value)
+        if place not in self._listed:
+            self.lrange(name, 0, -1)
+        job = self._listed.pop(place, None)
+        try:
+            return 0 if job is None else self._broker.cancel(place[0], [job])
+        except QuorateError as cause:
+            raise BrokerUnavailable(f"the cluster cannot answer: {cause}") from cause
 
     def lindex(self, name: str | bytes, index: int) -> bytes | None:
         """Return one message, or None. That at -1 runs next."""

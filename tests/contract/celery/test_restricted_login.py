@@ -64,6 +64,12 @@ def test_the_printed_settings_are_enough_and_reach_no_other_project(make_shop, c
                 db.queue(name).counts()
         with pytest.raises(Denied):
             db.get("other:stock")
+    # A tool that takes the queue for a list gets an error, and not the length 0.
+    with (
+        redis.Redis.from_url(f"redis://{shop.name}:{variables['QUORATE_PASSWORD']}@{cluster.at}") as own,
+        pytest.raises(redis.exceptions.NoPermissionError),
+    ):
+        own.llen("celery")
 
 
 def test_a_second_call_adds_rights_and_keeps_the_password(cluster, make_login):

@@ -163,7 +163,10 @@ class Publishing(unittest.TestCase):
             self.assertIn(first.id.encode(), client.lindex(name, -1))
             self.assertEqual([client.lindex(name, 2), client.lindex(name, -3)], [None, None])
             self.assertRaisesRegex(AttributeError, "not hlen", lambda: client.hlen("unacked"))
-            self.assertEqual(channel.queue_purge(name), 3)
+            content = client.lindex(name, 0)
+            self.assertEqual([client.lrem(name, 0, content), client.lrem(name, 0, content)], [1, 0])
+            self.assertIn(first.id.encode(), client.lindex(name, 0))
+            self.assertEqual(channel.queue_purge(name), 2)
 
     def test_a_key_prefix_separates_queues_and_remote_control(self):
         other = celery.Celery(broker=app.conf.broker_url, set_as_current=False)
