@@ -67,7 +67,8 @@ class Pair:
         self.home = Path(tempfile.mkdtemp(prefix="quorate-port-"))
         stack.callback(shutil.rmtree, self.home)
         authority.create_authority(self.home)
-        authority.issue(self.home, "node", [HOST], 30)
+        for name in ("node", "other"):
+            authority.issue(self.home, name, [HOST], 30)
         self.certificate, self.key = self.home / "node.pem", self.home / "node.key"
         self.authority = self.home / "ca.pem"
         programs.give(self.home)
@@ -116,10 +117,19 @@ class Pair:
 
 
 class Port:
-    """A process of the port. `limits` replace its own, and `prelude` is code that runs before it."""
+    """A process of the port. `limits` replace its own, `prelude` runs before it, and `name` is of its certificate."""
 
     def __init__(
-        self, pair, *, has_tls=True, session_count_max=20, listen_port=None, prelude="", settings=None, **limits
+        self,
+        pair,
+        *,
+        has_tls=True,
+        session_count_max=20,
+        listen_port=None,
+        prelude="",
+        settings=None,
+        name="node",
+        **limits,
     ):
         self.pair = pair
         self.port = listen_port or free_port()
@@ -130,8 +140,8 @@ class Port:
             listen=self.address,
             server=f"{HOST}:{pair.port}",
             password=PASSWORD,
-            certificate=str(pair.certificate) if has_tls else "",
-            key=str(pair.key) if has_tls else "",
+            certificate=f"{pair.home}/{name}.pem" if has_tls else "",
+            key=f"{pair.home}/{name}.key" if has_tls else "",
             session_count_max=session_count_max,
             address=self.address,
             settings=settings or {},

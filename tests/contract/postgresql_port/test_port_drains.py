@@ -1,6 +1,7 @@
 """Before a switchover or a stop, sessions leave where their drivers connect again, and no request is cut off."""
 
 import asyncio
+import ssl
 import time
 
 import psycopg
@@ -10,8 +11,18 @@ import sqlalchemy
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from quorate.operating_system import is_port_taken
-from quorate.postgresql.host_order import RECONNECTING_APPLICATION
-from tests.contract.postgresql_port.rig import HOST, PASSWORD, log_in, query, receive_message, send_message, wait_until
+from quorate.postgresql.host_order import DECLARE_RECONNECTS
+from quorate.postgresql.port.messages import TLS_REQUEST
+from tests.contract.postgresql_port.rig import (
+    HOST,
+    PASSWORD,
+    PATIENCE_S,
+    log_in,
+    query,
+    receive_message,
+    send_message,
+    wait_until,
+)
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -104,7 +115,7 @@ def test_silent_sessions_are_counted_and_those_with_state_stay_until_they_are_na
 def test_a_connection_of_our_own_leaves_at_once(make_port):
     port = make_port(**PATIENT).route(1)
     with psycopg2.connect(**port.options()) as session, session.cursor() as cursor:
-        cursor.execute("SET application_name = %s", [RECONNECTING_APPLICATION])
+        cursor.execute(DECLARE_RECONNECTS)
 
     assert port.begin_drain()().notes == ()
     session.close()
@@ -134,20 +145,112 @@ def test_an_abandoned_drain_closes_no_silent_session_and_leaves_no_trace_in_it(m
         connection.close()
 
 
-@pytest.mark.parametrize("has_tls", [True, False])
-def test_a_cancel_passes_a_drain_also_through_another_port(make_port, pair, threads, has_tls):
-    primary = make_port(has_tls=has_tls, **PATIENT).route(1)
-    other = make_port(has_tls=has_tls, **PATIENT).route(1, primary)
-    with other.connect() as session:
-        sleep = threads.submit(session.execute, "SELECT pg_sleep(100)")
-        wait_until(lambda: pair.wait_event_of(session.info.backend_pid) == "PgSleep")
+def begin_sleep(pair, threads, session):
+    sleep = threads.submit(session.execute, "SELECT pg_sleep(100)")
+    wait_until(lambda: pair.wait_event_of(session.info.backend_pid) == "PgSleep")
+    return sleep
+
+
+@pytest.mark.parametrize("kind", ["plain", "encrypted", "without TLS"])
+@pytest.mark.parametrize("is_forwarded", [False, True])
+def test_a_cancel_passes_a_drain(make_port, pair, threads, kind, is_forwarded):
+    primary = make_port(has_tls=kind != "without TLS", **PATIENT).route(1)
+    other = make_port(has_tls=primary.has_tls, **PATIENT).route(1, primary)
+    with (other if is_forwarded else primary).connect() as session:
+        sleep = begin_sleep(pair, threads, session)
         primary.begin_drain()
 
-        # The second one asks for TLS first, as asyncpg does.
-        session.cancel() if has_tls else session.cancel_safe()
+        session.cancel() if kind == "plain" else session.cancel_safe()
 
         with pytest.raises(psycopg.errors.QueryCanceled):
             sleep.result()
+
+
+@pytest.mark.parametrize("outcome", ["switch", "abandoned"])
+def test_sessions_that_a_drain_has_taken_for_cancels_log_in_with_channel_binding(make_port, pair, threads, outcome):
+    limits = PATIENT | {"drain_s": 60 if outcome == "switch" else 3}
+    ports = first, second, third = [make_port(**limits) for _ in range(3)]
+    first.route(1), second.route(1, first), third.route(1, first)
+    with first.connect() as session:
+        sleep = begin_sleep(pair, threads, session)
+        drained = first.begin_drain(may_end_sessions=outcome == "switch")
+        held = [threads.submit(port.connect) for port in ports]
+        if outcome == "switch":
+            for port in ports:  # the port does a handshake, so it has also done that of the earlier connection
+                shake_hands(port)
+            assert not any(connection.done() for connection in held)
+        else:
+            assert drained().is_abandoned
+        session.cancel_safe()
+        assert isinstance(sleep.exception(), psycopg.errors.QueryCanceled)
+    if outcome == "switch":
+        drained()
+        second.route(2), first.route(2, second), third.route(2, second)
+
+    for connection in held:
+        with connection.result() as new:
+            assert new.info.parameter_status("quorate.primary") == (second if outcome == "switch" else first).address
+            assert new.execute("SELECT repeat('x', 3000000)").fetchone() == ("x" * 3_000_000,)
+
+
+def shake_hands(port, timeout_s=PATIENCE_S):
+    with port.open_socket(TLS_REQUEST) as connection:
+        connection.settimeout(timeout_s)
+        assert connection.recv(1) == b"S"
+        context = ssl.create_default_context(cafile=port.pair.authority)
+        context.wrap_socket(connection, server_hostname=HOST).close()
+
+
+def test_with_different_certificates_sessions_are_held_before_their_handshake(make_port, pair, threads):
+    """A login that is bound to the certificate of one port would fail at the next primary."""
+    primary = make_port(**PATIENT).route(1)
+    other = make_port(name="other", **PATIENT).route(1, primary)
+    with other.connect() as session:
+        sleep = begin_sleep(pair, threads, session)
+        primary.begin_drain()
+        held = threads.submit(other.connect)
+        for port in (primary, other):
+            with pytest.raises(TimeoutError):
+                shake_hands(port, timeout_s=0.5)
+        session.cancel()
+        assert isinstance(sleep.exception(), psycopg.errors.QueryCanceled)
+    primary.route(2), other.route(2, primary)
+
+    held.result().close()
+
+
+def test_a_session_is_not_encrypted_again_for_a_port_with_another_certificate(make_port, pair, threads):
+    """The client has verified only the first port, so no other may take its place unnoticed."""
+    primary, stranger = make_port(**PATIENT).route(1), make_port(name="other", **PATIENT).route(2)
+    with primary.connect() as session:
+        sleep = begin_sleep(pair, threads, session)
+        primary.begin_drain()
+        held = threads.submit(primary.connect, channel_binding="disable")
+        shake_hands(primary), primary.next_report(), primary.next_report()
+        session.cancel_safe()
+        assert isinstance(sleep.exception(), psycopg.errors.QueryCanceled)
+    primary.route(2, stranger)
+
+    with pytest.raises(psycopg.OperationalError, match="the new primary has another certificate"):
+        held.result()
+
+
+@pytest.mark.parametrize(("stopping", "entry"), [(0, 0), (0, 1), (1, 1)], ids=["primary", "forwarded", "standby"])
+def test_a_node_that_stops_takes_cancels_and_no_sessions(make_port, pair, threads, stopping, entry):
+    ports = [primary := make_port(**PATIENT).route(1), make_port(**PATIENT).route(1, primary)]
+    with ports[entry].connect() as session:
+        sleep = begin_sleep(pair, threads, session)
+        outcome = ports[stopping].begin_drain(is_stopping=True)
+        wait_until(lambda: is_port_taken(HOST, ports[stopping].port))
+
+        with pytest.raises(psycopg.OperationalError, match="cannot connect now: its node is stopping"):
+            ports[stopping].connect()
+        session.cancel_safe()
+
+        with pytest.raises(psycopg.errors.QueryCanceled):
+            sleep.result()
+    assert outcome().notes == ()
+    assert wait_until(lambda: not is_port_taken(HOST, ports[stopping].port))
 
 
 def test_a_port_that_stops_sends_new_connections_away_and_has_only_its_own_sessions_drained(make_port):
@@ -168,14 +271,15 @@ def test_a_port_that_stops_sends_new_connections_away_and_has_only_its_own_sessi
         assert outcome().port == wait_until(lambda: primary.drains)[0].port == stopping.address
 
 
-def test_connections_are_held_through_a_slow_switch_for_longer_than_in_a_failover(make_port, threads):
+@pytest.mark.parametrize("is_stopping", [False, True])
+def test_connections_are_held_through_a_slow_switch_for_longer_than_in_a_failover(make_port, threads, is_stopping):
     limits = PATIENT | {"hold_s": 2, "planned_hold_s": 60}
     primary = make_port(**limits).route(1)
     other = make_port(**limits).route(1, primary)
     with other.connect() as session:
         session.execute("BEGIN")
-        outcome = primary.begin_drain()
-        held = [threads.submit(port.connect) for port in (primary, other)]
+        outcome = primary.begin_drain(is_stopping=is_stopping)
+        held = [threads.submit(port.connect) for port in ([other] if is_stopping else [primary, other])]
     outcome()
     primary.route(0), other.route(0)
 

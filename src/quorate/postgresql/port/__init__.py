@@ -4,6 +4,7 @@ process    obeys the supervisor, listens, and holds or refuses new connections
 clients    ends the connections of machines that have vanished
 forwarder  passes connections to the port of another node
 greetings  how such a connection begins (no I/O)
+other_ports the primary's side of that
 primary    serves connections from the server of this node
 connection one of those connections
 dialogue   follows the messages of a session, with `frames` (no I/O)

@@ -67,6 +67,7 @@ class Connection:
 
     def on_request(self, data: bytes) -> None:
         """Handle bytes of the client."""
+        self.dialogue.asked_at = now_s()
         if data := self.dialogue.on_request(data):
             self.server.write(data)
         else:

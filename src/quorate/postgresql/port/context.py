@@ -15,7 +15,7 @@ from quorate.postgresql.port.admission import Newcomers
 from quorate.postgresql.port.hosts import Hosts
 from quorate.postgresql.port.limits import Capacity, Limits
 from quorate.postgresql.port.link import Link
-from quorate.postgresql.port.messages import Refusal, Startup
+from quorate.postgresql.port.messages import Request
 from quorate.postgresql.port.opening import Tls, read_request
 from quorate.postgresql.port.server_settings import TcpSettings, logs_connections, tcp_settings
 
@@ -78,6 +78,11 @@ class Context:
         """Handle a drain of the primary, after which a new one will serve."""
         self.expects_primary_until = now_s() + self.limits.planned_hold_s
 
+    @property
+    def certificate_digest(self) -> bytes:
+        """That of this port; empty without TLS."""
+        return self.tls.digest if self.tls else b""
+
     def announce_change(self) -> None:
         """Wake the held connections, because the route or the state of the primary has changed."""
         self._changed.set()
@@ -124,8 +129,7 @@ def postpone(deadline: asyncio.Timeout, timeout_s: float) -> None:
         deadline.reschedule(asyncio.get_running_loop().time() + timeout_s)
 
 
-async def refuse(context: Context, client: Link, refusal: Refusal) -> None:
-    """Read the request of a new client, and raise a refusal if it asks for a session. libpq ignores earlier errors."""
+async def request_of(context: Context, client: Link) -> Request:
+    """Read the request of a new client. Raise Refusal or OSError."""
     async with asyncio.timeout(context.limits.login_s):
-        if isinstance(await read_request(client, context.tls), Startup):
-            raise refusal
+        return await read_request(client, context.tls)

@@ -13,7 +13,7 @@ Source: "Message Flow" in the manual of PostgreSQL.
 import enum
 from typing import Final
 
-from quorate.postgresql.host_order import RECONNECTING_APPLICATION
+from quorate.postgresql.host_order import DECLARE_RECONNECTS
 from quorate.postgresql.port import messages
 from quorate.postgresql.port.frames import HEAD_BYTES_MAX, Frames
 from quorate.postgresql.port.messages import MESSAGE_HEADER_BYTES, message
@@ -21,6 +21,7 @@ from quorate.postgresql.port.messages import MESSAGE_HEADER_BYTES, message
 # In the form of `_text_of`. psycopg's pool sends the first, Django and SQLAlchemy the second, and pgx the third.
 _HEALTH_CHECKS: Final = frozenset({b"", b"select 1", b"-- ping"})
 _PREPARED_CHECK_COUNT_MAX: Final = 16
+_DECLARATION: Final = DECLARE_RECONNECTS.encode() + b"\0"
 
 _QUERY, _CALL, _SYNC, _PARSE, _BIND = b"QFSPB"
 _READY: Final = ord("Z")
@@ -64,9 +65,13 @@ class Dialogue:
 
     def __init__(self) -> None:
         self.application = ""
+        # Whether its client has declared that it repeats a request on a new connection.
+        self.reconnects = False
         self.finding = Finding.UNKNOWN
         # When the client was last given a ReadyForQuery. The port makes it infinite while it holds replies.
         self.answered_at = 0.0
+        # When the client has last sent something. The port sets it.
+        self.asked_at = 0.0
         # Whether a drain is in progress, so that a health check is withheld.
         self.is_draining = False
         self.withheld = b""
@@ -91,14 +96,14 @@ class Dialogue:
         return self._requests.is_between_messages and self._replies.is_between_messages
 
     @property
+    def is_running_statement(self) -> bool:
+        """Whether it has logged in, and waits for an answer."""
+        return bool(self._status) and not self.is_answered
+
+    @property
     def is_idle(self) -> bool:
         """Whether it is answered, and outside a transaction."""
         return self.is_answered and self._status == _OUTSIDE_TRANSACTION
-
-    @property
-    def reconnects(self) -> bool:
-        """Whether its client has declared that it repeats a request on a new connection."""
-        return self.application == RECONNECTING_APPLICATION
 
     @property
     def has_withheld_check(self) -> bool:
@@ -145,6 +150,10 @@ class Dialogue:
     def _follow_requests(self, data: bytes) -> None:
         self.finding = Finding.UNKNOWN
         for head in self._requests.feed(data):
+            if _DECLARATION in head:
+                self.reconnects = _text_of(head) == DECLARE_RECONNECTS.lower().encode()
+            elif self.reconnects and _text_of(head) in _HEALTH_CHECKS:
+                self.reconnects = False  # a pooler is about to give the session to another client
             if (kind := head[0]) in (_QUERY, _SYNC, _CALL):
                 is_from_idle = not self._due_count and self._status == _OUTSIDE_TRANSACTION
                 self._last_request, self._is_last_request_from_idle = head, is_from_idle

@@ -5,6 +5,10 @@ check will follow. No session is moved, and no statement is repeated. The others
 
 A silence may also be a request that waits for another system. So a drain that may be abandoned closes no silent session
 until all sessions are silent. From then on it is not abandoned.
+
+An encrypted cancel looks like any other connection until after its handshake. That handshake takes processor time from
+the requests in progress, and a port that stops has to keep listening for it. So a drain expects cancels only once a
+statement is slow.
 """
 
 import enum
@@ -43,9 +47,11 @@ class Drain(Generic[Session]):
     def __init__(self, limits: Limits, now: float, *, may_end_sessions: bool) -> None:
         self.phase = Phase.RUNNING
         self.silent_count = 0
+        self.expects_cancels = False
         # The sessions that were there at the deadline, each with the reason. They were ended, unless it is abandoned.
         self.remaining: dict[Session, str] = {}
         self._deadline, self._silence_s = now + limits.drain_s, limits.drain_silence_s
+        self._slow_statement_s = limits.slow_statement_s
         self._may_end_sessions = may_end_sessions
 
     def review(self, sessions: Mapping[Session, Dialogue], now: float) -> dict[Session, Action]:
@@ -53,6 +59,8 @@ class Drain(Generic[Session]):
         assert self.phase is Phase.RUNNING, "a drain ends once"
         actions, silent, staying = {}, [], []
         for session, dialogue in sessions.items():
+            if dialogue.is_running_statement and now >= dialogue.asked_at + self._slow_statement_s:
+                self.expects_cancels = True
             is_silent = self._is_silent(dialogue, now)
             is_between_requests = dialogue.is_idle and now >= dialogue.answered_at
             may_leave = is_silent or dialogue.has_withheld_check or (dialogue.reconnects and is_between_requests)

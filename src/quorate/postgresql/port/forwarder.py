@@ -3,6 +3,8 @@
 Each connection begins with a greeting. The other port accepts it only if it serves that epoch from its own server, and
 no byte of the client is sent before. So a connection is never forwarded twice, and can be held while the nodes differ.
 A probe is a connection with only a greeting. Probes tell when to try again, and that the primary has vanished.
+
+A drain may have made this port do a client's handshake itself, to find cancels. It then encrypts that connection again.
 """
 
 import asyncio
@@ -11,13 +13,16 @@ import math
 from collections.abc import Callable
 from typing import Final
 
+from msgspec.structs import replace
+
 from quorate.base.env import parse_address
 from quorate.postgresql.channel import LEASE_S, Route
 from quorate.postgresql.port import greetings, messages
-from quorate.postgresql.port.context import Context, expire, now_s, refuse
-from quorate.postgresql.port.greetings import Greeting, Purpose
+from quorate.postgresql.port.context import Context, expire, now_s, request_of
+from quorate.postgresql.port.greetings import Condition, Greeting, Purpose
 from quorate.postgresql.port.link import Link
-from quorate.postgresql.port.messages import Refusal
+from quorate.postgresql.port.messages import CancelKey, Refusal, Request, Startup
+from quorate.postgresql.port.opening import open_server
 
 _PROBE_INTERVAL_S: Final = 0.25
 _RETRY_INTERVAL_S: Final = 0.05
@@ -34,8 +39,8 @@ class Forwarder:
     def __init__(self, context: Context, route: Route) -> None:
         # When the other port last accepted a connection.
         self.usable_at = -math.inf
-        # Whether the other port has last answered that it serves only cancels.
-        self.is_draining = False
+        # What the other port has last said.
+        self.condition = Condition()
         self._context = context
         self._route = route
         self._address = parse_address(route.address, "the address of the primary")
@@ -58,22 +63,33 @@ class Forwarder:
         """Why it is not ready."""
         return f"the primary's port at {self._address} is not usable: {self._error or 'it does not answer'}"
 
+    @property
+    def is_draining(self) -> bool:
+        """Whether the other port serves only cancels."""
+        return self.condition.is_draining
+
     def is_ready(self) -> bool:
         """Return whether a new connection should be tried now."""
         return not self._error and now_s() < self.usable_at + LEASE_S
 
-    async def serve(self, client: Link, purpose: Purpose) -> bool:
-        """Forward a client until its end. Return False, with its bytes unread, if that cannot begin. Raise Refusal."""
-        if (remote := await self._connect(purpose, client.host)) is None:
+    async def serve(self, client: Link, request: Request | None) -> bool:
+        """Forward a client until its end, given its request if that was read already. Raise Refusal or OSError.
+
+        Return False, with no further byte read, if that cannot begin.
+        """
+        purpose = Purpose.CANCEL if isinstance(request, CancelKey) else Purpose.CLIENT
+        if (remote := await self._connect(purpose, client)) is None:
             return False
-        if len(self._links) >= (count_max := self._context.capacity.forwarded_count):
-            remote.close()
-            text = f"sorry, too many clients already: this port forwards at most {count_max}"
-            await refuse(self._context, client, Refusal(messages.TOO_MANY_CONNECTIONS, text))
-            return True
         try:
+            if (refusal := self._refusal(remote, request)) is not None:
+                remote.abort()
+                if isinstance(request or await request_of(self._context, client), Startup):
+                    raise refusal  # libpq would ignore it before its request
+                return True
             self._context.newcomers.discard(client)
             self._links[client] = remote
+            if request is not None:
+                remote.write(request.packet if isinstance(request, Startup) else request.request())
             client.relay_to(remote, remote.write)
             await remote.pump(client.write)
         finally:
@@ -82,7 +98,7 @@ class Forwarder:
         return True
 
     async def drain(self) -> None:
-        """Have the other port drain the sessions of this one, which cannot read them. This port no longer listens."""
+        """Have the other port drain the sessions of this one, which cannot read them. This one refuses new ones."""
         await _settle(lambda: not self._attempts)
         if self._links and self._understands_greetings and not self._error:
             with contextlib.suppress(TimeoutError):
@@ -107,32 +123,60 @@ class Forwarder:
             expire(attempt)
         self.end_sessions()
 
+    def _refusal(self, remote: Link, request: Request | None) -> Refusal | None:
+        if len(self._links) >= (count_max := self._context.capacity.forwarded_count):
+            text = f"sorry, too many clients already: this port forwards at most {count_max}"
+            return Refusal(messages.TOO_MANY_CONNECTIONS, text)
+        # The client has verified this port's certificate, and binds its login to it.
+        tls = self._context.tls
+        if isinstance(request, Startup) and remote.tls is not None and not (tls and tls.is_certificate_of(remote.tls)):
+            return Refusal(messages.CANNOT_CONNECT_NOW, "cannot connect now: the new primary has another certificate")
+        return None
+
     async def _probe(self) -> None:
-        while not self._is_closed:
-            if (remote := await self._connect(Purpose.PROBE)) is None:
-                await asyncio.sleep(_RETRY_INTERVAL_S)
-            else:
-                remote.close()
+        with contextlib.ExitStack() as last_probe:
+            while not self._is_closed:
+                if (remote := await self._connect(Purpose.PROBE)) is None:
+                    await asyncio.sleep(_RETRY_INTERVAL_S)
+                    continue
+                last_probe.close()
+                last_probe.callback(remote.close)
+                last_probe.callback(self._context.start(self._read_conditions(remote)).cancel)
                 self._context.announce_change()
                 await asyncio.sleep(_PROBE_INTERVAL_S)
 
-    async def _connect(self, purpose: Purpose, client_host: str = "") -> Link | None:
-        """Return a connection that the other port has accepted, or None."""
+    async def _read_conditions(self, probe: Link) -> None:
+        with contextlib.suppress(ConnectionError, ValueError):  # a port of version 0.5.0 sends none
+            while True:
+                size_bytes = greetings.condition_size(await probe.take(greetings.LENGTH_BYTES))
+                self._note(greetings.decode_condition(await probe.take(size_bytes)))
+
+    def _note(self, condition: Condition) -> None:
+        self.condition = condition
+        if condition.is_draining:
+            self._context.expect_switch()
+        self._context.announce_change()
+
+    async def _connect(self, purpose: Purpose, client: Link | None = None) -> Link | None:
+        """Return a connection that the other port has accepted, or None. It has TLS if that of the client has."""
+        context = self._context
+        greeting = Greeting(
+            self._route.epoch, purpose, context.setup.address, client.host if client else "", context.certificate_digest
+        )
         try:
-            async with asyncio.timeout(self._context.limits.hold_s) as attempt:
+            async with asyncio.timeout(context.limits.hold_s) as attempt:
                 self._attempts.add(attempt)
                 try:
-                    remote, answer = await self._greet(
-                        Greeting(self._route.epoch, purpose, self._context.setup.address, client_host)
-                    )
+                    remote, answer = await self._greet(greeting)
+                    if answer == messages.ACCEPTED and client is not None and client.tls is not None:
+                        await open_server(remote, context.tls)
                 finally:
                     self._attempts.remove(attempt)
         except (OSError, UnicodeError) as cause:  # the latter for a malformed name of a host
             self._error = str(cause) or "it does not answer"
             return None
-        self.is_draining = answer == greetings.DRAINING or (self.is_draining and purpose is Purpose.CANCEL)
         if answer == greetings.DRAINING:
-            self._context.expect_switch()
+            self._note(replace(self.condition, is_draining=True))
         if answer in (messages.ACCEPTED, greetings.DRAINING):
             self._error, self.usable_at = "", now_s()
         else:

@@ -3,6 +3,9 @@
 A greeting has the form of a client's first packet, with a code that no client of PostgreSQL sends. It is signed with
 the password of the cluster's own role, so no client can claim the address of another. A port of version 0.5.0 answers
 it with an error message, and is then sent `messages.preamble`, which has only the epoch.
+
+A probe stays open until the next one is accepted. The primary's port sends its `Condition` there, at once and after
+each change. So the other ports also hear of a drain when the primary's node stops, and its port no longer listens.
 """
 
 import enum
@@ -14,6 +17,8 @@ import msgspec
 CODE: Final = b"QRT2"
 _HEADER_BYTES: Final = 8
 _SIGNATURE_BYTES: Final = 32
+LENGTH_BYTES: Final = 4
+_CONDITION_BYTES_MAX: Final = 1 << 20
 
 # The answers, besides `messages.ACCEPTED` and `messages.DECLINED`.
 DRAINING: Final = b"D"
@@ -23,7 +28,7 @@ NOT_UNDERSTOOD: Final = b"E"
 class Purpose(enum.Enum):
     """What a connection is for."""
 
-    # It is closed after the answer.
+    # Conditions follow the answer.
     PROBE = "probe"
     # The bytes of a client follow.
     CLIENT = "client"
@@ -41,6 +46,19 @@ class Greeting(msgspec.Struct, frozen=True):
     # The address of the port that sends it.
     port: str
     client_host: str = ""
+    # The digest of that port's certificate.
+    certificate: bytes = b""
+
+
+class Condition(msgspec.Struct, frozen=True, kw_only=True):
+    """What a port must know of the primary's port."""
+
+    # Whether only cancels are served now.
+    is_draining: bool = False
+    # Whether a drain that covers the sessions of the port has a slow statement.
+    expects_cancels: bool = False
+    # Whether all ports have the same certificate, so that one can do the handshake for the next primary.
+    has_one_certificate: bool = False
 
 
 def encode_greeting(greeting: Greeting, password: str) -> bytes:
@@ -58,6 +76,27 @@ def decode_greeting(packet: bytes, password: str) -> Greeting | None:
         return msgspec.msgpack.decode(body, type=Greeting)
     except msgspec.DecodeError:
         return None
+
+
+def encode_condition(condition: Condition) -> bytes:
+    """Return it with its length."""
+    body = msgspec.msgpack.encode(condition)
+    return len(body).to_bytes(LENGTH_BYTES) + body
+
+
+def condition_size(length: bytes) -> int:
+    """Return the size of the condition that follows a length. Raise ValueError."""
+    if (size_bytes := int.from_bytes(length)) > _CONDITION_BYTES_MAX:
+        raise ValueError(f"a condition cannot have {size_bytes} bytes")
+    return size_bytes
+
+
+def decode_condition(body: bytes) -> Condition:
+    """Read what has followed a length. Raise ValueError."""
+    try:
+        return msgspec.msgpack.decode(body, type=Condition)
+    except msgspec.DecodeError as cause:
+        raise ValueError(f"a condition is malformed: {cause}") from cause
 
 
 def _signature(body: bytes, password: str) -> bytes:

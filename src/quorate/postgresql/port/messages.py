@@ -2,7 +2,7 @@
 
 import hmac
 import struct
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, TypeAlias
 
 from quorate.kernel.errors import DefiniteError
 
@@ -78,6 +78,10 @@ class CancelKey(NamedTuple):
         return _PACKET_HEADER.pack(12 + len(self.secret), _CANCEL_CODE) + self.pid.to_bytes(4) + self.secret
 
 
+Request: TypeAlias = Startup | CancelKey
+"""What a new connection asks for."""
+
+
 def preamble(epoch: int) -> bytes:
     """Return the first bytes of a forwarded connection."""
     return PREAMBLE_HEADER + epoch.to_bytes(8)
@@ -101,7 +105,7 @@ def packet_size(start: bytes) -> int:
     return size_bytes
 
 
-def parse_packet(packet: bytes) -> Startup | CancelKey:
+def parse_packet(packet: bytes) -> Request:
     """Read the packet that follows the negotiation of encryption. Raise Refusal."""
     _, code = _PACKET_HEADER.unpack_from(packet)
     body = packet[_PACKET_HEADER.size :]

@@ -1,13 +1,18 @@
 """Negotiates TLS with a client and with the server. Source: "Message Flow" in the manual of PostgreSQL."""
 
+import base64
+import hashlib
+import re
 import ssl
+from pathlib import Path
 from typing import Final, NamedTuple
 
 from quorate.postgresql.port import messages
 from quorate.postgresql.port.link import Link
-from quorate.postgresql.port.messages import CancelKey, Refusal, Startup
+from quorate.postgresql.port.messages import Refusal, Request, Startup
 
 _ALPN: Final = "postgresql"
+_CERTIFICATE: Final = re.compile(rb"-----BEGIN [A-Z0-9 ]*CERTIFICATE-----([^-]*)-----END")
 
 
 class Tls(NamedTuple):
@@ -15,6 +20,8 @@ class Tls(NamedTuple):
 
     for_clients: ssl.SSLContext
     for_server: ssl.SSLContext
+    # Of the certificate. With channel binding, a login succeeds only at a server that has the same one.
+    digest: bytes
 
     @staticmethod
     def load(certificate: str, key: str) -> "Tls":
@@ -30,10 +37,21 @@ class Tls(NamedTuple):
         for_server = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         for_server.check_hostname = False
         for_server.verify_mode = ssl.CERT_NONE
-        return Tls(for_clients, for_server)
+        # The first certificate of the file is the port's own.
+        if (found := _CERTIFICATE.search(Path(certificate).read_bytes())) is None:
+            raise OSError("it was replaced while it was read")
+        return Tls(for_clients, for_server, _digest(base64.b64decode(found[1])))
+
+    def is_certificate_of(self, peer: ssl.SSLObject) -> bool:
+        """Return whether the other side of a connection has the certificate of this port."""
+        return _digest(peer.getpeercert(binary_form=True) or b"") == self.digest
 
 
-async def read_request(client: Link, tls: Tls | None) -> Startup | CancelKey:
+def _digest(certificate: bytes) -> bytes:
+    return hashlib.sha256(certificate).digest()
+
+
+async def read_request(client: Link, tls: Tls | None) -> Request:
     """Negotiate encryption with a client, and return what it asks for. Raise Refusal or OSError."""
     negotiable = {messages.TLS_REQUEST, messages.GSS_REQUEST}
     if await client.peek(1) == messages.TLS_HANDSHAKE:
@@ -55,19 +73,6 @@ async def read_request(client: Link, tls: Tls | None) -> Startup | CancelKey:
     if isinstance(request, Startup) and tls is not None and client.tls is None:
         raise Refusal(messages.NOT_AUTHORIZED, "this port requires TLS; connect with sslmode=verify-full or require")
     return request
-
-
-async def is_plain_cancel(client: Link, tls: Tls | None) -> bool:
-    """Return whether a client sends a cancel request without encryption. Keep its request unread. Raise OSError.
-
-    An encrypted one looks like any other connection until after the handshake. A session cannot be held beyond that
-    point, because its login would be bound to the certificate of this node, and the next primary has another one.
-    """
-    for negotiation in (messages.GSS_REQUEST, messages.TLS_REQUEST) if tls is None else ():
-        if await client.peek(len(negotiation)) == negotiation:
-            await client.take(len(negotiation))
-            client.write(b"N")
-    return messages.is_cancel(await client.peek(messages.PACKET_BYTES_MIN))
 
 
 async def _accept_direct_tls(client: Link, tls: Tls | None) -> None:

@@ -18,9 +18,11 @@ from quorate.postgresql.port.connection import Connection, Delivery, Origin
 from quorate.postgresql.port.context import Context, expire, now_s, postpone
 from quorate.postgresql.port.drains import Drains
 from quorate.postgresql.port.gate import Cancel, Gate
+from quorate.postgresql.port.greetings import Condition
 from quorate.postgresql.port.link import Link
-from quorate.postgresql.port.messages import CancelKey, Refusal, Startup
+from quorate.postgresql.port.messages import CancelKey, Refusal, Request, Startup
 from quorate.postgresql.port.opening import open_server, read_request
+from quorate.postgresql.port.other_ports import OtherPorts
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Login, Session, SqlFailed
 
 _BARRIER_INTERVAL_S: Final = LEASE_S / 4
@@ -45,10 +47,9 @@ class Primary:
         # A connection for replication needs one of these first.
         self._senders: Places[Connection] = Places(context.limits.protected_login_s)
         self._connections: set[Connection] = set()
-        self.drains = Drains(context, self._connections)
+        self.drains = Drains(context, self._connections, self._announce_condition)
         self._by_pid: dict[int, Connection] = {}
-        # For each port that forwards to this one, the time of its last greeting.
-        self._heard_at: dict[str, float] = {}
+        self.other_ports = OtherPorts(self._condition_for)
         self._tasks = [context.start(self._run_barriers()), context.start(self._enforce_limits())]
 
     @property
@@ -70,6 +71,11 @@ class Primary:
         """Whether only cancels are served now."""
         return self.drains.holds_connections
 
+    @property
+    def condition(self) -> Condition:
+        """What the listener of this port must know."""
+        return self._condition_for(self._context.setup.address)
+
     def client_hosts(self) -> dict[int, str]:
         """Return the machine of each session, by the process id of its backend."""
         return {pid: connection.origin.host for pid, connection in self._by_pid.items()}
@@ -82,17 +88,13 @@ class Primary:
         _deliver(self._gate.renew(begun_at, now))
         self._context.announce_change()
 
-    def note_port(self, port: str) -> None:
-        """Handle a sign of life from the port of another node."""
-        self._heard_at[port] = now_s()
-
-    async def serve(self, client: Link, origin: Origin) -> None:
-        """Serve a client until its end. Raise Refusal or OSError."""
+    async def serve(self, client: Link, origin: Origin, request: Request | None = None) -> None:
+        """Serve a client until its end, given its request if that was read already. Raise Refusal or OSError."""
         connection = Connection(client, origin, self._gate, self._hold, self._context.limits.held_bytes_max)
         self._connections.add(connection)
         try:
             with contextlib.ExitStack() as cleanup:
-                if await self._open(connection, cleanup):
+                if await self._open(connection, request, cleanup):
                     await self._run_session(connection)
         finally:
             self._connections.discard(connection)
@@ -111,20 +113,32 @@ class Primary:
         for task in self._tasks:
             task.cancel()
         self.end_sessions()
+        self.other_ports.close()
         self._gate.reset()
 
     @property
     def _server_address(self) -> Address:
         return parse_address(self._context.setup.server, "the address of the server")
 
+    def _condition_for(self, port: str) -> Condition:
+        return Condition(
+            is_draining=self.is_draining,
+            expects_cancels=self.drains.expects_cancels(port),
+            has_one_certificate=self.other_ports.all_have(self._context.certificate_digest),
+        )
+
+    def _announce_condition(self) -> None:
+        self.other_ports.announce_change()
+        self._context.announce_change()
+
     # -- sessions --------
 
-    async def _open(self, connection: Connection, cleanup: contextlib.ExitStack) -> bool:
+    async def _open(self, connection: Connection, request: Request | None, cleanup: contextlib.ExitStack) -> bool:
         """Handle the request of a client. Return whether it has logged in."""
         login_s = self._context.limits.login_s
         try:
             async with asyncio.timeout(login_s) as connection.login_deadline:
-                request = await read_request(connection.client, self._context.tls)
+                request = request or await read_request(connection.client, self._context.tls)
                 if isinstance(request, CancelKey):
                     await self._cancel(request)
                     return False
@@ -255,8 +269,7 @@ class Primary:
         Their locks would stop all other clients for a quarter of an hour, in which TCP repeats an unacknowledged reply.
         """
         outage_s = self._context.limits.outage_s
-        for port in [port for port, heard_at in self._heard_at.items() if heard_at < now - outage_s]:
-            del self._heard_at[port]
+        for port in self.other_ports.forget_silent(now - outage_s):
             for connection in self._connections:
                 if connection.origin.port == port:
                     connection.end()

@@ -2,9 +2,11 @@
 
 A port without a usable primary refuses connections by closing its listener. Only a failed `connect` makes all drivers
 try their next host: libpq gives up after a closed connection, and older asyncpg after any error message.
+A port that stops does the same, except while its drain expects cancels. It then refuses sessions with an error.
 """
 
 import asyncio
+import contextlib
 import logging
 import os
 import signal
@@ -31,15 +33,14 @@ from quorate.postgresql.channel import (
 from quorate.postgresql.port import greetings, messages
 from quorate.postgresql.port.clients import Clients
 from quorate.postgresql.port.connection import Delivery, Origin
-from quorate.postgresql.port.context import Context, now_s, refuse
+from quorate.postgresql.port.context import Context, now_s, request_of
 from quorate.postgresql.port.cuts import serve_cut
 from quorate.postgresql.port.forwarder import Forwarder
 from quorate.postgresql.port.gate import Gate
-from quorate.postgresql.port.greetings import Purpose
+from quorate.postgresql.port.greetings import Condition, Purpose
 from quorate.postgresql.port.limits import Limits
 from quorate.postgresql.port.link import Link
-from quorate.postgresql.port.messages import Refusal
-from quorate.postgresql.port.opening import is_plain_cancel
+from quorate.postgresql.port.messages import CancelKey, Refusal, Request, Startup
 from quorate.postgresql.port.primary import Primary
 
 _TICK_S: Final = 0.1
@@ -90,7 +91,7 @@ class _Port:
         self._listener_lock = asyncio.Lock()
         # Numeric, so that listening again needs no name server.
         self._bound_host = ""
-        # Why it refuses connections; empty while it listens.
+        # Why it refuses sessions; empty while it serves or holds them.
         self._refusal = ""
         self._setup_problem = ""
         self._tasks: dict[Link, asyncio.Task[None]] = {}
@@ -146,6 +147,7 @@ class _Port:
             self._is_stopping = True
             await self._review()
             self._report()
+            self._context.start(self._review_each_change())
         target = self._target
         if isinstance(target, Primary):
             self._channel.send(await target.drains.drain_all(may_end_sessions=order.may_end_sessions))
@@ -153,6 +155,12 @@ class _Port:
         if target is not None:
             await target.drain()
         self._channel.send(Drained(port=self._context.setup.address))
+
+    async def _review_each_change(self) -> None:
+        """Listen again as soon as the drain expects cancels."""
+        while True:
+            await self._review()
+            await self._context.wait_for_change()
 
     def _change_route(self, route: Route) -> None:
         if self._target is not None:
@@ -193,8 +201,10 @@ class _Port:
                     self._context.report_loss(obstacle)
             if self._is_stopping:
                 self._refuse("its node is stopping", logging.INFO)
+                await self._listen_only_for_cancels()
             elif now_s() > max(self._usable_at + hold_s, holds_until):
                 self._refuse(obstacle)
+                self._close_listener()
             elif self._listener is None:
                 try:
                     await self.listen()
@@ -204,13 +214,23 @@ class _Port:
                     self._refusal = ""
                     self._context.log("listening", "accepts connections again", logging.INFO)
 
+    async def _listen_only_for_cancels(self) -> None:
+        if self._target is None or not self._target.condition.expects_cancels:
+            self._close_listener()
+        elif self._listener is None:
+            with contextlib.suppress(OSError):  # the drain ends the statement soon
+                await self.listen()
+
     def _refuse(self, reason: str, level: int = logging.WARNING) -> None:
-        self._refusal = reason
+        was_refusing, self._refusal = bool(self._refusal), reason
+        if not was_refusing:
+            self._context.log("refusing", f"refuses connections, because {reason}", level)
+            self._context.announce_change()
+
+    def _close_listener(self) -> None:
         if self._listener is not None:
             self._listener.close()
             self._listener = None
-            self._context.log("refusing", f"refuses connections, because {reason}", level)
-            self._context.announce_change()
 
     # -- one connection --------
 
@@ -259,33 +279,37 @@ class _Port:
         if greeting is None:
             remote.write(messages.DECLINED)
             return
-        primary = await self._ready_primary(greeting.epoch, greeting.port)
+        primary = await self._ready_primary(greeting.epoch, greeting.port, greeting.certificate)
         if primary is None:
             remote.write(messages.DECLINED)
-        elif primary.is_draining and greeting.purpose in (Purpose.PROBE, Purpose.CLIENT):
+            return
+        if primary.is_draining and greeting.purpose is Purpose.CLIENT:
             remote.write(greetings.DRAINING)
+            return
+        remote.write(messages.ACCEPTED)
+        if greeting.purpose is Purpose.PROBE:
+            self._context.newcomers.discard(remote)
+            await primary.other_ports.serve_probe(remote, greeting.port)
+        elif greeting.purpose is Purpose.DRAIN:
+            self._context.newcomers.discard(remote)
+            self._channel.send(await primary.drains.drain_port(greeting.port))
         else:
-            remote.write(messages.ACCEPTED)
-            if greeting.purpose is Purpose.DRAIN:
-                self._context.newcomers.discard(remote)
-                self._channel.send(await primary.drains.drain_port(greeting.port))
-            elif greeting.purpose is not Purpose.PROBE:
-                await primary.serve(remote, Origin(greeting.client_host, greeting.port))
+            await primary.serve(remote, Origin(greeting.client_host, greeting.port))
 
     async def _serve_older_port(self, remote: Link, preamble: bytes) -> None:
         epoch = int.from_bytes(preamble[len(messages.PREAMBLE_HEADER) :])
-        while (primary := await self._ready_primary(epoch, remote.host)) is not None and primary.is_draining:
+        while (primary := await self._ready_primary(epoch, remote.host, b"")) is not None and primary.is_draining:
             await self._context.wait_for_change()
         remote.write(messages.DECLINED if primary is None else messages.ACCEPTED)
         if primary is not None:
             await primary.serve(remote, Origin(f"unknown, behind {remote.host}", remote.host))
 
-    async def _ready_primary(self, epoch: int, port: str) -> Primary | None:
+    async def _ready_primary(self, epoch: int, port: str, certificate: bytes) -> Primary | None:
         """For another port, return the primary of an epoch when it is ready; None if this node does not have it."""
         target = self._target
         if isinstance(target, Primary) and epoch == self._route.epoch:
-            target.note_port(port)
-            while self._target is target and not self._refusal:
+            target.other_ports.note(port, certificate)
+            while self._target is target and (not self._refusal or (self._is_stopping and target.is_draining)):
                 if target.is_ready():
                     return target
                 await self._context.wait_for_change()
@@ -294,21 +318,39 @@ class _Port:
     async def _serve(self, client: Link) -> None:
         """Hold a client until a primary takes it. Raise Refusal if none does."""
         gives_up_at = now_s() + 2 * self._context.limits.hold_s  # for a primary that passes only the probes
-        purpose = None  # only a drain needs to know it
+        is_plain_cancel = messages.is_cancel(await client.peek(messages.PACKET_BYTES_MIN))
+        # Only the primary's port reads it, unless a drain must know whether it is a cancel.
+        request = None
         while not self._refusal and now_s() < max(gives_up_at, self._context.expects_primary_until):
             target = self._target
-            if target is None or not target.is_ready() or (target.is_draining and purpose is Purpose.CLIENT):
+            if target is None or not target.is_ready():
                 await self._context.wait_for_change()
-            elif target.is_draining and purpose is None:
-                async with asyncio.timeout(self._context.limits.login_s):
-                    purpose = Purpose.CANCEL if await is_plain_cancel(client, self._context.tls) else Purpose.CLIENT
-            elif isinstance(target, Primary):
-                await target.serve(client, Origin(client.host))
-                return
-            elif await target.serve(client, purpose or Purpose.CLIENT):
-                return
+            elif not target.is_draining or isinstance(request, CancelKey):
+                if await _pass_on(client, request, target):
+                    return
+            elif request is None and (is_plain_cancel or _may_look_for_cancels(target.condition)):
+                request = await request_of(self._context, client)
+            else:
+                await self._context.wait_for_change()
         reason = self._refusal or "the primary does not take the connection"
-        await refuse(self._context, client, Refusal(messages.CANNOT_CONNECT_NOW, f"cannot connect now: {reason}"))
+        request = request or await request_of(self._context, client)
+        if isinstance(request, Startup):  # libpq would have ignored an earlier error
+            raise Refusal(messages.CANNOT_CONNECT_NOW, f"cannot connect now: {reason}")
+        if self._is_stopping and self._target is not None:
+            await _pass_on(client, request, self._target)
+
+
+async def _pass_on(client: Link, request: Request | None, target: Primary | Forwarder) -> bool:
+    """Serve a client until its end. Return False if that cannot begin."""
+    if isinstance(target, Forwarder):
+        return await target.serve(client, request)
+    await target.serve(client, Origin(client.host), request)
+    return True
+
+
+def _may_look_for_cancels(condition: Condition) -> bool:
+    """A session that is held after its handshake can log in only at a primary with the certificate of this port."""
+    return condition.expects_cancels and condition.has_one_certificate
 
 
 def _bind(host: str, port: int) -> socket.socket:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final, TypeAlias
 
 from quorate.client import abandon, binding
-from quorate.postgresql.host_order import RECONNECTING_APPLICATION
+from quorate.postgresql.host_order import DECLARE_RECONNECTS
 from quorate.services.tickets import statements
 from quorate.services.tickets.interruptions import is_server_gone, sqlstate_of
 from quorate.services.tickets.sources import Rows, SourceError, TicketSource
@@ -37,9 +37,9 @@ def in_read_committed(run: Callable[..., Rows], *, needs_transactions: bool = Fa
     `run` must send a text with several statements as one message, and return the rows of the last. They are then one
     transaction that ends by itself. A process that is paused before a COMMIT would keep its tickets from the others.
     """
-    # The name tells the port of a cluster that this connection need not delay a switchover; see `LimitedLink`.
+    # This tells the port of a cluster that this connection need not delay a switchover; see `LimitedLink`.
     # In one text with the next statement, it would be a point for the race finder.
-    run(f"SET application_name = '{RECONNECTING_APPLICATION}'")
+    run(DECLARE_RECONNECTS)
     is_plain = not needs_transactions and run("SHOW default_transaction_isolation")[0][0] == "read committed"
 
     def run_after(locks: list[str], statement: str, parameters: tuple[object, ...], schema: str) -> Rows:

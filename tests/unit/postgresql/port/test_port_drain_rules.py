@@ -4,6 +4,7 @@ import random
 
 import pytest
 
+from quorate.postgresql.host_order import DECLARE_RECONNECTS
 from quorate.postgresql.port.dialogue import Dialogue, Finding
 from quorate.postgresql.port.drain import Action, Drain, Phase
 from quorate.postgresql.port.frames import HEAD_BYTES_MAX, Frames
@@ -14,6 +15,7 @@ IDLE, SYNC = message(b"Z", b"I"), message(b"S", b"")
 CHECK = message(b"Q", b"SELECT 1\0")
 # A row may end with the same bytes as an answer.
 ROW = message(b"D", IDLE)
+DECLARATION = DECLARE_RECONNECTS.encode()
 NOTIFICATION = message(b"A", b"news")
 
 
@@ -70,6 +72,32 @@ def test_frames_are_found_however_the_bytes_are_cut(piece_bytes):
 )
 def test_only_a_health_check_is_withheld(earlier, status, request_, is_check):
     assert dialogue_after(*earlier, status=status).on_request(request_) == (b"" if is_check else request_)
+
+
+@pytest.mark.parametrize(
+    ("requests", "reconnects"),
+    [
+        ([simple(DECLARATION), simple(b"SELECT 2")], True),
+        ([prepare(b"a", DECLARATION), bind(b"a")], True),
+        ([simple(b"SELECT 2 -- " + DECLARATION)], False),
+        ([simple(DECLARATION), CHECK], False),
+    ],
+    ids=["query", "prepared", "quoted", "passed on by a pooler"],
+)
+def test_a_client_declares_that_it_reconnects(requests, reconnects):
+    assert dialogue_after(*requests).reconnects == reconnects
+
+
+def test_a_drain_expects_cancels_once_a_statement_is_slow_and_not_for_a_login():
+    limits, running = Limits(), dialogue_after()
+    drain, sessions = Drain(limits, 0.0, may_end_sessions=True), {"login": Dialogue(), "running": running}
+    running.on_request(simple(b"SELECT pg_sleep(9)"))
+    running.asked_at = 1.0
+
+    drain.review(sessions, 1.0)
+    assert not drain.expects_cancels
+    drain.review(sessions, 1.0 + limits.slow_statement_s)
+    assert drain.expects_cancels
 
 
 class Session:
