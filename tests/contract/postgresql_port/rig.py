@@ -14,6 +14,7 @@ import time
 from pathlib import Path
 
 import psycopg
+import pytest
 
 from quorate.base.runtime import authority
 from quorate.operating_system import first_ephemeral_port, is_port_taken
@@ -105,6 +106,24 @@ class Pair:
 
     def wait_event_of(self, pid):
         return self.value("SELECT max(wait_event) FROM pg_stat_activity WHERE pid = %s", pid)
+
+    def wait_for_own_sessions(self):
+        """Return when the only primary's port has the connection with which it looks at the backends of cancels."""
+        wait_until(
+            lambda: self.value(
+                "SELECT count(*) FROM pg_stat_activity WHERE usename = 'quorate' AND query ~ 'pg_db_role_setting'"
+            )
+        )
+
+    @contextlib.contextmanager
+    def delayed_cancels(self):
+        """Keep the server from taking new connections. Those of cancels then wait, and so do their signals."""
+        self.wait_for_own_sessions()
+        self.primary.signal(signal.SIGSTOP)
+        try:
+            yield
+        finally:
+            self.primary.signal(signal.SIGCONT)
 
     @contextlib.contextmanager
     def frozen_standby(self):
@@ -219,6 +238,21 @@ class Port:
         return connection
 
 
+def cancel_a_commit(pair, session, begin_commit):
+    """Have a cancel end the wait of a commit for the frozen standby. The commit begins after the port has passed it."""
+    with pair.delayed_cancels():
+        with pytest.raises(psycopg.errors.CancellationTimeout):
+            session.cancel_safe(timeout=0.5)
+        wait_until(
+            lambda: pair.value(
+                "SELECT count(*) FROM pg_stat_activity WHERE usename = 'quorate' AND query ~ 'pg_current_snapshot'"
+            )
+        )
+        commit = begin_commit()
+        wait_until(lambda: pair.wait_event_of(session.info.backend_pid) == "SyncRep")
+    return commit
+
+
 def startup_packet(user="app", **parameters):
     pairs = "".join(f"{name}\0{value}\0" for name, value in parameters.items())
     body = struct.pack("!I", 3 << 16) + f"user\0{user}\0database\0postgres\0{pairs}\0".encode()
@@ -256,9 +290,9 @@ def query(connection, statement, until=b"Z"):
     return b"".join(answer)
 
 
-def log_in(port, user="app"):
+def log_in(port, user="app", **parameters):
     """Return the socket of a session without TLS, and its key for cancels."""
-    connection, scram = port.open_socket(startup_packet(user)), ScramLogin(PASSWORD)
+    connection, scram = port.open_socket(startup_packet(user, **parameters)), ScramLogin(PASSWORD)
     receive_message(connection)
     first = scram.first_message()
     send_message(connection, b"p", b"SCRAM-SHA-256\0" + struct.pack("!I", len(first)) + first)

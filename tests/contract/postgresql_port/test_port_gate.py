@@ -1,9 +1,9 @@
 """No reply of the port shows what a failover could remove. A frozen standby stands for a partition."""
 
 import asyncio
+import contextlib
 import itertools
 import os
-import signal
 import time
 
 import asyncpg
@@ -12,7 +12,16 @@ import pytest
 
 from quorate.postgresql.channel import LEASE_S
 from quorate.postgresql.port.messages import CancelKey
-from tests.contract.postgresql_port.rig import HOST, PASSWORD, PATIENCE_S, log_in, query, read_to_end, wait_until
+from tests.contract.postgresql_port.rig import (
+    HOST,
+    PASSWORD,
+    PATIENCE_S,
+    cancel_a_commit,
+    log_in,
+    query,
+    read_to_end,
+    wait_until,
+)
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -21,6 +30,9 @@ LONG_LEASE = "import quorate.postgresql.channel as channel; channel.LEASE_S = 3_
 NO_GATE_FOR_CANCELS = f"""{LONG_LEASE}
 from quorate.postgresql.port import gate
 gate.Gate.begin_cancel = lambda self, pid, now: gate.Cancel(pid, now)"""
+BLIND_LOOKS = f"""{LONG_LEASE}
+from quorate.postgresql.port import barriers
+barriers._committers = lambda *arguments: frozenset()"""
 NUMBERS = itertools.count()
 COUNT_OF_BARRIERS = "SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint"
 
@@ -55,16 +67,17 @@ def wait_until_open(pair, connection):
 
 
 @pytest.mark.parametrize(
-    ("prelude", "expected"), [(LONG_LEASE, ["unknown", "unknown"]), (NO_GATE_FOR_CANCELS, ["done", 1])], ids=["", "bug"]
+    ("prelude", "expected"),
+    [(LONG_LEASE, ["unknown", "unknown"]), (NO_GATE_FOR_CANCELS, ["done", 1]), (BLIND_LOOKS, ["done", 1])],
+    ids=["", "no gate", "blind looks"],
 )
 @pytest.mark.promise("No reply shows a row that a failover removes")
 def test_a_cancelled_commit_gives_no_success_and_shows_no_row(pair, make_port, threads, table, prelude, expected):
     port = make_port(prelude=prelude, held_reply_s=0.5, hold_s=60).route(1)
     with port.connect() as writer, port.connect() as reader, pair.frozen_standby():
-        pid = writer.info.backend_pid
-        insert = threads.submit(outcome, writer, f"INSERT INTO {table} VALUES (1)")
-        wait_until(lambda: pair.wait_event_of(pid) == "SyncRep")
-        writer.cancel_safe()
+        insert = cancel_a_commit(
+            pair, writer, lambda: threads.submit(outcome, writer, f"INSERT INTO {table} VALUES (1)")
+        )
         wait_until(lambda: pair.value(f"SELECT count(*) FROM {table}"))
 
         count = outcome(reader, f"SELECT count(*) FROM {table}")
@@ -93,9 +106,8 @@ def test_a_cancelled_commit_succeeds_when_the_standby_has_it(pair, make_port, th
     port = make_port(prelude=LONG_LEASE, hold_s=60).route(1)
     with port.connect() as writer:
         with pair.frozen_standby():
-            insert = threads.submit(outcome, writer, f"INSERT INTO {table} VALUES (1)")
-            wait_until(lambda: pair.wait_event_of(writer.info.backend_pid) == "SyncRep")
-            writer.cancel_safe()
+            writer.execute(f"BEGIN; INSERT INTO {table} VALUES (1)")
+            insert = cancel_a_commit(pair, writer, lambda: threads.submit(outcome, writer, "COMMIT"))
             wait_until(lambda: pair.value(f"SELECT count(*) FROM {table}"))
             assert not insert.done()
 
@@ -111,12 +123,12 @@ def test_a_timeout_of_asyncpg_shows_no_row(pair, make_port, table):
         with pair.frozen_standby():
             with pytest.raises(TimeoutError):
                 await writer.execute(f"INSERT INTO {table} VALUES (1)", timeout=0.5)
-            await asyncio.to_thread(wait_until, lambda: pair.value(f"SELECT count(*) FROM {table}"))
+            await asyncio.sleep(1)  # it sends its cancel in the background
             writer.terminate()
             return outcome(reader, f"SELECT count(*) FROM {table}")
 
     with port.connect() as reader:
-        assert asyncio.run(insert_and_read(reader)) == "unknown"
+        assert asyncio.run(insert_and_read(reader)) == 0
 
 
 @pytest.mark.parametrize("tracking", ["on", "off"])
@@ -168,18 +180,13 @@ def test_the_gate_opens_after_a_cancel_between_statements(pair, make_port, track
         assert outcome(idle, "SELECT 1") == 1
 
 
-def test_the_gate_is_shut_until_the_server_has_taken_a_cancel(pair, make_port):
+def test_replies_pass_while_the_server_has_not_taken_a_cancel(pair, make_port):
     port = make_port(prelude=LONG_LEASE, hold_s=60, cancel_s=60).route(1)
     with port.connect() as idle, port.connect() as reader:
-        pair.primary.signal(signal.SIGSTOP)
-        try:
+        with pair.delayed_cancels():
             with pytest.raises(psycopg.errors.CancellationTimeout):
                 idle.cancel_safe(timeout=1)
-            before = pair.value(COUNT_OF_BARRIERS)
             assert [outcome(reader, "SELECT 1") for _ in range(20)] == [1] * 20
-            assert pair.value(COUNT_OF_BARRIERS) - before >= 20
-        finally:
-            pair.primary.signal(signal.SIGCONT)
 
         wait_until_open(pair, reader)
 
@@ -253,11 +260,12 @@ def test_the_last_words_of_a_backend_are_held_and_then_delivered(pair, make_port
     assert b"C57P01\0" in read_to_end(session)
 
 
-def test_a_new_route_drops_held_replies_and_the_lease(pair, make_port):
+def test_a_new_route_drops_held_replies_and_the_lease(pair, make_port, threads, table):
     port = make_port(has_tls=False, prelude=LONG_LEASE, hold_s=1).route(1)
     session, key = log_in(port)
-    with pair.frozen_standby():
-        read_to_end(port.open_socket(key.request()))
+    with contextlib.closing(port.connect()) as writer, pair.frozen_standby():
+        cancel_a_commit(pair, writer, lambda: threads.submit(outcome, writer, f"INSERT INTO {table} VALUES (1)"))
+        wait_until(lambda: pair.value(f"SELECT count(*) FROM {table}"))
         query(session, "SELECT 'held'", until=None)
         wait_until(lambda: pair.value("SELECT query LIKE '%%held%%' FROM pg_stat_activity WHERE pid = %s", key.pid))
 

@@ -51,6 +51,24 @@ def test_a_session_ends_when_its_machine_acknowledges_nothing(pair, make_entry, 
         assert wait_until(lambda: not exists(pair, key))
 
 
+@pytest.mark.parametrize("owner", ["ROLE app", "DATABASE postgres", "options"])
+def test_a_session_follows_the_user_timeout_of_its_role_its_database_or_its_options(pair, make_entry, owner):
+    """Without it, the session would end only after a minute."""
+    if owner == "options":
+        client, key = log_in(make_entry(), options="-c tcp_user_timeout=1s")
+    else:
+        pair.admin.execute(f"ALTER {owner} SET tcp_user_timeout = '1s'")
+        client, key = log_in(make_entry())
+    try:
+        vanish(client)
+        query(client, "SELECT 1", until=None)
+
+        assert wait_until(lambda: not exists(pair, key))
+    finally:
+        client.close()
+        pair.admin.execute("ALTER ROLE app RESET ALL; ALTER DATABASE postgres RESET ALL")
+
+
 def test_a_client_that_does_not_read_stays_until_the_server_gets_a_user_timeout(pair, make_entry):
     port = make_entry(settings=SHORT_KEEPALIVES, client_silence_s=2)
     client, key = log_in(port)

@@ -1,25 +1,90 @@
-"""The port's own statements. They block, so a thread runs them."""
+"""The port's own statements for the gate: barriers and looks. They block, so a thread runs them."""
 
-from collections.abc import Sequence
-from typing import Final
+from collections.abc import Collection
+from typing import Final, NamedTuple
 
-from quorate.postgresql.port.gate import Backend
+from quorate.postgresql.port.gate import Backend, Sight
 from quorate.postgresql.session import Session, SqlFailed
 
 # A commit waits for the standbys only if it has a transaction id and has written WAL. This one needs no table or lock.
 _BARRIER: Final = """SET synchronous_commit = on; SET client_min_messages = warning;
 SELECT pg_logical_emit_message(true, 'quorate', '')"""
-_LOOK: Final = """SELECT pid, state, extract(epoch FROM query_start), wait_event = 'ClientRead', backend_xid IS NOT NULL
+_BACKENDS: Final = """SELECT pid, state, extract(epoch FROM query_start), wait_event, backend_xid IS NOT NULL
 FROM pg_stat_activity WHERE pid IN ({})"""
+_OWNERS: Final = "SELECT backend_xid, pid FROM pg_stat_activity WHERE backend_xid IS NOT NULL"
+_SNAPSHOT: Final = "SELECT pg_current_snapshot(), current_setting('max_prepared_transactions')"
+_COMMITTED: Final = """SELECT id FROM unnest('{{{}}}'::xid8[]) AS id
+WHERE pg_xact_status(id) IS DISTINCT FROM 'aborted'"""
+_NEW_ID_COUNT_MAX: Final = 1_000
+# `pg_stat_activity` has only the lower half of an id.
+_ID_MODULUS: Final = 1 << 32
 
 
-def look_and_commit(session: Session, pids: Sequence[int]) -> dict[int, Backend]:
-    """Look at some backends, then commit a barrier. Return the backends that exist. Raise SqlFailed."""
-    rows = session.rows(_LOOK.format(", ".join(map(str, pids)))) if pids else []
+def look_and_commit(session: Session, pids: Collection[int]) -> dict[int, Backend]:
+    """Read some backends, then commit a barrier. Return the backends that exist. Raise SqlFailed."""
+    backends = _backends(session, pids)
     session.rows(_BARRIER)
     if session.has_skipped_standbys:  # a script that cancels all slow statements also meets this one
         raise SqlFailed("its wait for the standbys was cancelled")
+    return backends
+
+
+class _Transactions(NamedTuple):
+    """A snapshot. A commit that waits for the standbys is still running in it."""
+
+    # No transaction with this id or a higher one has ended.
+    end: int
+    running: frozenset[int]
+    # The backend of each transaction that had an id shortly before.
+    owners: dict[int, int]
+
+
+class Looks:
+    """A series of looks at one server.
+
+    A commit has become visible between two looks if its transaction has ended in the second snapshot but not in the
+    first, and was not aborted. Its backend is known if it had its id at the first look. While the standbys are far
+    behind, nearly every other commit is one whose wait a cancel has ended. Otherwise a barrier is quick.
+    """
+
+    def __init__(self) -> None:
+        self._former: _Transactions | None = None
+
+    def look(self, session: Session, pids: Collection[int]) -> Sight:
+        """Look at some backends, and then at the transactions. Raise SqlFailed."""
+        former, self._former = self._former, None  # after a failure, the server may be another one
+        backends = _backends(session, pids)
+        owners = {int(xid): int(pid) for xid, pid in session.rows(_OWNERS)}
+        [(snapshot, prepared_count_max)] = session.rows(_SNAPSHOT)
+        _oldest, end, running = snapshot.split(":")
+        present = _Transactions(int(end), frozenset(int(xid) for xid in running.split(",") if xid), owners)
+        # PREPARE TRANSACTION also waits for the standbys, but its transaction goes on, and any backend may end it.
+        if former is None or prepared_count_max != "0" or present.end > former.end + _NEW_ID_COUNT_MAX:
+            committers = None
+        else:
+            committers = _committers(session, former, present)
+        self._former = present
+        return Sight(backends, committers)
+
+
+def _committers(session: Session, former: _Transactions, present: _Transactions) -> frozenset[int] | None:
+    ended = {*former.running, *range(former.end, present.end)} - present.running
+    rows = session.rows(_COMMITTED.format(",".join(map(str, ended)))) if ended else []
+    committed = [int(xid) % _ID_MODULUS for (xid,) in rows]
+    if not all(xid in former.owners for xid in committed):
+        return None
+    return frozenset(former.owners[xid] for xid in committed)
+
+
+def _backends(session: Session, pids: Collection[int]) -> dict[int, Backend]:
+    rows = session.rows(_BACKENDS.format(", ".join(map(str, pids)))) if pids else []
     return {
-        int(pid): Backend(state, start, is_waiting_for_client=is_waiting == "t", has_written=has_id == "t")
-        for pid, state, start, is_waiting, has_id in rows
+        int(pid): Backend(
+            state,
+            start,
+            is_waiting_for_client=event == "ClientRead",
+            has_written=has_id == "t",
+            is_waiting_for_standbys=event == "SyncRep",
+        )
+        for pid, state, start, event, has_id in rows
     }

@@ -12,7 +12,6 @@ from typing import Final
 
 from quorate.postgresql.port.context import Context
 from quorate.postgresql.port.link import Link
-from quorate.postgresql.port.server_settings import TcpSettings
 
 _LOOK_INTERVAL_S: Final = 1.0
 
@@ -28,25 +27,24 @@ class Clients:
     @contextlib.contextmanager
     def watching(self, client: Link) -> Iterator[None]:
         """Watch a connection during a block."""
-        if self._context.tcp != TcpSettings():  # each link begins with the defaults
-            client.follow(self._context.tcp)
+        self._follow_settings(client)
         self._links.add(client)
         try:
             yield
         finally:
             self._links.remove(client)
 
-    def follow_settings(self) -> None:
-        """Handle a new setup."""
-        for client in self._links:
-            client.follow(self._context.tcp)
+    def _follow_settings(self, client: Link) -> None:
+        if (wanted := client.session_tcp or self._context.tcp) != client.tcp:
+            client.follow(wanted)
 
     async def _run(self) -> None:
         while True:
             await asyncio.sleep(_LOOK_INTERVAL_S)
-            tcp = self._context.tcp
-            limit_s = max(self._context.limits.client_silence_s, tcp.keepalive_s, tcp.user_timeout_ms / 1_000)
             for client in self._links:
+                self._follow_settings(client)
+                tcp = client.tcp
+                limit_s = max(self._context.limits.client_silence_s, tcp.keepalive_s, tcp.user_timeout_ms / 1_000)
                 if client.unanswered_s() > limit_s:
                     client.abort()
                     self._context.log("vanished", f"has ended a session, because {client.host} no longer answers")

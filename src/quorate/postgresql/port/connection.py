@@ -22,6 +22,12 @@ _DISMISSAL: Final = Refusal(
 ).response()
 
 
+def deliver(deliveries: list[Delivery]) -> None:
+    """Pass the replies that the gate has released."""
+    for delivery in deliveries:
+        delivery()
+
+
 class Origin(NamedTuple):
     """Where a connection comes from."""
 
@@ -29,6 +35,8 @@ class Origin(NamedTuple):
     host: str
     # The port that forwards it; empty if the client has connected to this one.
     port: str = ""
+    # That port's number for the connection.
+    number: int = 0
 
 
 class Connection:

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
+from quorate.base.env import Address, parse_address
 from quorate.operating_system import LEASE_CLOCK_ID, raise_file_limit
 from quorate.postgresql.channel import LogLine, Message, PortSetup
 from quorate.postgresql.port.admission import Newcomers
@@ -77,6 +78,11 @@ class Context:
     def expect_switch(self) -> None:
         """Handle a drain of the primary, after which a new one will serve."""
         self.expects_primary_until = now_s() + self.limits.planned_hold_s
+
+    @property
+    def server_address(self) -> Address:
+        """That of the server of this node."""
+        return parse_address(self.setup.server, "the address of the server")
 
     @property
     def certificate_digest(self) -> bytes:

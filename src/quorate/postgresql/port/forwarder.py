@@ -9,6 +9,7 @@ A drain may have made this port do a client's handshake itself, to find cancels.
 
 import asyncio
 import contextlib
+import itertools
 import math
 from collections.abc import Callable
 from typing import Final
@@ -49,8 +50,9 @@ class Forwarder:
         # False once the other port has turned out to be of version 0.5.0.
         self._understands_greetings = True
         self._attempts: set[asyncio.Timeout] = set()
-        # For each client, its connection to the other port.
-        self._links: dict[Link, Link] = {}
+        # By their numbers: each client, and its connection to the other port.
+        self._links: dict[int, tuple[Link, Link]] = {}
+        self._numbers = itertools.count(1)
         self._probes = context.start(self._probe())
 
     @property
@@ -78,7 +80,8 @@ class Forwarder:
         Return False, with no further byte read, if that cannot begin.
         """
         purpose = Purpose.CANCEL if isinstance(request, CancelKey) else Purpose.CLIENT
-        if (remote := await self._connect(purpose, client)) is None:
+        number = next(self._numbers)
+        if (remote := await self._connect(purpose, client, number)) is None:
             return False
         try:
             if (refusal := self._refusal(remote, request)) is not None:
@@ -87,13 +90,13 @@ class Forwarder:
                     raise refusal  # libpq would ignore it before its request
                 return True
             self._context.newcomers.discard(client)
-            self._links[client] = remote
+            self._links[number] = client, remote
             if request is not None:
                 remote.write(request.packet if isinstance(request, Startup) else request.request())
             client.relay_to(remote, remote.write)
             await remote.pump(client.write)
         finally:
-            self._links.pop(client, None)
+            self._links.pop(number, None)
             remote.abort()
         return True
 
@@ -110,7 +113,7 @@ class Forwarder:
 
     def end_sessions(self) -> None:
         """Close all forwarded connections."""
-        for client, remote in self._links.items():
+        for client, remote in self._links.values():
             client.abort()
             remote.abort()
         self._links.clear()
@@ -152,17 +155,20 @@ class Forwarder:
                 self._note(greetings.decode_condition(await probe.take(size_bytes)))
 
     def _note(self, condition: Condition) -> None:
+        for number in condition.session_tcp.keys() | self.condition.session_tcp.keys():
+            if number in self._links:
+                client, _remote = self._links[number]
+                client.session_tcp = condition.session_tcp.get(number)
         self.condition = condition
         if condition.is_draining:
             self._context.expect_switch()
         self._context.announce_change()
 
-    async def _connect(self, purpose: Purpose, client: Link | None = None) -> Link | None:
+    async def _connect(self, purpose: Purpose, client: Link | None = None, number: int = 0) -> Link | None:
         """Return a connection that the other port has accepted, or None. It has TLS if that of the client has."""
         context = self._context
-        greeting = Greeting(
-            self._route.epoch, purpose, context.setup.address, client.host if client else "", context.certificate_digest
-        )
+        host = client.host if client else ""
+        greeting = Greeting(self._route.epoch, purpose, context.setup.address, host, context.certificate_digest, number)
         try:
             async with asyncio.timeout(context.limits.hold_s) as attempt:
                 self._attempts.add(attempt)

@@ -12,6 +12,11 @@ A cancel shuts the gate because it can end the wait of a commit for the standbys
 shows the rows to all sessions. So a cancel is in progress from before its request is sent, until the acknowledgement of
 a barrier that began when its signal could no longer reach a commit.
 
+Nearly all cancels reach no commit, and a barrier may take long. So the port also *looks* at the server, again and
+again, which waits for no WAL. A look tells which backends may have made a commit visible since the look before. A
+cancel is *harmless* as long as its backend was never among them. While all cancels are harmless, a look does for the
+replies before it what a barrier would do, if the lease lasts. It also ends a harmless cancel as a barrier would.
+
 During a pause, which a backup needs for a cut, no reply passes. The lease goes on, so its end opens the gate again.
 """
 
@@ -35,6 +40,16 @@ class Backend(NamedTuple):
     statement_start: str
     is_waiting_for_client: bool
     has_written: bool
+    is_waiting_for_standbys: bool = False
+
+
+class Sight(NamedTuple):
+    """The result of a look. The backends were read first."""
+
+    # Those of the look's cancels that exist.
+    backends: Mapping[int, Backend]
+    # The backends whose commits have become visible since the look before; None if that may be any backend.
+    committers: frozenset[int] | None
 
 
 @dataclass(eq=False)
@@ -45,12 +60,21 @@ class Cancel:
     begun_at: float
     # Whether the server has closed the connection of the request, which it does after it has sent the signal.
     is_signalled: bool = False
-    # The backend at the latest look after the signal.
-    backend: Backend | None = None
+    is_harmless: bool = True
+    # The backend after the signal, as the latest barrier and the latest look have found it. These two run side by side,
+    # so neither knows whether the other's row is older than its own.
+    at_barrier: Backend | None = None
+    at_look: Backend | None = None
+
+    @property
+    def is_waiting_for_client(self) -> bool:
+        """Whether its backend was last found in that state."""
+        backend = self.at_look if self.is_harmless and self.at_look else self.at_barrier
+        return backend is not None and backend.is_waiting_for_client
 
 
 class Barrier(NamedTuple):
-    """The state of the gate before the port looks at the backends of the cancels, and then commits."""
+    """The state of the gate before the port reads the backends of the cancels, for a barrier or for a look."""
 
     begun_at: float
     # The replies that the gate has ever held.
@@ -60,7 +84,7 @@ class Barrier(NamedTuple):
 
 
 class Gate(Generic[Reply]):
-    """The lease, the cancels in progress, and the held replies of all sessions. One barrier runs at a time."""
+    """The lease, the cancels in progress, and the held replies. One barrier and one look run at a time."""
 
     def __init__(self) -> None:
         # A reply passes at once if the clock, read after the reply, is below this. Otherwise it goes to `hold`.
@@ -79,8 +103,13 @@ class Gate(Generic[Reply]):
         """Whether a reply waits, so that the next barrier should begin at once."""
         return bool(self._held)
 
+    @property
+    def has_harmless_cancels(self) -> bool:
+        """Whether a look can achieve anything."""
+        return any(cancel.is_harmless for cancel in self._cancels.values())
+
     def hold(self, reply: Reply) -> None:
-        """Keep a reply until `acknowledge`, `renew` or `resume` returns it."""
+        """Keep a reply until `acknowledge`, `finish_look`, `renew` or `resume` returns it."""
         self._held.append(reply)
 
     def shut(self) -> None:
@@ -114,7 +143,7 @@ class Gate(Generic[Reply]):
         if earlier is not None and not earlier.is_signalled:
             return None
         self.open_until = -math.inf
-        self._cancels[pid] = Cancel(pid, now)
+        self._cancels[pid] = Cancel(pid, now, is_harmless=earlier is None or earlier.is_harmless)
         return self._cancels[pid]
 
     def stalled_cancels(self, begun_before: float) -> list[int]:
@@ -122,8 +151,7 @@ class Gate(Generic[Reply]):
         return [
             cancel.pid
             for cancel in self._cancels.values()
-            if cancel.begun_at < begun_before
-            and (not cancel.is_signalled or (cancel.backend is not None and cancel.backend.is_waiting_for_client))
+            if cancel.begun_at < begun_before and (not cancel.is_signalled or cancel.is_waiting_for_client)
         ]
 
     def begin_barrier(self, now: float) -> Barrier:
@@ -135,18 +163,42 @@ class Gate(Generic[Reply]):
     def acknowledge(self, barrier: Barrier, backends: Mapping[int, Backend], now: float) -> list[Reply]:
         """Handle the commit of a barrier, given the backends as they were before it. Return the replies that pass."""
         for cancel in barrier.cancels:
-            if self._cancels.get(cancel.pid) is not cancel:
-                continue  # a later cancel has replaced it
-            backend = backends.get(cancel.pid)
-            if backend is None:
-                del self._cancels[cancel.pid]
-            elif cancel in barrier.signalled:
-                if _is_past_signal(backend, cancel.backend):
-                    del self._cancels[cancel.pid]
-                cancel.backend = backend
+            cancel.at_barrier = self._follow(cancel, barrier, backends, earlier=cancel.at_barrier)
         self._is_confirmed = True
-        covered = [] if self._pause_count else self._release(max(0, barrier.held_count - self._former_count))
-        return covered + self.renew(barrier.begun_at, now)
+        return self._release_before(barrier) + self.renew(barrier.begun_at, now)
+
+    def begin_look(self, now: float) -> Barrier:
+        """Return what a look that begins now will cover."""
+        return self.begin_barrier(now)
+
+    def finish_look(self, look: Barrier, sight: Sight | None, now: float) -> list[Reply]:
+        """Handle the result of a look; None if it has failed. Return the replies that pass."""
+        # Also the cancels that have begun meanwhile: the next look covers only the time after this one.
+        for cancel in self._cancels.values():
+            if sight is None or sight.committers is None or cancel.pid in sight.committers:
+                cancel.is_harmless = False
+        if sight is None:
+            return []
+        for cancel in look.cancels:
+            if cancel.is_harmless:
+                cancel.at_look = self._follow(cancel, look, sight.backends, earlier=cancel.at_look)
+        has_lease = self._is_confirmed and now < self._lease_until
+        is_harmless = all(cancel.is_harmless for cancel in self._cancels.values())
+        return (self._release_before(look) if has_lease and is_harmless else []) + self._maybe_open(now)
+
+    def _follow(
+        self, cancel: Cancel, barrier: Barrier, backends: Mapping[int, Backend], *, earlier: Backend | None
+    ) -> Backend | None:
+        """End a cancel whose signal can no longer reach a commit. Return its backend, if that was read after it."""
+        if self._cancels.get(cancel.pid) is not cancel:
+            return None  # it has ended, or a later cancel has replaced it
+        backend, is_after_signal = backends.get(cancel.pid), cancel in barrier.signalled
+        if backend is None or (is_after_signal and _is_past_signal(backend, earlier)):
+            del self._cancels[cancel.pid]
+        return backend if is_after_signal else None
+
+    def _release_before(self, barrier: Barrier) -> list[Reply]:
+        return [] if self._pause_count else self._release(max(0, barrier.held_count - self._former_count))
 
     def _maybe_open(self, now: float) -> list[Reply]:
         if self._is_confirmed and not self._cancels and not self._pause_count:
@@ -168,7 +220,7 @@ class Gate(Generic[Reply]):
 
 
 def _is_past_signal(backend: Backend, earlier: Backend | None) -> bool:
-    """Return whether a signal that was sent before both looks at a backend can no longer end the wait of a commit.
+    """Return whether a signal that was sent before both rows of a backend can no longer end the wait of a commit.
 
     The signal sets a flag. The backend clears it after reading each message of the client, and turns it into an error
     between reporting a statement and running it (PostgresMain, exec_simple_query and exec_execute_message). So the flag

@@ -14,6 +14,8 @@ from typing import Final
 
 import msgspec
 
+from quorate.postgresql.port.server_settings import TcpSettings
+
 CODE: Final = b"QRT2"
 _HEADER_BYTES: Final = 8
 _SIGNATURE_BYTES: Final = 32
@@ -48,6 +50,8 @@ class Greeting(msgspec.Struct, frozen=True):
     client_host: str = ""
     # The digest of that port's certificate.
     certificate: bytes = b""
+    # That port's number for the connection.
+    number: int = 0
 
 
 class Condition(msgspec.Struct, frozen=True, kw_only=True):
@@ -59,6 +63,8 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     expects_cancels: bool = False
     # Whether all ports have the same certificate, so that one can do the handshake for the next primary.
     has_one_certificate: bool = False
+    # By the numbers of that port's connections. Only the primary's port can read their roles and databases.
+    session_tcp: dict[int, TcpSettings] = {}
 
 
 def encode_greeting(greeting: Greeting, password: str) -> bytes:

@@ -40,6 +40,9 @@ class Link(asyncio.Protocol):
     def __init__(self, on_connection: Callable[["Link"], None] | None = None) -> None:
         self.host = ""
         self.tls: ssl.SSLObject | None = None
+        # Those that the kernel has, and those of the client's session if they are not the server's.
+        self.tcp = TcpSettings()
+        self.session_tcp: TcpSettings | None = None
         self._on_connection = on_connection
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
@@ -166,6 +169,7 @@ class Link(asyncio.Protocol):
 
     def follow(self, settings: TcpSettings) -> None:
         """Have the kernel end the connection as some settings say."""
+        self.tcp = settings
         if not self._transport.is_closing():
             with contextlib.suppress(OSError):  # it has been reset
                 connection = self._transport.get_extra_info("socket")

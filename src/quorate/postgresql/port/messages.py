@@ -65,6 +65,8 @@ class Startup(NamedTuple):
     database: bytes
     # Whether it may ask for a WAL sender instead of an ordinary backend.
     is_replication: bool
+    # All names with their values.
+    parameters: tuple[tuple[bytes, bytes], ...] = ()
 
 
 class CancelKey(NamedTuple):
@@ -124,7 +126,8 @@ def parse_packet(packet: bytes) -> Request:
     parameters = dict(zip(names, values, strict=True))
     is_replication = parameters.get(b"replication", b"off").lower() not in (b"off", b"false", b"no", b"0")
     user = parameters.get(b"user", b"")
-    return Startup(packet, user, (parameters.get(b"database") or user)[:_NAME_BYTES_MAX], is_replication)
+    database = (parameters.get(b"database") or user)[:_NAME_BYTES_MAX]
+    return Startup(packet, user, database, is_replication, tuple(parameters.items()))
 
 
 def parameter_status(name: str, value: str) -> bytes:

@@ -5,30 +5,34 @@ import contextlib
 import hmac
 import math
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
-from quorate.base.env import Address, parse_address
+from msgspec.structs import replace
+
 from quorate.postgresql.channel import LEASE_S, OPERATOR_SESSION_COUNT
 from quorate.postgresql.host_order import PRIMARY_PARAMETER
 from quorate.postgresql.port import messages
 from quorate.postgresql.port.admission import Places, Verdict
 from quorate.postgresql.port.barriers import look_and_commit
-from quorate.postgresql.port.connection import Connection, Delivery, Origin
+from quorate.postgresql.port.cancels import Cancels
+from quorate.postgresql.port.connection import Connection, Delivery, Origin, deliver
 from quorate.postgresql.port.context import Context, expire, now_s, postpone
 from quorate.postgresql.port.drains import Drains
-from quorate.postgresql.port.gate import Cancel, Gate
+from quorate.postgresql.port.gate import Gate
 from quorate.postgresql.port.greetings import Condition
 from quorate.postgresql.port.link import Link
 from quorate.postgresql.port.messages import CancelKey, Refusal, Request, Startup
 from quorate.postgresql.port.opening import open_server, read_request
 from quorate.postgresql.port.other_ports import OtherPorts
-from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Login, Session, SqlFailed
+from quorate.postgresql.port.own_session import OwnSession
+from quorate.postgresql.port.session_settings import SessionSettings
+from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, SqlFailed
 
 _BARRIER_INTERVAL_S: Final = LEASE_S / 4
 _RETRY_INTERVAL_S: Final = 0.05
 _REVIEW_INTERVAL_S: Final = 0.1
 _CANCEL_ANSWER_S: Final = 0.5
+_READ_TIMEOUT_S: Final = 2.0
 
 
 class Primary:
@@ -50,7 +54,12 @@ class Primary:
         self.drains = Drains(context, self._connections, self._announce_condition)
         self._by_pid: dict[int, Connection] = {}
         self.other_ports = OtherPorts(self._condition_for)
-        self._tasks = [context.start(self._run_barriers()), context.start(self._enforce_limits())]
+        # A barrier has no timeout: an abandoned commit would keep its backend until a standby returns.
+        self._barrier_session, self._read_session = OwnSession(context, None), OwnSession(context, _READ_TIMEOUT_S)
+        self._cancels = Cancels(context, gate, self._read_session)
+        self._settings = SessionSettings(context, self._read_session, self._by_pid.values())
+        loops = self._run_barriers(), self._enforce_limits(), self._cancels.run(), self._settings.run()
+        self._tasks = [context.start(loop) for loop in loops]
 
     @property
     def session_count(self) -> int:
@@ -74,7 +83,7 @@ class Primary:
     @property
     def condition(self) -> Condition:
         """What the listener of this port must know."""
-        return self._condition_for(self._context.setup.address)
+        return self._drain_condition(self._context.setup.address)
 
     def client_hosts(self) -> dict[int, str]:
         """Return the machine of each session, by the process id of its backend."""
@@ -85,7 +94,7 @@ class Primary:
         now = now_s()
         if now > self._failed_at + LEASE_S:  # since then, the next attempt has been waiting for the standbys
             self._error, self.usable_at = "", now
-        _deliver(self._gate.renew(begun_at, now))
+        deliver(self._gate.renew(begun_at, now))
         self._context.announce_change()
 
     async def serve(self, client: Link, origin: Origin, request: Request | None = None) -> None:
@@ -112,20 +121,26 @@ class Primary:
         """End the sessions and the barriers, and drop the held replies."""
         for task in self._tasks:
             task.cancel()
+        self._barrier_session.close()
+        self._read_session.close()
         self.end_sessions()
         self.other_ports.close()
         self._gate.reset()
 
-    @property
-    def _server_address(self) -> Address:
-        return parse_address(self._context.setup.server, "the address of the server")
-
-    def _condition_for(self, port: str) -> Condition:
+    def _drain_condition(self, port: str) -> Condition:
         return Condition(
             is_draining=self.is_draining,
             expects_cancels=self.drains.expects_cancels(port),
             has_one_certificate=self.other_ports.all_have(self._context.certificate_digest),
         )
+
+    def _condition_for(self, port: str) -> Condition:
+        session_tcp = {
+            connection.origin.number: connection.client.session_tcp
+            for connection in self._by_pid.values()
+            if connection.client.session_tcp is not None and connection.origin.port == port
+        }
+        return replace(self._drain_condition(port), session_tcp=session_tcp)
 
     def _announce_condition(self) -> None:
         self.other_ports.announce_change()
@@ -200,7 +215,7 @@ class Primary:
 
     async def _connect(self) -> Link:
         try:
-            return await open_server(await self._context.hosts.connect(self._server_address), self._context.tls)
+            return await open_server(await self._context.hosts.connect(self._context.server_address), self._context.tls)
         except OSError as cause:
             self._needs_barrier.set()  # if that fails too, further connections are held
             raise Refusal(messages.CANNOT_CONNECT_NOW, f"cannot connect to the primary's server: {cause}") from cause
@@ -210,6 +225,7 @@ class Primary:
             if message.startswith(messages.BACKEND_KEY_DATA):
                 connection.key = messages.parse_backend_key(message)
                 self._by_pid[connection.key.pid] = connection
+                self._settings.apply(connection)
                 connection.reply(messages.parameter_status(PRIMARY_PARAMETER, self._context.setup.address))
                 if self._context.logs_connections:
                     self._context.log_session(f"a session of PostgreSQL has begun: {connection.description}")
@@ -282,26 +298,12 @@ class Primary:
         target = self._by_pid.get(key.pid)
         if target is None or target.key is None or not hmac.compare_digest(target.key.secret, key.secret):
             return
-        if (cancel := self._gate.begin_cancel(key.pid, now_s())) is None:
-            return
-        await asyncio.shield(self._context.start(self._send_cancel(cancel, key)))
-        # Drivers send their next statement once this connection is closed. If the look at the backend came after that,
-        # it would take the new statement for the cancelled one, and the gate would be shut until its end.
+        await self._cancels.cancel(key)
+        # Drivers send their next statement once this connection is closed. If the backend were read only after that,
+        # the port would take the new statement for the cancelled one, and keep the gate shut until its end.
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(_CANCEL_ANSWER_S):
                 await self._pass_gate()
-
-    async def _send_cancel(self, cancel: Cancel, key: CancelKey) -> None:
-        """Send a request, and wait without a limit: until the server closes the connection, the signal may come."""
-        try:
-            server = await self._context.hosts.connect(self._server_address)
-        except OSError as cause:
-            self._context.log("cancel", f"cannot pass a cancel request to the server: {cause}")
-        else:
-            server.write(key.request())
-            await server.pump(lambda _answer: None)
-            server.close()
-        cancel.is_signalled = True
 
     # -- barriers --------
 
@@ -312,7 +314,7 @@ class Primary:
         try:
             yield
         finally:
-            _deliver(self._gate.resume(now_s()))
+            deliver(self._gate.resume(now_s()))
             self._needs_barrier.set()
 
     async def wait_for_barrier(self, on_progress: Callable[[], None]) -> None:
@@ -336,40 +338,22 @@ class Primary:
             self._hold(has_passed.set)
             await has_passed.wait()
 
-    def _own_login(self) -> Login:
-        tls = self._context.tls
-        return Login(self._server_address, OWN_ROLE, self._context.setup.password, tls=tls.for_server if tls else None)
-
     async def _run_barriers(self) -> None:
-        # There is no timeout: an abandoned commit would keep its backend until a standby returns.
-        session, thread = Session(self._own_login(), None), ThreadPoolExecutor(1, "barriers")
-        try:
-            while True:
-                self._needs_barrier.clear()
-                barrier = self._gate.begin_barrier(now_s())
-                pids = [cancel.pid for cancel in barrier.cancels]
-                try:
-                    backends = await asyncio.wrap_future(thread.submit(look_and_commit, session, pids))
-                except SqlFailed as cause:
-                    self._gate.shut()
-                    self._error, self._failed_at = f"the port cannot commit on the primary: {cause}", now_s()
-                    self._context.log("barrier", f"cannot commit: {cause}")
-                    session.login = self._own_login()
-                    await asyncio.sleep(_RETRY_INTERVAL_S)
-                    continue
-                self._error, self.usable_at = "", now_s()
-                self._confirmed_at = barrier.begun_at
-                _deliver(self._gate.acknowledge(barrier, backends, self.usable_at))
-                self._context.announce_change()
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(barrier.begun_at + _BARRIER_INTERVAL_S - now_s()):
-                        await self._needs_barrier.wait()
-        finally:
-            session.interrupt()
-            thread.submit(session.close)
-            thread.shutdown(wait=False)
-
-
-def _deliver(deliveries: list[Delivery]) -> None:
-    for deliver in deliveries:
-        deliver()
+        while True:
+            self._needs_barrier.clear()
+            barrier = self._gate.begin_barrier(now_s())
+            try:
+                backends = await self._barrier_session.run(look_and_commit, [cancel.pid for cancel in barrier.cancels])
+            except SqlFailed as cause:
+                self._gate.shut()
+                self._error, self._failed_at = f"the port cannot commit on the primary: {cause}", now_s()
+                self._context.log("barrier", f"cannot commit: {cause}")
+                await asyncio.sleep(_RETRY_INTERVAL_S)
+                continue
+            self._error, self.usable_at = "", now_s()
+            self._confirmed_at = barrier.begun_at
+            deliver(self._gate.acknowledge(barrier, backends, self.usable_at))
+            self._context.announce_change()
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(barrier.begun_at + _BARRIER_INTERVAL_S - now_s()):
+                    await self._needs_barrier.wait()

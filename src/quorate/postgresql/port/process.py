@@ -136,7 +136,6 @@ class _Port:
     def _configure(self, setup: PortSetup) -> None:
         try:
             self._context.configure(setup)
-            self._clients.follow_settings()
             self._setup_problem = ""
         except OSError as cause:
             self._setup_problem = f"keeps its old certificate, because it cannot load {setup.certificate}: {cause}"
@@ -294,7 +293,7 @@ class _Port:
             self._context.newcomers.discard(remote)
             self._channel.send(await primary.drains.drain_port(greeting.port))
         else:
-            await primary.serve(remote, Origin(greeting.client_host, greeting.port))
+            await primary.serve(remote, Origin(greeting.client_host, greeting.port, greeting.number))
 
     async def _serve_older_port(self, remote: Link, preamble: bytes) -> None:
         epoch = int.from_bytes(preamble[len(messages.PREAMBLE_HEADER) :])

@@ -6,7 +6,7 @@ import random
 import pytest
 
 from quorate.postgresql.channel import LEASE_S
-from quorate.postgresql.port.gate import Backend, Cancel, Gate
+from quorate.postgresql.port.gate import Backend, Cancel, Gate, Sight
 
 PID = 7
 IDLE = Backend("idle", "1", is_waiting_for_client=True, has_written=False)
@@ -118,8 +118,35 @@ def test_a_cancel_outlives_a_route_but_a_reply_does_not():
     assert gate.stalled_cancels(begun_before=1.0) == []  # closing its connection would not end the statement
 
 
+def look(gate, backend, committers=frozenset()):
+    return gate.finish_look(gate.begin_look(0.0), Sight({PID: backend}, committers), 0.0)
+
+
+def test_looks_release_the_replies_of_a_harmless_cancel_and_end_it_without_a_barrier():
+    gate = Gate()
+    commit(gate)
+    gate.begin_cancel(PID, 0.0).is_signalled = True
+    gate.hold("reply")
+
+    assert look(gate, RUNNING, committers=frozenset({PID + 1})) == ["reply"]
+    assert gate.open_until < 0
+    look(gate, IDLE)
+    assert gate.open_until > 0
+
+
+@pytest.mark.parametrize("sight", [None, Sight({PID: IDLE}, None), Sight({PID: IDLE}, frozenset({PID}))])
+def test_a_cancel_that_may_have_reached_a_commit_needs_a_barrier(sight):
+    gate = Gate()
+    commit(gate)
+    gate.begin_cancel(PID, 0.0).is_signalled = True
+    gate.hold("reply")
+
+    assert gate.finish_look(gate.begin_look(0.0), sight, 0.0) + look(gate, IDLE) == []
+    assert commit(gate, IDLE) == ["reply"]
+
+
 class World:
-    """One backend, one reader, the barriers and the grants, whose steps are interleaved at random.
+    """One backend, one reader, the barriers, the looks and the grants, whose steps are interleaved at random.
 
     The server begins with a commit that the standby lacks. The standby is lost once.
     """
@@ -135,8 +162,9 @@ class World:
 
     def run(self):
         actors = [self.barriers(), self.statements(), self.cancels(), self.replies(), self.standby(), self.grants()]
+        actors.append(self.looks())
         weights = [self.rng.choice([1, 4]) for _ in actors]
-        for actor in self.rng.choices(actors, weights, k=180):
+        for actor in self.rng.choices(actors, weights, k=220):
             self.now += self.rng.choice([0.001] * 30 + [LEASE_S / 2])
             next(actor)
             self.gate.check_invariants(self.now)
@@ -168,11 +196,28 @@ class World:
                 for reply in self.gate.renew(asked_at, self.now):
                     self.deliver(*reply)
 
+    def read_backend(self):
+        return self.backend if self.is_tracked else self.backend._replace(state="disabled", statement_start="")
+
+    def looks(self):
+        former = None
+        while True:
+            look = self.gate.begin_look(self.now)
+            yield
+            seen = self.read_backend()
+            yield
+            committers = None if former is None else frozenset({PID} if self.visible != former else ())
+            former = self.visible
+            yield
+            sight = Sight({PID: seen}, committers) if self.rng.random() < 0.95 else None
+            for reply in self.gate.finish_look(look, sight, self.now):
+                self.deliver(*reply)
+
     def barriers(self):
         while True:
             barrier = self.gate.begin_barrier(self.now)
             yield
-            seen = self.backend if self.is_tracked else self.backend._replace(state="disabled", statement_start="")
+            seen = self.read_backend()
             position = self.write()
             while self.replicated < position:
                 yield
@@ -187,10 +232,12 @@ class World:
             for _ in range(self.rng.randrange(6)):
                 yield
             self.backend = self.backend._replace(is_waiting_for_client=False)
-            position = self.write()
-            while self.replicated < position and not self.has_signal:
-                yield
-            self.visible, self.backend = position, IDLE
+            if not self.has_signal or self.rng.random() < 0.5:  # otherwise the signal has aborted the statement
+                position = self.write()
+                while self.replicated < position and not self.has_signal:
+                    yield
+                self.visible = position
+            self.backend = IDLE
             for _ in range(self.rng.randint(1, 4)):
                 yield
 
@@ -268,6 +315,42 @@ class TrustsAWaitForTheClient(Gate):
         return super().acknowledge(barrier, {PID: backends[PID]._replace(has_written=False)}, now)
 
 
+class LooksIgnoreCommits(Gate):
+    def finish_look(self, look, sight, now):
+        return super().finish_look(look, sight and sight._replace(committers=frozenset()), now)
+
+
+class IgnoresAFailedLook(Gate):
+    def finish_look(self, look, sight, now):
+        return super().finish_look(look, sight, now) if sight else []
+
+
+class LooksNeedNoLease(Gate):
+    def finish_look(self, look, sight, now):
+        return super().finish_look(look, sight, now) + ([] if self._cancels else self._release_before(look))
+
+
+class ALookReleasesAll(Gate):
+    def finish_look(self, look, sight, now):
+        return super().finish_look(look._replace(held_count=1_000), sight, now)
+
+
+class ALookCoversOnlyEarlierCancels(Gate):
+    def finish_look(self, look, sight, now):
+        later = {cancel: cancel.is_harmless for cancel in self._cancels.values() if cancel not in look.cancels}
+        released = super().finish_look(look, sight, now)
+        for cancel, is_harmless in later.items():
+            cancel.is_harmless = is_harmless
+        return released
+
+
+class ANewCancelIsHarmless(Gate):
+    def begin_cancel(self, pid, now):
+        cancel = super().begin_cancel(pid, now)
+        cancel.is_harmless = True
+        return cancel
+
+
 SEEDS = range(3_000)
 
 
@@ -290,6 +373,12 @@ def test_no_reply_is_stale_or_shows_a_row_that_the_standby_lacks():
         (LooksBeforeTheSignal, "removes the row"),
         (TrustsAnUntrackedBackend, "removes the row"),
         (TrustsAWaitForTheClient, "removes the row"),
+        (LooksIgnoreCommits, "removes the row"),
+        (IgnoresAFailedLook, "removes the row"),
+        (LooksNeedNoLease, "removes the row|another primary"),
+        (ALookReleasesAll, "removes the row"),
+        (ALookCoversOnlyEarlierCancels, "removes the row"),
+        (ANewCancelIsHarmless, "removes the row"),
     ],
 )
 def test_the_model_finds_a_planted_bug(bug, finding):

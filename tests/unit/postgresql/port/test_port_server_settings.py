@@ -2,7 +2,8 @@
 
 import pytest
 
-from quorate.postgresql.port.server_settings import TcpSettings, logs_connections, tcp_settings
+from quorate.postgresql.port.messages import Startup
+from quorate.postgresql.port.server_settings import TcpSettings, logs_connections, session_overrides, tcp_settings
 
 
 @pytest.mark.parametrize(
@@ -17,6 +18,28 @@ from quorate.postgresql.port.server_settings import TcpSettings, logs_connection
 )
 def test_values_for_tcp_have_the_units_of_postgresql(settings, expected):
     assert tcp_settings(settings) == expected
+
+
+@pytest.mark.parametrize(
+    ("keys", "parameters", "expected"),
+    [
+        ([("other", ""), ("", "other"), ("app", "other")], {"options": "-c work_mem=1MB"}, None),
+        ([("", "")], {}, "/"),
+        ([("", "shop"), ("", "")], {}, "/shop"),
+        ([("app", ""), ("", "shop")], {}, "app/"),
+        ([("app", "shop"), ("app", "")], {}, "app/shop"),
+        ([("app", "shop")], {"options": r"-c search_path=a,\ b  -c TCP_user_timeout=5\ s"}, "5 s"),
+        ([], {"options": "-ctcp_user_timeout=1 --tcp-user-timeout=2 -c"}, "2"),
+        ([], {"tcp_user_timeout": "3", "options": "-c tcp_user_timeout=1"}, "3"),
+    ],
+)
+def test_the_settings_of_a_session_have_the_precedence_of_postgresql(keys, parameters, expected):
+    stored = {key: {"tcp_user_timeout": "/".join(key)} for key in keys}
+    encoded = tuple((name.encode(), value.encode()) for name, value in parameters.items())
+
+    overrides = session_overrides(stored, Startup(b"", b"app", b"shop", is_replication=False, parameters=encoded))
+
+    assert overrides == ({"tcp_user_timeout": expected} if expected else {})
 
 
 @pytest.mark.parametrize(("value", "expected"), [("on", True), ("authorization", True), ("OFF", False), ("", False)])
