@@ -254,10 +254,10 @@ def test_our_connection_ignores_the_defaults_of_its_role_and_leaves_a_silent_ser
     ("driver", "create"),
     [("psycopg", sa.create_engine), ("psycopg2", sa.create_engine), ("asyncpg", create_async_engine)],
 )
-def test_our_connection_has_its_name_and_is_replaced_if_the_server_has_closed_it(url, driver, create):
+def test_our_connection_says_that_it_reconnects_and_is_replaced_if_the_server_has_closed_it(url, driver, create):
     """A port that drains closes it between any two statements."""
     use_tickets(engine_for(url, driver, create), quorate.App(directory="unused"))
-    who = "SELECT pg_backend_pid(), current_setting('application_name')"
+    who = "SELECT pg_backend_pid(), current_setting('quorate.reconnects') || current_setting('application_name')"
 
     async def main():
         link = links.LimitedLink(*tickets.registry.sources)
@@ -268,7 +268,7 @@ def test_our_connection_has_its_name_and_is_replaced_if_the_server_has_closed_it
         await link.close()
         return name, second_pid != first_pid
 
-    assert asyncio.run(main()) == ("quorate tickets", True)
+    assert asyncio.run(main()) == ("on", True)
 
 
 def test_a_sweep_reads_only_the_due_tickets(url):
