@@ -17,7 +17,7 @@ from typing import Any, Final, NamedTuple
 PRIMARY_PARAMETER: Final = "quorate.primary"
 """The name of the ParameterStatus whose value is the primary's port, as HOST:PORT."""
 DECLARE_RECONNECTS: Final = "SET quorate.reconnects = on"
-"""A port that drains closes a session that has sent exactly this text as soon as it is outside a transaction."""
+"""A port that drains closes a session that has sent this statement as soon as it is outside a transaction."""
 CONNECT_TIMEOUT_S: Final = 5
 """A port holds a new connection during a failover, and the next host is tried after this time."""
 

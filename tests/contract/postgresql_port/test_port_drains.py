@@ -89,7 +89,7 @@ def test_a_pool_of_sqlalchemy_connects_again_by_itself(make_port, threads, drive
 
 
 def test_silent_sessions_are_counted_and_those_with_state_stay_until_they_are_named(make_port):
-    port = make_port(drain_s=3, drain_silence_s=0.1).route(1)
+    port = make_port(drain_s=3, drain_silence_s=0.1, last_check_s=0).route(1)
     silent, stateful = port.connect(), [port.connect(application_name="cron") for _ in STATES]
     silent.execute("SELECT pg_advisory_lock(2), pg_advisory_unlock(2); CREATE TEMPORARY TABLE cart (); DROP TABLE cart")
     for session, statement in zip(stateful, STATES, strict=True):

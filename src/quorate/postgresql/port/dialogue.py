@@ -11,17 +11,21 @@ Source: "Message Flow" in the manual of PostgreSQL.
 """
 
 import enum
+import re
 from typing import Final
 
 from quorate.postgresql.host_order import DECLARE_RECONNECTS
 from quorate.postgresql.port import messages
-from quorate.postgresql.port.frames import HEAD_BYTES_MAX, Frames
+from quorate.postgresql.port.frames import Frames
 from quorate.postgresql.port.messages import MESSAGE_HEADER_BYTES, message
 
 # In the form of `_text_of`. psycopg's pool sends the first, Django and SQLAlchemy the second, and pgx the third.
 _HEALTH_CHECKS: Final = frozenset({b"", b"select 1", b"-- ping"})
 _PREPARED_CHECK_COUNT_MAX: Final = 16
-_DECLARATION: Final = DECLARE_RECONNECTS.encode() + b"\0"
+# Tools for tracing add a comment before or after each statement, also to a health check.
+_COMMENT: Final = re.compile(rb"/\*(?:(?!/\*|\*/).)*\*/", re.DOTALL)
+_CHECK_BYTES_MAX: Final = 2_048
+_DECLARATION: Final = DECLARE_RECONNECTS.encode()
 
 _QUERY, _CALL, _SYNC, _PARSE, _BIND = b"QFSPB"
 _READY: Final = ord("Z")
@@ -112,7 +116,7 @@ class Dialogue:
 
     def on_request(self, data: bytes) -> bytes:
         """Handle bytes of the client. Return those that go to the server now."""
-        is_check = self.is_draining and self.finding is not Finding.STATEFUL and self._is_check(data)
+        is_check = self.is_draining and self._is_check(data)
         if is_check or self.withheld or self.finding is Finding.BEING_INSPECTED:
             self.withheld += data
             return b""
@@ -151,7 +155,7 @@ class Dialogue:
         self.finding = Finding.UNKNOWN
         for head in self._requests.feed(data):
             if _DECLARATION in head:
-                self.reconnects = _text_of(head) == DECLARE_RECONNECTS.lower().encode()
+                self.reconnects = _begins_with(head, _DECLARATION)
             elif self.reconnects and _text_of(head) in _HEALTH_CHECKS:
                 self.reconnects = False  # a pooler is about to give the session to another client
             if (kind := head[0]) in (_QUERY, _SYNC, _CALL):
@@ -177,12 +181,12 @@ class Dialogue:
     def _is_check(self, data: bytes) -> bool:
         if not self.is_answered:
             return False
-        head = data[:HEAD_BYTES_MAX]
+        head = data[:_CHECK_BYTES_MAX]
         if head[0] == _BIND:
             names = head[MESSAGE_HEADER_BYTES:].split(b"\0", 2)
             text = self._prepared_checks.get(names[1]) if len(names) > 2 else None
         else:
-            text = _text_of(head)
+            text = _without_comments(_text_of(head))
         if self._status != _OUTSIDE_TRANSACTION:
             # With asyncpg, SQLAlchemy begins a transaction for its check, which is then an empty statement.
             return text == b"" and self._is_last_request_from_idle and _text_of(self._last_request) == b"begin"
@@ -205,6 +209,16 @@ class Dialogue:
                 self.finding = Finding.STATELESS if self._has_answered_false else Finding.STATEFUL
         self._unread_answer = b""
         return passed + rest
+
+
+def _begins_with(head: bytes, text: bytes) -> bool:
+    """Return whether the statement of a Query or a Parse begins with a text."""
+    body = head[MESSAGE_HEADER_BYTES:]
+    return (body.partition(b"\0")[2] if head[0] == _PARSE else body).startswith(text)
+
+
+def _without_comments(text: bytes | None) -> bytes | None:
+    return None if text is None else _COMMENT.sub(b" ", text).strip(b" \t\n;")
 
 
 def _text_of(head: bytes) -> bytes | None:

@@ -2,6 +2,7 @@
 
 A session is closed where its client will connect again by itself: at a health check, or after a silence, which a health
 check will follow. No session is moved, and no statement is repeated. The others go on until the deadline.
+Shortly before it, their health checks get no answer, so that they begin no request that the deadline would cut off.
 
 A silence may also be a request that waits for another system. So a drain that may be abandoned closes no silent session
 until all sessions are silent. From then on it is not abandoned.
@@ -51,6 +52,7 @@ class Drain(Generic[Session]):
         # The sessions that were there at the deadline, each with the reason. They were ended, unless it is abandoned.
         self.remaining: dict[Session, str] = {}
         self._deadline, self._silence_s = now + limits.drain_s, limits.drain_silence_s
+        self._last_check_at = self._deadline - limits.last_check_s
         self._slow_statement_s = limits.slow_statement_s
         self._may_end_sessions = may_end_sessions
 
@@ -73,7 +75,7 @@ class Drain(Generic[Session]):
             staying.append(session)
             if may_leave and dialogue.finding is Finding.UNKNOWN:
                 actions[session] = Action.INSPECT
-            elif dialogue.withheld and dialogue.finding is not Finding.BEING_INSPECTED:
+            elif self._may_release(dialogue, now):
                 actions[session] = Action.RELEASE
         if self._may_end_sessions or not staying:
             self.silent_count += len(silent)
@@ -88,6 +90,11 @@ class Drain(Generic[Session]):
             else:
                 self.phase = Phase.ABANDONED
         return actions
+
+    def _may_release(self, dialogue: Dialogue, now: float) -> bool:
+        if not dialogue.withheld or dialogue.finding is Finding.BEING_INSPECTED:
+            return False
+        return now < self._last_check_at or not dialogue.has_withheld_check
 
     def _is_silent(self, dialogue: Dialogue, now: float) -> bool:
         if dialogue.withheld or dialogue.reconnects:

@@ -33,6 +33,8 @@ class Limits(NamedTuple):
     # The deadline of a drain, and the silence outside a transaction after which it closes a session.
     drain_s: float = DRAIN_S
     drain_silence_s: float = 1.0
+    # This long before the deadline, it also withholds the health checks of sessions that stay for their state.
+    last_check_s: float = 0.5
     # Once a statement of a drain has run for this long, the ports look for cancels among the new connections.
     slow_statement_s: float = 0.25
     # Connections that are neither logged in nor forwarded.

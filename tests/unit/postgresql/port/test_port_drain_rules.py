@@ -59,6 +59,9 @@ def test_frames_are_found_however_the_bytes_are_cut(piece_bytes):
         ([CHECK], b"I", simple(b""), True),
         ([CHECK], b"I", simple(b" select 1; "), True),
         ([CHECK], b"I", prepare(b"", b";"), True),
+        ([CHECK], b"I", simple(b"SELECT 1 /*traceparent='" + b"0" * 200 + b"'*/;"), True),
+        ([CHECK], b"I", simple(b"/*service='shop'*/ SELECT 1"), True),
+        ([CHECK], b"I", simple(b"/* a */ DELETE FROM visits; /* b */ SELECT 1"), False),
         ([prepare(b"a", b"SELECT 1")], b"I", bind(b"a"), True),
         ([simple(b"BEGIN;")], b"T", prepare(b"a", b";"), True),
         ([], b"I", CHECK, False),
@@ -77,7 +80,7 @@ def test_only_a_health_check_is_withheld(earlier, status, request_, is_check):
 @pytest.mark.parametrize(
     ("requests", "reconnects"),
     [
-        ([simple(DECLARATION), simple(b"SELECT 2")], True),
+        ([simple(DECLARATION + b" /* traced */"), simple(b"SELECT 2")], True),
         ([prepare(b"a", DECLARATION), bind(b"a")], True),
         ([simple(b"SELECT 2 -- " + DECLARATION)], False),
         ([simple(DECLARATION), CHECK], False),
@@ -86,6 +89,16 @@ def test_only_a_health_check_is_withheld(earlier, status, request_, is_check):
 )
 def test_a_client_declares_that_it_reconnects(requests, reconnects):
     assert dialogue_after(*requests).reconnects == reconnects
+
+
+@pytest.mark.parametrize(("now", "actions"), [(1.9, [Action.RELEASE]), (2.1, []), (2.5, [Action.END])])
+def test_a_session_with_state_begins_no_request_shortly_before_the_deadline(now, actions):
+    """A connection of a pool keeps a temporary table that one request has left, and goes on to serve others."""
+    drain, dialogue = Drain(Limits(), 0.0, may_end_sessions=True), dialogue_after(CHECK)
+    dialogue.finding = Finding.STATEFUL
+
+    assert dialogue.on_request(CHECK) == b""
+    assert [*drain.review({"session": dialogue}, now).values()] == actions
 
 
 def test_a_drain_expects_cancels_once_a_statement_is_slow_and_not_for_a_login():
