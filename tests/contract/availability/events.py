@@ -271,7 +271,7 @@ EVENTS = {
     # Its port must refuse connections, so that the site tries another one.
     "primary-is-cut-off": Event(cut_off_primary, CRASH._replace(closed_port_count=1), wait_s=CRASH.write_s),
     # The members need 10 s to tell a disk that hangs from a slow one.
-    "primary-disk-hangs": Event(hang_disk_of_primary, CRASH.with_pause(read_s=20, write_s=20), wait_s=20),
+    "primary-disk-hangs": Event(hang_disk_of_primary, LOSS, wait_s=SILENCE_S),
     # TCP repeats a segment after 0.2, 0.6, 1.4 and 3 s, and a SYN after 1 and 3 s.
     "link-is-interrupted": Event(interrupt_link, UNNOTICED.with_pause(read_s=3.5, write_s=3.5), wait_s=4),
     "primary-stays-off": Event(partial(lose_first_machine, "switch_off", is_primary=True), LOSS, wait_s=SILENCE_S + 5),

@@ -8,13 +8,15 @@ import psycopg
 
 from tests.contract.availability.bounds import sight_of
 from tests.contract.availability.events import MEGABIT_COUNT
+from tests.contract.drill.postgresql_rig import PATIENCE_S
 from tests.contract.journey.deployment import DECLINED, PLACED, Shop, start_cluster, wait_for_tested_backup
-from tests.contract.supervisor.rig import new_rig
+from tests.contract.supervisor.rig import new_rig, wait_until
 
 # Each of the two machines of a round trip adds this.
 LINK_DELAY_MS = 1
 RATE_S = 8
 NOTICED_S = 0.8
+CAUGHT_UP_S = 1.2
 
 
 class Site:
@@ -26,7 +28,7 @@ class Site:
         with contextlib.closing(event.action(self.rig, self.shop)) as steps:
             try:
                 next(steps)
-                self.shop.wait_for_invoices()
+                wait_until(self._keeps_up, "a worker without a backlog", PATIENCE_S)
                 epoch = self.rig.serving()[1].epoch
                 before = _span("before the event")
                 next(steps)
@@ -42,6 +44,12 @@ class Site:
         calls = self.shop.calls(before[0])
         _print_noticed(calls)
         return sight_of(calls, before=before, during=during, **counts)
+
+    def _keeps_up(self):
+        """Tasks that have piled up during the wait for earlier ones would raise the rate before the event."""
+        began = time.monotonic()
+        self.shop.wait_for_invoices()
+        return time.monotonic() - began < CAUGHT_UP_S
 
     def _check_books(self):
         shop = self.shop

@@ -16,14 +16,14 @@ import psutil
 import pytest
 from msgspec.structs import replace
 
-from quorate.base.runtime import free_address
+from quorate.base.runtime import free_address, make_certificates
 from quorate.kernel.errors import ForeignData, Refused, Stopped
 from quorate.postgresql.channel import Setup
 from quorate.postgresql.positions import History, parse_lsn
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import Entry, Readiness, Record
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Login, Session, SqlFailed, password_of
-from quorate.postgresql.supervisor import analysis, instance
+from quorate.postgresql.supervisor import analysis, instance, lease_renewal
 from quorate.postgresql.supervisor.clock import AwakeClock
 from quorate.postgresql.supervisor.home import Home, Note
 from quorate.postgresql.supervisor.instance import Instance
@@ -143,6 +143,28 @@ def test_the_epoch_can_end_while_the_postmaster_of_a_stopped_primary_frees_its_b
     assert member.position().lsn > before
     member.promote()
     assert member.instance.was_started
+
+
+def test_a_server_tells_which_epoch_its_supervisor_follows(member):
+    assert member.rows(lease_renewal._EPOCH_OF_STANDBY) == [["0"]]
+
+    member.instance.source(replace(member.record, epoch=12, primary=2, nodes={2: Entry("", "127.0.0.2:1")}), "name")
+
+    assert member.rows(lease_renewal._EPOCH_OF_STANDBY) == [["12"]]
+
+
+def test_a_clone_into_a_deleted_folder_has_the_certificate_of_the_authority(tmp_path):
+    make_certificates(tmp_path, ["postgresql"])
+    files = {"certificate": "postgresql.pem", "key": "postgresql.key", "authority": "ca.pem"}
+    server = Member(tmp_path, None).instance
+    server.setup = replace(server.setup, **{key: str(tmp_path / name) for key, name in files.items()})
+    server.install_certificates()
+    shutil.rmtree(server.home.path)
+    server.fence(stops_server=True, is_only_member=False)
+
+    source = server.source(Record(secret=SECRET, primary=2, nodes={2: Entry("", "127.0.0.2:1")}), "name")
+
+    assert Path(re.search("sslrootcert='(.*?)'", source)[1]).read_text() == (tmp_path / "ca.pem").read_text()
 
 
 def test_a_copy_keeps_its_vote_wherever_a_promotion_is_interrupted(member):

@@ -8,11 +8,12 @@ from types import SimpleNamespace
 
 import pytest
 
-from quorate.postgresql.channel import Lease
+from quorate.postgresql.channel import Lease, Route
 from quorate.postgresql.record import Entry, Record
 from quorate.postgresql.session import Session, SqlFailed
 from quorate.postgresql.steps import Leading
-from quorate.postgresql.supervisor import lease_renewal
+from quorate.postgresql.supervisor import lease_renewal, router
+from quorate.postgresql.supervisor.node_link import Seen
 from tests.waiting import WAIT_S
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -26,15 +27,17 @@ class Standbys:
     def __init__(self, monkeypatch):
         self.leases, self.now_s, self._epoch, self._positions = [], 0.0, 0, itertools.count()
         self._questions = {(epoch, node): queue.Queue() for epoch in (2, 3) for node in MEMBERS}
-        self._open = {}
+        self._open, self.deposed_epochs, self.followed_epoch = {}, [], 0
         monkeypatch.setattr(lease_renewal, "time", self)
-        monkeypatch.setattr(Session, "value", lambda session, _question: self._ask(session.login))
+        monkeypatch.setattr(Session, "value", lambda session, question: self._ask(session.login, question))
         instance = SimpleNamespace(
             setup=SimpleNamespace(node=1),
             passfile=lambda _epoch: Path("passfile"),
             login_at=lambda record, node: (record.epoch, node),
         )
-        self.renewal = lease_renewal.LeaseRenewal(instance, self._record, self.leases.append)
+        self.renewal = lease_renewal.LeaseRenewal(
+            instance, self._record, self.leases.append, self.deposed_epochs.append
+        )
 
     def _record(self):
         return Record(secret="", epoch=self._epoch, nodes=dict.fromkeys(MEMBERS, Entry("", "")))
@@ -45,7 +48,9 @@ class Standbys:
     def sleep(self, _span_s):
         pass
 
-    def _ask(self, key):
+    def _ask(self, key, question):
+        if "pg_ls_dir" in question:
+            return str(self.followed_epoch)
         self._questions[key].put(answer := queue.Queue())
         if (position := answer.get()) is None:
             raise SqlFailed("the test has ended")
@@ -109,3 +114,30 @@ def test_a_grant_of_a_former_epoch_does_not_count(standbys):
         standbys.answer(node)
 
     assert standbys.leases == []
+
+
+@pytest.mark.parametrize(("followed_epoch", "deposed_epochs"), [(0, []), (2, []), (3, [2]), (20, [2])])
+def test_only_a_standby_of_a_later_epoch_shows_that_the_primary_is_deposed(standbys, followed_epoch, deposed_epochs):
+    standbys.followed_epoch = followed_epoch
+
+    standbys.answer(2, "")
+
+    assert standbys.deposed_epochs == deposed_epochs
+
+
+def test_the_port_of_a_deposed_primary_closes_although_its_node_has_not_learnt_of_the_election(monkeypatch):
+    routes, callbacks = [], []
+    port = SimpleNamespace(set_route=routes.append, set_reach=lambda _reach: None, renew_lease=None)
+    monkeypatch.setattr(router, "PortProcess", lambda *_: port)
+    monkeypatch.setattr(router.Router, "_port_setup", lambda _self: None)
+    renewal = SimpleNamespace(follow=lambda _role: None)
+    monkeypatch.setattr(router, "LeaseRenewal", lambda *arguments: callbacks.append(arguments[-1]) or renewal)
+    link = SimpleNamespace(setup=SimpleNamespace(node=1), send=None)
+    routing, [on_deposed] = router.Router(link, SimpleNamespace(clock=None)), callbacks
+
+    for epoch in (2, 4):
+        link.seen = Seen(Record(secret="", epoch=epoch, primary=1, is_serving=True))
+        routing.lead(Leading(epoch, MEMBERS))
+        on_deposed(2)
+
+    assert routes == [Route(2), Route(), Route(4), Route(4)]

@@ -309,6 +309,8 @@ class Instance:
         Each epoch has its own file with the password, which the next fence deletes. A receiver that starts with
         outdated settings thus cannot log in.
         """
+        if not (self.home.path / "authority.pem").exists():  # the folder was deleted, and a clone comes before a start
+            self.install_certificates()
         passfile = self.passfile(record.epoch)
         self.home.write(passfile, f"*:*:*:{OWN_ROLE}:{self.login.password}\n")
         address = self.login_at(record).address

@@ -1,6 +1,9 @@
 """Asks the standbys of a primary whether they still follow it, and gives the port the lease that `lease.py` derives.
 
 The question goes to the standby's server, so that a standby of any release answers it.
+
+A standby that already follows a later epoch also shows that this primary is deposed. Its node may not learn that from
+the record, for example while its disk hangs, and its sessions would then wait until the limits of the port end them.
 """
 
 import math
@@ -26,6 +29,8 @@ _RETRY_S: Final = 1.0
 _QUESTION: Final = """SELECT written_lsn || ' ' || flushed_lsn FROM pg_stat_wal_receiver
 WHERE status = 'streaming' AND strpos(conninfo || ' ', {name}) > 0
   AND (pg_stat_file(regexp_replace(current_setting('hba_file'), '[^/]*$', {passfile}), true)).size IS NOT NULL"""
+_EPOCH_OF_STANDBY: Final = """SELECT coalesce(max(substring(name FROM '^passfile-([0-9]+)$')::bigint), 0)
+FROM pg_ls_dir(regexp_replace(current_setting('hba_file'), '[^/]*$', '')) AS name"""
 
 
 class LeaseRenewal:
@@ -34,12 +39,17 @@ class LeaseRenewal:
     Args:
         last_record: returns the record as the supervisor knows it.
         send: gives a message to the port.
+        on_deposed: is called with the epoch that has ended.
     """
 
     def __init__(
-        self, instance: Instance, last_record: Callable[[], Record | None], send: Callable[[Lease], None]
+        self,
+        instance: Instance,
+        last_record: Callable[[], Record | None],
+        send: Callable[[Lease], None],
+        on_deposed: Callable[[int], None],
     ) -> None:
-        self._instance, self._last_record, self._send = instance, last_record, send
+        self._instance, self._last_record, self._send, self._on_deposed = instance, last_record, send, on_deposed
         self._node = instance.setup.node
         self._lock = threading.Lock()
         self._role: Leading | None = None
@@ -86,6 +96,8 @@ class LeaseRenewal:
                 asked_at = time.clock_gettime(LEASE_CLOCK_ID)
                 try:
                     position = session.value(question)
+                    if not position and int(session.value(_EPOCH_OF_STANDBY)) > record.epoch:
+                        self._on_deposed(record.epoch)
                 except SqlFailed:
                     return
                 if position and progress.is_advancing(position, asked_at):

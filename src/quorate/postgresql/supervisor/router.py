@@ -19,12 +19,12 @@ class Router:
 
     def __init__(self, link: NodeLink, instance: Instance) -> None:
         self._link, self._instance = link, instance
-        self._leading_epoch = 0
+        self._leading_epoch = self._deposed_epoch = 0
         self._is_closed = False
         self._closed_databases: dict[str, str] = {}
         self._lock = threading.Lock()
         self.port = PortProcess(self._port_setup(), instance.clock, link.send)
-        self._renewal = LeaseRenewal(instance, lambda: link.seen.record, self.port.renew_lease)
+        self._renewal = LeaseRenewal(instance, lambda: link.seen.record, self.port.renew_lease, self._note_deposed)
 
     def lead(self, role: Leading | None) -> None:
         """Note the role in which the server of this node is the primary; None if it is not."""
@@ -69,6 +69,10 @@ class Router:
             self._is_closed = False
             self.update()
 
+    def _note_deposed(self, epoch: int) -> None:
+        self._deposed_epoch = max(self._deposed_epoch, epoch)
+        self.update()
+
     def _port_setup(self) -> PortSetup:
         setup, login, home = self._instance.setup, self._instance.login, self._instance.home
         certificate, key = (str(home.path / name) if setup.certificate else "" for name in ("server.pem", "server.key"))
@@ -89,7 +93,7 @@ class Router:
         if record is None or not record.is_serving or self._is_closed:
             return Route()
         if record.primary == setup.node:
-            return Route(record.epoch) if self._leading_epoch == record.epoch else Route()
+            return Route(record.epoch) if self._leading_epoch == record.epoch > self._deposed_epoch else Route()
         # In a copy of the cluster's directories, the record names the original's ports at first.
         entry = record.nodes.get(setup.node)
         is_registered = entry is not None and entry.server == self._link.public(setup.server)
