@@ -5,6 +5,7 @@ yields again, and then undoes what `Rig.heal` would not.
 """
 
 import contextlib
+import re
 import shutil
 import signal
 import subprocess
@@ -188,11 +189,18 @@ def delay_names(delay_s, rig, _shop):
 
 
 def restart_without_names(rig, _shop):
-    """Each node must find its peers at the addresses that it has stored."""
+    """Each node must find its peers at the addresses that it has stored, and so must the backups."""
+
+    def complaint_count():
+        pattern = "PostgreSQL is not archived: .*name resolution"
+        return sum(len(re.findall(pattern, machine.log.read_text())) for machine in rig.machines.values())
+
+    former_count = complaint_count()
     yield
     with _delayed_names(rig, None):
         rig.cli("quorate rollout restart", timeout_s=COMMAND_S)
         yield
+    assert complaint_count() == former_count, "the backups have needed the name server"
 
 
 def slow_down_standbys(rig, _shop, *, count, sync_ms):

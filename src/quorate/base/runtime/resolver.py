@@ -13,6 +13,7 @@ import logging
 import socket
 import sys
 import threading
+from collections.abc import Iterable
 from concurrent.futures import Future
 from dataclasses import dataclass, field
 from typing import Any, Final
@@ -148,6 +149,10 @@ class Resolver:
         if host not in self._lookups:
             self._lookups[host] = _Lookup(loop.create_task(_ask_name_server(host), name="look up a name"), loop.time())
         return self._lookups[host]
+
+    def last_addresses(self, hosts: Iterable[str]) -> dict[str, list[str]]:
+        """Return what the process knows about some hosts, without a lookup."""
+        return {host: name.addresses for host in hosts if (name := _known.names.get(host)) is not None}
 
     def assume(self, host: str, addresses: list[str]) -> None:
         """Let the process use these addresses until the name server answers, unless it knows others."""

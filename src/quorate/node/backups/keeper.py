@@ -22,8 +22,15 @@ from quorate.node.backups.objects import Objects, open_objects
 from quorate.node.backups.postgresql.primary import LocalFiles
 from quorate.node.backups.regular_tests import RegularTests
 from quorate.node.backups.repository import Repository
-from quorate.node.process.backup_process import AUTHORITY_VARIABLE, PROGRAMS_VARIABLE, next_message, send_message
+from quorate.node.process.backup_process import (
+    ADDRESSES_VARIABLE,
+    AUTHORITY_VARIABLE,
+    PROGRAMS_VARIABLE,
+    next_message,
+    send_message,
+)
 from quorate.node.server import Backups, backup_relay
+from quorate.postgresql.addresses import assume_addresses
 
 _FAILING_S_MAX: Final = 20
 _TELL_S_MAX: Final = 10.0
@@ -75,6 +82,7 @@ class _Keeper:
         try:
             repository = Repository(open_objects(settings.repository, patience_s=_FAILING_S_MAX), KeyRing(settings.key))
             repository.objects.create(f"nodes/{self.env.node}", b"")
+            assume_addresses(msgspec.json.decode(os.environ.get(ADDRESSES_VARIABLE, "{}")))
             files = LocalFiles(os.environ.get(PROGRAMS_VARIABLE, ""), os.environ.get(AUTHORITY_VARIABLE, ""))
             keep_s = settings.seconds("keep")
             archiver = Archiver(self, repository, self._say, keep_s, on_outcome=self._note, files=files)

@@ -4,6 +4,7 @@ The child (`node/backups/keeper.py`) has no login. It asks its node over a socke
 """
 
 import asyncio
+import json
 import logging
 import os
 import re
@@ -21,6 +22,7 @@ from typing import Any, Final
 
 from msgspec.msgpack import decode, encode
 
+from quorate.base.runtime import Resolver
 from quorate.base.runtime.encryption import KeyRing
 from quorate.kernel import seconds
 from quorate.kernel.errors import Stopped, UsageError
@@ -35,6 +37,8 @@ _PACKAGE = "quorate.backups"
 # The child gets these as variables, because its first message must stay that of earlier releases.
 PROGRAMS_VARIABLE: Final = "QUORATE_POSTGRESQL_PROGRAMS"
 AUTHORITY_VARIABLE: Final = "QUORATE_AUTHORITY"
+# The known addresses of the members as JSON, in case the name server is down when the child first needs one.
+ADDRESSES_VARIABLE: Final = "QUORATE_MEMBER_ADDRESSES"
 FORMAT_4_MARK: Final = "999999999-of_format_4_which_needs_version_0_5"
 """A name in the folder `keys` of a repository with PostgreSQL. Older versions take it for a key that they lack. So they
 add no backup without PostgreSQL, after which they would prune those with it."""
@@ -195,6 +199,8 @@ async def _run_child(node: Node, duty: BackupDuty, settings: Backups) -> None:
             send_message(writer, "hurry", tokens)
 
     variables = {PROGRAMS_VARIABLE: node.config.postgresql.programs, AUTHORITY_VARIABLE: node.config.tls.authority}
+    hosts = [address.host for address in node.members.addresses().values()]
+    variables[ADDRESSES_VARIABLE] = json.dumps(Resolver().last_addresses(hosts))
     with closing(writer):
         with other:
             child = await asyncio.create_subprocess_exec(

@@ -32,7 +32,7 @@ def start(tmp_path, monkeypatch):
                 used = await Resolver().addresses(host)
             except socket.gaierror:
                 used = None
-            assert addresses.known.get(host) == used
+            assert addresses.known.get(host) == Resolver().last_addresses([host]).get(host) == used
             return used
 
         monkeypatch.setattr(resolver._known, "names", {})
