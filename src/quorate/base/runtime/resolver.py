@@ -155,7 +155,7 @@ class Resolver:
         return {host: name.addresses for host in hosts if (name := _known.names.get(host)) is not None}
 
     def assume(self, host: str, addresses: list[str]) -> None:
-        """Let the process use these addresses until the name server answers, unless it knows others."""
+        """Use these addresses in the whole process until the name server answers, unless others are known."""
         if host not in _known.names:
             _known.store(host, addresses)
 
