@@ -1,4 +1,4 @@
-"""The recipes of the manual for proxies and other drivers work, also while the primary's machine is switched off."""
+"""The recipes of the manual for proxies and other drivers fail no request in maintenance, and outlast a lost machine."""
 
 import asyncio
 import contextlib
@@ -6,12 +6,16 @@ import os
 import pwd
 import re
 import subprocess
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import asyncpg
 import psycopg
 import pytest
+import sqlalchemy
 
 from quorate.lab.processes import program
 from quorate.lab.processes.children import die_with_parent
@@ -22,11 +26,22 @@ pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
 
 PAGE = (Path(__file__).parents[3] / "docs/postgresql/proxies.md").read_text("utf-8")
 RECIPES = dict(re.findall(r"(?s)\n## ([^\n]+)\n.*?```\w+\n(.*?)```", PAGE))
-# It inserts a row for each line of its input, and survives the loss of its idle connection.
+# For each line of its input it runs three requests at once, which insert a row each.
 NODE = """const pg = require("pg"), fs = require("fs");
 %s
+async function request() {
+  const client = await pool.connect();
+  try {
+    await client.query("BEGIN; INSERT INTO visits VALUES ('node')");
+    await new Promise((resolve) => setTimeout(resolve, 50));
+    await client.query("COMMIT");
+  } finally {
+    client.release();
+  }
+  await pool.query("SELECT 42");
+}
 require("readline").createInterface({input: process.stdin})
-  .on("line", () => pool.query("INSERT INTO visits VALUES ('node')").then(() => "ok", String).then(console.log))
+  .on("line", () => Promise.all([request(), request(), request()]).then(() => "ok", String).then(console.log))
   .on("close", () => process.exit());
 """
 
@@ -42,8 +57,14 @@ class Clients:
         (rig.directory / "ca.pem").chmod(0o644)
         unprivileged = pwd.getpwuid(65534).pw_name
         self._start(program("pgbouncer", package="pgbouncer"), "--user", unprivileged, settings)
-        exec(RECIPES["asyncpg"], recipe := {"asyncpg": asyncpg})
-        self._create_pool = recipe["create_pool"]
+        exec(RECIPES["asyncpg"], recipe := {"asyncpg": asyncpg, "contextlib": contextlib})
+        self._create_pool, self._acquire = recipe["create_pool"], recipe["acquire"]
+        self.visitors = {
+            "haproxy": self._haproxy_visitor,
+            "pgbouncer": self._pgbouncer_visitor,
+            "asyncpg": self._asyncpg_visitor,
+            "node": self._node_visitor,
+        }
 
     def _write(self, name, text):
         (path := self._rig.directory / name).write_text(text.replace("/etc/shop", str(self._rig.directory)))
@@ -54,22 +75,80 @@ class Clients:
         self._stack.callback(process.kill)
         return process
 
-    def start_node(self):
+    def connect(self, port, **options):
+        login = {"user": "shop", "password": self.password, "dbname": "shop", "connect_timeout": WAIT_S}
+        return psycopg.connect(host="localhost", port=port, **login, **{"autocommit": True} | options)
+
+    def through_haproxy(self, **options):
+        return self.connect(5432, sslmode="verify-full", sslrootcert=self._rig.directory / "ca.pem", **options)
+
+    # Each of these yields a function that runs requests on lasting connections, and returns their number.
+
+    @contextlib.contextmanager
+    def _haproxy_visitor(self):
+        def connect():
+            try:
+                return self.through_haproxy(autocommit=False)
+            except psycopg.OperationalError as error:
+                assert "its node is stopping" in str(error), error
+
+        def visit():
+            with engine.begin() as connection:
+                connection.exec_driver_sql("INSERT INTO visits VALUES ('haproxy')")
+                time.sleep(0.05)
+            return 1
+
+        engine = sqlalchemy.create_engine(
+            "postgresql+psycopg://", creator=lambda: wait_until(connect), pool_pre_ping=True
+        )
+        yield visit
+        engine.dispose()
+
+    @contextlib.contextmanager
+    def _pgbouncer_visitor(self):
+        def visit():
+            with sql.transaction():
+                sql.execute("INSERT INTO visits VALUES ('pgbouncer')")
+                time.sleep(0.05)
+            sql.execute("SELECT 42")
+            return 1
+
+        with self.connect(6432, prepare_threshold=None) as sql:
+            yield visit
+
+    @contextlib.contextmanager
+    def _asyncpg_visitor(self):
+        async def request():
+            async with self._acquire(pool) as connection:
+                async with connection.transaction():
+                    await connection.execute("INSERT INTO visits VALUES ($1)", "asyncpg")
+                    await asyncio.sleep(0.05)
+                await connection.fetchval("SELECT 42")
+
+        async def visit():
+            return len(await asyncio.gather(request(), request(), request()))
+
+        with asyncio.Runner() as runner:
+            pool = runner.run(self._create_pool(self._url))
+            yield lambda: runner.run(visit())
+            runner.run(pool.close())
+
+    @contextlib.contextmanager
+    def _node_visitor(self):
+        def visit():
+            node.stdin.write("\n")
+            assert node.stdout.readline() == "ok\n"
+            return 3
+
         script = self._write("client.js", NODE % RECIPES["node's pg"])
         variables = os.environ | {"PGPASSWORD": self.password}
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "bufsize": 1}
-        return self._start(program("node", package="nodejs"), script, env=variables, **pipes)
+        with self._start(program("node", package="nodejs"), script, env=variables, **pipes) as node:
+            yield visit
 
-    def connect(self, port, **options):
-        login = {"user": "shop", "password": self.password, "dbname": "shop", "connect_timeout": WAIT_S}
-        return psycopg.connect(host="localhost", port=port, autocommit=True, **login, **options)
-
-    def through_haproxy(self):
-        return self.connect(5432, sslmode="verify-full", sslrootcert=self._rig.directory / "ca.pem")
-
-    async def insert_with_asyncpg(self):
-        async with await self._create_pool(self._url) as pool:
-            await pool.execute("INSERT INTO visits VALUES ('asyncpg')")
+    def row_counts(self):
+        with self.through_haproxy() as sql:
+            return dict(sql.execute("SELECT client, count(*) FROM visits GROUP BY 1").fetchall())
 
 
 def attempt(action):
@@ -77,35 +156,84 @@ def attempt(action):
         return action()
 
 
-def test_each_recipe_serves_before_and_after_the_loss_of_the_first_machine(programs, monkeypatch):
-    monkeypatch.setenv("NODE_PATH", "/usr/share/nodejs", prepend=os.pathsep)  # where Debian puts pg
-    if subprocess.run([program("node", package="nodejs"), "-e", "require('pg')"], check=False).returncode:
-        raise NotInstalled("node does not find pg", package="node-pg")
-    with new_rig(3, programs, has_names=True) as rig, contextlib.ExitStack() as stack:
-        rig.make_primary(first := rig.machines[1])
-        clients = Clients(rig, stack)
-        node = clients.start_node()
+@pytest.fixture(scope="module")
+def module_rig(programs):
+    with new_rig(3, programs, has_names=True) as rig:
+        yield rig
 
-        def insert_with_each():
-            with clients.through_haproxy() as sql:
-                sql.execute("INSERT INTO visits VALUES ('haproxy')")
-            with clients.connect(6432) as sql:
-                sql.execute("INSERT INTO visits VALUES ('pgbouncer')")
-            asyncio.run(clients.insert_with_asyncpg())
-            node.stdin.write("\n")
-            assert node.stdout.readline() == "ok\n"
 
-        with wait_until(lambda: attempt(clients.through_haproxy)) as sql:
-            sql.execute("CREATE TABLE visits (client text)")
-        insert_with_each()
+@pytest.fixture(scope="module")
+def module_clients(module_rig):
+    with pytest.MonkeyPatch.context() as patch, contextlib.ExitStack() as stack:
+        patch.setenv("NODE_PATH", "/usr/share/nodejs", prepend=os.pathsep)  # where Debian puts pg
+        if subprocess.run([program("node", package="nodejs"), "-e", "require('pg')"], check=False).returncode:
+            raise NotInstalled("node does not find pg", package="node-pg")
+        module_rig.heal()
+        yield Clients(module_rig, stack)
+
+
+@pytest.fixture
+def clients(rig, module_clients):
+    with wait_until(lambda: attempt(module_clients.through_haproxy)) as sql:
+        sql.execute("DROP TABLE IF EXISTS visits; CREATE TABLE visits (client text)")
+    return module_clients
+
+
+@contextlib.contextmanager
+def busy(clients):
+    """Run the requests of all recipes without a pause, before, during and after a block."""
+    counts, is_over = dict.fromkeys(clients.visitors, 0), threading.Event()
+
+    def keep_visiting(name):
+        with clients.visitors[name]() as visit:
+            while not is_over.is_set():
+                counts[name] += visit()
+
+    def wait_for_more():
+        before = dict(counts)
+        wait_until(lambda: all(counts[name] > before[name] + 10 or loops[name].done() for name in counts))
+
+    with ThreadPoolExecutor(len(counts)) as threads:
+        loops = {name: threads.submit(keep_visiting, name) for name in counts}
+        try:
+            wait_for_more()
+            yield
+            wait_for_more()
+        finally:
+            is_over.set()
+    assert {name: loop.exception() for name, loop in loops.items()} == dict.fromkeys(counts)
+    assert clients.row_counts() == counts
+
+
+@pytest.mark.parametrize("has_slow_statement", [False, True], ids=["short", "beside a slow statement"])
+@pytest.mark.parametrize("event", ["switchover", "stop"])
+def test_no_recipe_fails_a_request_in_maintenance(rig, primary, clients, event, has_slow_statement):
+    """A slow statement makes the drain last until its deadline, and look for cancels."""
+    with busy(clients), contextlib.closing(rig.connect()) as report:
+        if has_slow_statement:
+            report.pgconn.send_query(b"SELECT pg_sleep(100)")
+        if event == "stop":
+            primary.stop()
+        else:
+            assert rig.cli("quorate postgresql switchover").count("had to end") == has_slow_statement
+
+
+def test_each_recipe_serves_before_and_after_the_loss_of_the_first_machine(rig, clients):
+    rig.make_primary(first := rig.machines[1])
+    with contextlib.ExitStack() as stack:
+        lasting = {name: stack.enter_context(clients.visitors[name]()) for name in ("haproxy", "pgbouncer", "node")}
+
+        def visit_with_each():
+            with clients.visitors["asyncpg"]() as visit:
+                return {"asyncpg": visit()} | {name: visit() for name, visit in lasting.items()}
+
+        counts = visit_with_each()
 
         with contextlib.closing(clients.through_haproxy()) as idle:
             first.switch_off()
             with pytest.raises(psycopg.OperationalError):
                 idle.execute("SELECT 1")
         rig.serving()
-        insert_with_each()
 
-        with clients.through_haproxy() as sql:
-            counts = dict(sql.execute("SELECT client, count(*) FROM visits GROUP BY 1").fetchall())
-        assert counts == dict.fromkeys(("haproxy", "pgbouncer", "asyncpg", "node"), 2)
+        assert visit_with_each() == counts
+    assert clients.row_counts() == {name: 2 * count for name, count in counts.items()}
