@@ -1,6 +1,7 @@
 """What a default task with a ticket costs."""
 
 import json
+import re
 
 import psycopg
 import pytest
@@ -46,6 +47,32 @@ def test_a_default_task_needs_no_receipt_and_shares_its_entries_and_statements(s
     print(entry_count / TASK_COUNT, statement_count / TASK_COUNT)
     expect_in_time(entry_count <= 0.7 * TASK_COUNT, "0.7 entries for a task")
     expect_in_time(0 < statement_count <= 0.45 * TASK_COUNT, "0.45 statements for a task")
+
+
+def test_a_stream_of_commits_shares_its_entries_and_statements(shop):
+    """Each task has its own transaction with a row. Batches follow the rate, so this needs a machine that is free."""
+    shop.environment["SETTINGS"] = json.dumps({"CELERY_TASK_IGNORE_RESULT": True})
+    log = installation()._directory / "log"
+    orders = "for _ in range({}):\n    with transaction.atomic(): write('order'); record.delay('counted')"
+    with psycopg.connect(shop.rows_url, autocommit=True) as sql, shop.queue() as queue:
+        sql.execute(f"ALTER DATABASE {sql.info.dbname} SET log_statement = 'all'")
+        sql.execute(f"ALTER DATABASE {sql.info.dbname} SET log_min_messages = 'warning'")
+        with shop.worker():
+            shop.call(orders.format(1))
+            wait_until(lambda: queue.counts().done == 1)
+            log_start = len(log.read_text())
+            first_index = shop.cluster.nodes[1].status()["commit_index"]
+            shop.call(orders.format(TASK_COUNT))
+            wait_until(lambda: queue.counts().done == TASK_COUNT + 1)
+            entry_count = shop.cluster.nodes[1].status()["commit_index"] - first_index
+            wait_until(lambda: not sql.execute("SELECT FROM quorate_tickets").fetchall())
+            messages = re.split(r"statement: |execute \S+: ", log.read_text()[log_start:])[1:]
+    statement_count = sum(1 + message.count("; ") for message in messages)
+
+    print(entry_count / TASK_COUNT, statement_count / TASK_COUNT)
+    assert statement_count > 5 * TASK_COUNT
+    expect_in_time(entry_count <= 0.7 * TASK_COUNT, "0.7 entries for a task")
+    expect_in_time(statement_count <= 5.5 * TASK_COUNT, "5.5 statements for a task")
 
 
 def test_a_task_with_a_row_writes_little_wal_and_its_transaction_has_five_statements(shop):
