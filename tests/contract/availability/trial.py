@@ -25,10 +25,11 @@ class Site:
 
     def watch(self, event):
         """Cause an event, and return what the site has seen until the cluster was whole again."""
+        wait_until(self._keeps_up, "a worker without a backlog", PATIENCE_S)
         with contextlib.closing(event.action(self.rig, self.shop)) as steps:
             try:
                 next(steps)
-                wait_until(self._keeps_up, "a worker without a backlog", PATIENCE_S)
+                self.shop.wait_for_invoices()
                 epoch = self.rig.serving()[1].epoch
                 before = _span("before the event")
                 next(steps)
@@ -46,7 +47,7 @@ class Site:
         return sight_of(calls, before=before, during=during, **counts)
 
     def _keeps_up(self):
-        """Tasks that have piled up during the wait for earlier ones would raise the rate before the event."""
+        """Tasks that have piled up during the last event would raise the rate before the next."""
         began = time.monotonic()
         self.shop.wait_for_invoices()
         return time.monotonic() - began < CAUGHT_UP_S
