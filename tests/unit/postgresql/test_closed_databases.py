@@ -1,0 +1,36 @@
+"""A database with outdated collations is closed, and only a look at that database opens it again."""
+
+import threading
+
+from quorate.base.env import Address
+from quorate.postgresql.session import Login, Session, SqlFailed
+from quorate.postgresql.supervisor import inventory
+
+OUTDATED = [["other version", "german", "ALTER COLLATION german REFRESH VERSION"]]
+
+
+def test_a_closed_database_stays_closed_while_it_cannot_be_examined(monkeypatch):
+    """A lock on its catalog must not let clients use indexes that have another order."""
+    uses = {"shop": [], "words": OUTDATED}
+
+    def rows(session, statement):
+        if statement == inventory._USES:
+            if uses[session.login.database] is None:
+                raise SqlFailed("canceling statement due to lock timeout", "55P03")
+            return uses[session.login.database]
+        databases = [["1", "shop", "t"], ["2", "words", "t"]]
+        return {inventory._MACHINE: [["t", "", "", "15.1"]], inventory._DATABASES: databases}.get(statement, [])
+
+    monkeypatch.setattr(Session, "rows", rows)
+    monkeypatch.setattr(inventory, "find_versions", lambda _configured: {})
+    monkeypatch.setattr(inventory.Inventory, "_run", lambda _self: None)
+    passes = inventory.Inventory(Login(Address("127.0.0.1", 1), "", ""), "", threading.Event(), lambda: 1)
+
+    def closed_after(**changes):
+        uses.update(changes)
+        passes.findings = passes._examine(0)
+        return list(passes.findings.closed)
+
+    assert closed_after() == ["words"]
+    assert closed_after(words=None, shop=None) == ["words"]
+    assert closed_after(words=[]) == []
