@@ -12,6 +12,13 @@ def add_options(add: Callable[..., object]) -> None:
     add("--find-races", action="store_true", help="after the suite, search its requests for races and crashes")
     add("--races-budget", metavar="SECONDS", type=float, default=300, help="time for the search (default: 300)")
     add("--races-switches", metavar="COUNT", type=int, default=1, help="interruptions in a race (default: 1)")
+    add("--races-strict", action="store_true", help="also fail for the differences that are probably harmless")
+    add(
+        "--races-coverage",
+        metavar="PERCENT",
+        type=float,
+        help="fail below this coverage; 0 allows a run without requests",
+    )
     add("--races-accept", action="store_true", help="search, and add the new findings to the accepted ones")
     add("--races-file", metavar="PATH", default="accepted-races.txt", help="accepted findings (default: %(default)s)")
     add("--races-redis", metavar="URL", action="append", default=[], help="a Redis database that the search may change")

@@ -8,7 +8,13 @@ from typing import Final, NamedTuple
 from quorate.races.interleaving import Event, Trace
 from quorate.races.points import Point
 from quorate.races.row_sets import both
-from quorate.races.statement_texts import Precautions, may_change_other_columns, may_change_result, shortened
+from quorate.races.statement_texts import (
+    Precautions,
+    looked_up_columns,
+    may_change_other_columns,
+    may_change_result,
+    shortened,
+)
 
 _LOCK: Final = "select_for_update() (in SQLAlchemy, with_for_update())"
 _READS: Final = ("select", "read", "lock")
@@ -229,6 +235,11 @@ def _kind_of(write: Point, others: Sequence[Point]) -> str:
     return "lock" if is_skew or is_upsert or write.verb in ("replace", "delete") else write.verb
 
 
+def _around(insert: Point) -> str:
+    """After an error, PostgreSQL refuses all further statements of the transaction."""
+    return " around a savepoint" if insert.is_in_transaction else ""
+
+
 class _Advice:
     """The usual cures for a race, without those that the run shows to be in place."""
 
@@ -259,8 +270,10 @@ class _Advice:
             yield "catch the serialization failure (SQLSTATE 40001), and run the whole transaction again"
             yield f'use the level "read committed", and in both, first lock a common row with {_LOCK}'
         elif kind == "check":
-            yield "add a unique constraint, because a check inside a statement does not see uncommitted rows"
-            yield f"in both, use one transaction that first locks a common row with {_LOCK}"
+            yield (
+                f"in both, use one transaction that first locks a common row with {_LOCK}, "
+                "because a check inside a statement does not see uncommitted rows"
+            )
         elif kind == "early":
             yield self._for_task()
         elif self._write.kind != "statement":
@@ -294,8 +307,12 @@ class _Advice:
             )
         if self._pair.kind == "split" and not (self._is_atomic and self._write.is_in_transaction):
             return f"in both, use one transaction that begins with {_LOCK}"
-        what = "read the row" if self._pair.kind == "update" else "in both, first lock a common row"
-        return f"{what} with {_LOCK}" + ("" if self._is_atomic else " in one transaction with the write")
+        query = Precautions.of(self._read.text)
+        when = "" if self._is_atomic else " in one transaction with the write"
+        if self._pair.kind != "update" or query.is_summary:
+            return f"in both, first lock a common row with {_LOCK}{when}"
+        which = ', and name its table in `of`, as in of=("self",)' if query.has_outer_join else ""
+        return f"read the row with {_LOCK}{when}{which}"
 
     def _for_update(self) -> Iterator[str]:
         present = Precautions.of((self._own_write or self._write).text)
@@ -310,19 +327,23 @@ class _Advice:
             yield "save only your own columns, with update_fields"
 
     def _for_insert(self) -> Iterator[str]:
+        """A constraint or a shared row is right only if the query looks for one row, and has not found it."""
+        columns = looked_up_columns(self._read.text) if self._read.subjects == self._write.subjects else []
         for points in (self._reader, self._writer):
             for one in points:
                 if one.verb == "insert" and one.error and one.subjects == self._write.subjects:
                     if points[-1].has_raised or points[-1].status == 500:
-                        yield f"catch IntegrityError at {one.line}, and then use the row of the other request"
+                        then = "use the row of the other request" if columns else "begin again with the query"
+                        yield f"catch IntegrityError at {one.line}{_around(one)}, and then {then}"
                     return
-        if self._own_write is not None and self._own_write.subjects == self._write.subjects:
-            wanted = {
-                name for filters in self._read.own_access.filters.values() for one in filters for name in one.values
-            }
+        if columns and self._own_write is not None and self._own_write.subjects == self._write.subjects:
             checked = self._write.own_access.filters.get(f"locks of {min(self._write.subjects)}", ())
-            if not any(wanted <= one.values.keys() for one in checked):
-                yield "add a unique constraint on the columns that the query looks for"
+            if not self._read.has_rows and not any({*columns} <= one.values.keys() for one in checked):
+                partial = " (a partial one, if the query always looks for the same state)" if len(columns) > 1 else ""
+                yield (
+                    f"add a unique constraint on {', '.join(columns)}{partial}, and answer its IntegrityError"
+                    f"{_around(self._own_write)} as if the query had found the row"
+                )
 
     def _for_task(self) -> str:
         if not self._write.is_in_transaction:

@@ -77,6 +77,8 @@ class Point:
     has_check: bool = False
     # For a write: whether it has found no row to change.
     is_void: bool = False
+    # For a query to a real server: whether it has returned a row.
+    has_rows: bool = False
     # For an end: whether the request or task has raised, and the status of its response.
     has_raised: bool = False
     status: int = 0

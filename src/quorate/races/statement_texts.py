@@ -15,6 +15,8 @@ from quorate.sql.typed.tree_search import walk
 _VALUE_LENGTH_MAX: Final = 42
 _COLUMNS_LENGTH_MAX: Final = 24
 _ASSIGNMENTS_LENGTH_MAX: Final = 80
+_AGGREGATES: Final = ("count", "sum", "min", "max", "avg", "array_agg", "string_agg", "bool_and", "bool_or", "every")
+_OUTER: Final = ("left", "right", "full")
 
 
 def with_parameters(sql: str, values: Any, rules: LexicalRules) -> str:
@@ -79,13 +81,25 @@ class Precautions(NamedTuple):
     is_sorted: bool = False
     # How many columns it selects or assigns.
     column_count: int = 0
+    # For a query: whether it computes a value from many rows, and whether it has an outer join. PostgreSQL can lock
+    # neither such a result, nor the side of a join that may be missing.
+    is_summary: bool = False
+    has_outer_join: bool = False
 
     @classmethod
     def of(cls, sql: str) -> "Precautions":
         """Read a statement."""
         tree = Reading.of(sql, (), POSTGRESQL).tree
         if isinstance(tree, nodes.Query) and isinstance(tree.body, nodes.Select):
-            return cls(is_sorted=bool(tree.order), column_count=len(tree.body.items))
+            select = tree.body
+            return cls(
+                is_sorted=bool(tree.order),
+                column_count=len(select.items),
+                is_summary=select.is_distinct or bool(select.group) or _has_aggregate(select),
+                has_outer_join=any(
+                    isinstance(node, nodes.Join) and node.kind in _OUTER for node in walk(select.origin)
+                ),
+            )
         if not isinstance(tree, nodes.Change):
             return cls()
         assigned = {name for names, _ in tree.assignments for name in names}
@@ -97,10 +111,30 @@ class Precautions(NamedTuple):
         )
 
 
-def assigned_columns(sql: str) -> set[str]:
-    """Return the columns that an update assigns; none for another statement, or one that cannot be read."""
+def _has_aggregate(tree: object) -> bool:
+    return any(isinstance(node, nodes.FunctionCall) and node.name.lower() in _AGGREGATES for node in walk(tree))
+
+
+def looked_up_columns(sql: str) -> list[str]:
+    """Return the columns of a query that only asks for the row with some values in them; otherwise none.
+
+    Only such a check says that those values are unique. A sum, a count, the highest number or a range does not.
+    """
     tree = Reading.of(sql, (), POSTGRESQL).tree
-    return {name for names, _ in tree.assignments for name in names} if isinstance(tree, nodes.Change) else set()
+    selects = [node for node in walk(tree) if isinstance(node, nodes.Select) and node.origin is not None]
+    if len(selects) != 1 or not isinstance(selects[0].origin, nodes.FromItem) or _has_aggregate(tree):
+        return []
+    keys = [node for node in walk(tree) if isinstance(node, nodes.SortKey)]
+    if any(key.is_descending or _columns_in(key) != {"id"} for key in keys):  # Django's `first` sorts by the id
+        return []
+    columns = []
+    for condition in nodes.conjuncts_of(selects[0].where) if selects[0].where else ():
+        match condition:
+            case nodes.Operation("=", [nodes.Reference(_, column), value]) if not _columns_in(value):
+                columns.append(column)
+            case _:
+                return []
+    return columns
 
 
 def is_insert_of_arrays(sql: str) -> bool:

@@ -5,7 +5,8 @@ requests apart by their code, so that is where it may take one search for all of
 """
 
 import random
-from dataclasses import dataclass, field
+import re
+from dataclasses import dataclass, field, replace
 from textwrap import indent
 
 # Django's come with the runner of their suite.
@@ -29,6 +30,7 @@ class {table}(models.Model):
 
 class {table}Order(models.Model):
     kind = models.TextField()
+    amount = models.IntegerField(default=0)
 """
 _OWN_SAVE = "\n    def save(self, **options):\n        super().save(**options)\n"
 _SAVES = ("", _OWN_SAVE, "\n    @transaction.atomic" + _OWN_SAVE)
@@ -36,7 +38,7 @@ _LOADS = ("{table}.load(pk)", "{table}.load(pk)", "{table}.objects.get(pk=pk)")
 _DJANGO_VIEWS = """import subprocess
 from django.core.mail import send_mail
 from django.db import transaction
-from django.db.models import F
+from django.db.models import F, Sum
 from django.http import HttpResponse
 from django.urls import path
 from planted.models import *
@@ -62,8 +64,8 @@ class Suite(TestCase):
         session.save()
 """
 _DJANGO_TEST = """
-    def test_{number:02}(self):
-        assert self.client.post(f"/{view}/{{{table}.objects.create().pk}}").status_code == 200
+    def test_{number:02}{suffix}(self):
+        assert self.client.post(f"/{view}/{{{table}.objects.create().pk}}?amount={amount}").status_code == 200
 """
 _DJANGO_INTERRUPT = "\n    def test_{number:02}_interrupt(self):\n        os.kill(os.getpid(), signal.SIGINT)\n"
 
@@ -123,6 +125,19 @@ _DJANGO_BODIES = {
     "edit": (False, "row = {load}\nrow.name = 'edited'\nrow.save()"),
     "cancel": (False, "{table}.objects.filter(pk=pk).update(state='cancelled')"),
 }
+# The first has a race only for more than half of the balance. The second leaves the right rows.
+_DJANGO_SUBTLE_BODIES = {
+    "overdraw": (
+        "amount = int(request.GET['amount'])\n"
+        "if {table}Order.objects.aggregate(used=Sum('amount', default=0))['used'] + amount > 100:\n"
+        "    return HttpResponse(status=409)\n{table}Order.objects.create(kind='{view}', amount=amount)"
+    ),
+    "board": "row = {load}\nif row.state != 'open':\n    return HttpResponse(status=409)\nrow.state = 'used'\nrow.save()",
+}
+# The rules for differences that are probably harmless know these words.
+_TABLE_NAMES = ("Ticket", "Voucher", "AuditLog", "Notification")
+_ENDINGS = ("History", "LogEntry", "Notification")
+_ROUTE_WORDS = ("remove", "delete", "logout", "token", "get")
 _READ = "row = sql.execute(text('SELECT * FROM {table} WHERE id = :pk{lock}'), dict(pk=pk)).one()\n"
 _WRITE = "sql.execute(text('UPDATE {table} SET {columns} WHERE id = :pk'), dict(pk=pk, {values}))"
 _SPEND = _WRITE.format(table="{table}", columns="balance = :balance", values="balance=row.balance - 1")
@@ -151,11 +166,12 @@ _OBSTACLE = "subprocess.run(['true'], check=True)\n"
 
 @dataclass
 class View:
-    """It has one test, which sends one request."""
+    """It has one test for each amount, which sends one request."""
 
     name: str
     table: str
     body: str
+    amounts: tuple[int, ...] = (100,)
 
 
 @dataclass
@@ -168,6 +184,8 @@ class Suite:
     races: list[set[str]] = field(default_factory=list)
     # Ctrl-C comes after the test with this number.
     interrupted_after: int | None = None
+    # Words of the application → what the files have instead.
+    renamed: dict[str, str] = field(default_factory=dict)
 
     def describe(self):
         return f"{self.stack}, {[view.name for view in self.views]}, Ctrl-C after {self.interrupted_after}"
@@ -177,6 +195,8 @@ class Suite:
         files = self._django_files() if self.stack.startswith("django") else self._alchemy_files()
         for name, text in files.items():
             (folder / name).parent.mkdir(exist_ok=True)
+            for old, new in self.renamed.items():
+                text = re.sub(rf"{old}(?!\d)", new, text)
             (folder / name).write_text(text)
 
     def _django_files(self):
@@ -184,7 +204,9 @@ class Suite:
         views, tests = [], []
         for number, view in enumerate(self.views):
             views.append(_DJANGO_VIEW.format(view=view.name, body=indent(view.body, " " * 4)))
-            tests.append(_DJANGO_TEST.format(number=number, view=view.name, table=view.table))
+            for amount in view.amounts:
+                names = {"suffix": f"_{amount:03}", "view": view.name, "table": view.table}
+                tests.append(_DJANGO_TEST.format(number=number, amount=amount, **names))
             if number == self.interrupted_after:
                 tests.append(_DJANGO_INTERRUPT.format(number=number))
         return {
@@ -234,3 +256,31 @@ def generate(seed):
         for kind in ("lock", "spend", rng.choice(["claim", "rename", "spend"])):
             add_view(kind, "Wallet", is_deferred=True)
     return suite
+
+
+def generate_subtle(seed):
+    """Return a small suite of Django with races that depend on an amount, or that show only in the answers."""
+    rng = random.Random(seed)
+    suite = Suite(rng.choice(STACKS[:2]), saves={"Wallet": rng.choice(_SAVES)})
+    bodies = {kind: (True, body) for kind, body in _DJANGO_SUBTLE_BODIES.items()}
+    bodies |= {kind: _DJANGO_BODIES[kind] for kind in (rng.choice(["spend", "claim", "finish"]), "lock")}
+    for number, (kind, (has_race, body)) in enumerate(rng.sample(sorted(bodies.items()), len(bodies))):
+        name, load = f"{kind}_{number}", rng.choice(_LOADS).format(table="Wallet")
+        suite.views.append(View(name, "Wallet", body.format(table="Wallet", view=name, load=load)))
+        if has_race:
+            suite.races.append({name})
+    return suite
+
+
+def with_more_tests(suite, seed):
+    """Return the same application with further tests, whose smaller amounts show no race."""
+    rng = random.Random(seed)
+    views = [replace(view, amounts=(*rng.sample(range(1, 50), rng.randint(1, 3)), 100)) for view in suite.views]
+    return replace(suite, views=views)
+
+
+def with_other_names(suite, seed):
+    """Return the same suite with other names of its tables, and with a word before the name of each route."""
+    rng = random.Random(seed)
+    routes = {view.name: f"{rng.choice(_ROUTE_WORDS)}__{view.name}" for view in suite.views}
+    return replace(suite, renamed={"Wallet": rng.choice(_TABLE_NAMES), "Order": rng.choice(_ENDINGS), **routes})

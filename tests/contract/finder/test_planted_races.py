@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from tests.contract.finder.planted_suites import generate
+from tests.contract.finder.planted_suites import generate, generate_subtle, with_more_tests, with_other_names
 from tests.contract.finder.test_find_races import project  # noqa: F401
 from tests.contract.races.conftest import url  # noqa: F401
 from tests.searches import search
@@ -15,6 +15,7 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 OPTIONS = ("--find-races", "--races-budget=inf")
 MANAGE = "-m django test --settings=planted_settings --testrunner quorate.races.runner.Runner planted_suite"
+LISTED = "  (?:listed as| {9}) "
 # The first has views that share the session, and others that share the loading and the `save` of a model.
 SEEDS = [36, *range(30)]
 
@@ -60,3 +61,31 @@ def test_a_planted_race_is_reported_or_not_called_covered_and_no_other_is_report
     assert len(missed) <= request_count - covered_count, f"{missed} are called covered in {context}"
     # Requests of different tests may race in further ways, so only a double click can be a false alarm.
     assert [race for race in reported if len(race) == 1 and race not in suite.races] == [], context
+
+
+def double_clicks(pattern, report):
+    """Return the views of some lines, by the names that they had at first."""
+    return set(re.findall(rf"(?m)^{pattern}race POST /(?:[a-z]+__)?(\w+)/<int:pk> -> ", report))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(6))
+def test_more_tests_never_hide_a_race(project, seed):
+    suite = with_more_tests(generate_subtle(seed), seed)
+
+    report = report_of(project, suite)
+
+    assert double_clicks(LISTED, report) == set().union(*suite.races), report
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", range(6))
+def test_other_names_of_tables_and_routes_hide_no_race(project, seed):
+    """Only a row too many in what is called a log, without a refusal, may have a line instead of a finding."""
+    suite = with_other_names(generate_subtle(seed), seed)
+
+    report = report_of(project, suite)
+
+    planted = set().union(*suite.races)
+    assert double_clicks(LISTED, report) | double_clicks("", report) == planted, report
+    assert all(name.startswith("finish") for name in planted - double_clicks(LISTED, report)), report

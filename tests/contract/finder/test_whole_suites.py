@@ -17,13 +17,20 @@ PAIR = "race POST /cancel/<int:pk> + POST /edit/<int:pk> -> shop_booking"
 
 
 def entries(report):
-    return set(re.findall(r"^  (?:listed as| {9}) (race .* -> .*)", report, re.MULTILINE))
+    return set(re.findall(r"^  (?:listed as| {9}) (race .* -> .*) \| in ", report, re.MULTILINE))
 
 
 FINDINGS = [
-    ("Pairs Secret", {PAIR, "race POST /enter/<key> -> response"}, "Race: a token or code works twice: both requests"),
+    ("Pairs Secret", {PAIR, "race POST /enter/<key> -> response"}, "One after the other, the second request gets 404"),
     ("Apart", {PAIR, "race POST /edit/<int:pk> + POST /purge/<int:pk> -> shop_booking"}, "2 pairs from different"),
     ("TwoUsers", {"race POST /use/<key> -> shop_booking"}, "request=2, earlier_request=1"),
+    ("Command", {"race POST /like/<int:pk> + command age -> shop_booking"}, "command=1, earlier_request=1"),
+    (
+        "JobsApart",
+        {f"race POST /like/<int:pk> + {job} -> shop_booking" for job in ("command age", "task shop.bookings.age_all")},
+        "2 pairs from different",
+    ),
+    ("OneView", {"race POST /amend -> shop_booking"}, "'copies': {'body.id': 'body.id'}"),
     ("Refused", {"race POST /close/<int:pk> + POST /pay/<int:pk> -> shop_booking"}, "2 of 2"),
     (
         "Tasks",
@@ -54,7 +61,16 @@ def test_each_kind_of_race_is_found(project, case):
 
 @long
 @pytest.mark.parametrize(
-    "tests", ["Pairs", "Apart", "Factory::test_rest_framework", "Tasks::test_the_test_starts_a_task"]
+    "tests",
+    [
+        "Pairs",
+        "Apart",
+        "Factory::test_rest_framework",
+        "Tasks::test_the_test_starts_a_task",
+        "Command",
+        "JobsApart",
+        "OneView",
+    ],
 )
 def test_the_printed_test_of_a_pair_or_a_call_fails(project, tests):
     project.paste_tests(project.find_in(tests, status=1))
@@ -90,15 +106,13 @@ def test_logs_and_questions_do_not_fail_and_do_not_hide_a_token_that_works_twice
 
     # The mock that has run out of answers is reported, and its StopIteration is not.
     expected = {"race POST /sign_in/<key> -> response", "race POST /settle/<int:pk> -> mock bank.get_receipt"}
+    expected |= {"race POST /approve/<key> -> response", "race POST /set_up_otp/<key> -> response"}
     assert entries(serious) == {*expected, "race POST /remind/<int:pk> -> mail"}, serious
-    assert "Race: a token or code works twice: both requests get 200. One after" in serious
     assert entries(harmless) == {
         "race POST /reopen/<int:pk> -> shop_change",
         "race POST /reopen/<int:pk> -> mock bank.get_rate",
         "race POST /withdraw/<int:pk> -> mail",
         "race POST /withdraw/<int:pk> -> response",
-        "race POST /approve/<key> -> response",
-        "race POST /set_up_otp/<key> -> response",
     }
 
 
@@ -146,6 +160,27 @@ def test_a_finding_that_was_accepted_for_another_route_of_the_same_code_stays_ac
         (project.path / "accepted-races.txt").write_text(text)
 
         assert project.find("test_more", status=0).count("; 1 accepted finding") == 2
+
+
+@long
+def test_an_accepted_finding_accepts_no_other_operation_of_its_route(project):
+    project.find_in("Operations::test_count", "--races-accept", status=0)
+
+    report = project.find_in("Operations", status=1)
+
+    assert (
+        "race POST /operate -> shop_booking | in operate | changes version"
+        in (project.path / "accepted-races.txt").read_text()
+    )
+    assert re.findall("listed as (.*)", report) == ["race POST /operate -> shop_booking | in operate | changes note"]
+
+
+@long
+def test_a_process_that_an_import_starts_is_no_effect_of_the_first_request(project):
+    views = project.path / "shop/views.py"
+    views.write_text(f"{views.read_text()}\nimport subprocess\nsubprocess.run(['true'])\n")
+
+    assert "races: 2 of 2 writing requests covered, 1 new finding" in project.find("Basic", status=1)
 
 
 @long

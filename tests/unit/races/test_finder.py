@@ -4,11 +4,12 @@ import httpx
 import pytest
 
 from quorate.kernel.errors import UsageError
+from quorate.races.finder.accepted import Accepted, add_accepted, line_of, read_accepted
 from quorate.races.finder.actions import TASK, Position
 from quorate.races.finder.agenda import Agenda, add_limits
-from quorate.races.finder.borrowing import borrowed_targets
+from quorate.races.finder.borrowing import pairs_among
 from quorate.races.finder.coverage import coverage_of
-from quorate.races.finder.findings import Sighting, add_accepted, merged, read_accepted, sightings_of
+from quorate.races.finder.findings import Finding, Sighting, merged, sightings_of
 from quorate.races.finder.messages import (
     Message,
     environ_with,
@@ -21,9 +22,10 @@ from quorate.races.finder.prediction import Recording, Target, predict
 from quorate.races.finder.secrets import is_about_secret
 from quorate.races.finder.steps import shape_of
 from quorate.races.finder.survey import Failure, SurveyCard
+from quorate.races.finder.witnesses import Operation
 from quorate.races.points import Point
 from quorate.races.row_sets import RowFilter
-from quorate.races.statement_texts import is_insert_of_arrays
+from quorate.races.statement_texts import is_insert_of_arrays, looked_up_columns
 
 HEADER = "# Findings that pytest --find-races accepts, format"
 READ = 'SELECT "seat"."id", "seat"."taken" FROM "seat" WHERE "seat"."id" = %s'
@@ -185,16 +187,20 @@ def test_a_refused_request_and_a_task_without_a_worker_are_paired():
     assert len(test.requests) == 2
 
 
-def test_the_last_request_that_a_limit_lets_through_is_searched():
+def test_the_last_request_that_a_limit_lets_through_is_searched_first():
     def claim(count):
-        return ("POST /claim", step(COUNT, 1, numbers=(1, count)), *([step(LOG, 1)] if count < 3 else []))
+        return (
+            "POST /claim",
+            step(COUNT, 1, numbers=(1, count), rows=[{"count": count}]),
+            *([step(LOG, 1)] if count < 3 else []),
+        )
 
     tests = [recorded(claim(count), test=str(count)) for count in range(4)]
     add_limits(tests)
     in_one_test = searched(recorded(*map(claim, range(4))))
 
-    assert order(searched(*tests)) == "2"
-    assert [result.target.position.number for result in in_one_test if not result.target.earlier] == [3]
+    assert order(searched(*tests)) == "201"
+    assert [result.target.position.number for result in in_one_test if not result.target.earlier] == [3, 1, 2]
     [with_refused] = [result.target for result in in_one_test if result.target.position.number == 4]
     assert with_refused.earlier.number == 3
 
@@ -204,7 +210,7 @@ def alone(name, path, *steps, **fields):
 
 
 def borrowed(*tests):
-    return [(target.name, target.borrowed.message.path) for target in borrowed_targets(tests)]
+    return [(target.name, target.borrowed.message.path) for target in pairs_among(tests).targets]
 
 
 def test_a_request_of_another_test_is_aimed_at_the_same_rows():
@@ -213,14 +219,14 @@ def test_a_request_of_another_test_is_aimed_at_the_same_rows():
     dropping = alone("POST /drop", "/drop/7/of/5", step(hall, 5), step(DROP, 7))
 
     assert borrowed(taking, dropping) == [("POST /take", "/drop/{4}/of/{2}")]
-    assert Message("POST", "/drop/{4}/of/{2}").aimed_at("/halls/8/seats/9").path == "/drop/9/of/8"
+    assert Message("POST", "/drop/{4}/of/{2}").aimed_at(Message("POST", "/halls/8/seats/9")).path == "/drop/9/of/8"
 
 
 def test_a_request_is_borrowed_only_if_it_can_meet_the_write_and_needs_no_other_login():
     taking = alone("POST /take", "/take/1", step(READ, 1), step(TAKE, 1))
 
     assert not borrowed(taking, alone("POST /drop", "/drop/7", step(DROP, 7), has_cookies=True))
-    assert not borrowed(taking, alone("POST /drop", "/drop", step(DROP, 7)))
+    assert not borrowed(taking, alone("POST /drop", "/drop/a", step("DELETE FROM seat WHERE name = %s", "a")))
     assert not borrowed(taking, alone("POST /price", "/price/7", step("UPDATE seat SET price = 1 WHERE id = %s", 7)))
 
 
@@ -229,10 +235,11 @@ def test_borrowed_requests_take_linear_time_and_come_after_the_other_races():
         return alone(f"POST /{number}", "/edit/1", step(READ, 1), step(f"{TAKE} -- {number}", 1), step(LOG, 1))
 
     tests = [edit(number) for number in range(20)]
-    tests[0].targets += borrowed_targets(tests)
+    tests[0].targets += pairs_among(tests).targets
 
     kinds = [(result.target.kind, result.target.is_pair) for result in searched(*tests)]
-    assert kinds == [("race", False)] * 20 + [("race", True)] * 18 + [("crash", False)] * 20
+    assert kinds[:58] == [("race", False)] * 20 + [("race", True)] * 18 + [("crash", False)] * 20
+    assert kinds[58:] == [("race", True)] * 36
 
 
 def test_a_borrowed_request_has_its_own_body_and_the_credentials_of_its_client():
@@ -322,12 +329,17 @@ def sighting(route, *cause, **fields):
     return Sighting(result, "orders", Failure(None, cause))
 
 
+def first_new(finding, lines):
+    new = [sighting for sighting in finding.sightings if not sighting.is_accepted(Accepted(lines))]
+    return Finding(new).most_telling if new else None
+
+
 def test_findings_merge_by_their_cause_if_it_is_known():
     found = merged([sighting("/a", "x"), sighting("/b", "y"), sighting("/b", "x"), sighting("/c"), sighting("/d")])
 
     assert [len(one.sightings) for one in found] == [2, 1, 1, 1]
-    assert found[0].first_new({"race POST /a -> orders"}).entry == "race POST /b -> orders"
-    assert found[2].first_new({"race POST /c -> orders"}) is None
+    assert first_new(found[0], {"race POST /a -> orders"}).entry == "race POST /b -> orders"
+    assert first_new(found[2], {"race POST /c -> orders"}) is None
 
 
 @pytest.mark.parametrize("module", ["django/contrib/sessions/backends/db.py", "rest_framework/authentication.py"])
@@ -344,9 +356,9 @@ def test_the_entry_of_a_mock_that_only_asks_accepts_the_token_that_it_has_shown(
 
     response, _, payment = sightings_of([sighting("/a").result._replace(card=card)])
 
-    assert response.is_accepted({"race POST /a -> mock ask"})
-    assert not response.is_accepted({"race POST /a -> mock pay"})
-    assert not payment.is_accepted({"race POST /a -> mock ask"})
+    assert response.is_accepted(Accepted({"race POST /a -> mock ask"}))
+    assert not response.is_accepted(Accepted({"race POST /a -> mock pay"}))
+    assert not payment.is_accepted(Accepted({"race POST /a -> mock ask"}))
 
 
 def test_a_finding_is_told_by_its_rows_rather_than_by_a_side_effect():
@@ -354,7 +366,7 @@ def test_a_finding_is_told_by_its_rows_rather_than_by_a_side_effect():
     [finding] = merged([sighting("/a", "x")._replace(subject=name) for name in reversed(subjects)])
 
     for count, subject in enumerate(subjects):
-        assert finding.first_new({f"race POST /a -> {name}" for name in subjects[:count]}).subject == subject
+        assert first_new(finding, {f"race POST /a -> {name}" for name in subjects[:count]}).subject == subject
 
 
 def test_a_double_click_at_the_read_of_a_login_does_not_stand_for_the_pairs_of_its_route():
@@ -388,7 +400,7 @@ def test_a_pair_does_not_revive_the_accepted_double_click_of_its_read():
     [finding] = merged([pair, sighting("/a", "x", "y")])
 
     assert pair.entry == "race POST /a + POST /b -> orders"
-    assert finding.first_new({"race POST /a -> orders"}) is None
+    assert first_new(finding, {"race POST /a -> orders"}) is None
 
 
 def test_a_pair_of_other_routes_is_new_although_it_shares_the_read_of_an_accepted_double_click():
@@ -396,7 +408,7 @@ def test_a_pair_of_other_routes_is_new_although_it_shares_the_read_of_an_accepte
 
     [finding] = merged([pair, sighting("/a", "x", "y")])
 
-    assert finding.first_new({"race POST /a -> orders"}) == pair
+    assert first_new(finding, {"race POST /a -> orders"}) == pair
 
 
 def test_the_write_of_a_session_does_not_accept_a_finding_through_another_route():
@@ -410,7 +422,7 @@ def test_the_write_of_a_session_does_not_accept_a_finding_through_another_route(
 
     [found] = sightings_of([result], [target("/b", "write"), target("/c", "another write")])
 
-    assert found.aliases == {"POST /b"}
+    assert list(found.aliases) == ["POST /b"]
 
 
 def test_a_finding_is_accepted_through_another_route_only_if_that_has_its_write():
@@ -422,8 +434,10 @@ def test_a_finding_is_accepted_through_another_route_only_if_that_has_its_write(
 
     [found] = sightings_of([result], [target("/b", "write"), target("/c", "another write")])
 
-    assert found.is_accepted({"race POST /b -> orders"})
-    assert not found.is_accepted({"race POST /c -> orders", "race POST /b -> gifts", "crash POST /b -> orders"})
+    assert found.is_accepted(Accepted({"race POST /b -> orders"}))
+    assert not found.is_accepted(
+        Accepted({"race POST /c -> orders", "race POST /b -> gifts", "crash POST /b -> orders"})
+    )
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
@@ -433,11 +447,67 @@ def test_accepting_keeps_old_entries_and_comments(tmp_path, encoding):
 
     add_accepted(path, ["crash POST /b -> mail"])
 
-    assert path.read_text(encoding).startswith(old)
-    assert read_accepted(path) == {"race POST /a -> orders", "crash POST /b -> mail"}
+    assert path.read_text(encoding).startswith(old.replace("format 1", "format 2"))
+    assert read_accepted(path).lines == {"race POST /a -> orders", "crash POST /b -> mail"}
 
 
-@pytest.mark.parametrize("ending", ["2", "1\nPOST /a"])
+@pytest.mark.parametrize("beginning", ["\n", f"\n \n{HEADER} 1\n"])
+def test_a_file_may_begin_with_an_empty_line(tmp_path, beginning):
+    (path := tmp_path / "accepted").write_text(beginning)
+    assert read_accepted(path).lines == set()
+
+    add_accepted(path, ["crash POST /b -> mail"])
+
+    assert read_accepted(path).lines == {"crash POST /b -> mail"}
+
+
+@pytest.mark.parametrize(
+    ("functions", "columns", "is_accepted"),
+    [
+        ("graphql > visit", ["visits", "updated"], True),
+        ("graphql > visit", ["visits"], True),
+        ("graphql > visit", ["balance", "updated"], False),
+        ("graphql > withdraw", ["visits"], False),
+        ("", [], False),
+    ],
+)
+def test_a_new_line_accepts_no_other_operation_of_its_route(functions, columns, is_accepted):
+    def of(functions, columns):
+        return sighting("/graphql", operations={"orders": Operation(functions, frozenset(columns))})
+
+    line = of("graphql > visit", ["visits", "updated"]).line
+
+    assert line == "race POST /graphql -> orders | in graphql > visit | changes updated, visits"
+    assert of(functions, columns).is_accepted(Accepted([line])) == is_accepted
+
+
+def test_the_line_of_a_generic_view_does_not_accept_its_whole_route():
+    accepted = Accepted([line_of("race POST /a -> orders", Operation())])
+
+    assert accepted.has("race POST /a -> orders", Operation())
+    assert not accepted.has("race POST /a -> orders", Operation("pay"))
+
+
+@pytest.mark.parametrize(
+    ("query", "columns"),
+    [
+        ("SELECT 1 FROM t WHERE a = 1 AND t.b = 'x' LIMIT 1", ["a", "b"]),
+        ("SELECT * FROM t WHERE a = 1 ORDER BY t.id ASC LIMIT 1", ["a"]),
+        ("SELECT EXISTS (SELECT 1 FROM t WHERE a = 1)", ["a"]),
+        ("SELECT SUM(b) FROM t WHERE a = 1", []),
+        ("SELECT count(*) FROM t WHERE a = 1", []),
+        ("SELECT b FROM t WHERE a = 1 ORDER BY b DESC LIMIT 1", []),
+        ("SELECT 1 FROM t WHERE a = 1 AND b < 5", []),
+        ("SELECT 1 FROM t WHERE a = 1 AND is_open", []),
+        ("SELECT 1 FROM t JOIN u ON u.id = t.a WHERE u.b = 1", []),
+        ("SELECT 1 FROM t", []),
+    ],
+)
+def test_only_a_lookup_says_that_its_columns_are_unique(query, columns):
+    assert looked_up_columns(query) == columns
+
+
+@pytest.mark.parametrize("ending", ["3", "1\nPOST /a"])
 def test_another_format_or_a_broken_line_is_refused(tmp_path, ending):
     (path := tmp_path / "accepted").write_text(f"{HEADER} {ending}")
 

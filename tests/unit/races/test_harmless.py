@@ -1,4 +1,4 @@
-"""Which differences `--find-races` shows only with -v, and the real bugs that look like them."""
+"""Which differences `--find-races` calls probably harmless, and the real bugs that look like them."""
 
 from collections import Counter
 
@@ -10,13 +10,13 @@ from quorate.races.finder.harmless import (
     mixes_up_answers,
     renews_login,
     repeats_oauth_code,
+    signs_in,
 )
-from quorate.races.finder.secrets import is_about_secret, only_sets_status, only_stores_secret
+from quorate.races.finder.secrets import is_about_secret
 from quorate.races.interleaving import Event
 from quorate.races.outcomes import Record
 from quorate.races.points import Point
 
-APPROVE = "UPDATE request SET status = 'approved' WHERE id = 1"
 CODE = {"grant_type": "authorization_code", "code": "a"}
 
 
@@ -174,6 +174,11 @@ def test_a_login_is_renewed_only_if_the_user_was_signed_in_and_the_key_changes()
     assert not renews_login(sessions("old"), sessions("old", user=2))
 
 
+def test_a_user_signs_in_only_if_a_further_session_has_one():
+    assert signs_in(sessions("old", user=None), sessions("a", "b"))
+    assert not signs_in(sessions("old"), sessions("old") + sessions("a", user=None))
+
+
 @pytest.mark.parametrize(("values", "is_list"), [("ab", True), ("ac", False), ("", False)])
 def test_a_list_of_sessions_is_told_from_other_rows_too_many(values, is_list):
     found = sessions("a", "b") + Counter(Record.of("device", {"key": value}) for value in values)
@@ -206,43 +211,7 @@ def test_a_mock_is_harmless_only_if_all_its_further_calls_ask(calls, url, only_a
 
 
 @pytest.mark.parametrize(
-    ("answers", "texts", "gains_nothing"),
-    [
-        ([{}, {}], [APPROVE], True),
-        ([{"status": 200}] * 2, [APPROVE], False),
-        ([{"cookies": {"session": "a"}}] * 2, [APPROVE], False),
-        ([{"location": "/?code=a"}, {"location": "/?code=b"}], [APPROVE], False),
-        ([{}, {}], [APPROVE, "UPDATE django_session SET session_data = 'a'"], False),
-        ([{}, {}], ["UPDATE account SET status = 'active', password = 'a'"], False),
-        ([{}, {}], ["DELETE FROM token"], False),
-    ],
-)
-def test_a_second_click_that_only_sets_a_status_uses_no_secret(answers, texts, gains_nothing):
-    results = [Record.of("result", {"status": 302, "location": "/"} | answer) for answer in answers]
-
-    assert only_sets_status(results, [statement(text) for text in ["SELECT 1", *texts]]) == gains_nothing
-
-
-@pytest.mark.parametrize(
     ("route", "verb", "is_secret"), [("/join", "insert", False), ("/join", "update", True), ("/otp", "insert", True)]
 )
 def test_a_403_is_no_sign_of_a_secret_if_an_insert_causes_it(route, verb, is_secret):
     assert is_about_secret(f"POST {route}", statement("select", "member"), {200, 403}, statement(verb)) == is_secret
-
-
-@pytest.mark.parametrize(
-    ("old", "new", "is_setup"),
-    [
-        ({"totp": None, "since": None}, {"totp": "abc", "since": "today"}, True),
-        ({"otp_secret": ""}, {"otp_secret": "abc"}, True),
-        ({"secret": "abc"}, {"secret": ""}, False),
-        ({"totp": "abc", "used_at": None}, {"totp": "abc", "used_at": "today"}, False),
-        ({"totp": None, "invitation": "abc"}, {"totp": "abc", "invitation": None}, False),
-    ],
-)
-def test_to_store_a_secret_is_told_from_its_use(old, new, is_setup):
-    before = Counter([Record.of("profile", old), Record.of("django_session", "old")])
-    after = Counter([Record.of("profile", new), Record.of("django_session", "new"), Record.of("result 1", 302)])
-
-    assert only_stores_secret(before, after) == is_setup
-    assert not only_stores_secret(before + Counter([Record.of("token", "abc")]), after)

@@ -1,4 +1,4 @@
-"""The actions of a test are its requests, and the views and tasks that it calls. Each has a position in the test."""
+"""The actions of a test are its requests, and the views, tasks and commands that it calls. Each has a position."""
 
 import contextlib
 from collections import Counter
@@ -11,22 +11,26 @@ import msgspec
 from quorate.races.finder.messages import Message
 
 Send = Callable[[], object]
-# Users have pasted tests that name a request by its number. So what those numbers do not count is a "call".
-Series = Literal["request", "call"]
+# Users have pasted tests that name a request by its number. So each new kind of action has a series of its own.
+Series = Literal["request", "call", "command"]
 TASK: Final = "task"
+COMMAND: Final = "command"
+# The methods of the actions that no client sends.
+JOBS: Final = (TASK, COMMAND)
 
 
 class Action(NamedTuple):
     """What a test is about to do."""
 
-    # That of HTTP, or `TASK`.
+    # That of HTTP, or one of `JOBS`.
     method: str
-    # Its path until its route is known, or the name of its view or task.
+    # Its path until its route is known, or the name of its view, task or command.
     path: str
     # Returns a function that does it once, and shares no body, cookies or user with the test.
     duplicate: Callable[[], Send]
     series: Series = "request"
     # For the clients that can exchange requests: this one as data, and a `duplicate` that sends another one instead.
+    # A job has only the first, and only if its arguments are plain data.
     message: Message | None = None
     borrow: Callable[[Message], Send] | None = None
     has_cookies: bool = False

@@ -1,4 +1,4 @@
-"""Chooses the targets to search: few, but enough to settle every candidate."""
+"""Chooses the targets to search: few, but enough to settle every candidate, and to try every witness."""
 
 import heapq
 import math
@@ -46,9 +46,10 @@ def _distance(numbers: tuple[int, ...], others: tuple[int, ...]) -> int:
 class Agenda:
     """The targets that are left. The next one is that whose open candidates do most to cover requests.
 
-    Races come before crashes, and those with a borrowed request come in between, because they cover no request. Within
-    each group, the tests after which Django empties the database come last, because a test that follows one of them
-    needs a new database.
+    Races come before crashes, and those with a borrowed request come in between, because they cover no request. Last
+    come the further witnesses of settled candidates. So a new test never takes the budget from a candidate, and never
+    replaces the witness that has shown a race. Within each group, the tests after which Django empties the database
+    come last, because a test that follows one of them needs a new database.
     """
 
     def __init__(self, tests: Sequence[RecordedTest], targets: Sequence[Target]) -> None:
@@ -58,7 +59,8 @@ class Agenda:
         for candidates in [own for test in tests for request in test.requests for own in request.candidates.values()]:
             for candidate in candidates:
                 self._weights[candidate] += 1 / len(candidates)
-        self._open = {candidate for target in targets for candidate in target.candidates}
+        # Candidates and witnesses.
+        self._open = {name for target in targets for name in target.settles}
         self._attempt_counts: Counter[str] = Counter()
         self._searched: set[int] = set()
         self._heap = sorted(self._rank(index) for index in range(len(targets)))
@@ -66,20 +68,21 @@ class Agenda:
 
     @property
     def open_count(self) -> int:
-        """The number of candidates that are neither settled nor given up."""
+        """The number of candidates and witnesses that are neither settled nor given up."""
         return len(self._open)
 
     def _rank(self, index: int) -> tuple[int, bool, bool, float, int, int]:
         target = self._targets[index]
-        gain = math.fsum(self._weights.get(candidate, 1) for candidate in target.candidates & self._open)
-        is_borrowed = target.borrowed is not None
-        return KINDS.index(target.kind), is_borrowed, target.is_flushed, -gain, target.position.number, index
+        candidates = target.candidates & self._open
+        gain = math.fsum(self._weights.get(candidate, 1) for candidate in candidates)
+        group = KINDS.index(target.kind) if candidates else len(KINDS)
+        return group, target.borrowed is not None, target.is_flushed, -gain, target.position.number, index
 
     def peek(self) -> tuple[int, Target] | None:
-        """Return the next target with its index. A gain only falls, so only the first rank must be up to date."""
+        """Return the next target with its index. A rank only gets worse, so only the first must be up to date."""
         while self._heap:
             index = self._heap[0][-1]
-            if index in self._searched or self._open.isdisjoint(self._targets[index].candidates):
+            if index in self._searched or self._open.isdisjoint(self._targets[index].settles):
                 heapq.heappop(self._heap)
             elif (rank := self._rank(index)) != self._heap[0]:
                 heapq.heapreplace(self._heap, rank)
@@ -87,10 +90,13 @@ class Agenda:
                 return index, self._targets[index]
         return None
 
-    def learn(self, index: int, *, has_verdict: bool) -> None:
+    def learn(self, index: int, *, has_verdict: bool, has_finding: bool = False) -> None:
         """Handle the end of a search."""
+        target = self._targets[index]
         self._searched.add(index)
-        for candidate in self._targets[index].candidates & self._open:
-            self._attempt_counts[candidate] += 1
-            if has_verdict or self._attempt_counts[candidate] == _ATTEMPT_COUNT_MAX:
-                self._open.remove(candidate)
+        for name in target.settles & self._open:
+            self._attempt_counts[name] += 1
+            if has_verdict or self._attempt_counts[name] == _ATTEMPT_COUNT_MAX:
+                self._open.remove(name)
+        if has_finding and target.borrowed is not None:
+            self._open -= {other.witness for other in self._targets if other.repeats(target)}

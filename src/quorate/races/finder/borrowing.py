@@ -1,70 +1,156 @@
-"""Pairs requests of different tests, which share no rows.
+"""Pairs actions of different tests, which share no rows.
 
-A suite usually edits a row in one test, and deletes another row of that table in a second test. If both requests name
-their row in the path, the first test can *borrow* the second request: it puts its own row into that path, and sends the
-request with its own client. The application still gets a real request, with all its checks and locks. If the
-application refuses it, for example for lack of rights, the search says nothing, and tries another one.
+A suite usually edits a row in one test, and deletes another row of that table in a second test. The first test, the
+*host*, can *borrow* the second request: it puts its own row where that request names one, in the path, the query or the
+body, and sends it with its own client. If neither names its row, that is the row of the user. The application still
+gets a real request, with all its checks and locks. If it refuses the rival, for example for lack of rights, the search
+tries another one. A management command or a periodic task needs no aim, and runs on the rows of the host.
 
-All pairs would take quadratic time. So each write that follows a read of its row gets two rivals: a request that
-deletes the row, and one that updates it. The rivals are those that the suite sends most often.
+All pairs would take quadratic time. So each write that follows a read of its row gets a few rivals of each kind,
+those that the suite sends most often. The first one with a verdict settles the candidate, and the others are further
+witnesses. The rest is counted as not tried.
 """
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
+from quorate.races.finder.messages import Message
 from quorate.races.finder.prediction import Borrowed, RecordedTest, RowChange, Target, candidate_of
 
-# The application may refuse a rival, so a few are kept ready.
 _RIVAL_COUNT_MAX: Final = 3
+_ADVICE: Final = "send both in one test"
+_TOO_MANY: Final = f"a write gets at most {_RIVAL_COUNT_MAX} rivals of each kind from other tests; {_ADVICE}"
+_NO_MESSAGE: Final = f"a client cannot exchange requests, a body has over 16 KiB, or a task has arguments; {_ADVICE}"
+_NO_LOGIN: Final = f"only one of their tests has cookies; {_ADVICE}"
+_NO_KEY: Final = f"the requests name their rows in different ways; {_ADVICE}"
 
 
-def borrowed_targets(tests: Sequence[RecordedTest]) -> list[Target]:
+class Pairs(NamedTuple):
+    """The pairs that are predicted among different tests."""
+
+    targets: list[Target]
+    # Those that will not be searched, each with the reason. Another target may have the same witness.
+    blocked: list[tuple[Target, str]]
+
+
+def pairs_among(tests: Sequence[RecordedTest]) -> Pairs:
     """Return the pairs among some tests that have passed."""
     by_table: defaultdict[str, defaultdict[str, list[RowChange]]] = defaultdict(lambda: defaultdict(list))
     for change in [change for test in tests for change in test.changes]:
         by_table[change.table][change.name].append(change)
-    targets = []
+    pairs = Pairs([], [])
     for by_name in by_table.values():
         groups = sorted(by_name.values(), key=len, reverse=True)
         for changes in groups:
-            host = min(changes, key=lambda change: (change.target.is_flushed, change.target.position.number))
-            for is_delete in (True, False) if host.follows_read else ():
-                rivals = [*_rivals_of(host, groups, is_delete=is_delete)][:_RIVAL_COUNT_MAX]
-                targets += [_pair(host, rival) for rival in rivals]
-    return targets
+            hosts = sorted((change for change in changes if not change.is_job), key=_rank_of)
+            if not hosts:
+                continue
+            by_kind = defaultdict(list)
+            for rivals in groups:
+                if _can_race(hosts[0], rivals[0]):
+                    by_kind[_kind_of(hosts[0], rivals[0])].append((hosts, rivals))
+            for choices in [*by_kind.values(), [*_edits_through_one_view(hosts)]]:
+                _add_pairs(pairs, choices)
+    return pairs
 
 
-def _rivals_of(host: RowChange, groups: list[list[RowChange]], *, is_delete: bool) -> Iterator[RowChange]:
-    """Yield one request of each group that can change the row of the host."""
-    for changes in groups:
-        first = changes[0]
-        if first.name == host.name or first.is_delete != is_delete or (is_delete and host.is_delete):
-            continue
-        if not (is_delete or host.is_delete or first.columns & host.columns):
-            continue
-        for change in changes:
-            has_same_key = any(key in host.keys for key in change.keys if key.startswith(f"{host.table}."))
-            if has_same_key and (host.has_cookies or not change.has_cookies):
-                yield change
-                break
+def _rank_of(host: RowChange) -> tuple[bool, bool, int]:
+    return host.message is None, host.target.is_flushed, host.target.position.number
+
+
+def _kind_of(host: RowChange, rival: RowChange) -> str:
+    """Jobs are few, and the race is often at their own read. So each of them is a kind."""
+    if rival.is_job:
+        return rival.name
+    if rival.name == host.name:
+        return f"the same view {host.target.name}"
+    return "delete" if rival.is_delete else "update"
+
+
+def _can_race(host: RowChange, rival: RowChange) -> bool:
+    """Return whether the writes of different code can meet, after a read of the host or of a job."""
+    if rival.name == host.name or (host.is_delete and rival.is_delete):
+        return False
+    if not (host.follows_read or (rival.is_job and rival.follows_read)):
+        return False
+    return host.is_delete or rival.is_delete or not host.columns.isdisjoint(rival.columns)
+
+
+def _edits_through_one_view(hosts: list[RowChange]) -> Iterator[tuple[list[RowChange], list[RowChange]]]:
+    """Yield the edits of which one saves the old value of a column that the other changes.
+
+    Each route comes once before any comes again, because a PUT of all fields cannot lose what a PATCH loses.
+    """
+    by_route: defaultdict[str, defaultdict[frozenset[str], list[RowChange]]] = defaultdict(lambda: defaultdict(list))
+    for host in hosts:
+        if host.follows_read and host.changed:
+            by_route[host.target.name][host.changed].append(host)
+    ranked = []
+    for by_columns in by_route.values():
+        first, *others = sorted(by_columns.values(), key=lambda edits: len(edits[0].changed))
+        ranked += [(number, first, edits) for number, edits in enumerate(others)]
+    for _, first, edits in sorted(ranked, key=lambda choice: choice[0]):
+        yield first, edits
+
+
+def _add_pairs(pairs: Pairs, choices: Sequence[tuple[list[RowChange], list[RowChange]]]) -> None:
+    """Add one pair for each choice of hosts and rivals that run the same code."""
+    added_count = 0
+    for hosts, rivals in choices:
+        # Many tests send requests of the same form, so one of each form is enough.
+        forms = [_by_form(hosts), _by_form(rivals)]
+        fitting = ((host, rival) for host in forms[0] for rival in forms[1] if not _obstacle_of(host, rival))
+        host, rival = next(fitting, (hosts[0], rivals[0]))
+        if obstacle := _obstacle_of(host, rival) or (_TOO_MANY if added_count == _RIVAL_COUNT_MAX else ""):
+            pairs.blocked.append((_pair(host, rival), obstacle))
+        else:
+            added_count += 1
+            pairs.targets.append(_pair(host, rival))
+
+
+def _by_form(changes: list[RowChange]) -> list[RowChange]:
+    firsts: dict[object, RowChange] = {}
+    for change in changes:
+        firsts.setdefault((change.message is None, change.has_cookies, *change.keys), change)
+    return list(firsts.values())
+
+
+def _obstacle_of(host: RowChange, rival: RowChange) -> str:
+    """Return why a rival cannot be aimed at the row of a host, or ""."""
+    if rival.message is None or (host.message is None and not rival.is_job):
+        return _NO_MESSAGE
+    if rival.has_cookies and not host.has_cookies:
+        return _NO_LOGIN
+    own_keys = {key for key in rival.keys if key.startswith(f"{rival.table}.")}
+    return _NO_KEY if own_keys and own_keys.isdisjoint(host.keys) else ""
 
 
 def _pair(host: RowChange, rival: RowChange) -> Target:
-    parts = rival.message.path.split("/")
+    target = msgspec.structs.replace(host.target)
+    target.join(rival.target)
+    # The search interrupts both actions, so the rival needs no further one of the host's kind.
+    target.candidates = {
+        candidate_of("borrowed", change.name, _kind_of(change, other))
+        for change, other in ((host, rival), (rival, host))
+        if change.follows_read
+    }
+    edits = [host.target.name, sorted(host.changed), sorted(rival.changed)] if host.name == rival.name else []
+    target.witness = candidate_of("witness", sorted([host.name, rival.name]), edits)
+    target.borrowed = Borrowed(_with_gaps(rival, host), host.table, rival.target.test)
+    return target
+
+
+def _with_gaps(rival: RowChange, host: RowChange) -> Message:
+    message = rival.message or Message("", "")
+    parts = message.path.split("/")
+    copies = {}
     for key in sorted(rival.keys.keys() & host.keys.keys()):
-        parts[rival.keys[key]] = f"{{{host.keys[key]}}}"
-    return msgspec.structs.replace(
-        host.target,
-        # The search interrupts both requests, so the rival needs no further one of the host's kind.
-        candidates={
-            candidate_of("borrowed", change.name, other.is_delete)
-            for change, other in ((host, rival), (rival, host))
-            if change.follows_read
-        },
-        earlier_name=rival.target.name,
-        writes=host.target.writes | rival.target.writes,
-        borrowed=Borrowed(msgspec.structs.replace(rival.message, path="/".join(parts)), host.table),
-    )
+        place, source = rival.keys[key], host.keys[key]
+        if place.startswith("path.") and source.startswith("path."):
+            parts[int(place.removeprefix("path."))] = f"{{{source.removeprefix('path.')}}}"
+        else:
+            copies[place] = source
+    return msgspec.structs.replace(message, path="/".join(parts), copies=copies)

@@ -1,4 +1,4 @@
-"""Counts the requests whose candidates are all settled, and finds out why the others are not."""
+"""Counts the requests whose candidates and witness are settled, and finds out why other requests and pairs are not."""
 
 from collections import defaultdict
 from collections.abc import Collection, Sequence
@@ -6,10 +6,10 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from quorate.races.finder.plans import Ending, SearchResult
-from quorate.races.finder.prediction import Kind, RecordedTest, SeenRequest
+from quorate.races.finder.prediction import Kind, RecordedTest, SeenRequest, Target
 
 BEYOND_BUDGET: Final = "the budget has ended before their search; raise --races-budget"
-_TEST_FAILED: Final = "their test has failed"
+TEST_FAILED: Final = "their test has failed"
 _OBSTACLE_OF_TASK: Final = "a task of their test uses the network or a child process; mock that call"
 
 
@@ -21,9 +21,10 @@ class Coverage:
     # Those without a candidate.
     needless_count: int = 0
     search_count: int = 0
-    # The pairs of different tests that were searched, and whether the search has ended before others.
+    # The pairs of different tests that were searched.
     borrowed_count: int = 0
-    has_untried_pairs: bool = False
+    # Why some predicted pairs were not tried → their titles.
+    untried_pairs: dict[str, list[str]] = field(default_factory=dict)
     # Why some requests are not covered → each of them, with its test.
     gaps: defaultdict[str, list[str]] = field(default_factory=lambda: defaultdict(list))
     # Whether the result says anything. Requests that were refused are always covered, so they alone do not count.
@@ -49,21 +50,21 @@ def coverage_of(
             if result.ending.is_verdict:
                 coverage.borrowed_count += 1
         elif result.ending.is_verdict:
-            settled |= result.target.candidates
+            settled |= result.target.settles
             coverage.search_count += 1
         else:
-            reasons |= dict.fromkeys(result.target.candidates, reason_of(result))
+            reasons |= dict.fromkeys(result.target.settles, reason_of(result))
             own_reasons[result.target.test, result.target.name] = reason_of(result)
     reasons = _obstacles(kind, tests, failed_tests) | reasons
     covered: list[SeenRequest] = []
     requests = [(test.test, request) for test in tests for request in test.requests]
     for test_id, request in requests:
-        unsettled = sorted(request.candidates[kind] - settled)
+        unsettled = sorted(_needs_of(request, kind) - settled)
         # Without a candidate, an obstacle means that the recording is not complete, or is of another database.
         if unsettled or (request.obstacle and not request.candidates[kind]):
             reason = request.obstacle or own_reasons.get((test_id, request.name))
             if not reason and test_id in failed_tests:
-                reason = _TEST_FAILED
+                reason = TEST_FAILED
             reason = reason or next((reasons[name] for name in unsettled if name in reasons), rest)
             coverage.gaps[reason].append(f"{request.name} in {test_id}")
         else:
@@ -75,6 +76,31 @@ def coverage_of(
     return coverage
 
 
+def _needs_of(request: SeenRequest, kind: Kind) -> set[str]:
+    if kind == "race" and request.witness:
+        return request.candidates[kind] | {request.witness}
+    return request.candidates[kind]
+
+
+def untried_pairs(
+    targets: Sequence[Target], blocked: Sequence[tuple[Target, str]], results: Sequence[SearchResult], rest: str
+) -> dict[str, list[str]]:
+    """Return `Coverage.untried_pairs`. Pairs with the same witness are one, and a finding needs no further rivals."""
+    pairs = {target.witness: (target, reason) for target, reason in blocked}
+    pairs |= {target.witness: (target, rest) for target in targets if target.is_pair}
+    for result in results:
+        if result.ending.is_verdict:
+            pairs.pop(result.target.witness, None)
+        elif result.target.witness in pairs:
+            pairs[result.target.witness] = result.target, reason_of(result)
+    found = [result.target for result in results if result.ending is Ending.FOUND and result.target.borrowed]
+    titles = defaultdict(list)
+    for target, reason in pairs.values():
+        if not any(map(target.repeats, found)):
+            titles[reason].append(target.title)
+    return dict(titles)
+
+
 def _obstacles(kind: Kind, tests: Sequence[RecordedTest], failed_tests: Collection[str]) -> dict[str, str]:
     """Return the candidates that no target can settle, each with the reason."""
     found: dict[str, str] = {}
@@ -82,11 +108,11 @@ def _obstacles(kind: Kind, tests: Sequence[RecordedTest], failed_tests: Collecti
     for test in tests:
         obstacle = next((request.obstacle for request in test.requests if request.obstacle), _OBSTACLE_OF_TASK)
         if test.test in failed_tests:
-            obstacle = _TEST_FAILED
+            obstacle = TEST_FAILED
         else:
-            reachable.update(*(target.candidates for target in test.targets))
+            reachable.update(*(target.settles for target in test.targets))
         for request in test.requests:
-            found |= dict.fromkeys(request.candidates[kind], obstacle)
+            found |= dict.fromkeys(_needs_of(request, kind), obstacle)
     return {candidate: obstacle for candidate, obstacle in found.items() if candidate not in reachable}
 
 

@@ -1,21 +1,15 @@
-"""Merges equal findings, and keeps the accepted ones in a file.
-
-An *entry* of that file names a kind of search, one or two routes, and one subject that turns out wrong. It has no line
-number and no test, so it stays valid when code moves, and when another test is the first to reach the route.
-"""
+"""Merges equal findings, and tells which of them are accepted."""
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Final, NamedTuple
 
-from quorate.kernel.errors import UsageError
+from quorate.races.finder.accepted import Accepted, line_of
 from quorate.races.finder.plans import SearchResult
-from quorate.races.finder.prediction import CACHE, KINDS, SESSIONS, Target
+from quorate.races.finder.prediction import CACHE, SESSIONS, Target
 from quorate.races.finder.survey import RESPONSE, Failure
 
-_HEADER: Final = "# Findings that pytest --find-races accepts, format 1"
 # These modules load the session or the user of a request, so unrelated routes share their lines.
 _LOGIN_MODULES: Final = (
     "django/contrib/sessions/",
@@ -33,12 +27,17 @@ class Sighting(NamedTuple):
     subject: str
     failure: Failure
     # The other routes that run the same write. The search could as well have chosen one of them.
-    aliases: frozenset[str] = frozenset()
+    aliases: Mapping[str, Target] = {}
 
     @property
     def entry(self) -> str:
-        """Its line in the file."""
+        """Its kind, routes and subject."""
         return self._entry_of(self.result.target.title, self.subject)
+
+    @property
+    def line(self) -> str:
+        """Its line in the file of accepted findings."""
+        return line_of(self.entry, self.result.target.operation_on(self.subject))
 
     def _entry_of(self, title: str, subject: str) -> str:
         return f"{self.result.target.kind} {title} -> {subject}".strip()
@@ -61,8 +60,8 @@ class Sighting(NamedTuple):
             return target.kind, target.title
         return self.cause
 
-    def is_accepted(self, accepted: Collection[str]) -> bool:
-        """Return whether the file has its entry, or that of an alias.
+    def is_accepted(self, accepted: Accepted) -> bool:
+        """Return whether the file has its line, or that of an alias.
 
         A token that works twice is listed under a mock until a rule recognizes that this mock only asks. So such an
         entry accepts the response too.
@@ -71,8 +70,11 @@ class Sighting(NamedTuple):
         if self.subject == RESPONSE and self.result.card is not None:
             failures = self.result.card.failures
             subjects += [name for name in failures if name.startswith("mock ") and failures[name].is_harmless]
-        titles = [self.result.target.title, *self.aliases]
-        return any(self._entry_of(title, subject) in accepted for title in titles for subject in subjects)
+        return any(
+            accepted.has(self._entry_of(target.title, subject), target.operation_on(subject))
+            for target in [self.result.target, *self.aliases.values()]
+            for subject in subjects
+        )
 
 
 @dataclass
@@ -81,10 +83,10 @@ class Finding:
 
     sightings: list[Sighting]
 
-    def first_new(self, accepted: Collection[str]) -> Sighting | None:
-        """Return the sighting that tells the most among those that are not accepted."""
-        new = [sighting for sighting in self.sightings if not sighting.is_accepted(accepted)]
-        return min(new, key=_rank_of, default=None)
+    @property
+    def most_telling(self) -> Sighting:
+        """The sighting by which it is told."""
+        return min(self.sightings, key=_rank_of)
 
 
 def _rank_of(sighting: Sighting) -> int:
@@ -101,17 +103,18 @@ def sightings_of(results: Iterable[SearchResult], targets: Sequence[Target] = ()
     ]
 
 
-def _aliases_of(target: Target, failure: Failure, targets: Sequence[Target]) -> frozenset[str]:
+def _aliases_of(target: Target, failure: Failure, targets: Sequence[Target]) -> dict[str, Target]:
     writes = set(failure.cause[-1:])
     if any(map(_is_of_session, writes)):  # all views write it through the same lines
         writes = {write for write in target.writes if not _is_of_session(write) and not write.endswith(str([CACHE]))}
-    found = set()
+    found: dict[str, Target] = {}
     for other in targets:
-        if other.kind != target.kind or other.candidates.isdisjoint(target.candidates):
+        if other.kind != target.kind or other.title == target.title or other.candidates.isdisjoint(target.candidates):
             continue
-        if other.candidates == target.candidates or not writes.isdisjoint(other.writes):
-            found.add(other.title)
-    return frozenset(found - {target.title})
+        has_same_write = other.candidates == target.candidates or not writes.isdisjoint(other.writes)
+        if has_same_write and (other.title not in found or other.witness == target.witness):
+            found[other.title] = other
+    return found
 
 
 def _is_of_session(write: str) -> bool:
@@ -138,31 +141,3 @@ def _without_implied_pairs(sightings: list[Sighting]) -> list[Sighting]:
     return singles + [
         pair for pair in pairs if routes.isdisjoint((pair.result.target.name, pair.result.target.earlier_name))
     ]
-
-
-def read_accepted(path: Path) -> set[str]:
-    """Return the entries of a file, which need not exist. Raise UsageError."""
-    try:
-        # Editors of Windows begin a file with a byte order mark.
-        lines = [line.strip() for line in path.read_text(encoding="utf-8-sig").splitlines()]
-    except FileNotFoundError:
-        return set()
-    except (OSError, UnicodeError) as error:
-        raise UsageError(f"cannot read the accepted findings in {path}, which must be in UTF-8: {error}") from None
-    if lines and lines[0] != _HEADER:
-        raise UsageError(f"{path} must begin with {_HEADER!r}, got {lines[0]!r}")
-    entries = {line for line in lines if line and not line.startswith("#")}
-    for entry in sorted(entries):
-        if entry.split()[0] not in KINDS or " -> " not in entry:
-            raise UsageError(f"a line of {path} must look like 'race POST /buy -> shop_order', got {entry!r}")
-    return entries
-
-
-def add_accepted(path: Path, entries: Iterable[str]) -> None:
-    """Append entries. Old ones stay, because this session may not have reached their requests."""
-    path.parent.mkdir(parents=True, exist_ok=True)
-    has_header = path.exists() and bool(path.read_text(encoding="utf-8-sig"))
-    with path.open("a", encoding="utf-8") as file:
-        if not has_header:
-            file.write(f"{_HEADER}\n")
-        file.writelines(f"{line}\n" for line in ["", *sorted(entries)])

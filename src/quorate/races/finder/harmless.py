@@ -1,7 +1,8 @@
 """Recognizes the differences of a race that do no harm, such as rows in a log and calls of a mock that only ask.
 
 An order too many looks just like an entry too many in a log, so these rules go by names. Each is narrow, because a
-hidden bug costs more than a needless finding. They decide whether a failure is shown by default, and nothing else.
+hidden bug costs more than a needless finding. They hide nothing: such a difference has a line in every report, and
+`single_use` or `--races-strict` makes it a finding.
 """
 
 import re
@@ -27,6 +28,7 @@ _QUESTIONS: Final = {
 _OAUTH_GRANT: Final = re.compile(r"grant_?type\W{1,6}authorization_code", re.IGNORECASE)
 # "last_used" is missing on purpose: it keeps a one-time password from working again.
 _STAMP: Final = re.compile(r"\.(last_(login|seen|active|activity|accessed|visit)|updated|modified)(_at|_on)?")
+_USER_OF_SESSION: Final = ".session_data._auth_user_id"
 _MISREADINGS: Final = ("AttributeError", "IndexError", "JSONDecodeError", "KeyError", "TypeError")
 _WORD: Final = re.compile(r"[A-Z]?+[a-z]++|[A-Z]++")
 
@@ -86,7 +88,16 @@ def renews_login(before: Outcome, found: Outcome) -> bool:
     """Return whether a user who was signed in has got a new session key, as after a change of the password."""
     keys = _session_keys(found)
     ended = [dict(row.fields) for row in before if row.subject == SESSIONS and keys.isdisjoint(_session_keys([row]))]
-    return bool(ended) and all(".session_data._auth_user_id" in session for session in ended)
+    return bool(ended) and all(_USER_OF_SESSION in session for session in ended)
+
+
+def signs_in(before: Outcome, found: Outcome) -> bool:
+    """Return whether a session has got a user."""
+
+    def count(outcome: Outcome) -> int:
+        return sum(1 for row in outcome if row.subject == SESSIONS and _USER_OF_SESSION in dict(row.fields))
+
+    return count(found) > count(before)
 
 
 def lists_further_session(table: str, found: Outcome, expected: Outcome) -> bool:

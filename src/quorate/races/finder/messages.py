@@ -1,8 +1,12 @@
 """A request as plain data, so that the client of another test can send it."""
 
+import contextlib
 import io
-from collections.abc import Mapping
+import json
+import re
+from collections.abc import Iterator, Mapping
 from typing import Any, Final
+from urllib.parse import parse_qsl, urlencode
 
 import msgspec
 
@@ -10,10 +14,16 @@ _BODY_BYTES_MAX: Final = 16 << 10
 _CONTENT_TYPE: Final = "content-type"
 # These belong to one client, or follow from the body.
 _NOT_KEPT: Final = ("cookie", "host", "user-agent", "content-length", "transfer-encoding")
+# A field of multipart/form-data that is not a file.
+_FORM_PART: Final = re.compile(rb'(; name="([^"]*+)"\r\n\r\n)([^\r]*+)(?=\r\n--)')
 
 
 class Message(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """A request without its cookies."""
+    """A request without its cookies. That of a job has its import path, and its arguments as JSON.
+
+    A *place* names one of its values: "path.2" is what follows the second slash, "query.id" a parameter, and "body.id"
+    a field of a form or of JSON. In JSON it may be nested, as "body.variables.ids.0" is.
+    """
 
     method: str
     path: str
@@ -21,11 +31,68 @@ class Message(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     # With names in lower case.
     headers: dict[str, str] = {}
     body: bytes = b""
+    # Its places that get a value of another request → the place in that request.
+    copies: dict[str, str] = {}
 
-    def aimed_at(self, path: str) -> "Message":
-        """Return it with the parts of another path filled in. "{2}" stands for what follows the second slash."""
-        parts = {f"{{{index}}}": part for index, part in enumerate(path.split("/"))}
-        return msgspec.structs.replace(self, path="/".join(parts.get(part, part) for part in self.path.split("/")))
+    def values(self) -> dict[str, str | int]:
+        """Return its texts and whole numbers, by their places."""
+        found: dict[str, str | int] = {f"path.{index}": part for index, part in enumerate(self.path.split("/"))}
+        found |= {f"query.{name}": value for name, value in parse_qsl(self.query)}
+        content_type = self.headers.get(_CONTENT_TYPE, "")
+        with contextlib.suppress(ValueError, RecursionError):  # a test may send a broken body
+            if "json" in content_type:
+                found |= {place: owner[key] for place, owner, key in _leaves("body", json.loads(self.body))}
+            elif "multipart" in content_type:
+                found |= {f"body.{name.decode()}": value.decode() for _, name, value in _FORM_PART.findall(self.body)}
+            elif "urlencoded" in content_type:
+                found |= {f"body.{name}": value for name, value in parse_qsl(self.body.decode())}
+        return found
+
+    def aimed_at(self, other: "Message") -> "Message":
+        """Return it with values of another request: `copies`, and for "{2}" in its path the value at "path.2"."""
+        theirs = other.values()
+        new = {place: theirs[source] for place, source in self.copies.items() if source in theirs}
+        gaps = {f"{{{index}}}": part for index, part in enumerate(other.path.split("/"))}
+        parts = [new.get(f"path.{index}", gaps.get(part, part)) for index, part in enumerate(self.path.split("/"))]
+        query = _form_with(self.query, "query", new)
+        return Message(self.method, "/".join(map(str, parts)), query, self.headers, self._body_with(new))
+
+    def _body_with(self, new: Mapping[str, str | int]) -> bytes:
+        def replace(part: re.Match[bytes]) -> bytes:
+            value = new.get(f"body.{part[2].decode()}")
+            return part[0] if value is None else part[1] + str(value).encode()
+
+        if not any(place.startswith("body.") for place in new):
+            return self.body
+        content_type = self.headers.get(_CONTENT_TYPE, "")
+        if "multipart" in content_type:
+            return _FORM_PART.sub(replace, self.body)
+        if "json" not in content_type:
+            return _form_with(self.body.decode(), "body", new).encode()
+        document = json.loads(self.body)
+        for place, owner, key in _leaves("body", document):
+            if place in new:
+                text = str(new[place])
+                owner[key] = int(text) if isinstance(owner[key], int) and text.isdecimal() else text
+        return json.dumps(document).encode()
+
+
+def _leaves(place: str, owner: Any) -> Iterator[tuple[str, Any, Any]]:
+    """Yield the place of each text and whole number in a document, with its container and its key there."""
+    if not isinstance(owner, dict | list):
+        return
+    for key in owner if isinstance(owner, dict) else range(len(owner)):
+        if type(owner[key]) in (str, int):
+            yield f"{place}.{key}", owner, key
+        else:
+            yield from _leaves(f"{place}.{key}", owner[key])
+
+
+def _form_with(form: str, part: str, new: Mapping[str, str | int]) -> str:
+    if not any(place.startswith(f"{part}.") for place in new):
+        return form
+    fields = parse_qsl(form, keep_blank_values=True)
+    return urlencode([(name, new.get(f"{part}.{name}", value)) for name, value in fields])
 
 
 def _message(method: str, path: str, query: str, headers: Mapping[str, object], body: bytes) -> Message | None:

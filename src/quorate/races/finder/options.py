@@ -1,9 +1,11 @@
 """Checks the options that `quorate.race_options` declares."""
 
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from quorate.kernel.errors import UsageError
+
+_WHOLE_PERCENT: Final = 100
 
 
 class Options(NamedTuple):
@@ -17,6 +19,9 @@ class Options(NamedTuple):
     html_file: Path | None
     junit_file: Path | None
     is_verbose: bool
+    is_strict: bool
+    # None if the option is not given.
+    coverage_percent_min: float | None
 
     @classmethod
     def of(cls, given: Any, root: Path, *, is_verbose: bool) -> "Options":
@@ -25,6 +30,8 @@ class Options(NamedTuple):
             raise UsageError(f"--races-budget must be 0 or more seconds, got {given.races_budget}")
         if given.races_switches < 1:
             raise UsageError(f"--races-switches must be at least 1, got {given.races_switches}")
+        if given.races_coverage is not None and not 0 <= given.races_coverage <= _WHOLE_PERCENT:
+            raise UsageError(f"--races-coverage must be between 0 and 100 percent, got {given.races_coverage:g}")
         return cls(
             given.races_budget,
             given.races_switches,
@@ -34,6 +41,8 @@ class Options(NamedTuple):
             _output_file("--races-html", given.races_html),
             _output_file("--races-junitxml", given.races_junitxml),
             is_verbose,
+            given.races_strict,
+            given.races_coverage,
         )
 
 

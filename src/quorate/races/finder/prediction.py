@@ -3,13 +3,15 @@
 A *candidate* is such a place: a read, a write of another action that can make it stale, and a write that follows it.
 It is known by the lines of those steps and by the locks around them, and not by a route or a row. So the many requests
 that run the same code have the same candidates. A *target* is one action, or two of the same test, whose search would
-settle some candidates. A request without candidates needs no search.
+settle some candidates. A request without candidates needs no search. Targets with the same candidates are different
+*witnesses* if they read or write other values, and each witness gets a search; see `witnesses`.
 
 Here only actions of one test are paired, because only those share rows. `borrowing` pairs those of different tests.
 
 Source: Warszawski and Bailis, "ACIDRain: Concurrency-Related Attacks on Database-Backed Web Applications", 2017.
 """
 
+import functools
 import hashlib
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
@@ -18,9 +20,10 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
-from quorate.races.finder.actions import TASK, Position
+from quorate.races.finder.actions import JOBS, TASK, Position
 from quorate.races.finder.messages import Message
 from quorate.races.finder.steps import ANY_TABLE, Rows, Step, comparable
+from quorate.races.finder.witnesses import Operation, changed_columns, numbers_of, values_of
 
 Kind: TypeAlias = Literal["race", "crash"]
 KINDS: Final[tuple[Kind, ...]] = ("race", "crash")
@@ -64,12 +67,13 @@ class Recording:
 
 
 class Borrowed(msgspec.Struct):
-    """A request of another test."""
+    """A request or a job of another test."""
 
-    # Its path has gaps for parts of the path of the target; see `Message.aimed_at`.
+    # It has gaps for values of the request of the target; see `Message.aimed_at`.
     message: Message
     # It must write to this table, as it has in its own test; "" if any outcome will do.
     table: str = ""
+    test: str = ""
 
 
 class Target(msgspec.Struct):
@@ -91,6 +95,30 @@ class Target(msgspec.Struct):
     writes: set[str] = set()
     # For each query of a candidate: its `Step.numbers`.
     numbers: dict[str, tuple[int, ...]] = {}
+    # Equal for the races that have the same candidates, and that read and write alike; "" for a crash.
+    witness: str = ""
+    # For each table that it writes; and under "" for all other subjects.
+    operations: dict[str, Operation] = {}
+
+    @property
+    def settles(self) -> set[str]:
+        """Its candidates and its witness."""
+        return self.candidates | {self.witness} if self.witness else self.candidates
+
+    def operation_on(self, subject: str) -> Operation:
+        """Return its operation for a table or another subject."""
+        return self.operations.get(subject.lower()) or self.operations.get("", Operation())
+
+    def join(self, other: "Target") -> None:
+        """Add the writes and operations of the second action of a pair."""
+        tables = {*self.operations, *other.operations}
+        self.operations = {table: self.operation_on(table).joined(other.operation_on(table)) for table in tables}
+        self.writes = self.writes | other.writes
+        self.earlier_name = other.name
+
+    def repeats(self, found: "Target") -> bool:
+        """Return whether it only tries a further rival for the reads at which a borrowed one has shown a race."""
+        return self.borrowed is not None and self.candidates <= found.candidates
 
     @property
     def is_pair(self) -> bool:
@@ -112,23 +140,27 @@ class SeenRequest(msgspec.Struct):
     obstacle: str
     # If it has not written: the `Step.numbers` of its queries, one of which may be a limit that it has reached.
     numbers: dict[str, tuple[int, ...]] = {}
+    # That of its double click, or "".
+    witness: str = ""
 
 
 class RowChange(msgspec.Struct):
-    """An update or a delete of a row that the path of a request names."""
+    """An update or a delete of a row, by a request or a job."""
 
-    # The request, without candidates.
+    # The action, without candidates.
     target: Target
-    message: Message
+    message: Message | None
+    is_job: bool
     has_cookies: bool
-    # "table.column" → the part of the path in which the request has its value.
-    keys: dict[str, int]
+    # "table.column" → the place at which the message has its value.
+    keys: dict[str, str]
     table: str
     # Equal for the requests that run the same code.
     name: str
     is_delete: bool
-    # Those that it assigns.
+    # Those that it assigns, and those of them that get another value than it has read.
     columns: frozenset[str]
+    changed: frozenset[str]
     follows_read: bool
 
 
@@ -139,6 +171,8 @@ class RecordedTest(msgspec.Struct):
     requests: list[SeenRequest] = []
     targets: list[Target] = []
     changes: list[RowChange] = []
+    # The pairs that it predicts, but that cannot be searched in it, each with the reason.
+    blocked: list[tuple[Target, str]] = []
     # Those that its actions were the first to import.
     modules: list[str] = []
 
@@ -168,6 +202,9 @@ class _Analysis:
                 ids = step.write.equal.get("id", [step.new_id])
                 self.new_rows.update((step.write.table, new_id) for new_id in ids)
         self.candidates: dict[Kind, set[str]] = {kind: set() for kind in KINDS}
+        self.witness = ""
+        # Sessions and caches have other content in each test.
+        self.own_steps = [step for step in self.steps if not _is_incidental(step)]
 
     def has_created(self, rows: Rows) -> bool:
         """Return whether some rows are chosen by the id of a new row. The column `order_id` refers to `shop_order`."""
@@ -201,9 +238,28 @@ class _Analysis:
         """One line may start different code for each route, and no step of the recording would show that."""
         return step.name, self.recording.name if step.is_deferred else ""
 
-    def write_names(self) -> set[str]:
-        """Return its `Target.writes`."""
-        return {f"{step.line} {[rows.table]}" for _, step, rows in self.writes}
+    def target(self, kind: Kind, test: str) -> Target:
+        """Return it as a target without candidates."""
+        recording = self.recording
+        target = Target(kind, test, recording.position, recording.name, is_flushed=recording.is_flushed)
+        target.writes = {f"{step.line} {[rows.table]}" for _, step, rows in self.writes}
+        target.operations = self._operations
+        return target
+
+    @functools.cached_property
+    def _operations(self) -> dict[str, Operation]:
+        found: dict[str, Operation] = {}
+        for index, step, rows in self.writes:
+            if rows.table not in _INCIDENTAL:
+                first = found.get(rows.table, Operation(step.functions))
+                found[rows.table] = Operation(first.functions, first.columns | changed_columns(self.steps, index))
+        others = (Operation(step.functions) for step in self.steps if step.functions)
+        return {"": next(iter(found.values()), None) or next(others, Operation()), **found}
+
+    @functools.cached_property
+    def numbers(self) -> list[list[str]]:
+        """The numbers that it reads and writes."""
+        return numbers_of(self.own_steps)
 
     def rival_of(self, rows: Rows) -> Step | None:
         """Return its first write that can change some rows."""
@@ -220,65 +276,101 @@ class _Analysis:
                 yield index, reader
 
 
+def _is_incidental(step: Step) -> bool:
+    return any(rows.table in _INCIDENTAL for rows in [*step.reads, step.write] if rows)
+
+
 def predict(test: str, recordings: Sequence[Recording]) -> RecordedTest:
     """Return the requests of a test with their candidates, and its targets."""
     recorded = RecordedTest(test)
     analyses = [_Analysis(recording) for recording in recordings]
     analyses = [analysis for analysis in analyses if analysis.may_write]
     for index, analysis in enumerate(analyses):
-        if analysis.recording.method != TASK:
+        if analysis.recording.method not in JOBS:
             target = _add_target(recorded, "race", analysis, _own_candidates(analysis, analyses[index + 1 :]))
             target.numbers = {step.name: step.numbers for _, step, rows in analysis.reads if analysis.rival_of(rows)}
+            if _depends_on_rows(analysis) and target.candidates:
+                analysis.witness = target.witness = _witness_of(analysis)
             _add_target(recorded, "crash", analysis, _crash_candidates(analysis))
         # Of equal pairs the first is kept. For a refused request, the nearest partner is the last one let through.
         for earlier in reversed(analyses[max(0, index - _PARTNER_COUNT_MAX) : index]):
             _add_pairs(recorded, earlier, analysis)
     for analysis in analyses:
         recording = analysis.recording
-        if recording.method != TASK:
+        if recording.method not in JOBS:
             request = SeenRequest(recording.name, analysis.candidates, analysis.has_written, recording.obstacle)
+            request.witness = analysis.witness
             if not analysis.tables:
                 request.numbers = {step.name: step.numbers for step in analysis.steps if step.numbers}
             recorded.requests.append(request)
-            recorded.changes += _row_changes(test, analysis)
+        recorded.changes += _row_changes(test, analysis)
     return recorded
 
 
+def _depends_on_rows(analysis: _Analysis) -> bool:
+    """Return whether an action has candidates apart from those of its session and its caches."""
+    stale = [rows for _, _, rows in analysis.reads if rows.table not in _INCIDENTAL and analysis.rival_of(rows)]
+    return bool(stale) or any(step.is_opaque for step in analysis.steps)
+
+
+def _witness_of(analysis: _Analysis) -> str:
+    """Only the steps up to the last effect count. Later ones build the response."""
+    steps = analysis.own_steps
+    end = max((index for index, step in enumerate(steps, 1) if step.write or step.is_opaque), default=0)
+    return candidate_of("witness", [step.name for step in steps[:end]], values_of(steps[:end]))
+
+
 def _row_changes(test: str, analysis: _Analysis) -> Iterator[RowChange]:
-    """Yield the last update or delete in each table of which the path names a row."""
+    """Yield the last update or delete in each table.
+
+    If the request names a row that it changes, its deletes in other tables do not count. They are mostly cascades.
+    """
     recording = analysis.recording
-    if recording.message is None or recording.obstacle:
+    if recording.obstacle:
         return
-    keys = _keys_in(recording.message.path, analysis)
-    target = Target("race", test, recording.position, recording.name, is_flushed=recording.is_flushed)
-    target.writes = analysis.write_names()
-    last_writes = {rows.table: (index, step, rows) for index, step, rows in analysis.writes if step.verb != "insert"}
+    is_job = recording.method in JOBS
+    reads = [rows for _, _, rows in analysis.reads if rows.table not in _INCIDENTAL]
+    keys = {} if is_job or recording.message is None else _keys_in(recording.message, reads)
+    last_writes = {
+        rows.table: (index, step, rows)
+        for index, step, rows in analysis.writes
+        if step.verb in ("update", "delete") and rows.table not in _INCIDENTAL
+    }
+    named_tables = {key.partition(".")[0] for key in keys}.intersection(last_writes)
     for table, (index, step, written) in last_writes.items():
-        if step.verb not in ("update", "delete") or not any(key.startswith(f"{table}.") for key in keys):
+        if named_tables and table not in named_tables and step.verb == "delete":
             continue
-        reads = [place for place, read, rows in analysis.reads if place < index and rows.table == table]
+        places = [place for place, _, rows in analysis.reads if place < index and rows.table == table]
         yield RowChange(
-            target,
+            analysis.target("race", test),
             recording.message,
+            is_job,
             recording.has_cookies,
             keys,
             table,
-            name=candidate_of(step.name, reads and analysis.guards(reads[-1], index)),
+            name=candidate_of(step.name, places and analysis.guards(places[-1], index)),
             is_delete=step.verb == "delete",
             columns=written.columns or frozenset(),
-            follows_read=bool(reads),
+            changed=changed_columns(analysis.steps, index),
+            follows_read=bool(places),
         )
 
 
-def _keys_in(path: str, analysis: _Analysis) -> dict[str, int]:
-    """Return `RowChange.keys`. Two parts of a path may be equal, as in /shops/1/orders/1; the first is read first."""
-    parts = [comparable(part) for part in path.split("/")]
-    keys: dict[str, int] = {}
-    for _, _, rows in analysis.reads:
-        for column, values in rows.equal.items():
-            places = [index for index, part in enumerate(parts) if values == {part}]
-            if places and rows.table not in _INCIDENTAL:
-                unused = [index for index in places if index not in keys.values()]
+def _keys_in(message: Message, reads: list[Rows]) -> dict[str, str]:
+    """Return `RowChange.keys`.
+
+    Two places may have the same value, as in /shops/1/orders/1; the first is read first. Among fields, one whose name
+    ends like the column comes first, because an amount may well be equal to an id.
+    """
+    values = {place: comparable(value) for place, value in message.values().items()}
+    keys: dict[str, str] = {}
+    for rows in reads:
+        for column, wanted in rows.equal.items():
+            places = [place for place, value in values.items() if wanted == {value}]
+            in_path = [place for place in places if place.startswith("path.")]
+            named = [place for place in places if place.lower().endswith((column, "pk"))]
+            if places := in_path + named or places:
+                unused = [place for place in places if place not in keys.values()]
                 keys.setdefault(f"{rows.table}.{column}", unused[0] if unused else places[-1])
     return keys
 
@@ -287,21 +379,22 @@ def _add_target(
     recorded: RecordedTest, kind: Kind, analysis: _Analysis, candidates: set[str], earlier: _Analysis | None = None
 ) -> Target:
     """Give some actions candidates. The target is kept unless it has an obstacle, or repeats a pair."""
-    recording = analysis.recording
-    target = Target(
-        kind, recorded.test, recording.position, recording.name, candidates, is_flushed=recording.is_flushed
-    )
+    target = analysis.target(kind, recorded.test)
+    target.candidates = candidates
     members = [analysis]
     if earlier is not None:
         members.append(earlier)
         target.earlier = earlier.recording.position
-        target.earlier_name = earlier.recording.name
+        target.join(earlier.target(kind, recorded.test))
+        target.witness = candidate_of("witness", sorted(candidates), sorted([earlier.numbers, analysis.numbers]))
     for member in members:
         member.candidates[kind] |= candidates
-        target.writes |= member.write_names()
     is_repetition = bool(earlier and candidates) and any(candidates == other.candidates for other in recorded.targets)
-    if candidates and not is_repetition and not any(member.recording.obstacle for member in members):
+    obstacle = next((member.recording.obstacle for member in members if member.recording.obstacle), "")
+    if candidates and not is_repetition and not obstacle:
         recorded.targets.append(target)
+    elif candidates and not is_repetition and earlier is not None:
+        recorded.blocked.append((target, obstacle))
     return target
 
 
@@ -356,7 +449,7 @@ def _add_pairs(recorded: RecordedTest, earlier: _Analysis, later: _Analysis) -> 
     impossible if the later one uses a row that the earlier one has created. But an insert can be repeated, and then
     the later action has something to work on, as a checkout has with a second item. So both also run on its result.
     """
-    if earlier.recording.method == later.recording.method == TASK:
+    if earlier.recording.method in JOBS and later.recording.method in JOBS:
         return
     candidates = {*_windows(earlier, later), *_windows(later, earlier), *_task_windows(earlier, later)}
     is_dependent = any(earlier.has_created(rows) for step in later.steps for rows in [*step.reads, step.write] if rows)

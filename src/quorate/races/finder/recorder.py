@@ -3,10 +3,12 @@
 import contextlib
 import functools
 import inspect
+import itertools
 import sys
 import traceback
-from collections import Counter
-from collections.abc import Iterator
+from collections import Counter, deque
+from collections.abc import Iterator, Sequence
+from types import CodeType
 from typing import Any, Final, NamedTuple
 
 from quorate.races.finder.actions import TASK, Action, Listener, Position
@@ -18,9 +20,14 @@ from quorate.races.finder.tasks import watch_tasks
 from quorate.races.finder.views import DirectViews
 from quorate.races.native_clients import watch_native_clients
 from quorate.races.patching import when_imported
-from quorate.races.points import calling_line, has_django
+from quorate.races.points import calling_line, has_django, own_place
+from quorate.sim.own_code import is_own_code
 
 _EFFECT_EVENTS: Final = ("subprocess.Popen", "os.system", "http.client.send", "smtplib.send")
+_IMPORTER: Final = "<frozen importlib._bootstrap>"
+# This many rows of a query tell its witnesses apart, and this many functions name an operation.
+_ROW_COUNT_MAX: Final = 10
+_FUNCTION_COUNT_MAX: Final = 2
 _CACHE_READS: Final = ("get", "has", "has_key")
 _CACHE_WRITES: Final = ("set", "delete", "touch")
 _CACHE_UPDATES: Final = ("add", "incr", "inc", "dec")
@@ -85,6 +92,8 @@ class Recorder(Listener):
         self._has_outside_effect = False
         self._imported: list[str] = []
         self._is_in_step = False
+        # The functions that were running when the present action began.
+        self._outer_code: set[CodeType] = set()
         # By the name of a database. Each is read at its first use after a change of a schema.
         self._hidden_code: dict[object, _HiddenCode] = {}
         # For each connection: how many transactions the actions have ended, and how many blocks of `atomic` are open.
@@ -142,6 +151,7 @@ class Recorder(Listener):
         self._recordings.append(recording)
         self._current = recording
         self._depths.clear()
+        self._outer_code = {frame.f_code for frame, _ in traceback.walk_stack(sys._getframe())}
         module_count = len(sys.modules)
         try:
             yield
@@ -174,15 +184,30 @@ class Recorder(Listener):
         if self._current is not None:
             # On an event loop, or in another thread, the code that has caused a statement is not on the stack.
             step.line = step.line or self._current.name
+            if step.write or step.is_opaque:
+                step.functions = self._own_functions()
             self._current.steps.append(step)
+
+    def _own_functions(self) -> str:
+        """Return `Operation.functions`. Middleware, decorators and `save` are the same for many operations."""
+        stack = [frame.f_code for frame, _ in traceback.walk_stack(sys._getframe())]
+        own = [code for code in stack if code not in self._outer_code and is_own_code(code.co_filename)]
+        telling = [code for code in own if code.co_name not in ("__call__", "save") and "<" not in code.co_qualname]
+        names = dict.fromkeys(code.co_qualname.rpartition("<locals>.")[2] for code in telling or own[:1])
+        return " > ".join(reversed(list(names)[:_FUNCTION_COUNT_MAX]))
 
     # -- outside effects --------
 
     def _on_outside_effect(self, what: str) -> None:
         """Such a request is not even begun again, because the threads of its library may not survive a fork."""
-        if self._current is not None:
+        if self._current is not None and not self._is_importing():
             self._has_outside_effect = True
-            self._current.obstacle = f"the request {what}; mock that call"
+            self._current.obstacle = f"the request {what}; mock that call{(place := own_place()) and f' at {place}'}"
+
+    def _is_importing(self) -> bool:
+        """The first request imports the views. The search does that once, ahead of its runs."""
+        stack = (frame.f_code for frame, _ in traceback.walk_stack(sys._getframe()))
+        return any(code.co_filename == _IMPORTER and code not in self._outer_code for code in stack)
 
     def _on_audit(self, event: str, _args: object) -> None:
         """A plain socket does not count, because it may lead to Quorate or Redis."""
@@ -288,8 +313,12 @@ class Recorder(Listener):
             if database not in self._hidden_code:
                 self._hidden_code[database] = _HiddenCode.of(cursor.connection)
             self._hidden_code[database].add_to(step, shape)
-        elif step.write or (shape.calls and not step.reads):  # it may run a trigger or a stored function
-            step.is_opaque = True
+        else:
+            # SQLAlchemy's adapters of asynchronous drivers have fetched the whole result.
+            if isinstance(fetched := getattr(cursor, "_rows", None), list | deque):
+                _note_result(step, cursor, list(itertools.islice(fetched, _ROW_COUNT_MAX)))
+            if step.write or (shape.calls and not step.reads):  # it may run a trigger or a stored function
+                step.is_opaque = True
         self._add(step)
         return step
 
@@ -378,15 +407,26 @@ def _is_of_psycopg(cursor: Any) -> bool:
 
 
 def _look_at_result(step: Step, cursor: Any) -> None:
-    """Read the first row, and leave it for the application."""
-    values = {}
+    """Read the first rows, and leave them for the application."""
+    rows = []
     if cursor.description and cursor.rowcount > 0:
-        row = cursor.fetchone()
+        rows = cursor.fetchmany(_ROW_COUNT_MAX)
         cursor.scroll(0, mode="absolute")
-        if isinstance(row, tuple):
-            values = {column.name: value for column, value in zip(cursor.description, row, strict=True)}
+    _note_result(step, cursor, rows)
+
+
+def _note_result(step: Step, cursor: Any, rows: Sequence[Any]) -> None:
+    names = [column[0] for column in cursor.description or ()]
+    named = [row if isinstance(row, dict) else dict(zip(names, row, strict=True)) for row in rows if _is_row(row)]
+    first = named[0] if named else {}
     if step.verb == "insert":
-        step.new_id = comparable(values.get("id"))
+        step.new_id = comparable(first.get("id"))
     elif step.write is None:
-        integers = [value for name, value in values.items() if type(value) is int and not name.endswith("id")]
+        step.rows = named
+        integers = [value for name, value in first.items() if type(value) is int and not name.endswith("id")]
         step.numbers = (cursor.rowcount, *integers)
+
+
+def _is_row(row: object) -> bool:
+    """A factory of rows may make any object. The records of asyncpg are like tuples."""
+    return isinstance(row, tuple | dict) or type(row).__name__ == "Record"

@@ -7,7 +7,7 @@ import pytest
 
 from quorate.kernel.errors import UsageError
 from quorate.races.card import Card
-from quorate.races.finder.actions import Position
+from quorate.races.finder.actions import Position, Series
 from quorate.races.finder.agenda import Agenda
 from quorate.races.finder.databases import close_idle_connections
 from quorate.races.finder.findings import Finding, sightings_of
@@ -29,9 +29,11 @@ class Replays:
         *,
         request: int = 0,
         call: int = 0,
+        command: int = 0,
         fixture: str = "",
         earlier_request: int = 0,
         earlier_call: int = 0,
+        earlier_command: int = 0,
         earlier_fixture: str = "",
         rewind: Sequence[str] = (),
         other_request: Mapping[str, object] | None = None,
@@ -40,16 +42,16 @@ class Replays:
         ignore: Sequence[str] = (),
         redis: Sequence[str] = (),
     ) -> Card:
-        """Race a request or call of a test, or of one of its fixtures, against itself or against another one.
+        """Race a request, call or command of a test, or of one of its fixtures, against itself or against another one.
 
         `rewind` names the tables that get back the content which they had before the earlier request or call.
         `other_request` has the `method`, `path`, `query`, `headers` and `body` of a request that the same client sends;
-        "{2}" in its path stands for the second part of the path of the test's request. See `quorate.races.race` for
-        the rest.
+        "{2}" in its path stands for the second part of the path of the test's request, and its `copies` take further
+        values from that request. See `quorate.races.race` for the rest.
         """
-        target = Target("race", test, _position(request, call, fixture), rewound=list(rewind))
-        if earlier_request or earlier_call:
-            target.earlier = _position(earlier_request, earlier_call, earlier_fixture)
+        target = Target("race", test, _position(request, call, command, fixture), rewound=list(rewind))
+        if earlier_request or earlier_call or earlier_command:
+            target.earlier = _position(earlier_request, earlier_call, earlier_command, earlier_fixture)
         if other_request is not None:
             if target.earlier is not None:
                 raise UsageError("give either other_request or an earlier request or call, got both")
@@ -70,7 +72,7 @@ class Replays:
         redis: Sequence[str] = (),
     ) -> Card:
         """Crash a request or call at each statement."""
-        target = Target("crash", test, _position(request, call, fixture))
+        target = Target("crash", test, _position(request, call, 0, fixture))
         return self._card(target, _plan(target, 0, ignore, redis))
 
     def _card(self, target: Target, plan: SearchPlan) -> Card:
@@ -78,15 +80,19 @@ class Replays:
         close_idle_connections()
         run_plan(rerun_command(self._config), plan, results.append)
         [result] = results
-        if shown := Finding(sightings_of(results)).first_new(()):
-            return shown.failure.card
+        if sightings := sightings_of(results):
+            return Finding(sightings).most_telling.failure.card
         return result.card or Card(target.test, target.kind, {}, obstacle=result.reason)
 
 
-def _position(request: int, call: int, fixture: str) -> Position:
-    if bool(request) == bool(call):
-        raise UsageError(f"give the number of either a request or a call, got {request} and {call}")
-    return Position(request, fixture) if request else Position(call, fixture, "call")
+def _position(request: int, call: int, command: int, fixture: str) -> Position:
+    numbers: dict[Series, int] = {"request": request, "call": call, "command": command}
+    given = [Position(number, fixture, series) for series, number in numbers.items() if number]
+    if len(given) != 1:
+        raise UsageError(
+            f"give the number of either a request, a call or a command, got {request}, {call} and {command}"
+        )
+    return given[0]
 
 
 def _plan(target: Target, switches: int, ignore: Sequence[str], redis: Sequence[str]) -> SearchPlan:

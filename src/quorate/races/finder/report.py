@@ -16,6 +16,7 @@ from quorate.races.finder.plans import Ending, SearchResult
 from quorate.races.finder.prediction import KINDS, Kind
 
 TITLES: Final = {"race": "races", "crash": "crashes"}
+_HARMLESS: Final = "differences that are probably harmless"
 _ALIAS_COUNT_MAX: Final = 5
 _REASON_COUNT_MAX: Final = 10
 # After each marked step of a run, this many others are shown.
@@ -58,13 +59,21 @@ class Report:
         """Yield the title and the lines of each part that has any. The last one has the totals."""
         parts = [(f"new findings of {TITLES[kind]}", self._findings(_of_kind(self.new, kind))) for kind in KINDS]
         if self.options.is_verbose:
-            parts.append(("differences that are probably harmless", self._findings(self.harmless)))
+            parts.append((_HARMLESS, self._findings(self.harmless)))
             parts.append(("all searches", [line for result in self.results for line in _search(result)]))
+        else:
+            parts.append((_HARMLESS, self.harmless_lines()))
         parts += [("not covered", self.gaps()), ("find-races", [*self.totals(), *self.closing_lines])]
         return ((title, lines) for title, lines in parts if lines)
 
     def _findings(self, findings: Sequence[Shown]) -> list[str]:
         return [line for shown in findings for line in [*self.finding(shown), "", ""]]
+
+    def harmless_lines(self) -> list[str]:
+        """Return one line for each entry that is probably harmless."""
+        sightings = [sighting for shown in self.harmless for sighting in shown.finding.sightings]
+        sentences = {sighting.entry: sighting.failure.card._finding.removeprefix("Race: ") for sighting in sightings}
+        return [f"{entry}: {sentence}" for entry, sentence in sorted(sentences.items())]
 
     def finding(self, shown: Shown) -> list[str]:
         """Return all lines about one finding."""
@@ -77,24 +86,24 @@ class Report:
         return [*lines, *self.replay(shown, self.options)]
 
     def gaps(self) -> list[str]:
-        """Return why some requests are not covered, with the most frequent reason first."""
+        """Return why some requests and pairs were not searched, with the most frequent reason first."""
         lines = []
         told: set[str] = set()
         for kind, coverage in self.coverage.items():
-            gaps = sorted(coverage.gaps.items(), key=lambda gap: -len(gap[1]))
-            gaps = [(reason, requests) for reason, requests in gaps if reason not in told]
+            gaps = {reason: requests for reason, requests in coverage.gaps.items() if reason not in told}
             told.update(coverage.gaps)
-            count_max = len(gaps) if self.options.is_verbose else _REASON_COUNT_MAX
-            for reason, requests in gaps[:count_max]:
-                lines.append(f"{counted(len(requests), 'request')} not searched for {TITLES[kind]}: {reason}")
-                lines.append(f"  such as {requests[0]}")
-            if rest := gaps[count_max:]:
-                lines.append(
-                    f"{counted(sum(len(requests) for _, requests in rest), 'request')} for other reasons; see -v"
-                )
-            if coverage.has_untried_pairs and not self.is_interrupted:
-                lines.append("the search has ended before some pairs from different tests; raise --races-budget")
+            lines += self._reasons(gaps, "request", f"not searched for {TITLES[kind]}")
+            lines += self._reasons(coverage.untried_pairs, "pair", "not tried")
         return lines
+
+    def _reasons(self, examples: Mapping[str, list[str]], noun: str, fate: str) -> Iterator[str]:
+        reasons = sorted(examples, key=lambda reason: -len(examples[reason]))
+        count_max = len(reasons) if self.options.is_verbose else _REASON_COUNT_MAX
+        for reason in reasons[:count_max]:
+            yield f"{counted(len(examples[reason]), noun)} {fate}: {reason}"
+            yield f"  such as {examples[reason][0]}"
+        if rest := reasons[count_max:]:
+            yield f"{counted(sum(len(examples[reason]) for reason in rest), noun)} for other reasons; see -v"
 
     def totals(self) -> list[str]:
         """Return the totals of each kind of search, with a line of details."""
@@ -109,10 +118,12 @@ class Report:
                 details.append(f"{coverage.needless_count} without need of a search")
             if coverage.borrowed_count:
                 details.append(f"{counted(coverage.borrowed_count, 'pair')} from different tests")
+            if untried_count := sum(map(len, coverage.untried_pairs.values())):
+                details.append(f"{counted(untried_count, 'predicted pair')} not tried")
             if accepted_count := len(_of_kind(self.accepted, kind)):
                 details.append(counted(accepted_count, "accepted finding"))
             if harmless_count := len(_of_kind(self.harmless, kind)):
-                details.append(f"{counted(harmless_count, 'harmless difference')}, which -v shows")
+                details.append(counted(harmless_count, "harmless difference"))
             if details:
                 lines.append(f"  {'; '.join(details)}")
         return lines
@@ -143,7 +154,7 @@ def _places(shown: Shown) -> Iterator[str]:
     if aliases := sorted({alias for sighting in sightings for alias in sighting.aliases} - routes):
         more = ", …" if len(aliases) > _ALIAS_COUNT_MAX else ""
         yield f"  same code {', '.join(aliases[:_ALIAS_COUNT_MAX])}{more}"
-    for index, entry in enumerate(sorted({sighting.entry for sighting in sightings})):
+    for index, entry in enumerate(sorted({sighting.line for sighting in sightings})):
         yield f"  {'' if index else 'listed as':<10}{entry}"
 
 

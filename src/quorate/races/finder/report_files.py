@@ -17,6 +17,8 @@ def write_html(report: Report, path: Path) -> None:
     parts = ["<header><h1>Races and crashes</h1></header>", _panel([*report.totals(), *report.closing_lines])]
     for shown in report.new:
         parts += [shown.sighting.failure.card._html(), _panel(report.replay(shown, report.options))]
+    if harmless := report.harmless_lines():
+        parts += ["<header><h1>Probably harmless</h1></header>", _panel(harmless)]
     if gaps := report.gaps():
         parts += ["<header><h1>Not covered</h1></header>", _panel(gaps)]
     path.write_text(render_page("Races and crashes", parts), encoding="utf-8", errors="replace")
@@ -31,7 +33,7 @@ def write_junit(report: Report, path: Path) -> None:
     """Write one test for the search as a whole, a failed one for each new finding, and a skipped one for the others."""
     suite = ET.Element("testsuite", name="find-races")
     whole = ET.SubElement(suite, "testcase", classname="find-races", name="search")
-    summary = _printable([*report.totals(), *report.gaps(), *report.closing_lines])
+    summary = _printable([*report.totals(), *report.harmless_lines(), *report.gaps(), *report.closing_lines])
     if report.problem:
         ET.SubElement(whole, "error" if report.has_error else "failure", message=report.problem).text = summary
     else:

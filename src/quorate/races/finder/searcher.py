@@ -16,13 +16,14 @@ from typing import Any, Final, NoReturn
 
 from quorate.kernel.errors import UsageError
 from quorate.races.django_templates import compile_templates
-from quorate.races.finder.actions import Action, Listener, Position, Send
+from quorate.races.finder.actions import JOBS, Action, Listener, Position, Send
 from quorate.races.finder.clients import watch_clients
 from quorate.races.finder.databases import SeparateDatabases
+from quorate.races.finder.messages import Message
 from quorate.races.finder.plans import Ending, SearchResult, read_plan, write_result
 from quorate.races.finder.prediction import SESSIONS, Target
 from quorate.races.finder.survey import Extent, SurveyCard, real_time_s, survey
-from quorate.races.finder.tasks import watch_tasks
+from quorate.races.finder.tasks import job_of, watch_tasks
 from quorate.races.finder.views import DirectViews
 from quorate.races.forks import NoVerdict
 from quorate.races.points import has_django
@@ -128,10 +129,7 @@ class Searcher(Listener):
                 raise NoVerdict("run alone, the test does not make both requests in the same order")
             members.insert(0, self._earlier)
         elif target.borrowed is not None:
-            if action.borrow is None:
-                raise NoVerdict("the client of this request cannot send another one")
-            message = target.borrowed.message.aimed_at(action.path)
-            members.insert(0, (action.borrow(message), target.earlier_name or f"{message.method} {message.path}"))
+            members.insert(0, _borrowed(target.borrowed.message, target.earlier_name, action))
         elif target.kind == "race":
             members.append((action.duplicate(), members[0][1]))
         self._databases.commit_fixtures()
@@ -175,8 +173,18 @@ class Searcher(Listener):
         if self._pending is not None:
             number, target = self._pending
             self._pending = None
-            self.plan.agenda.learn(number, has_verdict=ending.is_verdict)
+            self.plan.agenda.learn(number, has_verdict=ending.is_verdict, has_finding=ending is Ending.FOUND)
             write_result(self._directory, SearchResult(number, target, ending, reason, card, self._spent_s()))
+
+
+def _borrowed(message: Message, name: str, host: Action) -> tuple[Send, str]:
+    """Return an action of another test, and its name."""
+    if message.method in JOBS:
+        return job_of(message), name or f"{message.method} {message.path}"
+    if host.borrow is None or host.message is None:
+        raise NoVerdict("the client of this request cannot send another one")
+    aimed = message.aimed_at(host.message)
+    return host.borrow(aimed), name or f"{aimed.method} {aimed.path}"
 
 
 def _import_all(modules: Iterable[str]) -> None:

@@ -1,18 +1,14 @@
-"""Tells a token or code that works twice from two deletes that both succeed.
+"""Tells a token that works twice from two deletes that both succeed, where the token is used up by its deletion.
 
-Both leave the right rows, so only names and the kind of the refusal differ. This guess decides whether a failure is
-shown by default, and nothing else.
+Both run the same statements, and leave the right rows. `single_use` excepts both, and this guess takes the exception
+back for some. So it can only add findings.
 """
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from typing import Final
 
-from quorate.races.finder.prediction import SESSIONS
-from quorate.races.outcomes import Outcome, Record, status_of
 from quorate.races.points import Point
-from quorate.races.refusals import has_effect
-from quorate.races.statement_texts import assigned_columns
 
 _SECRET: Final = re.compile(
     r"token|otp|nonce|secret|coupon|voucher|invit|verif|confirm|activat|reset|recover|magic|two.?factor|2fa|mfa|webauthn"
@@ -23,40 +19,6 @@ _UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 _LOGIN_CHECK: Final = "authentication"
 UNAUTHENTICATED: Final = 401
 _FORBIDDEN: Final = 403
-_REDIRECTS: Final = range(300, 400)
-_CHANGES: Final = ("insert", "replace", "update", "delete")
-_STATUS_CHANGES: Final = ({"status"}, {"state"})
-_EMPTY: Final = ("None", "''", "False")
-_SECRET_COLUMNS: Final = ("totp", "secret", "otp_key")
-
-
-def only_sets_status(results: Sequence[Record], points: Sequence[Point]) -> bool:
-    """Return whether some requests only set the status of a row and redirect, as two clicks on "Approve" do.
-
-    The second one gains nothing by its success: no row, no session, no cookie, and no answer of its own.
-    """
-    first = results[0]
-    if status_of(first) not in _REDIRECTS or any(result.fields != first.fields for result in results):
-        return False
-    if any(path.startswith(".cookies") for path, _ in first.fields):
-        return False
-    effects = [point for point in points if point.verb != "commit" and (has_effect(point) or point.verb in _CHANGES)]
-    return all(point.verb == "update" and assigned_columns(point.text) in _STATUS_CHANGES for point in effects)
-
-
-def only_stores_secret(before: Outcome, after: Outcome) -> bool:
-    """Return whether some requests only fill empty columns of one row with a secret, as the setup of TOTP does.
-
-    To use up a secret is the opposite: it removes a value, or changes one.
-    """
-    old_rows = [row for row in before - after if row.subject != SESSIONS]
-    new_rows = [row for row in after - before if row.subject != SESSIONS and " " not in row.subject]
-    if len(old_rows) != 1 or len(new_rows) != 1 or old_rows[0].subject != new_rows[0].subject:
-        return False
-    old_values = dict(old_rows[0].fields)
-    changed = [path for path, value in new_rows[0].fields if value != old_values.get(path)]
-    are_new = all(old_values.get(path) in _EMPTY for path in changed)
-    return are_new and any(path.endswith(_SECRET_COLUMNS) for path in changed)
 
 
 def is_about_secret(

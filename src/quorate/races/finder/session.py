@@ -4,15 +4,16 @@ import sys
 from collections.abc import Callable
 from typing import Final
 
+from quorate.races.finder.accepted import add_accepted, read_accepted
 from quorate.races.finder.agenda import Agenda, add_limits
-from quorate.races.finder.borrowing import borrowed_targets
-from quorate.races.finder.coverage import BEYOND_BUDGET, coverage_of
+from quorate.races.finder.borrowing import pairs_among
+from quorate.races.finder.coverage import BEYOND_BUDGET, TEST_FAILED, coverage_of, untried_pairs
 from quorate.races.finder.databases import close_idle_connections
-from quorate.races.finder.findings import Finding, Sighting, add_accepted, merged, read_accepted, sightings_of
+from quorate.races.finder.findings import Finding, Sighting, merged, sightings_of
 from quorate.races.finder.options import Options
 from quorate.races.finder.plans import Command, Ending, RerunFailed, SearchPlan, SearchResult, run_plan
 from quorate.races.finder.prediction import KINDS, SESSIONS, RecordedTest, Target
-from quorate.races.finder.report import Report, Shown, counted
+from quorate.races.finder.report import TITLES, Report, Shown, counted
 from quorate.races.finder.report_files import write_html, write_junit
 from quorate.races.finder.survey import RESPONSE, real_time_s
 
@@ -51,8 +52,12 @@ class Session:
         tests = [self.tests[name] for name in sorted(self.tests)]
         add_limits(tests)
         passed = [test for test in tests if test.test not in self.failed_tests]
-        borrowed = borrowed_targets(passed)
+        borrowed, blocked = pairs_among(passed)
         targets = [*(target for test in passed for target in test.targets), *borrowed]
+        for test in tests:
+            blocked += test.blocked
+            if test.test in self.failed_tests:
+                blocked += [(target, TEST_FAILED) for target in test.targets if target.is_pair]
         errors = []
         rest = BEYOND_BUDGET
         try:
@@ -64,9 +69,7 @@ class Session:
             rest = _INTERRUPTED
         errors += [result.reason for result in self._results if result.ending is Ending.ERROR][:1]
         coverage = {kind: coverage_of(kind, tests, self.failed_tests, self._results, rest) for kind in KINDS}
-        ended = [result.target for result in self._results if result.ending is not Ending.OUT_OF_TIME]
-        tried = {candidate for target in ended for candidate in target.candidates}
-        coverage["race"].has_untried_pairs = any(not target.candidates <= tried for target in borrowed)
+        coverage["race"].untried_pairs = untried_pairs(targets, blocked, self._results, rest)
         report = Report(self._options, self._replay, self._results, coverage, closing_lines=errors)
         self._add_findings(report, targets)
         if errors:
@@ -75,12 +78,30 @@ class Session:
         elif rest == _INTERRUPTED:
             report.is_interrupted = True
             report.problem = _INTERRUPTED
-        elif not coverage["race"].request_count:
-            report.problem = f"nothing was searched: {_NO_REQUESTS}"
-        elif not coverage["race"].is_meaningful:
-            report.problem = "nothing was searched; see the reasons above"
+        else:
+            report.problem = self._lack_of_coverage(report)
         self._conclude(report)
         return report
+
+    def _lack_of_coverage(self, report: Report) -> str:
+        """Return why too little was searched, or ""."""
+        percent_min = self._options.coverage_percent_min
+        races = report.coverage["race"]
+        if not races.request_count:
+            if percent_min == 0:
+                return ""
+            failures = f"; {counted(len(self.failed_tests), 'test')} failed first" if self.failed_tests else ""
+            return f"nothing was searched: {_NO_REQUESTS}{failures}"
+        requests = [request for test in self.tests.values() for request in test.requests]
+        needs_search = any(candidates for request in requests for candidates in request.candidates.values())
+        has_verdict = any(result.ending.is_verdict for result in self._results)
+        if not races.is_meaningful or (needs_search and not has_verdict):
+            return "nothing was searched; see the reasons above"
+        for kind, coverage in report.coverage.items():
+            if percent_min and 100 * coverage.covered_count < percent_min * coverage.request_count:
+                share = f"{100 * coverage.covered_count // coverage.request_count}% of the requests are covered"
+                return f"only {share} for {TITLES[kind]}, but --races-coverage is {percent_min:g}"
+        return ""
 
     def _run(self, tests: list[RecordedTest], targets: list[Target], say: Callable[[str], object]) -> None:
         options = self._options
@@ -106,28 +127,34 @@ class Session:
     def _add_findings(self, report: Report, targets: list[Target]) -> None:
         sightings = sightings_of(self._results, targets)
         serious = [sighting for sighting in sightings if self._is_serious(sighting)]
+        # A response that differs because rows are wrong is part of that finding.
+        wrong_rows = {(sighting.result.number, sighting.group) for sighting in serious if not _is_answer(sighting)}
+        serious = [
+            sighting
+            for sighting in serious
+            if not _is_answer(sighting) or (sighting.result.number, sighting.group) not in wrong_rows
+        ]
         for finding in merged(serious):
             if new := [sighting for sighting in finding.sightings if not sighting.is_accepted(self._accepted)]:
                 report.new.append(_shown(Finding(new)))
             else:
                 report.accepted.append(_shown(finding))
-        # A response that differs because rows are wrong is part of that finding.
         groups = {sighting.group for sighting in serious if sighting.failure.cause}
         harmless = [sighting for sighting in sightings if not self._is_serious(sighting)]
-        apart = [sighting for sighting in harmless if sighting.group not in groups]
+        apart = [sighting for sighting in harmless if not _is_answer(sighting) or sighting.group not in groups]
         report.harmless = [_shown(finding) for finding in merged(apart)]
 
     def _is_serious(self, sighting: Sighting) -> bool:
         """An accepted finding stays one if a later rule calls it harmless, because it stands for its pairs too."""
-        if not sighting.failure.is_harmless:
+        if not sighting.failure.is_harmless or self._options.is_strict:
             return True
-        return sighting.subject not in (RESPONSE, SESSIONS) and sighting.is_accepted(self._accepted)
+        return not _is_answer(sighting) and sighting.is_accepted(self._accepted)
 
     def _conclude(self, report: Report) -> None:
         options = self._options
         if report.new and options.accepts:
-            entries = {sighting.entry for shown in report.new for sighting in shown.finding.sightings}
-            add_accepted(options.accepted_file, entries)
+            lines = {sighting.line for shown in report.new for sighting in shown.finding.sightings}
+            add_accepted(options.accepted_file, lines)
             report.closing_lines.append(f"The new findings are now accepted in {options.accepted_file}.")
         elif report.new:
             report.closing_lines.append("FAILED: fix the new findings, or accept them with --races-accept.")
@@ -139,10 +166,12 @@ class Session:
             write_junit(report, options.junit_file)
 
 
+def _is_answer(sighting: Sighting) -> bool:
+    return sighting.subject in (RESPONSE, SESSIONS)
+
+
 def _shown(finding: Finding) -> Shown:
-    sighting = finding.first_new(())
-    assert sighting is not None, "a finding has a sighting"
-    return Shown(finding, sighting)
+    return Shown(finding, finding.most_telling)
 
 
 class _Progress:
@@ -158,7 +187,7 @@ class _Progress:
     def add(self, result: SearchResult) -> None:
         agenda = self._agenda
         self._results.append(result)
-        agenda.learn(result.number, has_verdict=result.ending.is_verdict)
+        agenda.learn(result.number, has_verdict=result.ending.is_verdict, has_finding=result.ending is Ending.FOUND)
         now_s = real_time_s()
         if now_s - self._said_s < _PROGRESS_S and result.ending is not Ending.FOUND:
             return

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 from quorate.base.sqlcore import POSTGRESQL, Tokens
 from quorate.races.statements import Reading, first_change
 from quorate.sql.typed import nodes
+from quorate.sql.typed.tree_search import walk
 
 ANY_TABLE: Final = "*"
 _PLACEHOLDER: Final = re.compile(r"%(?:\((\w+)\))?[sbt]|%%")
@@ -62,6 +63,14 @@ class Step:
     new_id: str = ""
     # For an update: the line that calls `save`, if a model has such a method.
     saved_by: str = ""
+    # For a statement: its text without the values of its parameters.
+    text: str = ""
+    # For a query: its first rows.
+    rows: Sequence[Mapping[str, object]] = ()
+    # For a write: the value of each column. That of an expression is the tuple of its constants and parameters.
+    assigned: Mapping[str, object] = field(default_factory=dict)
+    # For a step that may write: the functions of the application that lead to it; see `Operation`.
+    functions: str = ""
 
     @functools.cached_property
     def name(self) -> str:
@@ -83,6 +92,7 @@ class Shape:
     """A statement without the values of its parameters."""
 
     def __init__(self, sql: str, *, has_parameters: bool) -> None:
+        self._text = sql
         self._keys: list[str | int] = []
         if has_parameters:
             sql = _PLACEHOLDER.sub(self._numbered, sql)
@@ -99,6 +109,7 @@ class Shape:
         self._write: _Pattern | None = None
         self._is_opaque = False
         self._has_generated_ids = False
+        self._assigned: dict[str, list[nodes.Term]] = {}
         if reading.tree is not None:
             self._read_tree(reading.tree, reading.parts)
         elif self.verb in _LOCAL_VERBS:
@@ -130,7 +141,8 @@ class Shape:
         if not isinstance(tree, nodes.Change):
             return
         if tree.verb == "insert":
-            self._write = _Pattern(str(tree.target.origin).lower(), _inserted_values(tree), None)
+            self._assigned = _inserted_values(tree)
+            self._write = _Pattern(str(tree.target.origin).lower(), self._assigned, None)
             names = tree.target.column_names
             self._has_generated_ids = not tree.conflicts and "id" not in names and bool(names or not tree.rows)
             if tree.conflicts:
@@ -138,7 +150,8 @@ class Shape:
             return
         target, *others = _patterns_of([tree.target, *nodes.items_of(tree.origin)], tree.where, None)
         self._reads += [target, *others]
-        assigned = frozenset(name for names, _ in tree.assignments for name in names)
+        self._assigned = {name: [term] for names, term in tree.assignments for name in names}
+        assigned = frozenset(self._assigned)
         kept = {column: terms for column, terms in target.equal.items() if column not in assigned}
         self._write = _Pattern(target.table, kept, assigned or None)
 
@@ -147,6 +160,8 @@ class Shape:
         step = Step(line, self.verb, [self._rows(read, parameters) for read in self._reads], is_opaque=self._is_opaque)
         if self._write is not None:
             step.write = self._rows(self._write, parameters)._replace(has_generated_ids=self._has_generated_ids)
+        step.text = self._text
+        step.assigned = {column: self._assigned_value(terms, parameters) for column, terms in self._assigned.items()}
         return step
 
     def _rows(self, pattern: _Pattern, parameters: Any) -> Rows:
@@ -158,17 +173,31 @@ class Shape:
         return Rows(pattern.table, equal, pattern.columns)
 
     def _value(self, term: nodes.Term, parameters: Any) -> str:
-        while isinstance(term, nodes.Cast):
-            term = term.term
+        return comparable(self._given(_without_casts(term), parameters))
+
+    def _assigned_value(self, terms: list[nodes.Term], parameters: Any) -> object:
+        if len(terms) == 1 and isinstance(term := _without_casts(terms[0]), nodes.Constant | nodes.Parameter):
+            return self._given(term, parameters)
+        parts = (part for part in walk(terms) if isinstance(part, nodes.Constant | nodes.Parameter))
+        return tuple(self._given(part, parameters) for part in parts)
+
+    def _given(self, term: nodes.Term, parameters: Any) -> object:
+        """Return the value of a constant or a parameter; `Ellipsis` if it is not known."""
         if isinstance(term, nodes.Constant):
-            return comparable(term.value)
+            return term.value
         if isinstance(term, nodes.Parameter):
             key: Any = self._parameters.get(term.number)
             if isinstance(parameters, Mapping):
-                return comparable(parameters.get(key))
+                return parameters.get(key, ...)
             if isinstance(parameters, Sequence) and isinstance(key, int) and key < len(parameters):
-                return comparable(parameters[key])
-        return ""
+                return parameters[key]
+        return ...
+
+
+def _without_casts(term: nodes.Term) -> nodes.Term:
+    while isinstance(term, nodes.Cast):
+        term = term.term
+    return term
 
 
 def comparable(value: object) -> str:

@@ -17,15 +17,16 @@ from quorate.races.finder.harmless import (
     mixes_up_answers,
     renews_login,
     repeats_oauth_code,
+    signs_in,
 )
 from quorate.races.finder.prediction import SESSIONS
-from quorate.races.finder.secrets import UNAUTHENTICATED, is_about_secret, only_sets_status, only_stores_secret
+from quorate.races.finder.secrets import UNAUTHENTICATED, is_about_secret
+from quorate.races.finder.single_use import are_two_deletes, succeeds_twice
 from quorate.races.forks import NoVerdict
 from quorate.races.interleaving import Plan, Trace
-from quorate.races.orders import Order
-from quorate.races.outcomes import CLIENT_ERROR_MIN, SERVER_ERROR, Outcome, Record, result_of, status_of
+from quorate.races.orders import Order, Sleepers
+from quorate.races.outcomes import SERVER_ERROR, Outcome, Record, result_of, status_of
 from quorate.races.points import Point
-from quorate.races.refusals import outline_of
 from quorate.races.requests import Request, _Proof, prove_requests
 from quorate.races.source import Scenario
 from quorate.races.wording import crash_sentences
@@ -41,7 +42,7 @@ class Failure(NamedTuple):
     card: Card
     # The lines and tables of the statements that explain it; empty if they are not known.
     cause: tuple[str, ...]
-    # Whether it is shown only on request, and never fails a session.
+    # Whether it gets only one line, and fails a session only with `--races-strict`.
     is_harmless: bool = False
     # Whether it is a serialization failure.
     is_conflict: bool = False
@@ -95,6 +96,7 @@ class _Survey(_Proof):
         self._names = {title_of(str(number)): name for number, name in enumerate(names, 1)}
         self._whole = SurveyCard(card.target, card.kind, dict(card.tested))
         self._calm: Trace | None = None
+        self._serial_runs: list[Trace] = []
         # The subjects whose failure has a statement that waits for a lock.
         self._with_waits: set[str] = set()
         super().__init__(self._whole, *args)
@@ -107,7 +109,13 @@ class _Survey(_Proof):
         first = [event.point for event in trace.events if event.actor.partition(".")[0] == "1"]
         tables = {place[1] for point in first for place in point.committed if isinstance(place, tuple)}
         if (table := self._extent.first_table) and table not in tables:
-            raise NoVerdict(f"in this test, the request of another test does not write to {table}: it {first[-1].text}")
+            raise NoVerdict(f"the rival from another test does not write to {table} here: it {first[-1].text}")
+        return trace
+
+    def _reference(self, beginning: Order, sleepers: Sleepers, absent: tuple[str, ...] = ()) -> Trace:
+        trace = super()._reference(beginning, sleepers, absent)
+        if not absent:
+            self._serial_runs.append(trace)
         return trace
 
     def _run(self, plan: Plan) -> Trace:
@@ -185,12 +193,9 @@ class _Survey(_Proof):
         if works_twice:
             told.pop(SESSIONS, None)
         if new - harmless:  # the first sentence has room for two symptoms
-            told = {
-                name: told[name] for name in sorted(told, key=lambda name: name == SESSIONS) if name not in incidental
-            }
+            names = [name for name in told if works_twice or name not in incidental]
+            told = {name: told[name] for name in sorted(names, key=lambda name: name == SESSIONS)}
         failure = self._failure(trace, wrong._replace(differences=told), schedule)
-        if works_twice:
-            failure.card._finding = failure.card._finding.replace("Race: ", "Race: a token or code works twice: ", 1)
         failures.update({subject: failure._replace(is_harmless=subject in harmless) for subject in new})
 
     def _incidental(self, subjects: set[str], trace: Trace, expected: Outcome) -> set[str]:
@@ -206,22 +211,17 @@ class _Survey(_Proof):
         return incidental
 
     def _works_twice(self, trace: Trace, expected: Outcome, pair: RacingPair | None) -> bool:
-        """Return whether both requests succeed with a secret that is meant for one.
-
-        The rows may then be right, just as after two deletes of one row that both succeed.
-        """
-        found, serial = _results(trace.outcome), _results(expected)
-        if len(set(map(outline_of, found))) > 1 or len(set(map(outline_of, serial))) == 1:
+        """Return whether both requests succeed with something that is meant for one."""
+        if self._card.kind != "race" or not succeeds_twice(trace, self._serial_runs):
             return False
-        if status_of(found[0]) >= CLIENT_ERROR_MIN or only_sets_status(found, trace.points):
-            return False
-        if only_stores_secret(self._stage.before, trace.outcome):
-            return False
-        read, write = (pair.first.point, pair.second.point) if pair is not None else (None, None)
-        statuses = {status_of(result) for result in serial}
-        if renews_login(self._stage.before, trace.outcome):  # the later request only has the old session key
+        names, before = list(self._names.values()), self._stage.before
+        statuses = {status_of(result) for result in _results(expected)}
+        if renews_login(before, trace.outcome):  # both delete the old session, and the later one only has its key
             statuses.discard(UNAUTHENTICATED)
-        return is_about_secret(" ".join(self._names.values()), read, statuses, write)
+        elif not are_two_deletes(trace, names, pair) or signs_in(before, trace.outcome):
+            return True
+        read, write = (pair.first.point, pair.second.point) if pair is not None else (None, None)
+        return is_about_secret(" ".join(names), read, statuses, write)
 
     def _failure(self, trace: Trace, wrong: Mismatch, schedule: str) -> Failure:
         """Make the card that a search would have if it ended at this run."""

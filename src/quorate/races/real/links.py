@@ -278,6 +278,7 @@ class Links:
             raise
         else:
             point.is_void = getattr(result, "rowcount", 1) == 0
+            point.has_rows = point.verb == "select" and getattr(result, "rowcount", 0) > 0
             if not point.is_void:
                 link.changed.update(("", name) for name in whole.targets & link.schema.names)
             return result

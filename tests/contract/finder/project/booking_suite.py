@@ -2,6 +2,7 @@
 
 from unittest.mock import Mock
 
+from django.core.management import call_command
 from django.db import connection
 from django.test import AsyncRequestFactory, RequestFactory, TestCase, override_settings
 from rest_framework.test import APIRequestFactory, force_authenticate
@@ -71,6 +72,42 @@ class Tasks(Case):
 
     def test_a_view_starts_a_task(self):
         assert self.client.post("/book").status_code == 200
+
+
+class Command(Case):
+    def test_a_view_and_a_command(self):
+        assert self.post("like") == [200]
+        call_command("age", years=2)
+
+
+class JobsApart(Case):
+    def test_view(self):
+        assert self.post("like") == [200]
+
+    def test_command(self):
+        call_command("age", years=2)
+
+    def test_periodic_task(self):
+        bookings.age_all.delay()
+
+
+class OneView(Case):
+    def amend(self, **fields):
+        return self.client.post("/amend", {"id": Booking.objects.create().pk, **fields}).status_code
+
+    def test_note(self):
+        assert self.amend(note="aisle") == 200
+
+    def test_state(self):
+        assert self.amend(state="paid") == 200
+
+
+class Operations(Case):
+    def test_count(self):
+        assert self.client.post("/operate", {"operation": "count"}).status_code == 200
+
+    def test_append(self):
+        assert self.client.post("/operate", {"operation": "append"}).status_code == 200
 
 
 class LimitInOneTest(Case):

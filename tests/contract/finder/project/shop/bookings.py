@@ -217,6 +217,31 @@ def expire(pk):
 
 
 @app.task
+def age_all():
+    for booking in Booking.objects.all():
+        booking.version += 10
+        booking.save()
+
+
+def amend(request):
+    booking = Booking.objects.get(pk=request.POST["id"])
+    for name in request.POST.keys() - {"id"}:
+        setattr(booking, name, request.POST[name])
+    booking.save()
+    return HttpResponse()
+
+
+def operate(request):
+    booking = Booking.objects.get()
+    if request.POST["operation"] == "count":
+        booking.version += 1
+    else:
+        booking.note += "!"
+    booking.save()
+    return HttpResponse()
+
+
+@app.task
 def confirm(pk):
     Booking.objects.get(pk=pk)
 
@@ -231,7 +256,7 @@ urlpatterns = [
     *(path(f"{view.__name__}/<int:pk>", view) for view in (edit, cancel, pay, close, revise, like, remove, purge)),
     *(path(view.__name__, view) for view in (claim, give, book, rename, spend)),
     *(path(f"{view.__name__}/<int:pk>", view) for view in (reopen, settle, wait, withdraw, remind)),
-    *(path(view.__name__, view) for view in (resend, new_key)),
+    *(path(view.__name__, view) for view in (resend, new_key, amend, operate)),
     *(path(f"{view.__name__}/<key>", view) for view in (approve, sign_in, set_up_otp)),
     *(path(view.__name__, view) for view in (log_in_with_provider, last_step_of_gift, last_step_of_booking, visit)),
     path("enter/<key>", enter),

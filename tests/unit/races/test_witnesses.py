@@ -1,0 +1,156 @@
+"""Which requests of the same code get a search of their own, and which actions of different tests are paired."""
+
+import json
+import random
+
+import pytest
+
+from quorate.races.finder.actions import COMMAND
+from quorate.races.finder.agenda import Agenda
+from quorate.races.finder.borrowing import pairs_among
+from quorate.races.finder.coverage import coverage_of, untried_pairs
+from quorate.races.finder.messages import Message
+from quorate.races.finder.plans import Ending, SearchResult
+from tests.unit.races.test_finder import DROP, READ, TAKE, alone, order, recorded, searched, step
+
+SUM = 'SELECT sum("amount") AS "left" FROM "movement"'
+MOVE = 'INSERT INTO "movement" ("amount", "note", "account_id") VALUES (%s, %s, %s)'
+CONTACT = 'SELECT * FROM "contact" WHERE "id" = %s'
+SAVE = 'UPDATE "contact" SET "phone" = %s, "city" = %s WHERE "id" = %s'
+JSON = {"content-type": "application/json"}
+
+
+def withdrawal(test, balance, amount, note="", account=1):
+    return recorded(
+        ("POST /withdraw", step(SUM, rows=[{"left": balance}]), step(MOVE, -amount, note, account)), test=test
+    )
+
+
+def raced(*tests):
+    return [result for result in searched(*tests) if result.target.kind == "race"]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_further_tests_never_take_a_witness_from_the_search(seed):
+    rng = random.Random(seed)
+    values = {str(number): (rng.choice([50, 100, 1000]), rng.choice([1, 10, 100])) for number in range(12)}
+    tests = [withdrawal(name, *values[name]) for name in rng.sample(sorted(values), len(values))]
+
+    for count in range(1, len(tests)):
+        tried = sorted(values[result.target.test] for result in raced(*tests[:count]))
+        assert tried == sorted({values[test.test] for test in tests[:count]})
+
+
+def test_ids_and_free_text_make_no_further_witness_but_a_state_does():
+    notes = ["For the rent", "0d5c3a4e-1b2f-4c6d-8e9f-0a1b2c3d4e5f", "pending"]
+
+    assert order(raced(*(withdrawal(str(n), 100, 10, note, n) for n, note in enumerate(notes)))) == "02"
+
+
+def test_further_witnesses_come_last_and_their_requests_are_not_covered_before():
+    tests = [withdrawal("a", 100, 10), withdrawal("b", 100, 100), recorded(("POST /two", step(TAKE, 1), step(DROP, 2)))]
+
+    *results, last = searched(*tests)
+
+    assert (results[-1].target.kind, last.target.test) == ("crash", "b")
+    assert coverage_of("race", tests, (), results, "no time").gaps == {"no time": ["POST /withdraw in b"]}
+
+
+def edit(test, method="PATCH", **changes):
+    row = {"id": 1, "phone": "", "city": ""}
+    saved = row | changes
+    steps = step(CONTACT, 1, rows=[row]), step(SAVE, saved["phone"], saved["city"], 1)
+    return recorded((f"{method} /contact", *steps), test=test, message=Message(method, "/contact/1"))
+
+
+def test_two_edits_through_one_view_are_paired_if_they_change_different_columns():
+    [pair] = pairs_among([edit("a", phone="1"), edit("b", phone="2"), edit("c", city="Oslo")]).targets
+
+    assert (pair.test, pair.borrowed.test) == ("a", "c")
+    assert pairs_among([edit("a", phone="1"), edit("b", phone="2")]) == ([], [])
+
+
+def test_a_put_takes_no_rival_from_a_patch():
+    puts = [edit(f"put {number}", "PUT", **changes) for number, changes in enumerate([{"phone": "1"}, {"city": "a"}])]
+
+    targets = pairs_among([*puts, edit("a", phone="1"), edit("b", city="a")]).targets
+
+    assert len(targets) == len({name for target in targets for name in target.candidates}) == 2
+
+
+def form(**fields):
+    parts = [
+        f'--B\r\nContent-Disposition: form-data; name="{name}"\r\n\r\n{value}\r\n' for name, value in fields.items()
+    ]
+    return Message("POST", "/drop", "", {"content-type": "multipart/form-data"}, f"{''.join(parts)}--B--".encode())
+
+
+MESSAGES = {
+    "path": lambda pk: Message("POST", f"/drop/{pk}"),
+    "query": lambda pk: Message("POST", "/drop", f"count=7&seat_id={pk}"),
+    "form": lambda pk: Message(
+        "POST", "/drop", "", {"content-type": "application/x-www-form-urlencoded"}, f"count=7&id={pk}".encode()
+    ),
+    "multipart": lambda pk: form(count=7, id=pk),
+    "json": lambda pk: Message("POST", "/drop", "", JSON, json.dumps({"count": 7, "variables": {"pk": pk}}).encode()),
+}
+
+
+@pytest.mark.parametrize("host", MESSAGES)
+@pytest.mark.parametrize("rival", MESSAGES)
+def test_a_rival_is_aimed_at_the_row_wherever_the_requests_name_it(host, rival):
+    """The row of the host has another id in the search, and the id of the rival is equal to its count."""
+    taking = recorded(("POST /take", step(READ, 1), step(TAKE, 1)), message=MESSAGES[host](1))
+    dropping = recorded(("POST /drop", step(DROP, 7)), message=MESSAGES[rival](7))
+
+    [pair] = pairs_among([taking, dropping]).targets
+
+    assert pair.borrowed.message.aimed_at(MESSAGES[host](42)) == MESSAGES[rival](42)
+
+
+@pytest.mark.parametrize("body", [b"{", b"\xff", b"7", b"[" * 10_000])
+def test_a_broken_body_names_no_row(body):
+    assert Message("POST", "", "", JSON, body).values() == {"path.0": ""}
+
+
+def test_a_command_is_a_rival_also_of_a_view_that_does_not_read():
+    message = Message(COMMAND, "shop.commands.expire.Command")
+    command = recorded((f"{COMMAND} expire", step("SELECT * FROM seat"), step(TAKE, 5)), message=message)
+
+    [pair] = pairs_among([alone("POST /take", "/take/1", step(TAKE, 1)), command]).targets
+
+    assert (pair.title, pair.borrowed.message) == ("POST /take + command expire", message)
+    assert command.requests == []
+
+
+def rivals(count):
+    others = [alone(f"POST /{number}", "/free/7", step(f"{TAKE} -- {number}", 7)) for number in range(count)]
+    return [alone("POST /take", "/take/1", step(READ, 1), step(TAKE, 1)), *others]
+
+
+@pytest.mark.parametrize(("ending", "search_count", "untried_count"), [(Ending.HELD, 3, 2), (Ending.FOUND, 1, 0)])
+def test_further_rivals_are_tried_or_counted_until_one_shows_a_race(ending, search_count, untried_count):
+    targets, blocked = pairs_among(rivals(5))
+    agenda = Agenda([], targets)
+    results = []
+    while pending := agenda.peek():
+        agenda.learn(pending[0], has_verdict=True, has_finding=ending is Ending.FOUND)
+        results.append(SearchResult(*pending, ending))
+
+    untried = untried_pairs(targets, blocked, results, "no time")
+
+    assert (len(results), sum(map(len, untried.values()))) == (search_count, untried_count)
+    assert all("at most 3 rivals" in reason for reason in untried)
+
+
+def test_each_pair_that_is_not_tried_has_its_reason():
+    by_name = alone("POST /drop", "/drop/a", step("DELETE FROM seat WHERE name = %s", "a"))
+    targets, blocked = pairs_among([*rivals(2), by_name])
+
+    untried = untried_pairs(targets, blocked, [SearchResult(0, targets[0], Ending.UNKNOWN, "refused")], "no time")
+
+    assert {reason.partition(";")[0]: titles for reason, titles in untried.items()} == {
+        "refused": ["POST /0 + POST /take"],
+        "no time": ["POST /1 + POST /take"],
+        "the requests name their rows in different ways": ["POST /drop + POST /take"],
+    }
