@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from quorate.race_options import add_options
+from quorate.race_options import add_options, why_no_finder
 
 if TYPE_CHECKING:
     from quorate.races.finder.replays import Replays
@@ -76,7 +76,10 @@ def pytest_load_initial_conftests(
     early_config: pytest.Config, parser: pytest.Parser, args: list[str]
 ) -> Generator[None, Any, Any]:
     """Replace SQLite before a conftest uses it. Accept the deprecated options, unless a conftest has such names."""
-    if getattr(early_config.known_args_namespace, "races_postgresql", False):
+    given = vars(early_config.known_args_namespace)
+    if any(map(given.get, ("find_races", "races_accept", "races_postgresql"))) and (problem := why_no_finder()):
+        raise pytest.UsageError(problem)
+    if given.get("races_postgresql"):
         _use_throwaway_postgresql(early_config)
     result = yield
     if any(word.partition("=")[0] in _OLD_OPTIONS for word in args):

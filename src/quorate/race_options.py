@@ -3,8 +3,18 @@
 pytest loads it in every project that it runs. So it stands outside of `races`, and needs only the standard library.
 """
 
+import importlib.util
 from collections.abc import Callable
 from pathlib import Path
+
+
+def why_no_finder() -> str:
+    """Return what must be installed for these options, or ""."""
+    if importlib.util.find_spec("quorate.races") is None:
+        return "the race finder is not a part of quorate-sim; install quorate-db or quorate-client instead"
+    if importlib.util.find_spec("apsw") is None:
+        return "the race finder needs the extra `races` of quorate-client"
+    return ""
 
 
 def add_options(add: Callable[..., object]) -> None:

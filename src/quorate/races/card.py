@@ -15,6 +15,20 @@ from quorate.races.columns import side_by_side
 SERIAL: Final = "the outcome is that of a serial order"
 ONCE_OR_NEVER: Final = "the request takes effect once, or not at all"
 ONCE: Final = "the request takes effect once"
+FAULTS: Final = {
+    "crash": "the process is killed",
+    "stop": "the process stops gracefully, and cancels the work that still runs",
+    "pause": "the process is paused until its leases have ended",
+    "drop": "the request is applied, but its reply is lost",
+    "refuse": "the request is refused",
+    "exhaust": "the request is applied, but its reply is lost in every attempt of the step",
+    "conflict": "another client has changed a key that the transaction read",
+    "repeat": "the job is delivered again",
+    "fail": "the step fails permanently",
+    "failover": "the leader of the cluster is killed",
+    "overload": "the outside systems stall while calls continue to arrive",
+}
+INVARIANT: Final = "your invariant and assertions"
 # The names of the properties are part of the API. A card prints these words instead.
 _PLAIN_CLAIMS: Final = {SERIAL: "each order ends as if the requests had run one after the other"}
 _STORY_LINE_COUNT_MAX: Final = 30

@@ -13,6 +13,7 @@ from typing import Any
 from quorate.races.native_clients import watch_native_clients
 from quorate.races.patching import intercept, when_imported
 from quorate.races.points import Points, has_django
+from quorate.races.shared_sessions import shared_sessions
 from quorate.sim import World
 from quorate.sim.running import running_incarnation
 
@@ -92,8 +93,12 @@ def refuse_shared_objects(points: Points) -> None:
     def is_own(one: object, *_: object) -> bool:
         return owners.setdefault(id(one), (one, running_incarnation()))[1] is running_incarnation()
 
-    hook = points.escaping("shares a model or a session with another process; load or open it in the request", is_own)
+    def is_own_session(session: object, *_: object) -> bool:
+        return session in shared_sessions.origins or is_own(session)
+
+    what = "shares a model or a session with another process; load or open it in the request"
     if has_django():
-        points.wrap(sys.modules["django.db.models"].Model, "save_base", hook)
+        points.wrap(sys.modules["django.db.models"].Model, "save_base", points.escaping(what, is_own))
     if module := sys.modules.get("sqlalchemy.orm.session"):
-        points.wrap(module.Session, "get_bind", hook)
+        points.wrap(module.Session, "get_bind", points.escaping(what, is_own_session))
+    shared_sessions.refuse_the_rest(points)

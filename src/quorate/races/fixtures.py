@@ -11,6 +11,7 @@ import quorate.sql
 from quorate.api import SyncDatabase, urls
 from quorate.kernel.errors import UsageError
 from quorate.races.points import has_django
+from quorate.races.simulated_node import has_embedded_tables
 
 T = TypeVar("T")
 
@@ -60,7 +61,7 @@ class Fixtures:
         for key, one in urls._shared.clients.items():
             self._places.get(id(one), []).extend(filter(None, key[:2]))
         # A project on its own servers has no client. If its code opens one, the proof begins again with a node.
-        self.needs_node = bool(self.clients)
+        self.needs_node = bool(self.clients) and has_embedded_tables()
         if is_empty:
             self.copied.update(self.clients)
         elif has_django():

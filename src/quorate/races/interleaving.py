@@ -114,8 +114,10 @@ class Trace:
         """The events of an ended run, as a card tells them.
 
         FastAPI runs a plain view in another thread. If one thread does all the work of a request, it gets its name.
+        The request itself may still end the transaction of that thread.
         """
-        workers = {event.actor for event in self.events if event.point.kind not in ("start", "end")}
+        steps = [event for event in self.events if event.point.kind not in ("start", "end")]
+        workers = {event.actor for event in steps if event.point.verb not in ("commit", "rollback")}
         units = {actor: actor.partition(".")[0] for actor in workers}
         counts = Counter(units.values())
         names = {actor: unit for actor, unit in units.items() if unit.isdecimal() and counts[unit] == 1}

@@ -17,8 +17,8 @@ from quorate.api import SyncDatabase
 from quorate.base.sqlcore import quoted
 from quorate.races.decoding import decoded
 from quorate.races.fixtures import user_keys
+from quorate.races.simulated_node import sequences_table
 from quorate.races.templates import ID_SHIFT
-from quorate.sql.typed.sequences import TABLE as SEQUENCES
 
 KEY_READS: Final = {
     "string": [b"GET"],
@@ -276,7 +276,7 @@ class Stored:
                 yield Record.of(f"queue {name}", {"jobs": count})
 
 
-def _rows_of(sql: quorate.sql.Database, table: str) -> list[dict[str, object]]:
+def _rows_of(sql: "quorate.sql.Database", table: str) -> list[dict[str, object]]:
     rows = sql.execute(f"SELECT * FROM {quoted(table)}")
     names = [column[0] for column in rows.description or ()]
     return [dict(zip(names, row, strict=True)) for row in rows]
@@ -284,16 +284,17 @@ def _rows_of(sql: quorate.sql.Database, table: str) -> list[dict[str, object]]:
 
 def shift_sequences(db: SyncDatabase) -> None:
     """Advance each sequence that has room, by a multiple of ID_SHIFT that the ids of no table have."""
+    sequences = sequences_table()
     for _, sql, _ in _databases(db):
-        if sql.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", [SEQUENCES]).fetchall():
-            for rank, (name,) in enumerate(sql.execute(f"SELECT name FROM {SEQUENCES}").fetchall(), _FIRST_RANK):
-                query = f"UPDATE {SEQUENCES} SET last = last + ?1 WHERE name = ?2 AND last + 2 * ?1 < highest"
+        if sql.execute("SELECT 1 FROM sqlite_schema WHERE name = ?", [sequences]).fetchall():
+            for rank, (name,) in enumerate(sql.execute(f"SELECT name FROM {sequences}").fetchall(), _FIRST_RANK):
+                query = f"UPDATE {sequences} SET last = last + ?1 WHERE name = ?2 AND last + 2 * ?1 < highest"
                 sql.execute(query, [rank * ID_SHIFT, name])
             sql.execute("COMMIT")
             time.sleep(0.2)  # it releases the database lock
 
 
-def _databases(db: SyncDatabase) -> Iterator[tuple[str, quorate.sql.Database, list[str]]]:
+def _databases(db: SyncDatabase) -> Iterator[tuple[str, "quorate.sql.Database", list[str]]]:
     for name in quorate.sql.names(db):
         with contextlib.closing(quorate.sql.open(db, name)) as sql:
             sql.execute("BEGIN")

@@ -15,17 +15,17 @@ from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import Any, Final, Literal, Protocol, TypeVar
 
+import quorate.sql
 from quorate.api.blocking.bridge import Loop
 from quorate.base.common.sql_errors import CommitUnknown
 from quorate.client import RemoteExecutor
 from quorate.kernel.errors import TimedOut, UsageError
-from quorate.node.store import Command, named_keys
 from quorate.races.orders import Access
+from quorate.races.simulated_node import has_embedded_tables, keys_of_command
 from quorate.races.statement_texts import command_text, with_parameters
 from quorate.races.statements import Reading, Tables
 from quorate.sim.own_code import is_own_code
 from quorate.sim.running import running_incarnation
-from quorate.sql import Database, dbapi
 
 T = TypeVar("T")
 
@@ -202,6 +202,20 @@ class Points(contextlib.ExitStack):
         self.watcher: Watcher | None = None
         self.tables = Tables()
         self._transactions: dict[object, _Transaction] = {}
+        if has_embedded_tables():
+            self._follow_embedded_tables()
+        for name in ("run", "run_direct"):
+            self.wrap(Loop, name, self._call)
+        for name in ("read", "write"):
+            self.wrap(RemoteExecutor, name, functools.partial(self._command, name))
+        for name in ("locmem", "smtp", "console", "dummy") if has_django() else ():
+            self.wrap(
+                pkgutil.resolve_name(f"django.core.mail.backends.{name}:EmailBackend"), "send_messages", self._mail
+            )
+
+    def _follow_embedded_tables(self) -> None:
+        from quorate.sql import Database, dbapi
+
         self.wrap(dbapi.Cursor, "execute", self._execute)
         for name in ("executemany", "executescript"):
             self.wrap(dbapi.Cursor, name, lambda call, cursor, text, *_: self._execute(call, cursor, text, None))
@@ -211,14 +225,6 @@ class Points(contextlib.ExitStack):
         self.wrap(Database, "close", self._close)
         self.wrap(Database, "_join", self._join)
         self.wrap(Database, "blobopen", self.escaping("opens a blob, whose reads and writes are not points"))
-        for name in ("run", "run_direct"):
-            self.wrap(Loop, name, self._call)
-        for name in ("read", "write"):
-            self.wrap(RemoteExecutor, name, functools.partial(self._command, name))
-        for name in ("locmem", "smtp", "console", "dummy") if has_django() else ():
-            self.wrap(
-                pkgutil.resolve_name(f"django.core.mail.backends.{name}:EmailBackend"), "send_messages", self._mail
-            )
 
     def replace(self, owner: object, name: str, value: object) -> None:
         """Set an attribute until the end."""
@@ -292,7 +298,7 @@ class Points(contextlib.ExitStack):
             raise self.escape(_FOREIGN)
 
     def _execute(self, call: Callable[[], T], cursor: Any, text: str, values: object = (), *_: object) -> T:
-        if not isinstance(cursor.connection, Database) or not isinstance(text, str):
+        if not isinstance(cursor.connection, quorate.sql.Database) or not isinstance(text, str):
             return call()
         if current_point():
             return call()
@@ -386,7 +392,7 @@ class Points(contextlib.ExitStack):
         point = current_point()
         if point is None or point.kind != "call":
             return call()
-        named = named_keys(Command(0, [args[0].upper(), *args[1:]]))
+        named = keys_of_command(args)
         keys = [key for key in named if not key.startswith(b"quorate:") and not args[0].startswith(_LOCK_COMMANDS)]
         names = [key.decode(errors="backslashreplace") for key in keys]
         (point.access.reads if verb == "read" else point.access.writes).update(f"key {name}" for name in names)

@@ -16,7 +16,7 @@ from quorate.kernel import SECOND
 from quorate.kernel.annotations import signature_of
 from quorate.kernel.errors import UsageError
 from quorate.races.bounds import RaceSearch
-from quorate.races.card import ONCE, ONCE_OR_NEVER, SERIAL, Card, Refutation
+from quorate.races.card import FAULTS, INVARIANT, ONCE, ONCE_OR_NEVER, SERIAL, Card, Refutation
 from quorate.races.comparison import Comparison, Mismatch, Observation, Reference
 from quorate.races.cures import crash_cure, explain, find_race, marks_of, shown, title_of
 from quorate.races.details import Details, varying_names
@@ -30,10 +30,10 @@ from quorate.races.outcomes import Outcome, result_of
 from quorate.races.real.access import Login, RealAccess
 from quorate.races.refusals import Refusals, has_effect
 from quorate.races.serial_orders import serial_orders
+from quorate.races.simulated_node import load_node
 from quorate.races.source import RUN_COUNT, Scenario, call_plain, describe
 from quorate.races.stage import NODE, URL, Stage
 from quorate.races.stand_ins import StandIns
-from quorate.races.trial import FAULTS, INVARIANT
 from quorate.races.wording import crash_sentences, race_sentences
 
 REAL_S_MAX: Final = 300
@@ -162,6 +162,8 @@ def prove_requests(
         access.open_default()
         try:
             while True:
+                if fixtures.needs_node:
+                    load_node()
                 try:
                     return in_child(
                         lambda: make_proof(card, requests, scenario, Stage(fixtures, access)).search(plan),

@@ -16,13 +16,13 @@ from typing import Final
 from quorate.kernel import SECOND
 from quorate.kernel.errors import UsageError
 from quorate.kernel.processes import hooks
-from quorate.races.card import Card, Refutation
+from quorate.races.card import INVARIANT, Card, Refutation
 from quorate.races.kinds import KINDS
 from quorate.races.points import Points, has_django
 from quorate.races.requests import prove_requests
 from quorate.races.source import Scenario, Source, call_plain, call_with, describe
 from quorate.races.threaded import Threaded
-from quorate.races.trial import INVARIANT, Fault, Trial
+from quorate.races.trial import Fault, Trial
 from quorate.sim import SimulationError, bury, burying, patched
 
 # A loop must not multiply the runs without limit.

@@ -26,8 +26,6 @@ from quorate.client import RemoteExecutor
 from quorate.kernel import MICROSECOND, SECOND, Duration, seconds
 from quorate.kernel.errors import UsageError
 from quorate.kernel.processes import hooks, per_process
-from quorate.lab.simulated import SimCluster
-from quorate.node.server import Storage
 from quorate.races.celery_tasks import CeleryTasks
 from quorate.races.deliveries import Delivery
 from quorate.races.django_tasks import DjangoTasks
@@ -46,12 +44,12 @@ from quorate.races.patching import when_imported
 from quorate.races.points import Points, has_django
 from quorate.races.real.access import RealAccess
 from quorate.races.real.servers import RealServers
+from quorate.races.simulated_node import sequences_table, start_node
 from quorate.races.source import Scenario, describe, run_setup
 from quorate.races.statements import Tables
 from quorate.races.templates import ID_SHIFT
 from quorate.sim import DiskPolicy, Host, LinkPolicy, SimulationError, TCPPolicy, World, patched
 from quorate.sim.running import running_incarnation
-from quorate.sql.typed.sequences import TABLE as SEQUENCES
 from quorate.workers.app import App
 from quorate.workers.connection import Connection
 
@@ -110,7 +108,7 @@ class Stage:
         )
         self.host("node-1")
         if fixtures.needs_node:
-            SimCluster(self.world, node_count=1, storage=Storage(reserve_bytes=4 << 10, free_bytes_min=0)).start()
+            start_node(self.world)
         else:
             self.points.replace(RemoteExecutor, "__init__", self._ask_for_node)
 
@@ -236,7 +234,7 @@ class Stage:
     def shift(self) -> None:
         """Change the clocks, the ids of new rows, and the random numbers of SQLite."""
         self.shift_ns = _SHIFT
-        if any(table == SEQUENCES for _, table, _ in self.stored.entries):
+        if any(table == sequences_table() for _, table, _ in self.stored.entries):
             self.call("sequences", lambda: shift_sequences(shared_client(URL)))
         apsw.randomness(ID_SHIFT)
         if not self._fixtures.needs_node:

@@ -17,6 +17,7 @@ from quorate.kernel.annotations import annotations_in, signature_of
 from quorate.kernel.errors import ConnectionLost, UsageError
 from quorate.lab.simulated import Fleet
 from quorate.node.server import Timing
+from quorate.races.card import FAULTS, INVARIANT
 from quorate.races.outside import Effect, Outside, StandIn, Tap
 from quorate.races.points import current_point, own_place
 from quorate.races.source import Scenario, Source, call_with, describe, run_setup
@@ -25,20 +26,6 @@ from quorate.sim import BUSY_NS_MAX, World, make_env
 
 T = TypeVar("T")
 
-FAULTS: Final = {
-    "crash": "the process is killed",
-    "stop": "the process stops gracefully, and cancels the work that still runs",
-    "pause": "the process is paused until its leases have ended",
-    "drop": "the request is applied, but its reply is lost",
-    "refuse": "the request is refused",
-    "exhaust": "the request is applied, but its reply is lost in every attempt of the step",
-    "conflict": "another client has changed a key that the transaction read",
-    "repeat": "the job is delivered again",
-    "fail": "the step fails permanently",
-    "failover": "the leader of the cluster is killed",
-    "overload": "the outside systems stall while calls continue to arrive",
-}
-INVARIANT: Final = "your invariant and assertions"
 URL: Final = "quorate://node-1:6379,node-2:6379,node-3:6379"
 # Idle heartbeats are most of the cost of a run.
 _TIMING: Final = Timing(election_timeout_ms=900, heartbeat_interval_ms=300, request_timeout_ms=1_500)

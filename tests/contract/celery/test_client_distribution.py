@@ -70,7 +70,7 @@ def test_it_has_five_dependencies_without_a_ceiling_and_the_extras_of_the_whole_
     assert [one.name for one in requirements] == ["msgspec", "google-crc32c", "xxhash", "sortedcontainers", "cronsim"]
     assert {specifier.operator for one in requirements for specifier in one.specifier} == {">="}
     extras = light["optional-dependencies"]
-    assert set(extras.pop("worker")) <= set(whole["dependencies"])
+    assert {*extras.pop("worker"), *extras.pop("races")} <= set(whole["dependencies"])
     assert extras == {name: whole["optional-dependencies"][name] for name in extras}
 
 
@@ -108,7 +108,7 @@ for path in sorted(root.rglob("*.py")):
         if parts[-1] not in ("__main__", "worker"):  # importing these runs them
             importlib.import_module(".".join(parts))
     except ImportError as error:
-        if "install quorate-db" not in str(error) and error.name != "eventlet":
+        if "install quorate-db" not in str(error) and error.name not in ("eventlet", "apsw"):
             print(path.relative_to(root), error)
 with pytest.raises(ImportError, match="install quorate-db"):
     quorate.sync.open(":memory:")

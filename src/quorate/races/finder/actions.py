@@ -53,6 +53,11 @@ class Listener:
         self._counts: Counter[tuple[str, Series]] = Counter()
         self.is_in_action = False
 
+    @property
+    def fixture(self) -> str:
+        """The name of the one that runs now, or ""."""
+        return self._fixtures[-1]
+
     def restart_numbers(self) -> None:
         """Handle the end of a test."""
         self._counts.clear()
@@ -73,7 +78,7 @@ class Listener:
             self.on_inner(action)
             yield
             return
-        fixture = self._fixtures[-1]
+        fixture = self.fixture
         self._counts[fixture, action.series] += 1
         self.is_in_action = True
         try:

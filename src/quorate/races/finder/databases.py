@@ -11,6 +11,7 @@ from typing import Any, Final, TypeAlias
 
 from quorate.base.sqlcore import quoted
 from quorate.kernel.errors import UsageError
+from quorate.races.finder.alchemy_fixtures import AlchemyFixtures
 from quorate.races.finder.clients import wrap
 from quorate.races.finder.prediction import SESSIONS
 from quorate.races.finder.throwaway import ENGINE_PREFIX, wrap_create_engine
@@ -130,6 +131,7 @@ class SeparateDatabases(contextlib.ExitStack):
         self._sessions: dict[Any, list[str]] = {}
         self._controls = contextlib.ExitStack()
         self._engine_connectors: dict[str, _Connector] = {}
+        self._alchemy = AlchemyFixtures()
         self.callback(self.put_back)
         when_imported(
             "django.db.backends.base.creation",
@@ -158,6 +160,7 @@ class SeparateDatabases(contextlib.ExitStack):
             return
         if name.startswith(ENGINE_PREFIX):  # this process has created it, perhaps for only one test
             self._engine_connectors[ENGINE_PREFIX] = functools.partial(_control, dialect.driver, dict(parameters), name)
+            self._alchemy.connectors[name] = self._engine_connectors[ENGINE_PREFIX]
             return
         copy = _separate_name(name)
         if copy not in self.names:
@@ -170,10 +173,12 @@ class SeparateDatabases(contextlib.ExitStack):
             self.callback(control.query, drop)
             self.names.append(copy)
             self._engine_connectors[copy] = functools.partial(_control, dialect.driver, dict(parameters), copy)
+            self._alchemy.connectors[copy] = self._engine_connectors[copy]
         parameters["dbname"] = copy
 
     def commit_fixtures(self) -> None:
-        """Commit what Django has written to PostgreSQL, until `put_back`. A proof copies our own tables."""
+        """Commit what the test has written to PostgreSQL, until `put_back`. A proof copies our own tables."""
+        self._alchemy.commit()
         for wrapper in self._django_wrappers():
             if not wrapper.in_atomic_block:
                 continue
@@ -254,6 +259,7 @@ class SeparateDatabases(contextlib.ExitStack):
         self._controls.close()
         self._kept_aliases.clear()
         self._fixtures.close()
+        self._alchemy.put_back()
 
 
 def _kept_rows(connect: _Connector) -> KeptRows:

@@ -12,6 +12,7 @@ from types import CodeType
 from typing import Any, Final, NamedTuple
 
 from quorate.races.finder.actions import TASK, Action, Listener, Position
+from quorate.races.finder.cached_rows import reads_in
 from quorate.races.finder.clients import watch_clients, without_ids, wrap
 from quorate.races.finder.databases import why_not_copied, why_not_postgresql
 from quorate.races.finder.prediction import CACHE, RecordedTest, Recording, predict
@@ -21,6 +22,7 @@ from quorate.races.finder.views import DirectViews
 from quorate.races.native_clients import watch_native_clients
 from quorate.races.patching import when_imported
 from quorate.races.points import calling_line, has_django, own_place
+from quorate.races.shared_sessions import sessions
 from quorate.sim.own_code import is_own_code
 
 _EFFECT_EVENTS: Final = ("subprocess.Popen", "os.system", "http.client.send", "smtplib.send")
@@ -99,6 +101,9 @@ class Recorder(Listener):
         # For each connection: how many transactions the actions have ended, and how many blocks of `atomic` are open.
         self._ended_counts: Counter[object] = Counter()
         self._depths: Counter[object] = Counter()
+        self._session_end_count = 0
+        # By the key of each session that the present action has not used yet: what it had at the start of that action.
+        self._cached_reads: dict[int, list[Step]] = {}
         self._views = DirectViews(self)
         watch_clients(self)
         watch_tasks(self)
@@ -111,6 +116,7 @@ class Recorder(Listener):
             "django.db.backends.utils": self._watch_django,
             "django.db.transaction": self._watch_atomic,
             "sqlalchemy": self._watch_sqlalchemy,
+            "sqlalchemy.orm": self._watch_sessions,
             "django.core.cache.backends.locmem": lambda module: self._watch_cache(module.LocMemCache),
             "cachelib": lambda module: self._watch_cache(module.SimpleCache),
             "redis.client": self._watch_redis,
@@ -151,6 +157,7 @@ class Recorder(Listener):
         self._recordings.append(recording)
         self._current = recording
         self._depths.clear()
+        self._cached_reads = {session.hash_key: reads_in(session) for session in sessions()}
         self._outer_code = {frame.f_code for frame, _ in traceback.walk_stack(sys._getframe())}
         module_count = len(sys.modules)
         try:
@@ -281,7 +288,7 @@ class Recorder(Listener):
             if step := self._statement(cursor, url, sql, parameters, is_many=is_many):
                 self._set_obstacle(why_not_copied(connection.dialect, url.database))
                 if not getattr(connection.connection.dbapi_connection, "autocommit", False):
-                    step.transaction = (id(connection), self._ended_counts[url])
+                    step.transaction = (id(connection), self._ended_counts[url], self._session_end_count)
 
         def end(connection: Any) -> None:
             self._ended_counts[connection.engine.url] += 1
@@ -290,6 +297,22 @@ class Recorder(Listener):
         listen("after_cursor_execute", executed)
         listen("commit", end)
         listen("rollback", end)
+
+    def _watch_sessions(self, orm: Any) -> None:
+        """The session of a test hides reads in its identity map, and commits in the transaction of the test."""
+
+        def use(session: Any, *_: object) -> None:
+            if self._current is not None:
+                self._current.steps[:0] = self._cached_reads.pop(session.hash_key, [])
+
+        def end(_session: object) -> None:
+            self._session_end_count += 1
+
+        listen = functools.partial(sys.modules["sqlalchemy"].event.listen, orm.Session)
+        listen("before_flush", use)
+        listen("do_orm_execute", lambda execution: use(execution.session))
+        listen("after_commit", end)
+        listen("after_rollback", end)
 
     def _set_obstacle(self, obstacle: str) -> None:
         if self._current is not None and obstacle:

@@ -5,6 +5,7 @@ call no `on_commit` function that the suite would not call. The action itself is
 """
 
 import contextlib
+import functools
 import importlib
 import os
 import signal
@@ -17,7 +18,7 @@ from typing import Any, Final, NoReturn
 from quorate.kernel.errors import UsageError
 from quorate.races.django_templates import compile_templates
 from quorate.races.finder.actions import JOBS, Action, Listener, Position, Send
-from quorate.races.finder.clients import watch_clients
+from quorate.races.finder.clients import run_async, watch_clients
 from quorate.races.finder.databases import SeparateDatabases
 from quorate.races.finder.messages import Message
 from quorate.races.finder.plans import Ending, SearchResult, read_plan, write_result
@@ -27,6 +28,7 @@ from quorate.races.finder.tasks import job_of, watch_tasks
 from quorate.races.finder.views import DirectViews
 from quorate.races.forks import NoVerdict
 from quorate.races.points import has_django
+from quorate.races.shared_sessions import shared_sessions
 from quorate.races.source import Scenario
 from quorate.sim.own_code import is_own_code
 
@@ -54,6 +56,7 @@ class Searcher(Listener):
         self._is_interrupted = False
         watch_clients(self)
         watch_tasks(self)
+        shared_sessions.watch(lambda: self.fixture)
         if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
             signal.signal(signal.SIGINT, self._interrupt)
 
@@ -137,7 +140,9 @@ class Searcher(Listener):
         extent = Extent(self._began_s + self.plan.budget_s, self.plan.needs_one_failure, not target.is_pair)
         if target.borrowed is not None:
             extent = extent._replace(first_table=target.borrowed.table)
-        card = survey(members, self._scenario(target), extent)
+        members = [(functools.partial(shared_sessions.as_request, send, run_async), name) for send, name in members]
+        with shared_sessions.lent():
+            card = survey(members, self._scenario(target), extent)
         _import_all(card.modules)
         compile_templates(card.templates)
         # A pair that runs after its earlier action may have nothing left to do.

@@ -18,6 +18,7 @@ from quorate.kernel.missing_programs import NotInstalled
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.server import Server
 from quorate.races.finder.clients import wrap
+from quorate.races.finder.sqlite_habits import cursor_class, static_pool_class
 from quorate.races.patching import when_imported
 
 # The databases that stand for those of SQLAlchemy's engines.
@@ -131,9 +132,15 @@ class _EngineDatabases:
             return url
         for name in [name for name in options if name.startswith("pool_") or name in ("connect_args", "max_overflow")]:
             del options[name]
-        # A suite may leave hundreds of engines behind, which must not keep connections.
-        options["poolclass"] = importlib.import_module("sqlalchemy.pool").NullPool
-        if url.database in (None, "", ":memory:"):
+        driver = "psycopg_async" if url.get_driver_name() == "aiosqlite" else self._driver
+        options["connect_args"] = {"cursor_factory": cursor_class(driver)}
+        pools = importlib.import_module("sqlalchemy.pool")
+        is_in_memory = url.database in (None, "", ":memory:")
+        if driver != "psycopg_async" and (is_in_memory or options.get("poolclass") is pools.StaticPool):
+            options["poolclass"] = static_pool_class()
+        else:  # a suite may leave hundreds of engines behind, which must not keep connections
+            options["poolclass"] = pools.NullPool
+        if is_in_memory:
             name = self._create()
             options["execution_options"] = {
                 **options.get("execution_options", {}),
@@ -143,7 +150,6 @@ class _EngineDatabases:
         else:
             path = os.path.abspath(url.database)
             name = self._by_file[path] = self._by_file.get(path) or self._create()
-        driver = "psycopg_async" if url.get_driver_name() == "aiosqlite" else self._driver
         query = {"host": self._host, "port": str(_PORT)}
         return type(url).create(f"postgresql+{driver}", _USER, database=name, query=query)
 
