@@ -3,6 +3,7 @@
 import argparse
 import contextlib
 import copy
+import os
 import shlex
 import sys
 import unittest
@@ -93,7 +94,7 @@ class Runner(_ProjectRunner):  # type: ignore[misc]
             try:
                 return real(test, *args, **options)
             finally:
-                session.tests[test.id()] = recorder.end_test(test.id())
+                session.tests[test.id()] = recorder.end_test(test.id(), _file_of(test))
 
         options = Options.of(self._given, Path.cwd(), is_verbose=self.verbosity > 1)
         program = [sys.executable, *sys.orig_argv[1:]]
@@ -132,6 +133,10 @@ class Runner(_ProjectRunner):  # type: ignore[misc]
 def _add_arguments(parser: argparse.ArgumentParser) -> None:
     add_options(parser.add_argument)
     parser.add_argument("--races-plan", type=Path, help=argparse.SUPPRESS)
+
+
+def _file_of(test: unittest.TestCase) -> str:
+    return os.path.abspath(getattr(sys.modules.get(type(test).__module__), "__file__", None) or "")
 
 
 def _say(text: str) -> None:

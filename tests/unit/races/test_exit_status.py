@@ -9,7 +9,7 @@ from quorate.race_options import add_options
 from quorate.races.card import Refutation
 from quorate.races.finder import session
 from quorate.races.finder.options import Options
-from quorate.races.finder.plans import Ending, SearchResult
+from quorate.races.finder.plans import Command, Ending, SearchResult
 from quorate.races.finder.survey import Failure, SurveyCard
 from tests.unit.races.test_finder import COUNT, LOG, recorded, step, take
 
@@ -23,7 +23,7 @@ def search(tmp_path, monkeypatch):
     """Return the report of some recorded tests. `held` names those whose search has a verdict."""
 
     def run(tests, *arguments, held=(), failures=None):
-        def run_plan(_command, plan, on_result):
+        def run_plan(_command, plan, on_result, _process_count):
             while pending := plan.agenda.peek():
                 ending = Ending.HELD if pending[1].test in held else Ending.UNKNOWN
                 on_result(
@@ -35,7 +35,7 @@ def search(tmp_path, monkeypatch):
         parser = argparse.ArgumentParser()
         add_options(parser.add_argument)
         made = session.Session(
-            Options.of(parser.parse_args(arguments), tmp_path, is_verbose=False), None, lambda *_: []
+            Options.of(parser.parse_args(arguments), tmp_path, is_verbose=False), Command(None, tmp_path), lambda *_: []
         )
         made.tests = {test.test: test for test in tests}
         return made.search(lambda _: None)

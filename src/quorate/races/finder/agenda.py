@@ -4,12 +4,13 @@ import heapq
 import math
 from collections import Counter, defaultdict
 from collections.abc import Sequence
-from typing import Final
+from typing import Final, TypeAlias
 
 from quorate.races.finder.prediction import KINDS, RecordedTest, Target, candidate_of
 
 # A target may fail for a reason of its own, such as an upload. So a candidate gets this many, if it has them.
 _ATTEMPT_COUNT_MAX: Final = 3
+_Rank: TypeAlias = tuple[int, bool, bool, float, int, int]
 
 
 def add_limits(tests: Sequence[RecordedTest]) -> None:
@@ -63,7 +64,9 @@ class Agenda:
         self._open = {name for target in targets for name in target.settles}
         self._attempt_counts: Counter[str] = Counter()
         self._searched: set[int] = set()
-        self._heap = sorted(self._rank(index) for index in range(len(targets)))
+        # For each search in progress: what it may settle. That is not open for the other processes meanwhile.
+        self._claims: dict[int, set[str]] = {}
+        self._heap = self._ranks()
         self.candidate_count = len(self._open)
 
     @property
@@ -71,7 +74,10 @@ class Agenda:
         """The number of candidates and witnesses that are neither settled nor given up."""
         return len(self._open)
 
-    def _rank(self, index: int) -> tuple[int, bool, bool, float, int, int]:
+    def _ranks(self) -> list[_Rank]:
+        return sorted(self._rank(index) for index in range(len(self._targets)) if index not in self._searched)
+
+    def _rank(self, index: int) -> _Rank:
         target = self._targets[index]
         candidates = target.candidates & self._open
         gain = math.fsum(self._weights.get(candidate, 1) for candidate in candidates)
@@ -90,13 +96,27 @@ class Agenda:
                 return index, self._targets[index]
         return None
 
+    def begin(self, index: int) -> None:
+        """Handle the start of a search in one of several processes."""
+        target = self._targets[index]
+        self._searched.add(index)
+        self._claims[index] = (target.settles | self._further_rivals(target)) & self._open
+        self._open -= self._claims[index]
+
     def learn(self, index: int, *, has_verdict: bool, has_finding: bool = False) -> None:
         """Handle the end of a search."""
         target = self._targets[index]
         self._searched.add(index)
+        claimed = self._claims.pop(index, set())
+        self._open |= claimed
         for name in target.settles & self._open:
             self._attempt_counts[name] += 1
             if has_verdict or self._attempt_counts[name] == _ATTEMPT_COUNT_MAX:
                 self._open.remove(name)
-        if has_finding and target.borrowed is not None:
-            self._open -= {other.witness for other in self._targets if other.repeats(target)}
+        if has_finding:
+            self._open -= self._further_rivals(target)
+        if not claimed.isdisjoint(self._open):  # `peek` may have dropped targets for them
+            self._heap = self._ranks()
+
+    def _further_rivals(self, target: Target) -> set[str]:
+        return {other.witness for other in self._targets if other.repeats(target)} if target.borrowed else set()

@@ -139,7 +139,7 @@ def _pair(host: RowChange, rival: RowChange) -> Target:
     }
     edits = [host.target.name, sorted(host.changed), sorted(rival.changed)] if host.name == rival.name else []
     target.witness = candidate_of("witness", sorted([host.name, rival.name]), edits)
-    target.borrowed = Borrowed(_with_gaps(rival, host), host.table, rival.target.test)
+    target.borrowed = Borrowed(_with_gaps(rival, host), host.table, rival.target.test, rival.target.position)
     return target
 
 

@@ -8,7 +8,7 @@ from typing import Final
 from quorate.races.finder.plans import Ending, SearchResult
 from quorate.races.finder.prediction import Kind, RecordedTest, SeenRequest, Target
 
-BEYOND_BUDGET: Final = "the budget has ended before their search; raise --races-budget"
+BEYOND_BUDGET: Final = "the budget has ended before their search; run again to continue, or raise --races-budget"
 TEST_FAILED: Final = "their test has failed"
 _OBSTACLE_OF_TASK: Final = "a task of their test uses the network or a child process; mock that call"
 

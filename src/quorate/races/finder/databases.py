@@ -25,6 +25,8 @@ from quorate.races.real.kept_rows import Control, KeptRows
 from quorate.races.source import describe
 from quorate.services import tickets
 
+# It has the number of each process that searches, from 1.
+PROCESS_VARIABLE: Final = "QUORATE_RACES_PROCESS"
 # PostgreSQL cuts a name after 63 bytes, which could cut off the suffix.
 _STEM_BYTES_MAX: Final = 30
 _DRIVERS: Final = ("psycopg", "psycopg2")
@@ -86,7 +88,8 @@ def _separate_name(name: str) -> str:
     if len(encoded := name.encode()) > _STEM_BYTES_MAX:
         name = f"{encoded[:_STEM_BYTES_MAX].decode(errors='ignore')}_{zlib.crc32(encoded):x}"
     # Printed tests may run in several workers at once.
-    return f"{name}_quorate_races{os.environ.get('PYTEST_XDIST_WORKER', '')}"
+    worker, number = os.environ.get("PYTEST_XDIST_WORKER", ""), os.environ.get(PROCESS_VARIABLE, "1")
+    return f"{name}_quorate_races{worker}" if number == "1" else f"{name}_quorate_races{worker}_{number}"
 
 
 def _control(driver: str, parameters: dict[str, Any], name: str) -> Control:

@@ -6,6 +6,7 @@ from typing import Any, Final, NamedTuple
 from quorate.kernel.errors import UsageError
 
 _WHOLE_PERCENT: Final = 100
+_OF_DATABASE: Final = ("races_postgresql", "reuse_db", "create_db", "nomigrations", "keepdb")
 
 
 class Options(NamedTuple):
@@ -22,16 +23,26 @@ class Options(NamedTuple):
     is_strict: bool
     # None if the option is not given.
     coverage_percent_min: float | None
+    process_count: int
+    memory_folder: Path
+    is_fresh: bool
+    annotates: bool
+    # The options of other plugins that decide what the database of the search has.
+    of_database: dict[str, object]
 
     @classmethod
     def of(cls, given: Any, root: Path, *, is_verbose: bool) -> "Options":
-        """Read a namespace. `root` is the folder of the accepted findings. Raise UsageError."""
+        """Read a namespace. `root` is the folder of the accepted findings and the memory. Raise UsageError."""
         if not given.races_budget >= 0:
             raise UsageError(f"--races-budget must be 0 or more seconds, got {given.races_budget}")
         if given.races_switches < 1:
             raise UsageError(f"--races-switches must be at least 1, got {given.races_switches}")
         if given.races_coverage is not None and not 0 <= given.races_coverage <= _WHOLE_PERCENT:
             raise UsageError(f"--races-coverage must be between 0 and 100 percent, got {given.races_coverage:g}")
+        if given.races_jobs < 1:
+            raise UsageError(f"--races-jobs must be at least 1, got {given.races_jobs}")
+        if given.races_jobs > 1 and given.races_redis:
+            raise UsageError("--races-jobs must be 1 with --races-redis, because the processes would share its keys")
         return cls(
             given.races_budget,
             given.races_switches,
@@ -43,6 +54,11 @@ class Options(NamedTuple):
             is_verbose,
             given.races_strict,
             given.races_coverage,
+            given.races_jobs,
+            root / given.races_memory,
+            given.races_fresh,
+            given.races_github,
+            {name: getattr(given, name, None) for name in _OF_DATABASE},
         )
 
 

@@ -1,22 +1,31 @@
-"""Starts the second process, tells it what to search, and reads its results."""
+"""Starts the second process, tells it what to search, and reads its results.
+
+There may be several such processes. Each has a folder, databases and a copy of the agenda for itself. They keep those
+copies equal through one file of events, which they lock while they take a target.
+"""
 
 import contextlib
 import enum
+import fcntl
 import math
+import os
 import pickle
 import signal
 import subprocess
 import tempfile
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
 from quorate.races.finder.agenda import Agenda
+from quorate.races.finder.databases import PROCESS_VARIABLE
 from quorate.races.finder.prediction import Target
 from quorate.races.finder.survey import SurveyCard
+from quorate.races.finder.usage import USAGE_FILE, Usage
 
 _PLAN_FILE: Final = "plan"
 _RESULTS_FILE: Final = "results"
+_EVENTS_FILE: Final = "events"
 _LOG_LINE_COUNT: Final = 30
 _POLL_S: Final = 0.5
 
@@ -38,7 +47,7 @@ class Ending(enum.Enum):
 
 
 class SearchPlan(NamedTuple):
-    """The work of one process."""
+    """The work of the processes that search."""
 
     agenda: Agenda
     # The ids of the tests that it may need, and the modules that their actions import.
@@ -50,6 +59,10 @@ class SearchPlan(NamedTuple):
     ignore: Sequence[str] = ()
     retries_conflicts: bool = False
     needs_one_failure: bool = False
+    # The absolute path of the file of each test of the suite. If there is none, a result gets no `usage`.
+    files: Mapping[str, str] = {}
+    # The numbers of the targets whose search goes on to its end, also beyond the budget.
+    uncut: Collection[int] = ()
 
 
 class SearchResult(NamedTuple):
@@ -64,6 +77,9 @@ class SearchResult(NamedTuple):
     card: SurveyCard | None = None
     # How much of the budget its process had used by then.
     spent_s: float = 0.0
+    usage: Usage | None = None
+    # Whether it is that of an earlier run.
+    is_remembered: bool = False
 
 
 class Command(NamedTuple):
@@ -79,44 +95,102 @@ class RerunFailed(Exception):
 
 
 def read_plan(directory: Path) -> SearchPlan:
-    """Return the plan of this process."""
-    plan: SearchPlan = pickle.loads((directory / _PLAN_FILE).read_bytes())
+    """Return the plan of the process that has a folder."""
+    plan: SearchPlan = pickle.loads((directory.parent / _PLAN_FILE).read_bytes())
     return plan
 
 
-def write_result(directory: Path, result: SearchResult) -> None:
-    """Pass a result to the first process."""
-    with (directory / _RESULTS_FILE).open("ab") as file:
-        file.write(pickle.dumps(result))
+class SharedAgenda:
+    """The agenda as one process sees it."""
+
+    def __init__(self, directory: Path, agenda: Agenda) -> None:
+        self._directory = directory
+        self._agenda = agenda
+        self._offset = 0
+
+    def take(self, can_search: Callable[[Target], bool]) -> tuple[int, Target] | None:
+        """Return the next target with its number, unless this process cannot search it."""
+        with (self._directory.parent / _EVENTS_FILE).open("a+b") as events:
+            fcntl.flock(events, fcntl.LOCK_EX)
+            events.seek(self._offset)
+            for line in events.read().decode().splitlines():
+                number, _, name = line.partition(" ")
+                if name:
+                    ending = Ending[name]
+                    self._agenda.learn(int(number), has_verdict=ending.is_verdict, has_finding=ending is Ending.FOUND)
+                else:
+                    self._agenda.begin(int(number))
+            self._offset = events.tell()
+            pending = self._agenda.peek()
+            if pending is None or not can_search(pending[1]):
+                return None
+            events.write(f"{pending[0]}\n".encode())
+            return pending
+
+    def give(self, result: SearchResult) -> None:
+        """Pass a result to the first process, and its ending to the others."""
+        with (self._directory / _RESULTS_FILE).open("ab") as file:
+            file.write(pickle.dumps(result))
+        with (self._directory.parent / _EVENTS_FILE).open("ab") as events:
+            fcntl.flock(events, fcntl.LOCK_EX)
+            events.write(f"{result.number} {result.ending.name}\n".encode())
 
 
-def run_plan(command: Command, plan: SearchPlan, on_result: Callable[[SearchResult], None]) -> None:
-    """Report each result of a plan as it arrives. Raise RerunFailed or KeyboardInterrupt after those that exist."""
-    with tempfile.TemporaryDirectory(prefix="quorate-races-") as name:
-        directory = Path(name)
-        (directory / _PLAN_FILE).write_bytes(pickle.dumps(plan))
-        (directory / _RESULTS_FILE).touch()
-        with (directory / "log").open("wb") as log:
-            process = subprocess.Popen(
-                command.arguments(directory), cwd=command.directory, stdin=subprocess.DEVNULL, stdout=log, stderr=log
+class _Process:
+    def __init__(self, command: Command, directory: Path, *, notes_usage: bool) -> None:
+        directory.mkdir()
+        if notes_usage:
+            (directory / USAGE_FILE).touch()
+        self._log = directory / "log"
+        self.results = (directory / _RESULTS_FILE).open("w+b")
+        with self._log.open("wb") as log:
+            self.child = subprocess.Popen(
+                command.arguments(directory),
+                cwd=command.directory,
+                env=os.environ | {PROCESS_VARIABLE: directory.name},
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
             )
-        with (directory / _RESULTS_FILE).open("rb") as results:
-            try:
-                while process.returncode is None:
-                    with contextlib.suppress(subprocess.TimeoutExpired):
-                        process.wait(_POLL_S)
-                    for result in _new_results(results):
-                        on_result(result)
-            except KeyboardInterrupt:
-                # A terminal has sent the signal to that process too, but `kill` has not. It takes only the first one.
-                process.send_signal(signal.SIGINT)
-                process.wait()
-                for result in _new_results(results):
-                    on_result(result)
-                raise
-        if status := process.returncode:
-            lines = (directory / "log").read_text(errors="replace").splitlines()[-_LOG_LINE_COUNT:]
+
+    def check(self) -> None:
+        """Raise RerunFailed unless it has ended normally."""
+        if status := self.child.returncode:
+            lines = self._log.read_text(errors="replace").splitlines()[-_LOG_LINE_COUNT:]
             raise RerunFailed("\n".join([f"the process of the search has ended with status {status}:", *lines]))
+
+
+def run_plan(
+    command: Command, plan: SearchPlan, on_result: Callable[[SearchResult], None], process_count: int = 1
+) -> None:
+    """Report each result of a plan as it arrives. Raise RerunFailed or KeyboardInterrupt after those that exist."""
+    processes: list[_Process] = []
+
+    def report() -> None:
+        for result in [result for process in processes for result in _new_results(process.results)]:
+            on_result(result)
+
+    with tempfile.TemporaryDirectory(prefix="quorate-races-") as name, contextlib.ExitStack() as files:
+        Path(name, _PLAN_FILE).write_bytes(pickle.dumps(plan))
+        try:
+            for number in range(1, process_count + 1):
+                processes.append(_Process(command, Path(name, str(number)), notes_usage=bool(plan.files)))
+                files.enter_context(processes[-1].results)
+            for process in processes:
+                while process.child.returncode is None:
+                    with contextlib.suppress(subprocess.TimeoutExpired):
+                        process.child.wait(_POLL_S)
+                    report()
+        except KeyboardInterrupt:
+            # A terminal has sent the signal to those processes too, but `kill` has not. Each takes only the first one.
+            for process in processes:
+                process.child.send_signal(signal.SIGINT)
+            for process in processes:
+                process.child.wait()
+            report()
+            raise
+        for process in processes:
+            process.check()
 
 
 def _new_results(file: BinaryIO) -> Iterator[SearchResult]:

@@ -26,7 +26,8 @@ def start_finder(config: pytest.Config) -> None:
     if not hasattr(config, "workerinput"):
         try:
             options = Options.of(config.option, config.rootpath, is_verbose=config.option.verbose > 0)
-            config.pluginmanager.register(_Finder(config, Session(options, rerun_command(config), pytest_replay)))
+            session = Session(options, rerun_command(config), pytest_replay, configuration=config.inipath)
+            config.pluginmanager.register(_Finder(config, session))
         except UsageError as error:
             raise pytest.UsageError(str(error)) from None
     recorder = Recorder()
@@ -71,7 +72,8 @@ class _Recording:
         """Attach the recording to the last report of a test."""
         report = yield
         if report.when == "teardown":
-            setattr(report, _RECORDED, msgspec.json.encode(self._recorder.end_test(_own_id(item))).decode())
+            recorded = self._recorder.end_test(_own_id(item), str(item.path))
+            setattr(report, _RECORDED, msgspec.json.encode(recorded).decode())
         return report
 
 

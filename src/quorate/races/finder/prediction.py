@@ -59,6 +59,8 @@ class Recording:
     has_cookies: bool = False
     # Whether it has sent a mail or called a mock.
     has_sent: bool = False
+    # The digests of the settings, and of the schemas that it has used.
+    surroundings: set[str] = field(default_factory=set)
 
     @property
     def name(self) -> str:
@@ -73,7 +75,9 @@ class Borrowed(msgspec.Struct):
     message: Message
     # It must write to this table, as it has in its own test; "" if any outcome will do.
     table: str = ""
+    # Where it comes from.
     test: str = ""
+    position: Position | None = None
 
 
 class Target(msgspec.Struct):
@@ -175,6 +179,10 @@ class RecordedTest(msgspec.Struct):
     blocked: list[tuple[Target, str]] = []
     # Those that its actions were the first to import.
     modules: list[str] = []
+    # The absolute path of its file.
+    file: str = ""
+    # Of its statements with their transactions and values, of the schema and of the settings. It has no line numbers.
+    digest: str = ""
 
 
 def candidate_of(*parts: object) -> str:
@@ -282,7 +290,7 @@ def _is_incidental(step: Step) -> bool:
 
 def predict(test: str, recordings: Sequence[Recording]) -> RecordedTest:
     """Return the requests of a test with their candidates, and its targets."""
-    recorded = RecordedTest(test)
+    recorded = RecordedTest(test, digest=candidate_of(*map(_summary_of, recordings)))
     analyses = [_Analysis(recording) for recording in recordings]
     analyses = [analysis for analysis in analyses if analysis.may_write]
     for index, analysis in enumerate(analyses):
@@ -305,6 +313,13 @@ def predict(test: str, recordings: Sequence[Recording]) -> RecordedTest:
             recorded.requests.append(request)
         recorded.changes += _row_changes(test, analysis)
     return recorded
+
+
+def _summary_of(recording: Recording) -> tuple[object, ...]:
+    """Return what an action does in each run of the same code."""
+    numbers: dict[object, int] = {}
+    steps = [(step.verb, step.text, numbers.setdefault(step.transaction, len(numbers))) for step in recording.steps]
+    return recording.name, recording.status, steps, values_of(recording.steps), sorted(recording.surroundings)
 
 
 def _depends_on_rows(analysis: _Analysis) -> bool:

@@ -17,6 +17,7 @@ from quorate.races.finder.clients import watch_clients, without_ids, wrap
 from quorate.races.finder.databases import why_not_copied, why_not_postgresql
 from quorate.races.finder.prediction import CACHE, RecordedTest, Recording, predict
 from quorate.races.finder.steps import ANY_TABLE, Rows, Shape, Step, comparable, shape_of
+from quorate.races.finder.surroundings import schema_digest, settings_digest
 from quorate.races.finder.tasks import watch_tasks
 from quorate.races.finder.views import DirectViews
 from quorate.races.native_clients import watch_native_clients
@@ -98,6 +99,7 @@ class Recorder(Listener):
         self._outer_code: set[CodeType] = set()
         # By the name of a database. Each is read at its first use after a change of a schema.
         self._hidden_code: dict[object, _HiddenCode] = {}
+        self._schema_digests: dict[object, str] = {}
         # For each connection: how many transactions the actions have ended, and how many blocks of `atomic` are open.
         self._ended_counts: Counter[object] = Counter()
         self._depths: Counter[object] = Counter()
@@ -130,12 +132,13 @@ class Recorder(Listener):
         for name, kind, methods in _AWAITED_STARTS:
             when_imported(name, functools.partial(self._watch_awaited_starts, kind, methods))
 
-    def end_test(self, test: str) -> RecordedTest:
+    def end_test(self, test: str, file: str) -> RecordedTest:
         """Return what a test and its fixtures have done, and begin again."""
         self._views.end_test()
         self.restart_numbers()
         recorded = predict(test, self._recordings)
         recorded.modules = self._imported
+        recorded.file = file
         self._recordings = []
         self._imported = []
         self._has_outside_effect = False
@@ -154,6 +157,7 @@ class Recorder(Listener):
 
             wrappers = sys.modules["django.db"].connections.all(initialized_only=True)
             recording.is_flushed = not any(map(internals.is_in_test_case, wrappers))
+            recording.surroundings.add(settings_digest())
         self._recordings.append(recording)
         self._current = recording
         self._depths.clear()
@@ -246,6 +250,8 @@ class Recorder(Listener):
             wrapper = cursor.db
             if step := self._statement(cursor.cursor, wrapper.alias, sql, parameters, is_many=is_many):
                 self._set_obstacle("" if hasattr(wrapper, "_join") else why_not_postgresql(wrapper.vendor))
+                if wrapper.vendor == "postgresql" and not hasattr(wrapper, "_join"):
+                    self._note_schema(wrapper.alias, wrapper.connection)
                 if self._current is not None and hasattr(wrapper, "_join"):  # the embedded tables
                     self._current.can_be_undone = False
                 if self._depths[wrapper.alias]:
@@ -287,6 +293,8 @@ class Recorder(Listener):
             url = connection.engine.url
             if step := self._statement(cursor, url, sql, parameters, is_many=is_many):
                 self._set_obstacle(why_not_copied(connection.dialect, url.database))
+                if not why_not_copied(connection.dialect, url.database):
+                    self._note_schema(url, connection.connection.dbapi_connection)
                 if not getattr(connection.connection.dbapi_connection, "autocommit", False):
                     step.transaction = (id(connection), self._ended_counts[url], self._session_end_count)
 
@@ -314,6 +322,13 @@ class Recorder(Listener):
         listen("after_commit", end)
         listen("after_rollback", end)
 
+    def _note_schema(self, database: object, connection: Any) -> None:
+        if database not in self._schema_digests:
+            with contextlib.closing(connection.cursor()) as cursor:
+                self._schema_digests[database] = schema_digest(cursor)
+        if self._current is not None:
+            self._current.surroundings.add(self._schema_digests[database])
+
     def _set_obstacle(self, obstacle: str) -> None:
         if self._current is not None and obstacle:
             self._current.obstacle = obstacle
@@ -321,8 +336,9 @@ class Recorder(Listener):
     def _statement(self, cursor: Any, database: object, sql: object, parameters: Any, *, is_many: bool) -> Step | None:
         """Add a statement that has succeeded to the present action, and return its step if it has one."""
         text = sql if isinstance(sql, str) else str(sql)
-        if text.lstrip()[:6].lower().startswith(("create", "alter")):
+        if text.lstrip()[:6].lower().startswith(("create", "alter", "drop")):
             self._hidden_code.clear()
+            self._schema_digests.clear()
         if self._current is None:
             return None
         shape = shape_of(text, has_parameters=parameters is not None)

@@ -1,7 +1,9 @@
 """The text with which a search ends."""
 
+import os
 import re
 import zlib
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
@@ -19,6 +21,7 @@ TITLES: Final = {"race": "races", "crash": "crashes"}
 _HARMLESS: Final = "differences that are probably harmless"
 _ALIAS_COUNT_MAX: Final = 5
 _REASON_COUNT_MAX: Final = 10
+_CHANGE_COUNT_MAX: Final = 3
 # After each marked step of a run, this many others are shown.
 _CONTEXT_COUNT: Final = 2
 
@@ -43,6 +46,8 @@ class Report:
     accepted: list[Shown] = field(default_factory=list)
     harmless: list[Shown] = field(default_factory=list)
     closing_lines: list[str] = field(default_factory=list)
+    # What has changed since an earlier run → how many of its results that has outdated.
+    changes: Counter[str] = field(default_factory=Counter)
     # Why the search fails the session apart from its findings, or "".
     problem: str = ""
     has_error: bool = False
@@ -63,6 +68,8 @@ class Report:
             parts.append(("all searches", [line for result in self.results for line in _search(result)]))
         else:
             parts.append((_HARMLESS, self.harmless_lines()))
+        if self.options.annotates and not self.options.accepts:
+            parts.append(("annotations", [_annotation(shown) for shown in self.new]))
         parts += [("not covered", self.gaps()), ("find-races", [*self.totals(), *self.closing_lines])]
         return ((title, lines) for title, lines in parts if lines)
 
@@ -126,7 +133,28 @@ class Report:
                 details.append(counted(harmless_count, "harmless difference"))
             if details:
                 lines.append(f"  {'; '.join(details)}")
+        remembered_count = sum(1 for result in self.results if result.is_remembered)
+        if remembered_count or self.changes.total():
+            searches = counted(len(self.results), "search", "searches")
+            lines.append(f"memory: {remembered_count} of {searches} remembered")
+            causes = self.changes.most_common(None if self.options.is_verbose else _CHANGE_COUNT_MAX)
+            lines += [f"  {count} outdated by a change of {cause}" for cause, count in causes if count]
         return lines
+
+
+def _annotation(shown: Shown) -> str:
+    """Return a command of GitHub Actions, whose paths start from the root of the repository."""
+
+    def escaped(text: str, special: str = "") -> str:
+        return "".join(f"%{ord(letter):02X}" if letter in f"%\r\n{special}" else letter for letter in text)
+
+    sighting = shown.sighting
+    fields = {"title": sighting.entry}
+    path, _, line = sighting.failure.place.rpartition(":")
+    if os.path.isfile(path):
+        fields = {"file": os.path.relpath(path, os.environ.get("GITHUB_WORKSPACE") or "."), "line": line, **fields}
+    properties = ",".join(f"{name}={escaped(value, ':,')}" for name, value in fields.items())
+    return f"::error {properties}::{escaped(sighting.failure.card.summary())}"
 
 
 def counted(count: int, singular: str, plural: str = "") -> str:
@@ -140,7 +168,9 @@ def _of_kind(findings: Sequence[Shown], kind: Kind) -> list[Shown]:
 
 def _search(result: SearchResult) -> Iterator[str]:
     target = result.target
-    yield f"{target.kind} {target.title} in {target.test}: {result.ending.value}"
+    runs = f", in {counted(result.card.run_count, 'run')}" if result.card and result.ending.is_verdict else ""
+    source = " (remembered)" if result.is_remembered else ""
+    yield f"{target.kind} {target.title} in {target.test}: {result.ending.value}{runs}{source}"
     if result.ending is Ending.UNKNOWN:
         yield f"  because {reason_of(result)}"
     for what in result.card._left_out if result.card else ():

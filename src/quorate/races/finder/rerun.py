@@ -1,5 +1,6 @@
 """The plugin of the second process of pytest, which runs the tests that its `Searcher` asks for."""
 
+import contextlib
 from collections.abc import Generator
 from pathlib import Path
 from typing import Any, Final
@@ -10,6 +11,7 @@ from _pytest.runner import runtestprotocol
 from quorate.races.finder.databases import replace_asyncpg
 from quorate.races.finder.plugin import FixtureNames
 from quorate.races.finder.searcher import Searcher
+from quorate.races.finder.usage import usage_log
 
 # The options that choose or distribute tests, wait for a terminal, or would overwrite a report of the suite.
 _OVERRIDES: Final = {
@@ -30,8 +32,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_load_initial_conftests() -> None:
-    """Come before the engines that a conftest creates."""
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Come before the engines that a conftest creates, and before the modules of the project."""
+    usage_log(early_config.known_args_namespace.races_plan)
     replace_asyncpg()
 
 
@@ -51,6 +54,13 @@ def pytest_cmdline_main(config: pytest.Config) -> Generator[None, Any, Any]:
 class _Rerun:
     def __init__(self, searcher: Searcher) -> None:
         self._searcher = searcher
+
+    @pytest.hookimpl(wrapper=True)
+    def pytest_fixture_setup(self, fixturedef: Any) -> Generator[None, Any, Any]:
+        log = self._searcher.usage_log
+        is_kept = fixturedef.scope in ("session", "package")
+        with log.for_all_tests() if log and is_kept else contextlib.nullcontext():
+            return (yield)
 
     @pytest.hookimpl(tryfirst=True)
     def pytest_runtestloop(self, session: Any) -> bool:

@@ -7,6 +7,7 @@ call no `on_commit` function that the suite would not call. The action itself is
 import contextlib
 import functools
 import importlib
+import math
 import os
 import signal
 import sys
@@ -21,10 +22,11 @@ from quorate.races.finder.actions import JOBS, Action, Listener, Position, Send
 from quorate.races.finder.clients import run_async, watch_clients
 from quorate.races.finder.databases import SeparateDatabases
 from quorate.races.finder.messages import Message
-from quorate.races.finder.plans import Ending, SearchResult, read_plan, write_result
+from quorate.races.finder.plans import Ending, SearchResult, SharedAgenda, read_plan
 from quorate.races.finder.prediction import SESSIONS, Target
 from quorate.races.finder.survey import Extent, SurveyCard, real_time_s, survey
 from quorate.races.finder.tasks import job_of, watch_tasks
+from quorate.races.finder.usage import Usage, usage_log
 from quorate.races.finder.views import DirectViews
 from quorate.races.forks import NoVerdict
 from quorate.races.points import has_django
@@ -42,7 +44,9 @@ class Searcher(Listener):
     def __init__(self, directory: Path, skip: Callable[[str], NoReturn]) -> None:
         super().__init__()
         self.plan = read_plan(directory)
-        self._directory = directory
+        self._agenda = SharedAgenda(directory, self.plan.agenda)
+        self.usage_log = usage_log(directory)
+        self._has_flushed = False
         self._skip = skip
         self._parent = os.getppid()
         self._databases = SeparateDatabases()
@@ -68,15 +72,12 @@ class Searcher(Listener):
 
     def run(self, run_test: Callable[[str], str]) -> None:
         """Search the targets. `run_test` runs a test with all its fixtures, and returns why it has failed, or ""."""
-        has_flushed = False
-        while (pending := self.plan.agenda.peek()) and self._spent_s() < self.plan.budget_s:
+        while pending := self._agenda.take(self._can_search):
             target = pending[1]
-            if self._is_interrupted or os.getppid() != self._parent:
-                return  # a test has caught the interrupt, or the suite was killed
-            if has_flushed and not target.is_flushed:
-                return  # a new database is needed
-            has_flushed = target.is_flushed
+            self._has_flushed = target.is_flushed
             self._pending = pending
+            if self.usage_log is not None:
+                self.usage_log.begin_test()
             self._earlier = None
             self.restart_numbers()
             try:
@@ -86,6 +87,13 @@ class Searcher(Listener):
                 self._databases.put_back()
             self._began_s = self._began_s or real_time_s()
             self._end(Ending.UNKNOWN, f"run alone, the test does not reach the request{failure and ': '}{failure}")
+
+    def _can_search(self, target: Target) -> bool:
+        if self._is_interrupted or os.getppid() != self._parent:
+            return False  # a test has caught the interrupt, or the suite was killed
+        if self._has_flushed and not target.is_flushed:
+            return False  # a new database is needed
+        return self._spent_s() < self.plan.budget_s
 
     def close(self) -> None:
         """Remove the copies of databases."""
@@ -101,7 +109,7 @@ class Searcher(Listener):
                     self._earlier = action.duplicate(), target.earlier_name or f"{action.method} {action.path}"
                     self._databases.remember(target.rewound)
                 elif position == target.position:
-                    self._search(target, action)
+                    self._search(*self._pending, action)
         if self._pending is None:  # also for later actions, because a test may catch the first exception
             self._databases.put_back()
             self._skip("the request has been searched")
@@ -122,7 +130,7 @@ class Searcher(Listener):
         except Exception:  # noqa: BLE001  (the test must not catch it)
             self._end(Ending.ERROR, traceback.format_exc())
 
-    def _search(self, target: Target, action: Action) -> None:
+    def _search(self, number: int, target: Target, action: Action) -> None:
         if self._began_s is None:
             self._load_modules()
             self._began_s = real_time_s()
@@ -137,7 +145,8 @@ class Searcher(Listener):
             members.append((action.duplicate(), members[0][1]))
         self._databases.commit_fixtures()
         self._databases.rewind()
-        extent = Extent(self._began_s + self.plan.budget_s, self.plan.needs_one_failure, not target.is_pair)
+        deadline_s = math.inf if number in self.plan.uncut else self._began_s + self.plan.budget_s
+        extent = Extent(deadline_s, self.plan.needs_one_failure, not target.is_pair)
         if target.borrowed is not None:
             extent = extent._replace(first_table=target.borrowed.table)
         members = [(functools.partial(shared_sessions.as_request, send, run_async), name) for send, name in members]
@@ -178,8 +187,12 @@ class Searcher(Listener):
         if self._pending is not None:
             number, target = self._pending
             self._pending = None
-            self.plan.agenda.learn(number, has_verdict=ending.is_verdict, has_finding=ending is Ending.FOUND)
-            write_result(self._directory, SearchResult(number, target, ending, reason, card, self._spent_s()))
+            self._agenda.give(SearchResult(number, target, ending, reason, card, self._spent_s(), self._usage(target)))
+
+    def _usage(self, target: Target) -> Usage | None:
+        files = self.plan.files
+        tests = [target.test, target.borrowed.test] if target.borrowed else [target.test]
+        return self.usage_log and self.usage_log.usage([files[test] for test in tests], set(files.values()))
 
 
 def _borrowed(message: Message, name: str, host: Action) -> tuple[Send, str]:

@@ -2,6 +2,7 @@
 
 import sys
 from collections.abc import Callable
+from pathlib import Path
 from typing import Final
 
 from quorate.races.finder.accepted import add_accepted, read_accepted
@@ -10,14 +11,18 @@ from quorate.races.finder.borrowing import pairs_among
 from quorate.races.finder.coverage import BEYOND_BUDGET, TEST_FAILED, coverage_of, untried_pairs
 from quorate.races.finder.databases import close_idle_connections
 from quorate.races.finder.findings import Finding, Sighting, merged, sightings_of
+from quorate.races.finder.memory import Memory
 from quorate.races.finder.options import Options
 from quorate.races.finder.plans import Command, Ending, RerunFailed, SearchPlan, SearchResult, run_plan
 from quorate.races.finder.prediction import KINDS, SESSIONS, RecordedTest, Target
 from quorate.races.finder.report import TITLES, Report, Shown, counted
 from quorate.races.finder.report_files import write_html, write_junit
+from quorate.races.finder.surroundings import surroundings
 from quorate.races.finder.survey import RESPONSE, real_time_s
 
 _PROGRESS_S: Final = 10
+# A CI may kill the run at its own time limit, so the memory is also saved this often.
+_SAVE_S: Final = 60
 _INTERRUPTED: Final = "the search was interrupted"
 _NO_REQUESTS: Final = (
     "no test has sent a writing request through RequestFactory, or through a test client of Django, REST framework, "
@@ -32,16 +37,30 @@ class Session:
         options: those of the command line.
         command: starts the second process.
         replay: returns the lines that tell how to search a finding again.
+        configuration: the file of the test runner's settings, if there is one.
 
     Raises:
         UsageError: the file of accepted findings cannot be read.
     """
 
-    def __init__(self, options: Options, command: Command, replay: Callable[[Shown, Options], list[str]]) -> None:
+    def __init__(
+        self,
+        options: Options,
+        command: Command,
+        replay: Callable[[Shown, Options], list[str]],
+        configuration: Path | None = None,
+    ) -> None:
         self._options = options
         self._command = command
         self._replay = replay
         self._accepted = read_accepted(options.accepted_file)
+        found = surroundings(
+            {
+                "the options": (options.switch_count_max, options.redis, options.of_database),
+                "the configuration of the tests": configuration and configuration.read_bytes(),
+            }
+        )
+        self._memory = Memory(options.memory_folder, command.directory, found, is_fresh=options.is_fresh)
         self.tests: dict[str, RecordedTest] = {}
         self.failed_tests: set[str] = set()
         self._results: list[SearchResult] = []
@@ -67,10 +86,14 @@ class Session:
             rest = "the process of the search has ended early"
         except KeyboardInterrupt:
             rest = _INTERRUPTED
+        failure_to_save = self._memory.save() if targets else ""
         errors += [result.reason for result in self._results if result.ending is Ending.ERROR][:1]
         coverage = {kind: coverage_of(kind, tests, self.failed_tests, self._results, rest) for kind in KINDS}
         coverage["race"].untried_pairs = untried_pairs(targets, blocked, self._results, rest)
-        report = Report(self._options, self._replay, self._results, coverage, closing_lines=errors)
+        report = Report(self._options, self._replay, self._results, coverage, closing_lines=[*errors])
+        report.changes = self._memory.changes
+        if failure_to_save:
+            report.closing_lines.append(failure_to_save)
         self._add_findings(report, targets)
         if errors:
             report.has_error = True
@@ -108,21 +131,31 @@ class Session:
         agenda = Agenda(tests, targets)
         modules = list(dict.fromkeys(name for test in tests for name in test.modules))
         test_ids = sorted({target.test for target in targets})
-        plan = SearchPlan(agenda, test_ids, modules, options.switch_count_max, options.redis)
+        for result in self._memory.recall(self.tests, targets):
+            _learn(agenda, result)
+            self._results.append(result)
+        files = {test.test: test.file for test in tests}
+        plan = SearchPlan(agenda, test_ids, modules, options.switch_count_max, options.redis, files=files)
+        plan = plan._replace(uncut=self._memory.cut_numbers)
         if orm := sys.modules.get("sqlalchemy.orm"):
             orm.close_all_sessions()
         close_idle_connections()
-        progress = _Progress(agenda, self._results, say)
+        progress = _Progress(agenda, self._results, self._memory, say)
         left_s = options.budget_s
-        if targets and left_s > 0:
+        if agenda.peek() and left_s > 0:
             request_count = sum(len(test.requests) for test in tests)
             say(f"find-races: searching {counted(request_count, 'writing request')} for up to {left_s:g} s")
         while agenda.peek() and left_s > 0:
             result_count = len(self._results)
-            run_plan(self._command, plan._replace(budget_s=left_s), progress.add)
+            run_plan(
+                self._command,
+                plan._replace(budget_s=left_s),
+                progress.add,
+                min(options.process_count, agenda.open_count),
+            )
             if len(self._results) == result_count:
                 raise RerunFailed("the process of the search has ended without running a test")
-            left_s -= self._results[-1].spent_s
+            left_s -= max(result.spent_s for result in self._results[result_count:])
 
     def _add_findings(self, report: Report, targets: list[Target]) -> None:
         sightings = sightings_of(self._results, targets)
@@ -174,21 +207,33 @@ def _shown(finding: Finding) -> Shown:
     return Shown(finding, finding.most_telling)
 
 
+def _learn(agenda: Agenda, result: SearchResult) -> None:
+    agenda.learn(result.number, has_verdict=result.ending.is_verdict, has_finding=result.ending is Ending.FOUND)
+
+
 class _Progress:
     """Collects the results, and prints a line for each find, and otherwise one every few seconds."""
 
-    def __init__(self, agenda: Agenda, results: list[SearchResult], say: Callable[[str], object]) -> None:
+    def __init__(
+        self, agenda: Agenda, results: list[SearchResult], memory: Memory, say: Callable[[str], object]
+    ) -> None:
         self._agenda = agenda
         self._results = results
+        self._memory = memory
         self._say = say
         self._began_s = real_time_s()
         self._said_s = self._began_s
+        self._saved_s = self._began_s
 
     def add(self, result: SearchResult) -> None:
         agenda = self._agenda
-        self._results.append(result)
-        agenda.learn(result.number, has_verdict=result.ending.is_verdict, has_finding=result.ending is Ending.FOUND)
+        self._results.append(result._replace(usage=None))
+        self._memory.add(result)
+        _learn(agenda, result)
         now_s = real_time_s()
+        if now_s - self._saved_s >= _SAVE_S:
+            self._saved_s = now_s
+            self._memory.save()
         if now_s - self._said_s < _PROGRESS_S and result.ending is not Ending.FOUND:
             return
         self._said_s = now_s

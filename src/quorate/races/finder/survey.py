@@ -46,6 +46,8 @@ class Failure(NamedTuple):
     is_harmless: bool = False
     # Whether it is a serialization failure.
     is_conflict: bool = False
+    # The line of the application at which to show it, such as "shop/views.py:12"; or "".
+    place: str = ""
 
 
 @dataclass
@@ -56,6 +58,8 @@ class SurveyCard(Card):
     failures: dict[str, Failure] = field(default_factory=dict)
     is_out_of_time: bool = False
     has_no_effect: bool = False
+    # Whether the rival from another test does nothing to the rows of this one.
+    is_refused: bool = False
     # What its first run had to import and compile.
     modules: Sequence[str] = ()
     templates: Sequence[tuple[int, str]] = ()
@@ -109,6 +113,7 @@ class _Survey(_Proof):
         first = [event.point for event in trace.events if event.actor.partition(".")[0] == "1"]
         tables = {place[1] for point in first for place in point.committed if isinstance(place, tuple)}
         if (table := self._extent.first_table) and table not in tables:
+            self._whole.is_refused = True
             raise NoVerdict(f"the rival from another test does not write to {table} here: it {first[-1].text}")
         return trace
 
@@ -246,7 +251,8 @@ class _Survey(_Proof):
             before = itertools.takewhile(lambda one: one.remark != "crash", trace.events)
             points = [one.point for one in before if one.point.committed and not self._is_ignored_commit(one.point)]
         self._card = whole
-        return Failure(card, _cause_of(points), is_conflict=bool(trace.conflicts))
+        place = next((point.place for point in [*points, *trace.points] if point.place), "")
+        return Failure(card, _cause_of(points), is_conflict=bool(trace.conflicts), place=place)
 
     def _is_ignored_commit(self, point: Point) -> bool:
         tables = [one[1] for one in point.committed if isinstance(one, tuple)]

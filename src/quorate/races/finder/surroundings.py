@@ -1,0 +1,101 @@
+"""Digests of what can change a verdict apart from the code: packages, variables, settings and schemas."""
+
+import os
+import re
+import sys
+import tempfile
+import zlib
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+import quorate
+from quorate.races.finder.outlines import digest_of
+
+# These differ between two shells or two jobs of a CI, and tell the application nothing. All others count.
+_VOLATILE: Final = re.compile(
+    r"(GITHUB|RUNNER|ACTIONS|CI|GITLAB|CIRCLE|BUILDKITE|TRAVIS|SYSTEM|BUILD|AGENT|JENKINS|SYSTEMD|SSH|XDG|DBUS|TERM|TMUX"
+    r"|VSCODE|ITERM|KITTY|WT|GPG|PYTEST|COV_CORE|COVERAGE|QUORATE_RACES|MEMORY_PRESSURE)(_.*)?"
+    r"|_|PATH|(OLD)?PWD|SHLVL|HOSTNAME|INVOCATION_ID|JOURNAL_STREAM|WINDOWID|DISPLAY|COLUMNS|LINES|STY|TMPDIR"
+    r"|MAKEFLAGS|MFLAGS|MAKELEVEL|ImageVersion|PYTHONHASHSEED|SECURITYSESSIONID"
+)
+_PLACE_OF_DATABASE: Final = ("NAME", "HOST", "PORT", "USER", "PASSWORD", "TEST")
+_DEPTH_MAX: Final = 8
+_OWN: Final = "relnamespace NOT IN (SELECT oid FROM pg_namespace WHERE nspname ~ '^pg_|^information_schema')"
+_SCHEMA: Final = f"""
+WITH own AS (SELECT oid, relname, relkind, relrowsecurity FROM pg_class WHERE oid >= 16384 AND {_OWN})
+SELECT concat_ws(' ', relname, attname, format_type(atttypid, atttypmod), attnotnull, attidentity, relrowsecurity,
+        (SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE (adrelid, adnum) = (attrelid, attnum)))
+    FROM own JOIN pg_attribute ON attrelid = own.oid WHERE attnum > 0 AND NOT attisdropped AND relkind != 'i'
+UNION ALL SELECT relname || pg_get_constraintdef(c.oid) FROM own JOIN pg_constraint c ON conrelid = own.oid
+UNION ALL SELECT pg_get_indexdef(indexrelid) FROM own JOIN pg_index ON indrelid = own.oid
+UNION ALL SELECT pg_get_triggerdef(t.oid) || tgenabled::text FROM own JOIN pg_trigger t ON tgrelid = own.oid
+    WHERE NOT tgisinternal
+UNION ALL SELECT pg_get_ruledef(r.oid) FROM own JOIN pg_rewrite r ON ev_class = own.oid
+UNION ALL SELECT concat(relname, pg_get_expr(polqual, polrelid), pg_get_expr(polwithcheck, polrelid))
+    FROM own JOIN pg_policy ON polrelid = own.oid
+UNION ALL SELECT concat(proname, provolatile, proconfig, prosrc) FROM pg_proc WHERE oid >= 16384
+UNION ALL SELECT current_setting(name) FROM unnest(ARRAY['server_version', 'default_transaction_isolation',
+    'lock_timeout', 'statement_timeout']) name"""
+
+
+def schema_digest(cursor: Any) -> str:
+    """Ask PostgreSQL for its tables, constraints, indexes, triggers, views, functions, version and isolation level."""
+    cursor.execute(_SCHEMA)
+    rows = [tuple(row.values()) if isinstance(row, dict) else row for row in cursor.fetchall()]
+    return digest_of("\n".join(sorted(str(row[0]) for row in rows)))
+
+
+def settings_digest() -> str:
+    """Return the digest of the present settings of Django, without where its databases are, and its secret key."""
+    settings = sys.modules["django.conf"].settings
+    values = {name: getattr(settings._wrapped, name) for name in dir(settings._wrapped) if name.isupper()}
+    values["SECRET_KEY"] = None
+    values["DATABASES"] = {
+        alias: {name: value for name, value in database.items() if name not in _PLACE_OF_DATABASE}
+        for alias, database in values["DATABASES"].items()
+    }
+    return digest_of(_without_temporary_paths(_text_of(values, _DEPTH_MAX)))
+
+
+def _text_of(value: object, depth: int) -> str:
+    """Any other object counts by its class. Its `repr` may have an address, or run the code of a lazy value."""
+    if depth and type(value) in (list, tuple, set, frozenset, dict):
+        items: Any = value
+        parts = [_text_of(item, depth - 1) for item in (items.items() if type(value) is dict else items)]
+        return f"[{', '.join(parts if type(value) in (list, tuple) else sorted(parts))}]"
+    if issubclass(type(value), str | int | float) or type(value).__module__.startswith(("datetime", "decimal", "path")):
+        return repr(value)
+    return type(value).__qualname__
+
+
+def _without_temporary_paths(text: str) -> str:
+    return re.sub(rf"{re.escape(tempfile.gettempdir())}/[^/'\"]*+", "", text)
+
+
+def surroundings(options: Mapping[str, object]) -> dict[str, str]:
+    """Return a digest for each thing on which all verdicts depend, by the words that name it in a report."""
+    package = Path(quorate.__file__).parent
+    sources = sorted(path for part in ("races", "sim") for path in (package / part).rglob("*.py"))
+    found = {
+        "Python": sys.version,
+        "Quorate": digest_of(quorate.__version__.encode() + b"".join(path.read_bytes() for path in sources)),
+        **{name: digest_of(repr(value)) for name, value in options.items()},
+    }
+    for folder in filter(os.path.isdir, sys.path):
+        for path in sorted([*Path(folder).glob("*.dist-info"), *Path(folder).glob("*.egg-info")]):
+            found.setdefault(f"the package {path.stem.partition('-')[0]}", _package_digest(path))
+    variables = {
+        name: _without_temporary_paths(os.environ[name]) for name in os.environ if not _VOLATILE.fullmatch(name)
+    }
+    # A variable may be a secret. So each has only a few bits, which name it in the report; the digest of all decides.
+    found |= {f"the variable {name}": f"{zlib.crc32(os.fsencode(text)) % 256}" for name, text in variables.items()}
+    found["the variables"] = digest_of(repr(sorted(variables.items())))
+    return found
+
+
+def _package_digest(folder: Path) -> str:
+    """RECORD has the hash of each file, so two commits with the same version differ too."""
+    record = folder / "RECORD"
+    lines = record.read_bytes().splitlines() if record.is_file() else []
+    return digest_of(folder.name.encode() + b"".join(sorted(line for line in lines if b"=" in line)))

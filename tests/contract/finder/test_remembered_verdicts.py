@@ -1,0 +1,198 @@
+"""Take correct code, and remove one protection at a time. The run with memory must find what a fresh run finds."""
+
+import re
+import shutil
+
+import pytest
+
+from tests.contract.finder.test_find_races import project  # noqa: F401
+from tests.contract.finder.test_whole_suites import entries
+from tests.contract.races.conftest import url  # noqa: F401
+
+pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
+# ruff: noqa: F811
+
+FILES = {
+    "bank_settings.py": """
+from settings import *
+INSTALLED_APPS, ROOT_URLCONF = ["bank"], "bank.views"
+DATABASES["default"]["ATOMIC_REQUESTS"] = True
+""",
+    "bank/__init__.py": "",
+    "bank/models.py": """
+from django.db import models
+
+class Account(models.Model):
+    balance = models.IntegerField(default=0)
+
+class Member(models.Model):
+    name = models.TextField()
+""",
+    "bank/migrations/__init__.py": "",
+    "bank/migrations/0001_initial.py": """
+from django.db import migrations
+
+class Migration(migrations.Migration):
+    operations = [
+        migrations.RunSQL("CREATE TABLE bank_account (id bigserial PRIMARY KEY, balance int)"),
+        migrations.RunSQL("CREATE TABLE bank_member (id bigserial PRIMARY KEY, name text UNIQUE)"),
+    ]
+""",
+    "bank/helpers.py": """
+from django.db import IntegrityError, transaction
+from bank.models import *
+
+def locked(pk):
+    return Account.objects.select_for_update().get(pk=pk)
+
+def add_member():
+    try:
+        with transaction.atomic():
+            Member.objects.create(name="ida")
+    except IntegrityError:
+        on_conflict()
+
+def on_conflict():
+    return None
+""",
+    "bank/views.py": """
+from django.db import transaction
+from django.db.models import F
+from django.http import HttpResponse
+from django.urls import path
+from bank import helpers
+from bank.models import *
+
+def deposit(request, pk):
+    account = Account.objects.select_for_update().get(pk=pk)
+    account.balance += 1
+    account.save()
+    return HttpResponse()
+
+def withdraw(request, pk):
+    account = helpers.locked(pk)
+    account.balance -= 1
+    account.save()
+    return HttpResponse()
+
+def join(request, pk):
+    if not Member.objects.filter(name="ida").exists():
+        helpers.add_member()
+    return HttpResponse()
+
+@transaction.non_atomic_requests
+def open_two(request, pk):
+    with transaction.atomic():
+        Account.objects.create()
+        Account.objects.create()
+    return HttpResponse()
+
+def invite_two(request, pk):
+    Member.objects.create(name=None)
+    Member.objects.create(name=None)
+    return HttpResponse()
+
+urlpatterns = [path(f"{view.__name__}/<int:pk>", view) for view in (deposit, withdraw, join, open_two, invite_two)]
+""",
+    "bank_suite.py": """
+from django.test import TestCase
+from bank.models import *
+
+class Suite(TestCase):
+    def send(self, name):
+        assert self.client.post(f"/{name}/{Account.objects.create().pk}").status_code == 200
+"""
+    + "".join(
+        f"\n    def test_{name}(self):\n        self.send('{name}')\n"
+        for name in ("deposit", "withdraw", "join", "open_two", "invite_two")
+    ),
+}
+# The file, its old and new text, and a finding that follows.
+REMOVALS = {
+    "a lock": ("bank/views.py", ".select_for_update()", "", "race POST /deposit/<int:pk> -> bank_account"),
+    "a lock in a helper": (
+        "bank/helpers.py",
+        ".select_for_update()",
+        "",
+        "race POST /withdraw/<int:pk> -> bank_account",
+    ),
+    "a constraint": ("bank/migrations/0001_initial.py", " UNIQUE", "", "race POST /join/<int:pk> -> bank_member"),
+    "a handler that only a race runs": ("bank/helpers.py", "return None", "raise", "race POST /join/<int:pk> -> error"),
+    "an atomic": (
+        "bank/views.py",
+        "with transaction.atomic():",
+        "if True:",
+        "crash POST /open_two/<int:pk> -> bank_account",
+    ),
+    "a setting": ("bank_settings.py", "= True", "= False", "crash POST /invite_two/<int:pk> -> bank_member"),
+}
+RUNNERS = {
+    "pytest": "-m pytest -q -p quorate.pytest_plugin -p pytest_django.plugin --ds=bank_settings bank_suite.py",
+    "manage.py": "-m django test --settings=bank_settings --testrunner quorate.races.runner.Runner bank_suite",
+}
+
+
+@pytest.fixture
+def bank(project):
+    for name, text in FILES.items():
+        (project.path / name).parent.mkdir(exist_ok=True)
+        (project.path / name).write_text(text)
+    return project
+
+
+def find(bank, runner, *args, status):
+    arguments = [*RUNNERS[runner].split(), "--find-races", "--races-budget=inf", *args]
+    return bank.python(*arguments, status=status, PYTHONDONTWRITEBYTECODE="1")
+
+
+def findings(report):
+    return set(re.findall(r"(?m)^  (?:listed as| {9}) ((?:race|crash) .* -> .*) \| in ", report))
+
+
+def remembered(report):
+    return tuple(map(int, re.search(r"memory: (\d+) of (\d+) search", report).groups()))
+
+
+@pytest.mark.parametrize("runner", RUNNERS)
+@pytest.mark.parametrize("removal", REMOVALS)
+def test_the_run_with_memory_finds_what_a_fresh_run_finds(bank, runner, removal):
+    name, old, new, finding = REMOVALS[removal]
+    find(bank, runner, status=0)
+    (bank.path / name).write_text(FILES[name].replace(old, new, 1))
+
+    with_memory = find(bank, runner, status=1)
+
+    assert finding in findings(with_memory), with_memory
+    assert findings(with_memory) == findings(find(bank, runner, "--races-fresh", status=1))
+    if name in ("bank/views.py", "bank/helpers.py"):
+        assert remembered(with_memory)[0] > 0, with_memory
+
+
+def test_a_remembered_finding_fails_again_at_its_present_line_also_in_another_folder(bank):
+    views = FILES["bank/views.py"].replace(".select_for_update()", "", 1)
+    (bank.path / "bank/views.py").write_text(views)
+    first = find(bank, "pytest", "--races-jobs=2", status=1)
+    bank.path = shutil.copytree(bank.path, bank.path.with_name("moved"))
+    (bank.path / "bank/views.py").write_text(f"\n\n{views}")
+
+    second = find(bank, "pytest", "--races-github", status=1)
+
+    count, search_count = remembered(second)
+    assert count == search_count, second
+    assert entries(second) == entries(first) > set()
+    assert "races: 5 of 5 writing requests covered" in first
+    assert "races: 5 of 5 writing requests covered" in second
+    assert "bank/views.py:10  <-- stale read" in first
+    assert "bank/views.py:12  <-- stale read" in second
+    assert re.search(r"(?m)^::error file=.*bank/views.py,line=12,title=race POST /deposit.*::Race: .*%0A", second)
+
+
+def test_runs_with_a_short_budget_continue_each_other(bank):
+    """The first run ends in its first search, and the second one completes that."""
+    assert "nothing was searched" in find(bank, "pytest", "--races-budget=1e-9", status=1)
+    find(bank, "pytest", "--races-budget=1e-9", status=0)
+
+    report = find(bank, "pytest", status=0)
+
+    assert remembered(report)[0] == 1, report
+    assert "races: 5 of 5 writing requests covered" in report

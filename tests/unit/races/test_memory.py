@@ -1,0 +1,257 @@
+"""A verdict is remembered only while nothing has changed that it depends on. If in doubt, the search runs again."""
+
+import subprocess
+import sys
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from quorate.races.card import Refutation
+from quorate.races.finder.memory import Memory
+from quorate.races.finder.plans import Ending, SearchResult
+from quorate.races.finder.surroundings import surroundings
+from quorate.races.finder.survey import Failure, SurveyCard
+from quorate.races.finder.usage import Usage
+from tests.unit.races.test_finder import READ, TAKE, recorded, step, take
+
+pytestmark = pytest.mark.real
+
+FILES = {
+    "shop/__init__.py": "",
+    "shop/helpers.py": """
+import functools
+LEVEL = "serializable"
+_store = {}
+
+def guarded(view):
+    return view  # the decorator
+
+@functools.cache
+def limit():
+    return 3  # the cached
+
+def build():
+    return 1  # the built
+
+def store():
+    return _store.get("it") or _store.setdefault("it", build())
+
+def recover():
+    return 0  # the handler
+
+def unused():
+    return 0  # the unused
+""",
+    "shop/views.py": """
+import os, pathlib
+from shop import helpers
+
+def other():
+    return 0  # the other view
+
+@helpers.guarded
+def pay():
+    "Its docstring stays."
+    helpers.store()
+    helpers.recover()
+    pathlib.Path("query.sql").read_text()
+    return 0  # the view
+
+class Form:
+    def clean(self):
+        return 0  # the method
+""",
+    "query.sql": "SELECT 1 FOR UPDATE",
+    "early.py": "def load():\n    return 0  # the early\n",
+    "test_pay.py": "import test_base\ndef test_pay():\n    return 0  # the test\n",
+    "test_base.py": "def make():\n    return 0  # the base\n",
+    "test_other.py": "import shop\nshop.flag = 0\ndef test_other():\n    return 0  # the other test\n",
+}
+# An earlier test fills the caches, and the request itself runs only in a fork.
+PROCESS = """
+import os, pathlib, sys, msgspec, early
+from quorate.races.finder.usage import UsageLog
+pathlib.Path("../usage").touch()
+log = UsageLog(pathlib.Path("../usage"))
+import test_pay, test_other
+from shop import helpers, views
+log.begin_test()
+helpers.limit(), helpers.store(), views.other()
+log.begin_test()
+if not (child := os.fork()):
+    os._exit(views.pay() + (views.pay.__doc__ != "Its docstring stays."))
+assert os.waitpid(child, 0)[1] == 0
+tests = [os.path.abspath(name) for name in ("test_pay.py", "test_base.py", "test_other.py")]
+sys.stdout.write(msgspec.json.encode(log.usage(tests[:1], tests)).decode())
+"""
+TEST = recorded(take(1))
+
+
+def write(folder):
+    for name, text in FILES.items():
+        (folder / name).parent.mkdir(parents=True, exist_ok=True)
+        (folder / name).write_text(text)
+    return folder
+
+
+@pytest.fixture(scope="module")
+def usage(tmp_path_factory):
+    folder = write(tmp_path_factory.mktemp("usage") / "project")
+    done = subprocess.run([sys.executable, "-c", PROCESS], cwd=folder, stdout=subprocess.PIPE, check=True, timeout=300)
+    return msgspec.json.decode(done.stdout, type=Usage)
+
+
+class Runs:
+    def __init__(self, folder, usage):
+        self.folder = write(folder)
+        self.usage = usage
+
+    def run(self, ending=Ending.HELD, card=None, test=TEST, known=(), *, is_fresh=False):
+        """Return the remembered result, or else search with an ending and return None."""
+        self.memory = Memory(self.folder / "memory", self.folder, dict(known), is_fresh=is_fresh)
+        results = self.memory.recall({test.test: test}, test.targets[:1])
+        if not results:
+            self.memory.add(SearchResult(0, test.targets[0], ending, "", card, usage=self.usage))
+        assert self.memory.save() == ""
+        return results[0] if results else None
+
+    def edit(self, name, old, new):
+        text = FILES.get(name, "")
+        assert old in text
+        (self.folder / name).write_text(text.replace(old, new, 1))
+
+
+@pytest.fixture
+def runs(tmp_path, usage):
+    return Runs(tmp_path, usage)
+
+
+@pytest.mark.parametrize(
+    ("name", "old", "new"),
+    [
+        ("shop/views.py", "0  # the view", "1"),
+        ("shop/views.py", "@helpers.guarded", ""),
+        ("shop/views.py", "    def clean", "    def save(self): ...\n    def clean"),
+        ("shop/views.py", "def other", "def ("),
+        ("shop/helpers.py", "0  # the handler", "1"),
+        ("shop/helpers.py", "view  # the decorator", "None"),
+        ("shop/helpers.py", "3  # the cached", "2"),
+        ("shop/helpers.py", "1  # the built", "2"),
+        ("shop/helpers.py", "serializable", "read committed"),
+        ("shop/signals.py", "", "new = 1"),
+        ("conftest.py", "", "new = 1"),
+        ("query.sql", " FOR UPDATE", ""),
+        ("early.py", "0  # the early", "1"),
+        ("test_pay.py", "0  # the test", "1"),
+        ("test_base.py", "0  # the base", "1"),
+        ("test_other.py", "flag = 0", "flag = 1"),
+    ],
+)
+def test_a_change_of_what_a_search_has_used_outdates_it(runs, name, old, new):
+    runs.run()
+    runs.edit(name, old, new)
+
+    assert runs.run() is None
+    assert runs.memory.changes.total() == 1
+
+
+@pytest.mark.parametrize(
+    ("name", "old", "new"),
+    [
+        ("shop/views.py", "0  # the other view", "1\n\n\n"),
+        ("shop/views.py", "0  # the method", "1"),
+        ("shop/views.py", "import os", "# A comment.\nimport os"),
+        ("shop/helpers.py", "0  # the unused", "1"),
+        ("test_other.py", "0  # the other test", "1\ndef test_new(): ..."),
+        ("test_new.py", "", "def test_new(): ..."),
+        ("notes.txt", "", "new"),
+    ],
+)
+def test_another_change_keeps_it(runs, name, old, new):
+    runs.run()
+    runs.edit(name, old, new)
+
+    assert runs.run().is_remembered
+
+
+@pytest.mark.parametrize(
+    "test",
+    [
+        recorded(("POST /take", step(f"{READ} FOR UPDATE", 1), step(TAKE, 1))),
+        recorded(("POST /take", step(READ, 1, transaction=1), step(TAKE, 1, transaction=1))),
+        recorded(("POST /take", step(READ, 1, rows=[{"left": 1}]), step(TAKE, 1))),
+        recorded(take(1), surroundings={"another schema"}),
+    ],
+)
+def test_other_statements_transactions_values_or_schemas_outdate_it_but_other_ids_do_not(runs, test):
+    runs.run()
+
+    assert runs.run(test=recorded(take(7))).is_remembered
+    assert runs.run(test=test) is None
+
+
+def test_other_surroundings_or_the_option_outdate_all(runs):
+    runs.run(known={"the package django": "5"})
+
+    assert runs.run(known={"the package django": "5"}, is_fresh=True) is None
+    assert runs.run(known={"the package django": "6"}) is None
+    assert runs.memory.changes == {"the package django": 1}
+
+
+def test_each_variable_and_package_counts_except_those_of_a_job(monkeypatch, tmp_path):
+    (tmp_path / "lock-1.dist-info").mkdir()
+    monkeypatch.syspath_prepend(tmp_path)
+    before = surroundings({})
+    monkeypatch.setenv("GITHUB_RUN_ID", "another")
+    assert surroundings({}) == before
+
+    monkeypatch.setenv("USE_LOCKS", "a secret")
+    (tmp_path / "lock-1.dist-info/RECORD").write_text("lock.py,sha256=other,7")
+
+    changed = dict(surroundings({}).items() - before.items())
+    assert changed.keys() == {"the variable USE_LOCKS", "the variables", "the package lock"}
+    assert "secret" not in repr(changed)
+
+
+def test_a_finding_is_reported_again_at_the_present_lines(runs):
+    card = SurveyCard("pay", "race", {"serial": 2}, refuted={"serial": Refutation("wrong", "1x2", [])})
+    card.refuted["serial"].story.append((0.0, "request 1", "shop/views.py:12", "SELECT 1"))
+    card._finding, card._marks, card._remarks = "Race: wrong.", {0: "stale read"}, [("read", "shop/views.py:12")]
+    failure = Failure(card, ("shop/views.py:12 ['seat']",), place="shop/views.py:12")
+    runs.run(Ending.FOUND, SurveyCard("pay", "race", {}, failures={"seat": failure, "mail": failure}))
+    assert runs.run().card.failures["seat"] == failure
+
+    runs.edit("shop/views.py", "0  # the other view", "(\n1\n)")
+
+    failures = runs.run().card.failures
+    assert failures["seat"][1:] == (("shop/views.py:14 ['seat']",), False, False, "shop/views.py:14")
+    assert str(failures["seat"].card) == str(card).replace(":12", ":14")
+    assert failures["seat"].card is failures["mail"].card
+
+
+def test_a_search_without_a_verdict_is_tried_once_more(runs):
+    assert [runs.run(Ending.UNKNOWN) for _ in range(2)] == [None, None]
+    assert runs.run().ending is Ending.UNKNOWN
+
+
+@pytest.mark.parametrize("ending", [Ending.OUT_OF_TIME, Ending.ERROR])
+def test_a_search_that_was_cut_runs_again_and_the_budget_does_not_cut_it_twice(runs, ending):
+    assert [runs.run(ending) for _ in range(3)] == [None] * 3
+    assert runs.memory.cut_numbers == ({0} if ending is Ending.OUT_OF_TIME else set())
+
+
+@pytest.mark.parametrize("damage", [lambda text: text[:-9], lambda text: text.replace('"format":1', '"format":2')])
+def test_a_memory_that_cannot_be_read_is_replaced(runs, damage):
+    runs.run()
+    path = runs.folder / "memory/verdicts.json"
+    path.write_text(damage(path.read_text()))
+
+    assert runs.run() is None
+    assert runs.run().is_remembered
+
+
+def test_a_folder_that_cannot_be_written_is_named(tmp_path):
+    (tmp_path / "file").touch()
+
+    assert "Choose a --races-memory" in Memory(tmp_path / "file/memory", Path(), {}, is_fresh=False).save()
