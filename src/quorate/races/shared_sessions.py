@@ -103,7 +103,7 @@ class _SharedSessions:
         """A suite often overrides the present user with an object of its session. Production loads it each time."""
         own = dict(values)
         for name, value in values.items():
-            state = getattr(value, "__dict__", {}).get("_sa_instance_state")
+            state: Any = getattr(value, "__dict__", {}).get("_sa_instance_state")
             if (session := self._owners.get(id(state))) is None:
                 continue
             load = functools.partial(session.get, type(value), state.identity)

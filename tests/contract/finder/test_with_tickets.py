@@ -1,11 +1,16 @@
 """`--find-races` in a project whose tasks already commit with its rows."""
 
+import re
+
 import pytest
 
 from tests.contract.finder.test_find_races import project, url  # noqa: F401
 from tests.searches import search
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+# A run with a simulated node is the cost of a search, and each further step of a ticket multiplies the orders.
+RUN_COUNTS_MAX = {"race POST /locked": 24, "race POST /racy": 34, "crash POST /locked": 9, "crash POST /racy": 9}
 
 
 @pytest.mark.parametrize("library", search(["django", "callback", "celery"], quick_count=1))
@@ -32,10 +37,14 @@ def test_the_same_holds_with_sqlalchemy(project, make_cluster, library):  # noqa
     (cluster := make_cluster(1)).start()
     variables = {"CLUSTER": cluster.url, "DRIVER": "psycopg", "LIBRARY": library}
 
-    report = project.run("alchemy_ticket_suite.py", "--find-races", "--races-budget=inf", status=1, **variables)
+    report = project.run("alchemy_ticket_suite.py", "--find-races", "--races-budget=inf", "-vv", status=1, **variables)
 
     assert "race POST /racy -> account" in report, report
     assert "races: 2 of 2 writing requests covered, 1 new finding\n" in report, report
+    if library == "queue":
+        counts = dict(re.findall(r"(?m)^(\w+ POST /\w+) in .*, in (\d+) runs$", report))
+        assert counts.keys() == RUN_COUNTS_MAX.keys(), report
+        assert all(int(counts[search]) <= count_max for search, count_max in RUN_COUNTS_MAX.items()), counts
 
 
 def test_a_request_that_awaits_its_job_is_not_called_covered(project, make_cluster):  # noqa: F811

@@ -38,9 +38,7 @@ def test_a_job_writes_once_if_its_ticket_commits(url, sql, tmp_path, monkeypatch
     def is_even():
         return sessions().scalar(text("SELECT count(DISTINCT balance) FROM account")) == 1
 
-    card = prove(order, invariant=is_even)
-    print("RUNS", card.run_count)
-    expect("held", card)
+    expect("held", prove(order, invariant=is_even))
 
     engine.dispose()
     assert sql("SELECT cluster FROM quorate_binding UNION ALL SELECT id FROM quorate_tickets").fetchall() == [("",)]

@@ -1,9 +1,11 @@
 """Which requests of the same code get a search of their own, and which actions of different tests are paired."""
 
+import datetime as dt
 import json
 import random
 
 import pytest
+from psycopg.types.json import Jsonb
 
 from quorate.races.finder.actions import COMMAND
 from quorate.races.finder.agenda import Agenda
@@ -11,6 +13,7 @@ from quorate.races.finder.borrowing import pairs_among
 from quorate.races.finder.coverage import coverage_of, untried_pairs
 from quorate.races.finder.messages import Message
 from quorate.races.finder.plans import Ending, SearchResult
+from quorate.races.finder.witnesses import values_of
 from tests.unit.races.test_finder import DROP, READ, TAKE, alone, order, recorded, searched, step
 
 SUM = 'SELECT sum("amount") AS "left" FROM "movement"'
@@ -45,6 +48,32 @@ def test_ids_and_free_text_make_no_further_witness_but_a_state_does():
     notes = ["For the rent", "0d5c3a4e-1b2f-4c6d-8e9f-0a1b2c3d4e5f", "pending"]
 
     assert order(raced(*(withdrawal(str(n), 100, 10, note, n) for n, note in enumerate(notes)))) == "02"
+
+
+NOW = dt.datetime(2030, 1, 1, tzinfo=dt.UTC)
+HOUR = dt.timedelta(hours=1)
+
+
+@pytest.mark.parametrize(
+    ("one", "other", "differ"),
+    [
+        ("100.00", "10.00", True),
+        ("123456", "654321", False),
+        ([100], [10], True),
+        ('{"limits": {"daily": 100}}', '{"limits": {"daily": 10}}', True),
+        (Jsonb({"amount": "100.00"}), Jsonb({"amount": "10.00"}), True),
+        ({"user_id": 1, "a1b2": "x y"}, {"user_id": 2, "c3d4": "y z"}, False),
+        (NOW - HOUR, NOW + HOUR, True),
+        (NOW + HOUR, NOW + 2 * HOUR, False),
+        (dt.date(2029, 6, 1), dt.date(2030, 6, 1), True),
+        ({"expires": "2029-06-01T00:00:00Z"}, {"expires": "2030-06-01T00:00:00Z"}, True),
+        ("{broken", "2030-99-99", False),
+    ],
+)
+def test_amounts_count_wherever_they_are_and_times_by_their_side_of_now(one, other, differ):
+    values = [values_of([step(SUM, rows=[{"left": value}], time_s=NOW.timestamp())]) for value in (one, other)]
+
+    assert (values[0] != values[1]) == differ
 
 
 def test_further_witnesses_come_last_and_their_requests_are_not_covered_before():

@@ -1,5 +1,6 @@
 """The rows that a request finds in the session of its test, and for which production would send a query."""
 
+import time
 from collections import defaultdict
 from typing import Any
 
@@ -9,7 +10,7 @@ from quorate.races.finder.steps import Rows, Step, comparable
 def reads_in(session: Any) -> list[Step]:
     """Return a query for each table of which a session has objects, and for each of their loaded relationships."""
     by_mapper = defaultdict(list)
-    related = set()
+    related: set[str] = set()
     for state in session.identity_map.all_states():
         if not state.expired:
             by_mapper[state.mapper].append(state)
@@ -30,4 +31,4 @@ def _name_of(table: object) -> str:
 
 
 def _read(rows: Rows) -> Step:
-    return Step("the session of the test", "select", [rows])
+    return Step("the session of the test", "select", [rows], time_s=time.time())

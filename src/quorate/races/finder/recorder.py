@@ -5,6 +5,7 @@ import functools
 import inspect
 import itertools
 import sys
+import time
 import traceback
 from collections import Counter, deque
 from collections.abc import Iterator, Sequence
@@ -195,6 +196,7 @@ class Recorder(Listener):
         if self._current is not None:
             # On an event loop, or in another thread, the code that has caused a statement is not on the stack.
             step.line = step.line or self._current.name
+            step.time_s = time.time()
             if step.write or step.is_opaque:
                 step.functions = self._own_functions()
             self._current.steps.append(step)

@@ -94,7 +94,7 @@ class Report:
 
     def gaps(self) -> list[str]:
         """Return why some requests and pairs were not searched, with the most frequent reason first."""
-        lines = []
+        lines: list[str] = []
         told: set[str] = set()
         for kind, coverage in self.coverage.items():
             gaps = {reason: requests for reason, requests in coverage.gaps.items() if reason not in told}

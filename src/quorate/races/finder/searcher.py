@@ -190,9 +190,11 @@ class Searcher(Listener):
             self._agenda.give(SearchResult(number, target, ending, reason, card, self._spent_s(), self._usage(target)))
 
     def _usage(self, target: Target) -> Usage | None:
+        if self.usage_log is None:
+            return None
         files = self.plan.files
         tests = [target.test, target.borrowed.test] if target.borrowed else [target.test]
-        return self.usage_log and self.usage_log.usage([files[test] for test in tests], set(files.values()))
+        return self.usage_log.usage([files[test] for test in tests], set(files.values()))
 
 
 def _borrowed(message: Message, name: str, host: Action) -> tuple[Send, str]:

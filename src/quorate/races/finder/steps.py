@@ -65,6 +65,8 @@ class Step:
     saved_by: str = ""
     # For a statement: its text without the values of its parameters.
     text: str = ""
+    # When it has ended, by the clock of its test, which may be frozen.
+    time_s: float = 0.0
     # For a query: its first rows.
     rows: Sequence[Mapping[str, object]] = ()
     # For a write: the value of each column. That of an expression is the tuple of its constants and parameters.

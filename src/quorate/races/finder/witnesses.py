@@ -1,16 +1,18 @@
 """What tells apart two actions that run the same statements.
 
 A race may show only with some values: two withdrawals of 100 overdraw a balance of 100, and two of 10 do not. So the
-search of one request does not stand for another one unless both read and write alike. Ids, times and free text differ
-between any two tests, and rarely decide anything. So of these only the presence counts.
+search of one request does not stand for another one unless both read and write alike. Ids and free text differ
+between any two tests, and rarely decide anything, so they do not count. Of a time, it counts whether it has passed.
 """
 
 import contextlib
+import datetime as dt
 import decimal
 import enum
+import itertools
 import json
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 import msgspec
@@ -22,6 +24,12 @@ _NUMBER_MAX: Final = 10**9
 # Such as a state or a kind.
 _WORD: Final = re.compile(r"[a-z_]{0,12}|[A-Z_]{1,12}")
 _NUMBER: Final = re.compile(r"-?\d.*")
+# More digits without a point are a code or a phone number.
+_AMOUNT_AS_TEXT: Final = re.compile(r"-?(\d{1,5}|\d{1,9}\.\d{1,4})")
+_TIME_AS_TEXT: Final = re.compile(r"\d{4}-\d\d-\d\d[T \d:.+Z-]{0,24}")
+# How far a document or an array is read.
+_DEPTH_MAX: Final = 4
+_PART_COUNT_MAX: Final = 20
 
 
 class Operation(msgspec.Struct, frozen=True):
@@ -42,7 +50,7 @@ def values_of(steps: Sequence[Step]) -> list[tuple[str, ...]]:
     found = []
     for index, step in enumerate(steps):
         rows = [*step.rows, step.assigned]
-        traits = sorted(f"{name}={_trait_of(value)}" for row in rows for name, value in row.items() if not _is_id(name))
+        traits = sorted(trait for row in rows for name in row for trait in _traits_of(name, row[name], step.time_s))
         found.append((*map(str, step.numbers[:1]), *traits, *sorted(changed_columns(steps, index))))
     return found
 
@@ -77,13 +85,38 @@ def _is_same(loaded: object, saved: object) -> bool:
         return False
 
 
-def _is_id(column: str) -> bool:
-    return column == "id" or column.endswith("_id")
+def _traits_of(name: str, value: object, now_s: float, depth: int = 0) -> Iterator[str]:
+    """Yield "name=trait" for a value, or for each part of a document, an array or an expression."""
+    if name.rpartition(".")[2] == "id" or name.endswith("_id"):
+        return
+    value = _opened(value)
+    if not isinstance(value, dict | list | tuple):
+        yield f"{name}={_trait_of(value, now_s)}"
+    elif depth < _DEPTH_MAX:
+        parts = value.items() if isinstance(value, dict) else (("", part) for part in value)
+        for key, part in itertools.islice(parts, _PART_COUNT_MAX):
+            is_name = isinstance(key, str) and key.replace("_", "").isalpha()  # other keys are ids or tokens
+            yield from _traits_of(f"{name}.{key if is_name else ''}", part, now_s, depth + 1)
 
 
-def _trait_of(value: object) -> str:
+def _opened(value: object) -> object:
+    """Return the value of an enum, of a wrapper of JSON, or of a text that is a document, an amount or a time."""
     if isinstance(value, enum.Enum):
         value = value.value
+    if type(value).__module__.startswith("psycopg"):
+        value = getattr(value, "obj", getattr(value, "adapted", value))
+    if isinstance(value, str):
+        with contextlib.suppress(ValueError, RecursionError):
+            if value.startswith(("{", "[")):
+                return json.loads(value)
+            if _AMOUNT_AS_TEXT.fullmatch(value):
+                return float(value)
+            if _TIME_AS_TEXT.fullmatch(value):
+                return dt.datetime.fromisoformat(value)
+    return value
+
+
+def _trait_of(value: object, now_s: float) -> str:
     if value is None or isinstance(value, bool):
         return str(value)
     if isinstance(value, int | float | decimal.Decimal):
@@ -92,6 +125,8 @@ def _trait_of(value: object) -> str:
         return str(float(value)) if is_plain else "a number"
     if isinstance(value, str) and _WORD.fullmatch(value):
         return repr(str(value))
-    if isinstance(value, tuple):
-        return " ".join(map(_trait_of, value))
+    if isinstance(value, dt.datetime):
+        return "future" if value > dt.datetime.fromtimestamp(now_s, value.tzinfo) else "past"
+    if isinstance(value, dt.date):
+        return "future" if value > dt.datetime.fromtimestamp(now_s, dt.UTC).date() else "past"
     return "a value"
