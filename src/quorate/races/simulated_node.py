@@ -1,18 +1,14 @@
 """What a proof needs of the node and of the embedded tables. quorate-client has neither, so they are loaded late."""
 
-import importlib
 import sys
-from typing import Final
 
+import quorate.sql  # noqa: F401  (for `has_embedded_tables`)
 from quorate.races.forks import NoVerdict
 from quorate.sim import World
 
-_MODULES: Final = ("quorate.lab.simulated", "quorate.node.server", "quorate.node.store", "quorate.sql.typed.sequences")
-
 
 def has_embedded_tables() -> bool:
-    """Return whether this is quorate-db. The parser of statements loads the rest of `quorate.sql` where it exists."""
-    importlib.import_module("quorate.sql")
+    """Return whether this is quorate-db. There, `quorate.sql` loads them with the parser of statements."""
     return "quorate.sql.databases" in sys.modules
 
 
@@ -20,8 +16,8 @@ def load_node() -> None:
     """Import the node before a stage is forked, so that only the first proof has that work. Raise NoVerdict."""
     if not has_embedded_tables():
         raise NoVerdict("the code uses the cluster, and quorate-client cannot simulate one; install quorate-db instead")
-    for name in _MODULES:
-        importlib.import_module(name)
+    from quorate.lab.simulated import SimCluster  # noqa: F401
+    from quorate.node.server import Storage  # noqa: F401
 
 
 def start_node(world: World) -> None:

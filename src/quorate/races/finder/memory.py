@@ -30,6 +30,7 @@ _FILE: Final = "verdicts.json"
 # The oldest entries go first. Those of tests that no longer exist leave in no other way.
 _ENTRY_COUNT_MAX: Final = 20_000
 _RECORDING: Final = "the statements, the schema or the settings"
+_PLACE: Final = re.compile(r"(?<![\w./-])([\w./-]++):(\d{1,9})")
 _NOT_KEPT: Final = ("failures", "modules", "templates")
 
 
@@ -199,9 +200,10 @@ def _place_of(target: Target) -> str:
 
 def _shifted(text: str, path: str, shifts: Mapping[int, int]) -> str:
     def shift(place: re.Match[str]) -> str:
-        return f"{path}:{int(place[1]) + shifts.get(int(place[1]), 0)}"
+        line = int(place[2])
+        return f"{path}:{line + shifts.get(line, 0)}" if place[1] == path else place[0]
 
-    return re.sub(rf"(?<![\w./-]){re.escape(path)}:(\d+)", shift, text)
+    return _PLACE.sub(shift, text)
 
 
 def _encoded(whole: SurveyCard | None) -> str:

@@ -1,7 +1,7 @@
 """Recognizes that both requests of a race succeed, although one is refused in every serial order.
 
 The rows may then be right: a ticket that two passengers have used is used. Two deletes of one row do the same, and
-harm nobody, so they are excepted.
+do no harm, so they are excepted.
 """
 
 from collections.abc import Sequence

@@ -70,7 +70,8 @@ def _text_of(value: object, depth: int) -> str:
 
 
 def _without_temporary_paths(text: str) -> str:
-    return re.sub(rf"{re.escape(tempfile.gettempdir())}/[^/'\"]*+", "", text)
+    first, *others = text.split(f"{tempfile.gettempdir()}/")
+    return first + "".join(re.sub(r"^[^/'\"]*+", "", part) for part in others)
 
 
 def surroundings(options: Mapping[str, object]) -> dict[str, str]:
