@@ -9,8 +9,8 @@ search      chooses the schedules; card prints the result
 Plain functions have no awaits. Their statements and calls are their points:
 
 points        finds them; statements says what each may touch; stand_ins adds those in memory; escapes refuses the rest
-shared_sessions, simulated_node   the SQLAlchemy sessions of a test, and the parts that quorate-client lacks
 stage         a simulated node with the fixtures of the test; forks gives each run a copy of it
+              simulated_node loads that node late; shared_sessions gives each request its own state in a session
 interleaving  one run of requests and their tasks; orders chooses the next one
 bounds        limits the switches of the orders; id_flow says where the order of new ids matters
 row_use       the rows of a statement, from the keys of tables (shapes) and the values that rows can have (row_sets)

@@ -307,7 +307,7 @@ class _Advice:
             )
         if self._pair.kind == "split" and not (self._is_atomic and self._write.is_in_transaction):
             return f"in both, use one transaction that begins with {_LOCK}"
-        query = Precautions.of(self._read.text)
+        query = Precautions.of(self._read.bound_text or self._read.text)
         when = "" if self._is_atomic else " in one transaction with the write"
         if self._pair.kind != "update" or query.is_summary:
             return f"in both, first lock a common row with {_LOCK}{when}"
@@ -328,7 +328,8 @@ class _Advice:
 
     def _for_insert(self) -> Iterator[str]:
         """A constraint or a shared row is right only if the query looks for one row, and has not found it."""
-        columns = looked_up_columns(self._read.text) if self._read.subjects == self._write.subjects else []
+        query = self._read.bound_text or self._read.text
+        columns = looked_up_columns(query) if self._read.subjects == self._write.subjects else []
         for points in (self._reader, self._writer):
             for one in points:
                 if one.verb == "insert" and one.error and one.subjects == self._write.subjects:

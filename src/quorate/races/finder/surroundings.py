@@ -60,13 +60,14 @@ def settings_digest() -> str:
 
 def _text_of(value: object, depth: int) -> str:
     """Any other object counts by its class. Its `repr` may have an address, or run the code of a lazy value."""
-    if depth and type(value) in (list, tuple, set, frozenset, dict):
+    kind = type(value)
+    if depth and issubclass(kind, list | tuple | set | frozenset | dict):
         items: Any = value
-        parts = [_text_of(item, depth - 1) for item in (items.items() if type(value) is dict else items)]
-        return f"[{', '.join(parts if type(value) in (list, tuple) else sorted(parts))}]"
-    if issubclass(type(value), str | int | float) or type(value).__module__.startswith(("datetime", "decimal", "path")):
+        parts = [_text_of(item, depth - 1) for item in (items.items() if issubclass(kind, dict) else items)]
+        return f"[{', '.join(parts if issubclass(kind, list | tuple) else sorted(parts))}]"
+    if issubclass(kind, str | int | float) or kind.__module__.startswith(("datetime", "decimal", "path")):
         return repr(value)
-    return type(value).__qualname__
+    return kind.__qualname__
 
 
 def _without_temporary_paths(text: str) -> str:
