@@ -46,6 +46,8 @@ def select(folder: Path, scratch: Path) -> Iterator[tuple[Path, Path]]:
         if source.name == "__pycache__" or source.suffix == ".so":
             continue
         if is_left_out(path.with_suffix("")):
+            if source.is_file() and source.suffix != ".py":
+                continue  # the data of a module, whose name it may share
             placeholder = scratch / ".".join(path.parts)
             placeholder.write_text(PLACEHOLDER)
             yield placeholder, path.with_suffix(".py")
