@@ -1,5 +1,6 @@
 """A cluster with PostgreSQL and backups is upgraded from the last release under load."""
 
+import contextlib
 import json
 
 import psycopg
@@ -9,6 +10,7 @@ import quorate
 from tests.contract.drill.postgresql_rig import PATIENCE_S, private_copy, quorate_command, wait_for_archive
 from tests.contract.supervisor.load import checked_load
 from tests.contract.supervisor.rig import new_rig, wait_until
+from tests.contract.supervisor.test_maintenance import visitors
 from tests.releases.trees import ROOT, SIXTH, environment_of, source_tree
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -75,3 +77,23 @@ def test_each_version_follows_and_replaces_a_primary_of_the_other_and_the_backup
             script = f'. {rig.directory}/env && QUORATE_POSTGRESQL_PROGRAMS={rig.programs.directory} exec "$@"'
             with private_copy(["bash", "-c", script, "bash", *command]) as url, psycopg.connect(url) as sql:
                 assert rows <= set(sql.execute("SELECT writer, n FROM numbers"))
+
+
+@pytest.mark.long
+def test_a_new_primary_also_drains_the_sessions_that_come_through_older_ports(programs):
+    """The slow statement makes it look for cancels, although it cannot know the certificates of those ports."""
+    with new_rig(3, programs) as rig:
+        first = rig.machines[1]
+        for machine in rig.machines.values():
+            machine.environment = environment_of(source_tree(SIXTH))
+        rig.heal()
+        first.stop()
+        first.environment = environment_of(ROOT)
+        rig.make_primary(first)
+
+        with visitors(rig), contextlib.closing(rig.connect()) as report:
+            report.pgconn.send_query(b"SELECT pg_sleep(100)")
+            printed = rig.cli("quorate postgresql switchover")
+
+        assert printed.count("had to end") == 1
+        assert rig.serving()[0] is not first
