@@ -184,6 +184,17 @@ def test_ports_refuse_while_the_primary_has_no_majority_and_recover(pair, make_p
     assert answer_of(forwarder) == 42
 
 
+def test_an_election_begins_a_new_hold_also_if_the_failure_was_noticed_late(make_port):
+    """Otherwise all ports refuse in the last second before the successor of a primary with a hanging disk serves."""
+    forwarder = make_port(hold_s=3).route(1, make_port())
+    refusal_of(forwarder)
+    count = len(forwarder.reports)
+
+    forwarder.route(0)
+
+    assert next(report for report in forwarder.reports[count:] if not report.route.epoch).refusal == ""
+
+
 def test_ports_of_nodes_that_are_cut_off_give_up_early_and_only_without_a_majority(pair, make_port):
     limits = {"has_tls": False, "hold_s": 600, "outage_s": 600, "held_reply_s": 600, "cut_off_s": 1}
     primary = make_port(**limits).route(1)

@@ -167,6 +167,8 @@ class _Port:
             self._target.close()
         self._route, self._routed_at = route, now_s()
         if not route.epoch:
+            if isinstance(self._target, Forwarder):  # an election begins, and noticing the failure may have taken 10 s
+                self._usable_at = now_s()
             self._target = None
         else:
             self._target = Forwarder(self._context, route) if route.address else Primary(self._context, self._gate)
