@@ -70,11 +70,16 @@ class AlchemyFixtures:
         self._undoing.close()
 
 
+def call_async(method: Callable[[], object]) -> None:
+    """Call a plain method of an asynchronous session or engine. An event loop of the test may wait for this call."""
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(asyncio.run, spawned(method)).result()
+
+
 def _flush(session: Any) -> None:
     try:
         if is_async(session):
-            with ThreadPoolExecutor(1) as pool:  # the event loop of the test waits for this call
-                pool.submit(asyncio.run, spawned(session.flush)).result()
+            call_async(session.flush)
         else:
             session.flush()
     except sys.modules["sqlalchemy.exc"].SQLAlchemyError as cause:

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeAlias
 
 from quorate.base.sqlcore import quoted
 from quorate.kernel.errors import UsageError
-from quorate.races.finder.alchemy_fixtures import AlchemyFixtures
+from quorate.races.finder.alchemy_fixtures import AlchemyFixtures, call_async
 from quorate.races.finder.clients import wrap
 from quorate.races.finder.prediction import SESSIONS
 from quorate.races.finder.throwaway import ENGINE_PREFIX, wrap_create_engine
@@ -53,6 +53,8 @@ def close_idle_connections() -> None:
         for engine in instances(sqlalchemy.engine.Engine):
             if type(engine.pool) is sqlalchemy.pool.QueuePool and engine.driver in _DRIVERS:
                 engine.pool.dispose()
+            elif type(engine.pool) is sqlalchemy.pool.AsyncAdaptedQueuePool and engine.driver == "psycopg":
+                call_async(engine.pool.dispose)
 
 
 def why_not_postgresql(vendor: str) -> str:
