@@ -14,7 +14,7 @@ import pytest
 import quorate.sync
 from quorate.base.runtime.encryption import KeyRing
 from quorate.node.backups import Repository, Timeline, open_objects
-from quorate.node.backups.postgresql.blocks import read_blocks
+from quorate.node.backups.postgresql.blocks import read_blocks, reusable_blocks, store_blocks
 from quorate.node.backups.pruning import remove_before
 from quorate.node.backups.repository import MAGIC
 from tests.releases.trees import FIFTH, HERE, SIXTH, environment_of, run_python, source_tree
@@ -44,6 +44,9 @@ def test_format_5_is_read_and_pruned(tmp_path, name):
     repository = Repository(open_objects(str(tmp_path / name)), KeyRing(tmp_path / "key" if name != "plain" else None))
     moments = Writer(Repository(Memory())).fill("NssNs").moments[:-1]
     assert [restored(repository, moment) for moment in moments] == [1, 1, 2, 2, 2, 3, 3, 3, 4, 4, 4, 5, 5]
+    newest = next(repository.newest_first())
+    blocks, _size = store_blocks(repository, 6, [b"never changes"], reusable_blocks(repository, newest))
+    assert blocks == newest.postgresql.blocks[:1], "the same content still gets the same name"
     assert remove_before(repository, 3) == 2
     assert [restored(repository, moment) for moment in moments[5:]] == [3, 3, 3, 4, 4, 4, 5, 5]
     assert list(Timeline(repository).problems()) == []
