@@ -30,6 +30,7 @@ from quorate.postgresql.damage_report import DAMAGE_SLOT
 from quorate.postgresql.positions import History, Position
 from quorate.postgresql.programs import Account
 from quorate.postgresql.record import Copy
+from quorate.postgresql.supervisor.clone_room import CloneRoom
 from quorate.postgresql.supervisor.wal_files import end_of_wal, history_name, read_history, was_reset
 
 _FORMAT: Final = 1
@@ -87,6 +88,7 @@ class Home:
         self.new_wal = path / "wal.new"
         self._old_data = path / "data.old"
         self._account = Account.needed()
+        self.clone_room = CloneRoom()
         self._deletions: list[threading.Thread] = []
         if is_read_only:  # a backup of a stopped node only examines it
             return
@@ -258,7 +260,11 @@ class Home:
 
     def size_bytes(self) -> int:
         """Return the size of the copy, on which no server runs."""
-        return sum(os.lstat(Path(folder, name)).st_size for folder, _, files in os.walk(self.data) for name in files)
+        return _size_bytes(self.data)
+
+    def clone_bytes(self) -> int:
+        """Return the size of an unfinished clone and its WAL."""
+        return _size_bytes(self.new_data) + _size_bytes(self.new_wal)
 
     def install(self, note: Note) -> None:
         """Replace the copy by `new_data`, which is on disk. The former one stays whole until then."""
@@ -335,6 +341,15 @@ class Home:
         with contextlib.suppress(FileNotFoundError), contextlib.ExitStack() as stack:  # the server reports that damage
             stack.callback(os.close, descriptor := os.open(self.data / "pg_tblspc", flags))
             os.fchmod(descriptor, 0o500)
+
+
+def _size_bytes(top: Path) -> int:
+    size_bytes = 0
+    for folder, _folders, files in os.walk(top):
+        for name in files:
+            with contextlib.suppress(FileNotFoundError):  # a program may still be renaming or removing its files
+                size_bytes += os.lstat(Path(folder, name)).st_size
+    return size_bytes
 
 
 def system_id_in(data: Path) -> int:

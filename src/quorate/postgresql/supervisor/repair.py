@@ -7,7 +7,7 @@ import shutil
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from functools import partial
 from typing import Final
@@ -21,6 +21,7 @@ from quorate.postgresql.scram import stored_password
 from quorate.postgresql.server import run_while
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Session, SqlFailed, password_of, quoted_text
 from quorate.postgresql.settings import UNUSED_SETTINGS_FILE
+from quorate.postgresql.supervisor.clone_room import floor_bytes
 from quorate.postgresql.supervisor.home import SLOT_PREFIX, Note, system_id_in
 from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.standby import stream_from
@@ -178,7 +179,8 @@ class Repairer:
         home.make_folder(home.new_wal)
         with WalSpool(self._programs, home.new_wal, source, slot) as spool:
             try:
-                self._copy(source, spool, reserve_bytes)
+                with self._noting_full_disk(reserve_bytes):
+                    self._copy(source, spool, reserve_bytes)
                 home.install(Note(secret=self._record.secret, is_standby=True))
             except UsageError as cause:
                 maybe_report_damage(instance.login_at(self._record), str(cause))
@@ -195,14 +197,24 @@ class Repairer:
             if not self._is_wanted():
                 raise Stopped("the clone was interrupted")
             time.sleep(_POLL_S)
-        if (free_bytes := shutil.disk_usage(home.path).free) >= size_bytes + reserve_bytes:
-            return
-        if (room_bytes := free_bytes + home.size_bytes()) < size_bytes:
-            raise Refused(
-                f"a clone needs {size_bytes >> 20:,} MiB, but this disk has room for {room_bytes >> 20:,} MiB"
-            )
-        if home.data.exists():
+        disk = shutil.disk_usage(home.path)
+        room_bytes = disk.free - floor_bytes(disk.total, reserve_bytes) + home.size_bytes()
+        home.clone_room.require(size_bytes=size_bytes, room_bytes=room_bytes, now_s=self._instance.clock.now_s)
+        if disk.free < size_bytes + reserve_bytes and home.data.exists():
             home.discard()
+
+    @contextlib.contextmanager
+    def _noting_full_disk(self, reserve_bytes: int) -> Iterator[None]:
+        home, clock = self._instance.home, self._instance.clock
+        began_s = clock.now_s
+        try:
+            yield
+        except (QuorateError, OSError):
+            disk = shutil.disk_usage(home.path)
+            if disk.free < floor_bytes(disk.total, reserve_bytes):
+                took_s = clock.since(began_s)
+                home.clone_room.note_full_disk(filled_bytes=home.clone_bytes(), took_s=took_s, now_s=clock.now_s)
+            raise
 
     def _advanced_slot(self) -> str:
         """Return the node's slot, which no longer keeps WAL from before the clone."""
