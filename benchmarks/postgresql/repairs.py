@@ -131,6 +131,8 @@ class _Drill:
 def drill_repairs(echo: Callable[[str], None], *, size_mb: int, wal_mb_per_s: float, slot_mb: int) -> bool:
     """Print a row for each repair. Return whether each took one attempt of its kind, and all rows are right."""
     settings = {"max_slot_wal_keep_size": f"{slot_mb}MB", "max_wal_size": f"{slot_mb // 2}MB", "wal_keep_size": "32MB"}
+    # Reading the primary's rows prunes its pages. Replaying that would cancel the comparison on a standby.
+    settings["max_standby_streaming_delay"] = "-1"
     with tempfile.TemporaryDirectory(prefix="quorate-repairs-") as name, contextlib.ExitStack() as stack:
         Path(name).chmod(0o711)
         if (free_mb := shutil.disk_usage(name).free >> 20) < (needed_mb := 4 * (size_mb + slot_mb) + 2_048):
