@@ -121,7 +121,7 @@ def _trait_of(value: object, now_s: float) -> str:
         return str(value)
     if isinstance(value, int | float | decimal.Decimal):
         # A fraction with more digits is a measurement, such as a duration.
-        is_plain = value == value and abs(value) < _NUMBER_MAX and round(float(value), 4) == float(value)  # noqa: PLR0124
+        is_plain = value == value and -_NUMBER_MAX < value < _NUMBER_MAX and round(float(value), 4) == float(value)  # noqa: PLR0124
         return str(float(value)) if is_plain else "a number"
     if isinstance(value, str) and _WORD.fullmatch(value):
         return repr(str(value))
