@@ -231,8 +231,9 @@ def test_each_recipe_serves_before_and_after_the_loss_of_the_first_machine(rig, 
 
         with contextlib.closing(clients.through_haproxy()) as idle:
             first.switch_off()
+            idle.pgconn.send_query(b"SELECT 1")
             with pytest.raises(psycopg.OperationalError):
-                idle.execute("SELECT 1")
+                wait_until(idle.pgconn.consume_input, "the end of the session")
         rig.serving()
 
         assert visit_with_each() == counts
