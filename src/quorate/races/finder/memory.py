@@ -4,7 +4,7 @@ Three things must be the same. The *surroundings* of the run: packages, variable
 its place, and all that the suite has just recorded of its test, which is the statements with their transactions and
 values, the schema and the settings. And the code that its search has used; see `usage`.
 
-The file is JSON, because a CI restores it from a cache. It is no data of the user: one that cannot be read, or has
+The file is JSON, because a CI restores it from a cache. It is only a hint: one that cannot be read, or has
 another format, is replaced.
 """
 

@@ -80,7 +80,7 @@ def job_of(message: Message) -> Send:
 
 
 def _execute(command: Any, args: Sequence[object], options: Mapping[str, object]) -> None:
-    """What a command prints is no part of the outcome."""
+    """What a command prints is not part of the outcome."""
     command.execute(*args, **options, **{name: io.StringIO() for name in _STREAMS})
 
 
