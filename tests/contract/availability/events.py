@@ -300,9 +300,9 @@ EVENTS = {
     ),
     # A commit waits for all WAL before it, as with any synchronous standby.
     "large-index": Event(build_large_index, UNNOTICED.with_pause(write_s=60), wait_s=5),
-    # At the end of a clone, two segments of WAL are ended. A commit waits until their 32 MB have reached the other
-    # standby, beside the same for the clone. That takes 5.5 s.
-    "standby-is-cloned": Event(clone_standby, UNNOTICED.with_pause(write_s=5.5 + 2), wait_s=2),
+    # At the end of a clone, PostgreSQL pads a segment of WAL. A commit waits until its 16 MB have reached the other
+    # standby, beside the same for the clone. That takes 2.75 s.
+    "standby-is-cloned": Event(clone_standby, UNNOTICED.with_pause(write_s=2.75 + 2), wait_s=2),
     # A node reads them every 10 s.
     "certificates-are-renewed": Event(renew_certificates, UNNOTICED, wait_s=12),
     "web-server-off": Event(lose_web_server, UNNOTICED),

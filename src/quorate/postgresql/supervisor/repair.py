@@ -252,8 +252,9 @@ class Repairer:
         run_while(self._programs, ["pg_basebackup", "-D", str(home.new_data), "-d", source, *options], goes_on)
         if system_id_in(home.new_data) != self._record.system_id:  # an upgrade has begun or ended meanwhile
             raise Stopped("the primary's node has another copy now")
-        end_lsn = parse_lsn(self._ask_primary("SELECT pg_switch_wal()"))
-        while spool.end_lsn < end_lsn:
+        # The server has ended the segment with the backup's last record, so the current one is not needed.
+        flush_lsn = parse_lsn(self._ask_primary("SELECT pg_current_wal_flush_lsn()"))
+        while spool.end_lsn < flush_lsn - flush_lsn % SEGMENT_BYTES:
             wait()
             spool.move_to(home.new_data / "pg_wal")
 
