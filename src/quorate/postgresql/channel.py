@@ -48,6 +48,7 @@ class Setup(_Message, frozen=True, kw_only=True):
     settings: dict[str, str]
     # The node's share of the machine.
     memory_bytes: int = 0
+    relay_count: int = 1
     # The supervisor adds them from the record.
     cluster_settings: dict[str, str] = {}
 
@@ -142,6 +143,16 @@ class UpgradeState(msgspec.Struct, frozen=True):
     has_former_copies: bool
 
 
+class RelayLoad(msgspec.Struct, frozen=True):
+    """One relay of a port."""
+
+    pid: int
+    # The clients that it serves or forwards, also during their logins.
+    session_count: int
+    # Since the start of the process.
+    processor_s: float
+
+
 class Report(_Message, frozen=True, kw_only=True):
     """The state of the supervisor, twice a second."""
 
@@ -167,6 +178,9 @@ class Report(_Message, frozen=True, kw_only=True):
     port_refusal: str = ""
     # On a primary: the machine of each session, by the process id of its backend.
     client_hosts: dict[int, str] = {}
+    # The relays of the port, and the processor time of their owner.
+    relays: tuple[RelayLoad, ...] = ()
+    port_processor_s: float = 0.0
 
 
 # -- between the supervisor and the port --------
@@ -189,6 +203,8 @@ class PortSetup(_Message, frozen=True, kw_only=True):
     settings: dict[str, str] = {}
     # The databases that only the cluster's own roles may use, each with the error message for other clients.
     closed_databases: dict[str, str] = {}
+    # Only that of the first message counts.
+    relay_count: int = 1
 
 
 class Route(_Message, frozen=True):
@@ -253,6 +269,8 @@ class PortReport(_Message, frozen=True):
     # As in `Report`.
     refusal: str = ""
     client_hosts: dict[int, str] = {}
+    relays: tuple[RelayLoad, ...] = ()
+    processor_s: float = 0.0
 
 
 Message: TypeAlias = (

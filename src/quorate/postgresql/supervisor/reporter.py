@@ -57,6 +57,8 @@ class Reporter:
                 load=self.meter.load,
                 port_refusal=port.refusal if port else "",
                 client_hosts=port.client_hosts if port else {},
+                relays=port.relays if port else (),
+                port_processor_s=port.processor_s if port else 0.0,
             )
             self.link.send(report)
             time.sleep(LOOK_S)

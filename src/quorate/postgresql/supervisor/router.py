@@ -86,6 +86,7 @@ class Router:
             address=self._link.public(setup.listen),
             settings=setup.cluster_settings | setup.settings,
             closed_databases=self._closed_databases,
+            relay_count=setup.relay_count,
         )
 
     def _route(self) -> Route:
