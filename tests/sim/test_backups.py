@@ -19,6 +19,7 @@ from quorate.node.backups.joining import member_addresses
 from quorate.node.backups.pruning import remove_before
 from quorate.node.backups.repository import Segment
 from quorate.node.backups.timeline import Point
+from quorate.node.backups.upkeep import find_loss
 from quorate.node.server import SYSTEM_DB, Keyspace, Placement, Replication, exports, founding_mark, unarchived
 from quorate.node.server.ranges import retention
 from quorate.node.storage import MemoryBase
@@ -383,7 +384,7 @@ async def test_a_node_that_restarts_learns_which_time_a_backup_reads(bed: Bed) -
     assert await shop.get("k", as_of=time) == b"1"
 
 
-@pytest.mark.parametrize("folder", ["log", "blocks"])
+@pytest.mark.parametrize("folder", ["archive/log", "blocks"])
 @simulated()
 async def test_files_that_vanish_from_the_repository_cause_a_new_backup(bed: Bed, monkeypatch, folder: str) -> None:
     monkeypatch.setattr(archiver, "_INVENTORY_INTERVAL_S", 2)
@@ -396,3 +397,20 @@ async def test_files_that_vanish_from_the_repository_cause_a_new_backup(bed: Bed
         await asyncio.sleep(6)
         await bed.run("INCR a")
     assert (await bed.keys(), bed.repository.numbers()) == ({"a": 2}, [1, 2])
+
+
+@simulated()
+async def test_routine_work_lists_only_the_log_of_the_last_backups(bed: Bed, monkeypatch) -> None:
+    await bed.archiver().create()
+    assert bed.repository.format < 5, "a single backup stays readable for earlier releases"
+    for _ in range(6):
+        await bed.archiver().create()
+        async with bed.following():
+            await bed.run("INCR a")
+    listed, scan = [], bed.objects.scan
+    monkeypatch.setattr(bed.objects, "scan", lambda *place: (listed.append(name) or name for name in scan(*place)))
+    assert (find_loss(bed.repository), bool(bed.repository.log_ends())) == ("", True)
+    assert bed.objects.names("log") == []
+    assert listed
+    assert min(listed) > f"{3:010}"
+    assert await bed.keys() == {"a": 6}

@@ -7,12 +7,19 @@ import pytest
 from quorate.client import Connection
 from quorate.node.backups.rehearsal import rehearse
 from quorate.node.server import Keyspace, Placement
+from quorate.node.server.formats import Formats
 from tests.sim.test_backups import Bed, simulated
 
 pytestmark = pytest.mark.slow
 
 
-def test_pages_are_restored_from_a_backup_and_its_log() -> None:
+@pytest.mark.parametrize(("cluster_format", "mark", "log"), [(5, b"2", "log"), (6, b"5", "archive")])
+def test_pages_are_restored_from_a_backup_and_its_log(monkeypatch, cluster_format, mark, log) -> None:
+    def start(self, start=Formats.start):
+        self.initial = self.required = cluster_format
+        start(self)
+
+    monkeypatch.setattr(Formats, "start", start)
     beds = []
 
     @simulated(node_count=1, keyspaces={"shop": Keyspace(Placement("range"), database=0, prefix="s:")})
@@ -26,7 +33,8 @@ def test_pages_are_restored_from_a_backup_and_its_log() -> None:
 
     save()
     [bed], lines = beds, []
-    marked = {name.partition("/")[0] for name, data in bed.objects.items() if data.startswith(b"quorate repository 2")}
-    assert marked == {"backups", "blocks", "log"}
+    magic = b"quorate repository " + mark
+    marked = {name.partition("/")[0] for name, data in bed.objects.items() if data.startswith(magic)}
+    assert marked == {"backups", "blocks", log}
     asyncio.run(rehearse(bed.timeline, lines.append))
     assert any(line.startswith("keyspace.shop: 2 keys") for line in lines), lines

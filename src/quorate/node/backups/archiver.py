@@ -241,6 +241,7 @@ class Archiver:
                     await self.ownership.claim(self._log_source, cluster)
                 except Fenced:
                     await self.ownership.claim(self._log_source, cluster)  # begins another history
+                await answer_of(partial(self._repository.claim, cluster, has_log=True))
                 try:
                     await self._follow_history(next_backup, interval_s)
                 except Fenced as cause:
@@ -400,7 +401,7 @@ class Archiver:
 
     async def _check_repository(self, cluster: exports.Description, heads: dict[str, Segment]) -> None:
         newest = self._newest
-        await answer_of(self._repository.claim, cluster)
+        await answer_of(partial(self._repository.claim, cluster, has_log=True))
         highest = await answer_of(self._repository.highest, "backups") if newest else 0
         if newest is None or self._newest is not newest:  # the answer may be from before a backup of this archiver
             return

@@ -9,6 +9,9 @@ from quorate.base.common.restore_tests import duration_text
 T = TypeVar("T")
 
 _INTERVAL_S: Final = 2.0
+# The first bytes of a step tell nothing about its rate. An estimate needs this share of the work, or this time.
+_SAMPLE_SHARE: Final = 0.01
+_SAMPLE_S: Final = 60.0
 
 
 class Progress:
@@ -31,7 +34,8 @@ class Progress:
         if now - self._shown_at >= _INTERVAL_S:
             self._shown_at = now
             amount = f"{done:,} of {total:,} {unit} ({done / total:.0%})" if total else f"{done:,} {unit}"
-            if first < done < total and now - began_at >= _INTERVAL_S / 2:
+            has_sample = done - first >= _SAMPLE_SHARE * (total - first) or now - began_at >= _SAMPLE_S
+            if first < done < total and has_sample and now - began_at >= _INTERVAL_S / 2:
                 amount += f", about {duration_text((now - began_at) * (total - done) / (done - first))} left"
             self._show(f"{step}: {amount}")
 

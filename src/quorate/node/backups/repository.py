@@ -15,7 +15,7 @@
     tested/postgresql-ID   a successful one has had the PostgreSQL with this system identifier
     writers/N          who writes here, and who below `histories/`; see that module
 
-That is format 5, which only a cluster with PostgreSQL writes, and only when none of its nodes can return to 0.5.0.
+That is format 5. A repository gets it with PostgreSQL or an archived log, when no node can return to 0.5.0.
 Earlier formats have `blocks/N-SHA256`, `log/SEGMENT`, `wal/` and `moments/`. One repository may have both kinds.
 
 Every object is MAGIC, the SHA-256 of its name and body, and the body: compressed MessagePack. With a key, the
@@ -297,14 +297,17 @@ class Repository:
         sealed.seek(_HEADER_BYTES)
         return decompress(b"".join(self.keys.unseal(sealed, name.encode(), f"{name} in the repository")))
 
-    def claim(self, cluster: exports.Description) -> None:
-        """Assign a new repository to a cluster. Raise UsageError if it belongs to another one, or has a newer key."""
+    def claim(self, cluster: exports.Description, *, has_log: bool = False) -> None:
+        """Assign a new repository to a cluster. Raise UsageError if it belongs to another one, or has a newer key.
+
+        Without a log or PostgreSQL it has no archive, and stays readable for earlier releases.
+        """
         self.require_cluster(cluster)
         names = self.objects.names("keys")
         self._require_newest_key(names)
         if FORMAT_5_MARK in names:
             self.format = CONTINUOUS
-        elif cluster.postgresql_id and cluster.format >= _CLUSTER_FORMAT_OF_CONTINUOUS:
+        elif (has_log or cluster.postgresql_id) and cluster.format >= _CLUSTER_FORMAT_OF_CONTINUOUS:
             for folder in ("pruned", "keys"):  # the next claim repeats both unless it finds the second
                 self.objects.create(f"{folder}/{FORMAT_5_MARK}", b"")
             self.format = CONTINUOUS

@@ -88,6 +88,15 @@ def test_the_remaining_time_counts_only_the_work_of_this_attempt():
     assert lines[-1] == "reading: 420 of 1,000 bytes (42%), about 1 h 37 min left"
 
 
+def test_the_first_bytes_of_a_step_give_no_remaining_time():
+    clock, lines = Clock(), []
+    progress = backups.Progress(lines.append, clock)
+    for done in (0, 70, 9_000_000):
+        progress.tell("reading", done, 18_000_000, "bytes")
+        clock.sleep(2)
+    assert [line.partition("%)")[2] for line in lines] == ["", ", about 4 s left"]
+
+
 @pytest.mark.real
 @pytest.mark.slow
 def test_a_test_without_room_is_recorded_but_does_not_count_as_passed(tmp_path, monkeypatch):
