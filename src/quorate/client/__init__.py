@@ -3,7 +3,7 @@
 from quorate.base.common.key_positions import operation_name
 from quorate.base.common.range_indexes import Catalog, Indexer, Term, entry_of, entry_span
 from quorate.base.common.range_messages import MoveStatus
-from quorate.client import signatures
+from quorate.client import key_observers, signatures
 from quorate.client.audit import AuditLog
 from quorate.client.binding import abandon, fork_count
 from quorate.client.combiner import COMBINED_COUNT_MAX, Combination
@@ -87,6 +87,7 @@ __all__ = [
     "fork_count",
     "format_time",
     "is_tracing",
+    "key_observers",
     "move_keys",
     "new_reader",
     "operation_name",

@@ -14,6 +14,7 @@ from quorate.client.combiner import Combiner
 from quorate.client.contention import CONFLICT_COUNT_MAX, Contender, Turns
 from quorate.client.executor import Consistency, Executor
 from quorate.client.items import Item, Versioned, items_in, to_bounds
+from quorate.client.key_observers import observe
 from quorate.client.keyspace import Keyspace, to_ttl_ms
 from quorate.client.locks import Held, Keeper, Lock, check_held
 from quorate.client.origins import Origins
@@ -160,7 +161,7 @@ class Database:
         if while_held is not None:
             check_held(while_held)
             args = transaction(0, [], [Command(0, args)], [while_held.hold]).args
-        reply: Any = await self.executor.write(args)
+        reply: Any = await self._write(args)
         if while_held is not None:
             reply = reply[0]
             if isinstance(reply, QuorateError):
@@ -173,13 +174,13 @@ class Database:
         args = [b"QUORATE.DELETE", to_bytes(key)]
         if if_version is not None:
             args += [b"VERSION", str(if_version).encode()]
-        has_existed = bool(await self.executor.write(args))
+        has_existed = bool(await self._write(args))
         self._origins.forget(args[1])
         return has_existed
 
     async def increment(self, key: Key, by: int = 1) -> int:
         """Add to an integer (0 if absent); return the sum."""
-        total: int = await self.executor.write([b"INCRBY", to_bytes(key), str(by).encode()])
+        total: int = await self._write([b"INCRBY", to_bytes(key), str(by).encode()])
         return total
 
     @signatures.scan_items
@@ -340,7 +341,11 @@ class Database:
 
     async def execute(self, *args: Key | float) -> Any:
         """Run any Redis command through the log and return its reply as plain values."""
-        return await self.executor.write(to_command(args))
+        return await self._write(to_command(args))
+
+    def _write(self, args: list[bytes]) -> Awaitable[Any]:
+        observe(self._project_cluster, args)
+        return self.executor.write(args)
 
     def spawn(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
         """Run background work of a service. `close` cancels it, and waits for it while the cluster is still usable."""

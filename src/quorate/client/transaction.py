@@ -16,6 +16,7 @@ from quorate.client import signatures
 from quorate.client.direct import to_loop
 from quorate.client.executor import Consistency, Executor
 from quorate.client.items import items_in, to_bounds
+from quorate.client.key_observers import observe
 from quorate.client.keyspace import to_ttl_ms
 from quorate.client.locks import Held, check_held
 from quorate.client.origins import Origins
@@ -134,6 +135,7 @@ class Transaction:
     def _add(self, args: list[bytes]) -> None:
         if self._has_ended:
             raise UsageError("the transaction has ended; write to it inside its block or handler")
+        observe(getattr(self.db, "_project_cluster", ""), args)
         self._commands.append(Command(0, args))
         self._has_tried = False
 

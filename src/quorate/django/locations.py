@@ -23,8 +23,8 @@ from django.db.utils import load_backend
 from quorate.api import CONNECTION_OPTIONS, SyncDatabase, parse_url, shared_client
 from quorate.api.url_parts import url_of_parts, with_client_options
 from quorate.base.common.slots import place_of
-from quorate.client import Database
-from quorate.django import internals
+from quorate.client import Database, key_observers
+from quorate.django import internals, real_keys
 from quorate.django.leftovers import remove_work
 from quorate.django.shared_store import address_of
 from quorate.kernel.errors import QuorateError, UsageError
@@ -268,7 +268,13 @@ def _scope_of_tests(cluster: str) -> scopes.NameScope | None:
     return scopes.NameScope(name, (f"{name}:", *(f"{one.name}:" for one in own)))
 
 
+def _note_keys_of_tests(cluster: str, args: list[bytes]) -> None:
+    if _is_testing() and not hooks.redirect(cluster):
+        real_keys.note_command(args)
+
+
 scopes.finders.append(_scope_of_tests)
+key_observers.observers.append(_note_keys_of_tests)
 
 
 def _addresses_in(cluster: str) -> set[str]:

@@ -62,7 +62,10 @@ def site(make_cluster, tmp_path):
 
 def test_the_checks_with_workers_pass_and_so_do_the_tests_of_a_project(site):
     site.cluster.start()
-    assert "Ran 5 tests" in site.run("test", "site_tests", "--noinput")
+    output = site.run("test", "site_tests", "--noinput")
+    assert "Ran 5 tests" in output
+    assert "real keys" not in output
+    assert "real keys of the cluster, such as 'cart', 'greeting', 'stock'. " in site.run("test", "key_tests")
     with new_database() as other:
         site.environment["ROWS"] += f" {other}"
         site.shell(
