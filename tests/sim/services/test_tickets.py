@@ -354,3 +354,19 @@ def test_the_status_shows_the_oldest_ticket_of_a_copy_until_it_is_adopted():
         assert (await shop.notes("job"), server.node.info().tickets) == ([1], [])
 
     run(story)
+
+
+def test_the_status_shows_a_rival_that_the_workers_have_seen(monkeypatch):
+    monkeypatch.setattr(tickets.statements, "READ_SERVER", "SELECT kind FROM notes")
+
+    async def story(shop, _db):
+        shop.fleet.start(shop.work)
+        shown = []
+        for server in ("original", "copy", "original"):
+            await shop.ask(f"DELETE FROM notes; INSERT INTO notes VALUES ('{server}', 0)", "execute")
+            await asyncio.sleep(15)
+            node = next(iter(shop.fleet.cluster.servers.values())).node
+            shown.append(["two writable servers" in text for text in node.info().tickets])
+        assert shown == [[], [], [True]]
+
+    run(story)

@@ -231,7 +231,7 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     overruled_settings: list[str] = []
     # Certificates and revocation lists that expire soon, limits that are nearly reached, and refused files.
     deadlines: list[str] = []
-    # The oldest ticket that waits in the PostgreSQL of an application.
+    # The oldest ticket that waits in the PostgreSQL of an application, and copies that pass for their original.
     tickets: list[str] = []
     long_commands: list[LongCommandInfo] = []
     # Empty without that port.

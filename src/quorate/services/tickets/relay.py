@@ -23,6 +23,7 @@ from quorate.services.tickets.holds import HoldRenewal, TicketHold
 from quorate.services.tickets.lanes import OfferLanes
 from quorate.services.tickets.links import LimitedLink
 from quorate.services.tickets.pruning import prune_receipts, remove_marks
+from quorate.services.tickets.rivals import RivalWatch
 from quorate.services.tickets.schemas import SchemaLink, ask_schemas, other_schemas
 from quorate.services.tickets.sources import TicketSource, log
 from quorate.services.tickets.statements import GRACE_S, PAGE_COUNT, TicketState
@@ -57,6 +58,7 @@ class TicketRelay:
         # Since the last offer began.
         self._commit_count = 0
         self._renewal = HoldRenewal(source, self.link)
+        self._rivals = RivalWatch(source, self.link, db)
         # Those that can be offered without reading them, and when they have committed.
         self._own: dict[str, tuple[NewTicket, float]] = {}
         # Set while there is no reason to delay the end of the process.
@@ -234,6 +236,8 @@ class TicketRelay:
             await self._report(binding)
             if self._is_bound and await self._prune(binding):
                 return True
+            if self._is_bound and self._source.is_postgresql:
+                await self._rivals.look(binding)
             self._prune_at = self._loop.time() + _PRUNE_S
         return await self._sweep_other_schema() or has_more
 

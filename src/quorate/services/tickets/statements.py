@@ -171,6 +171,8 @@ RENEW: Final = f"""UPDATE quorate_tickets SET due_at = {_NOW} + interval '{HOLD_
     WHERE state IS NOT DISTINCT FROM 'new' AND id = {_FREE}"""
 DELETE_DONE: Final = f"""DELETE FROM quorate_tickets
     WHERE id = {_FREE} AND (SELECT true FROM quorate_receipts WHERE key = quorate_tickets.id) RETURNING id"""
+READ_SERVER: Final = f"""SELECT 'started at ' || to_char(pg_postmaster_start_time() AT TIME ZONE 'UTC',
+    'YYYY-MM-DD HH24:MI:SS.US') || ' UTC' WHERE {_IS_WRITABLE}"""
 READ_OLDEST: Final = f"SELECT id, {_AGE} FROM quorate_tickets WHERE state = 'new' ORDER BY number LIMIT 1"
 _DUE_RECEIPTS: Final = f"""ANY (ARRAY(SELECT key FROM quorate_receipts WHERE due_at <= {_NOW}
     ORDER BY due_at LIMIT {PAGE_COUNT} FOR UPDATE SKIP LOCKED))"""
