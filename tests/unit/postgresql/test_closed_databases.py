@@ -34,3 +34,26 @@ def test_a_closed_database_stays_closed_while_it_cannot_be_examined(monkeypatch)
     assert closed_after() == ["words"]
     assert closed_after(words=None, shop=None) == ["words"]
     assert closed_after(words=[]) == []
+
+
+def test_a_new_primary_examines_its_databases_on_all_cores(monkeypatch):
+    meeting = threading.Barrier(4, timeout=60)
+
+    def rows(_session, statement):
+        if statement == inventory._USES:
+            meeting.wait()
+            return OUTDATED
+        return {
+            inventory._MACHINE: [["f", "", "", "15.1"]],
+            inventory._DATABASES: [[str(oid), f"tenant_{oid}", "t"] for oid in range(8)],
+            inventory._SPARE_CONNECTIONS: [["20"]],
+        }.get(statement, [])
+
+    monkeypatch.setattr(Session, "rows", rows)
+    monkeypatch.setattr(inventory.os, "cpu_count", lambda: 4)
+    monkeypatch.setattr(inventory, "find_versions", lambda _configured: {})
+    monkeypatch.setattr(inventory.Inventory, "_run", lambda _self: None)
+    passes = inventory.Inventory(Login(Address("127.0.0.1", 1), "", ""), "", threading.Event(), lambda: 1)
+    passes.request()
+
+    assert list(passes._examine(1).closed) == [f"tenant_{oid}" for oid in range(8)]

@@ -13,10 +13,12 @@ Each session loads libraries such as that of PL/pgSQL from the disk. After an up
 fit the running server, which then needs a restart.
 """
 
+import os
 import re
 import threading
 import time
 from collections.abc import Callable, Mapping
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -37,11 +39,13 @@ _RETRY_S: Final = 0.2
 _REST_FACTOR: Final = 20
 _TIMEOUT_S: Final = 10.0
 _BYPASS_COUNT_MAX: Final = 10
+_THREAD_COUNT_MAX: Final = 16
 # Besides three passes: a standby first has to replay the change.
 _SETTLING_S: Final = 10.0
 NEEDS_RESTART: Final = "a restart for its updated library"
 """How a node names that among the things that it lacks."""
 
+_SPARE_CONNECTIONS: Final = "SELECT current_setting('max_connections')::int / 5"
 _DATABASES: Final = "SELECT oid, datname, datallowconn AND datconnlimit <> -2 FROM pg_database ORDER BY 2"
 _LOGICAL_SLOTS: Final = "SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' ORDER BY 1"
 _MACHINE: Final = """SELECT pg_is_in_recovery(), (SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'),
@@ -178,9 +182,11 @@ class Inventory:
             if slots := [name for (name,) in session.rows(_LOGICAL_SLOTS)]:
                 bypasses.append(f"a failover loses the logical replication slots {listed(slots)}")
             databases = session.rows(_DATABASES)
+            # Clients wait for a requested pass, so it can have their connections and cores. Others take one of each.
+            spare_count = 1 if self.is_current else int(session.rows(_SPARE_CONNECTIONS)[0][0])
         self._is_standby = is_standby == "t"
         lacks, unlogged, closed, libraries = [], [], {}, {_LIBRARY_OF_THE_RECEIVER}
-        uses = {oid: self._uses_of(database) if is_open == "t" else None for oid, database, is_open in databases}
+        uses = self._uses_by_oid(databases, max(1, min(spare_count, os.cpu_count() or 1, _THREAD_COUNT_MAX)))
         for oid, database, _is_open in databases:
             if uses[oid] is None and database in self.findings.closed:
                 closed[database] = self.findings.closed[database]
@@ -236,6 +242,12 @@ class Inventory:
                     if str(error).startswith(("could not load library", "incompatible library")):
                         return library
         return ""
+
+    def _uses_by_oid(self, databases: list[list[str]], thread_count: int) -> dict[str, list[_Use] | None]:
+        names = {oid: name for oid, name, is_open in databases if is_open == "t"}
+        with ThreadPoolExecutor(thread_count, "inventory") as threads:
+            found = dict(zip(names, threads.map(self._uses_of, names.values()), strict=True))
+        return {oid: found.get(oid) for oid, _name, _is_open in databases}
 
     def _uses_of(self, database: str) -> list[_Use] | None:
         """Return None if it is gone, locked, damaged or too slow, which must not keep the others from being served."""
