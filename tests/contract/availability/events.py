@@ -11,6 +11,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import NamedTuple
 
@@ -25,6 +26,7 @@ from tests.contract.supervisor.rig import send, wait_until
 MEGABIT_COUNT = 100
 COMMAND_S = 400
 CLONE_MB = 100
+CONNECT_TIMEOUT_S = 5
 # 16 MB for each standby at this rate are like 2 GB at 1 Gbit/s.
 INDEX_MEGABIT_COUNT = 10
 INDEXED = """CREATE TABLE events AS SELECT (SELECT string_agg(md5(n || '-' || m), '') FROM generate_series(1, 8) m) AS name
@@ -74,6 +76,26 @@ def switch_over_without_a_standby(rig, _shop):
     yield
     rig.cli("quorate postgresql switchover")
     assert rig.serving()[0] is successor, "the primary has not moved"
+    yield
+
+
+def switch_over_beside_a_second_connection(rig, shop):
+    """A transaction opens further connections. One waits for the new primary, so the drain lasts until its deadline."""
+    waits_s = []
+    with psycopg.connect(shop.timed_url) as first, ThreadPoolExecutor(1) as threads:
+        yield
+        first.execute("SELECT 1")
+        command = threads.submit(rig.cli, "quorate postgresql switchover")
+        while not command.done():
+            began = time.monotonic()
+            with psycopg.connect(shop.timed_url) as second:
+                waits_s.append(time.monotonic() - began)
+                second.execute("SELECT 2")
+            time.sleep(0.2)
+        first.close()
+    print(f"the second connection has waited for {max(waits_s):.1f} s")
+    assert "had to end" in command.result(), "the transaction is not named"
+    assert max(waits_s) < CONNECT_TIMEOUT_S, "the second connection has met the printed timeout"
     yield
 
 
@@ -270,6 +292,7 @@ EVENTS = {
     "switchover": Event(switch_over, PLANNED),
     "switchover-beside-late-replay": Event(switch_over_beside_late_replay, PLANNED),
     "switchover-without-a-standby": Event(switch_over_without_a_standby, PLANNED),
+    "switchover-beside-a-second-connection": Event(switch_over_beside_a_second_connection, PLANNED),
     "settings": Event(change_settings, PLANNED),
     "rollout": Event(restart_all, PLANNED),
     "primary-stops": Event(partial(lose_first_machine, "stop", is_primary=True), PLANNED),

@@ -6,6 +6,7 @@ import http.client
 import itertools
 import json
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -54,6 +55,7 @@ class Shop:
         self.folder = shutil.copytree(Path(__file__).with_name("project"), rig.directory / "project")
         printed = rig.cli("quorate postgresql create shop")
         self.url = printed.splitlines()[0]
+        self.timed_url = re.search(r"postgresql://\S*connect_timeout[^\s'\"]*", printed)[0]
         password = (rig.directory / "password").read_text()
         broker = f"quorate://default:{password}@{rig.access().at}/shop?authority={rig.directory}/ca.pem"
         with (self.folder / "settings.py").open("a") as settings:
