@@ -90,7 +90,9 @@ def _session_count(process: psutil.Process) -> int:
     if "quorate.postgresql.port" not in process.cmdline():
         return 0
     sockets = process.net_connections("tcp")
-    ports = {socket.laddr.port for socket in sockets if socket.status == psutil.CONN_LISTEN}
+    owner = process.parent()  # a relay has the connections, and its parent has the listener
+    listeners = [*sockets, *(owner.net_connections("tcp") if owner else ())]
+    ports = {socket.laddr.port for socket in listeners if socket.status == psutil.CONN_LISTEN}
     return sum(1 for socket in sockets if socket.status == psutil.CONN_ESTABLISHED and socket.laddr.port in ports)
 
 

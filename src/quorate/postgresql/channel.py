@@ -261,7 +261,7 @@ class Drained(_Message, frozen=True, kw_only=True):
 class PortReport(_Message, frozen=True):
     """The state of the port, twice a second. The first one says that it listens."""
 
-    # The last route, whose predecessors have no session left.
+    # The last route whose predecessors can pass no further reply.
     route: Route
     session_count: int
     # Why it refuses connections, or has ended sessions recently; empty if it does not.

@@ -13,6 +13,7 @@ import threading
 import time
 from pathlib import Path
 
+import psutil
 import psycopg
 import pytest
 
@@ -58,6 +59,19 @@ def wait_until(condition):
         assert time.monotonic() < deadline, "the condition did not become true"
         time.sleep(0.01)
     return result
+
+
+@contextlib.contextmanager
+def frozen(*processes):
+    for process in processes:
+        process.suspend()
+    try:
+        wait_until(lambda: all(process.status() == psutil.STATUS_STOPPED for process in processes))
+        yield
+    finally:
+        for process in processes:
+            with contextlib.suppress(psutil.NoSuchProcess):
+                process.resume()
 
 
 class Pair:
@@ -136,7 +150,7 @@ class Pair:
 
 
 class Port:
-    """A process of the port. `limits` replace its own, `prelude` runs before it, and `name` is of its certificate."""
+    """A port with its relays. `limits` replace its own, `prelude` runs before it, and `name` is of its certificate."""
 
     def __init__(
         self,
@@ -148,6 +162,7 @@ class Port:
         prelude="",
         settings=None,
         name="node",
+        relay_count=3,
         **limits,
     ):
         self.pair = pair
@@ -164,6 +179,7 @@ class Port:
             session_count_max=session_count_max,
             address=self.address,
             settings=settings or {},
+            relay_count=relay_count,
         )
         program = ["-m", "quorate.postgresql.port"]
         if limits or prelude:
@@ -214,13 +230,13 @@ class Port:
         self.channel.close()
         return self.process.returncode, errors.decode()
 
-    @contextlib.contextmanager
+    def processes(self):
+        """Return the owner, and then its relays."""
+        owner = psutil.Process(self.process.pid)
+        return [owner, *owner.children()]
+
     def frozen(self):
-        self.process.send_signal(signal.SIGSTOP)
-        try:
-            yield
-        finally:
-            self.process.send_signal(signal.SIGCONT)
+        return frozen(*self.processes())
 
     def options(self, **changes):
         """Return the options of libpq."""
@@ -236,6 +252,28 @@ class Port:
         connection = socket.create_connection((HOST, self.port), PATIENCE_S)
         connection.sendall(data)
         return connection
+
+
+def relay_of(port, session):
+    """Return the process that has the other end of a session, or of its socket."""
+    with socket.socket(fileno=os.dup(session.fileno())) as own:
+        address = own.getsockname()
+
+    def find():
+        holders = [one for one in port.processes() if address in {tcp.raddr for tcp in one.net_connections("tcp")}]
+        return holders[0] if len(holders) == 1 and holders[0].pid != port.process.pid else None
+
+    return wait_until(find)
+
+
+def one_session_for_each_relay(port, stack, count=3):
+    """On a busy machine, a relay may be too late for a new client."""
+    sessions = {}
+    while len(sessions) < count:
+        session = stack.enter_context(contextlib.closing(port.connect()))
+        if sessions.setdefault(relay_of(port, session), session) is not session:
+            session.close()
+    return sessions
 
 
 def cancel_a_commit(pair, session, begin_commit):

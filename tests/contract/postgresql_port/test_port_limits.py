@@ -10,7 +10,15 @@ from msgspec.structs import replace
 
 from quorate.postgresql.channel import OPERATOR_SESSION_COUNT
 from quorate.postgresql.port.messages import TLS_REQUEST
-from tests.contract.postgresql_port.rig import log_in, query, read_to_end, receive_message, startup_packet, wait_until
+from tests.contract.postgresql_port.rig import (
+    log_in,
+    one_session_for_each_relay,
+    query,
+    read_to_end,
+    receive_message,
+    startup_packet,
+    wait_until,
+)
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -70,6 +78,7 @@ def test_unfinished_logins_keep_out_neither_clients_nor_the_operator(pair, make_
     if is_forwarded:
         port = make_port(**limits).route(1, primary)
     session = stack.enter_context(port.connect())
+    idle_count = sum(process.num_fds() for process in primary.processes())
 
     for beginning in BEGINNINGS * 30:
         stack.enter_context(port.open_socket(beginning))
@@ -80,7 +89,7 @@ def test_unfinished_logins_keep_out_neither_clients_nor_the_operator(pair, make_
         assert stack.enter_context(port.connect(user=user)).execute("SELECT 42").fetchone() == (42,)
     assert session.execute("SELECT 42").fetchone() == (42,)
     assert len(psutil.Process(pair.primary.pid).children()) < 25
-    assert psutil.Process(primary.process.pid).num_fds() < 40 + 2 * 7 + 30
+    assert sum(process.num_fds() for process in primary.processes()) < idle_count + 2 * 40 + 2 * 7
     assert len([line for line in primary.lines if "drops connections" in line.text]) <= 2
 
 
@@ -139,7 +148,7 @@ def test_slow_clients_hold_up_no_other_and_take_little_memory(pair, make_port, s
     primary = make_port(has_tls=False).route(1)
     forwarder = make_port(has_tls=False).route(1, primary)
     (reader, key), (writer, _) = log_in(forwarder), log_in(forwarder)
-    processes = [psutil.Process(port.process.pid) for port in (primary, forwarder)]
+    processes = [*primary.processes(), *forwarder.processes()]
     before = [process.memory_info().rss for process in processes]
 
     # One does not read a result of 1 GB, and the other writes to a backend that does not read.
@@ -163,8 +172,13 @@ def test_slow_clients_hold_up_no_other_and_take_little_memory(pair, make_port, s
 def test_connections_leave_no_files_behind(make_port):
     primary = make_port().route(1)
     forwarder = make_port().route(1, primary)
-    processes = [psutil.Process(port.process.pid) for port in (primary, forwarder)]
-    forwarder.connect().close()
+    processes = [*primary.processes(), *forwarder.processes()]
+    for port in (primary, forwarder):  # an event loop opens a file of its own with its first connection
+        with contextlib.ExitStack() as stack:
+            one_session_for_each_relay(port, stack)
+    wait_until(
+        lambda: not any(relay.session_count for port in (primary, forwarder) for relay in port.next_report().relays)
+    )
     before = [process.num_fds() for process in processes]
 
     for beginning in BEGINNINGS * 3:

@@ -20,7 +20,7 @@ greetings.encode_greeting = lambda greeting, password: messages.preamble(greetin
 SEES_A_WEB_SERVER = """
 from quorate.postgresql.port.process import _Port
 accept = _Port._accept
-_Port._accept = lambda port, client: (setattr(client, "host", "192.0.2.77"), accept(port, client))
+_Port._accept = lambda port, connection, host: accept(port, connection, "192.0.2.77")
 """
 
 

@@ -28,6 +28,7 @@ from tests.contract.supervisor.network import Host, host_of, own_network
 from tests.waiting import WAIT_S, wait_until
 
 SETTINGS = {"shared_buffers": "16MB", "dynamic_shared_memory_type": "mmap", "wal_keep_size": "48MB"}
+RELAY_COUNT = 3
 
 
 def send(processes, number):
@@ -89,12 +90,19 @@ class Machine:
 
     def start(self):
         if not self.is_running:
+            self._set_relay_count()
             command = [*self.host.prefix, sys.executable, "-m", "quorate", "serve", "--config", self.config]
             with self.log.open("ab") as log:
                 variables = os.environ | self.environment
                 self.process = subprocess.Popen(
                     command, stdout=log, stderr=log, env=variables, preexec_fn=die_with_parent
                 )
+
+    def _set_relay_count(self):
+        """Have three relays, unless the node runs the tree of a release that does not know that key."""
+        line, text = f"relay_count = {RELAY_COUNT}\n", self.config.read_text()
+        header = "[postgresql]\n" + ("" if self.environment.get("PYTHONPATH", "").endswith("/src") else line)
+        self.config.write_text(text.replace(line, "").replace("[postgresql]\n", header))
 
     def processes(self, title=""):
         found = family(psutil.Process(self.process.pid)) if self.is_running else []

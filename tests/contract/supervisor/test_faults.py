@@ -13,7 +13,7 @@ import pytest
 from tests.contract.supervisor.load import checked_load
 from tests.contract.supervisor.mistakes import kill_at_once
 from tests.contract.supervisor.network import NOWHERE, host_of
-from tests.contract.supervisor.rig import WAIT_S, kill, send, wait_until
+from tests.contract.supervisor.rig import RELAY_COUNT, WAIT_S, kill, send, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -151,7 +151,22 @@ def test_commits_go_on_while_all_nodes_are_busy(rig):
 def test_a_frozen_port_is_replaced_without_a_failover(rig, primary):
     with no_failover(rig), checked_load(rig):
         send(port := primary.processes("postgresql.port"), signal.SIGSTOP)
-        assert wait_until(lambda: not port[0].is_running())
+        assert wait_until(lambda: not any(process.is_running() and process.status() != "zombie" for process in port))
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP], ids=["dead", "frozen"])
+def test_a_relay_is_replaced_without_its_port_and_status_shows_that(rig, primary, number):
+    def relays():
+        return {relay.pid for relay in primary.info().relays}
+
+    owner, lost, *others = primary.processes("postgresql.port")
+    assert relays() == {relay.pid for relay in (lost, *others)}
+    with no_failover(rig), checked_load(rig) as load:
+        send([lost], number)
+        wait_until(lambda: len(relays() - {lost.pid}) == RELAY_COUNT)
+        load.more()
+    assert all(process.is_running() for process in (owner, *others))
 
 
 @pytest.mark.promise("A deposed primary does not answer")

@@ -32,6 +32,7 @@ server = "a:7280"
         ('replication = { by = "primary-backup", witnesses = 1 }', "", "can lose or withhold"),
         ('[listen]\npostgresql = "a:5432"', "", "got that of listen.postgresql"),
         ("", 'certificate = "a.pem"', "certificate and key"),
+        ("", "relay_count = 33", "relay_count must be from 0 to 32, got 33"),
         ("", "suspect_after_ms = 1", "must be from 500"),
         ("", 'settings = { synchronous_standby_names = "" }', "guarantees depend on it"),
         ("", "settings = { fsync = false }", "guarantees depend on it"),
@@ -46,6 +47,13 @@ server = "a:7280"
 def test_a_configuration_that_would_break_a_guarantee_is_refused(top, rest, message):
     with pytest.raises(ConfigError, match=message):
         load(NODE.format(top=top) + rest)
+
+
+@pytest.mark.parametrize(("rest", "counts"), [("", [1, 1, 2, 8, 8]), ("relay_count = 3", [3] * 5)])
+def test_the_number_of_relays_follows_the_cores_unless_it_is_set(rest, counts):
+    table = load(NODE.format(top="") + rest).postgresql
+
+    assert [table.relay_count_for(core_count) for core_count in (0, 2, 4, 16, 128)] == counts
 
 
 def test_other_settings_reach_the_server_unchanged():

@@ -112,6 +112,16 @@ class PostgresqlLoad(msgspec.Struct, frozen=True, kw_only=True):
     transaction_id_age: int = 0
 
 
+class RelayLoad(msgspec.Struct, frozen=True):
+    """One of the processes that move the bytes of the port of a real PostgreSQL."""
+
+    pid: int
+    # The clients that it serves or forwards, also during their logins.
+    session_count: int
+    # Since the start of the process. It can use at most one core.
+    processor_s: float
+
+
 class PostgresqlInfo(msgspec.Struct, frozen=True, kw_only=True):
     """The real PostgreSQL that the cluster runs, as one node sees it."""
 
@@ -148,6 +158,9 @@ class PostgresqlInfo(msgspec.Struct, frozen=True, kw_only=True):
     # Only on the primary: the machines of the processes that `load` names. Every client asks for the status, so the
     # machines of all sessions have a command of their own.
     client_hosts: dict[int, str] = {}
+    # The relays of this node's port, and the processor time of the process that owns them.
+    relays: tuple[RelayLoad, ...] = ()
+    port_processor_s: float = 0.0
 
     @property
     def missing_standbys(self) -> list[int]:

@@ -20,7 +20,7 @@ from quorate.node.process.member_addresses import MemberAddresses
 from quorate.node.process.postgresql_wal import WalRelay
 from quorate.node.server import Config, Node
 from quorate.node.storage import memory_bytes
-from quorate.operating_system import is_port_taken
+from quorate.operating_system import core_count, is_port_taken
 from quorate.postgresql import channel
 from quorate.postgresql.versions import require_runnable
 
@@ -88,11 +88,12 @@ def _setup_of(config: Config) -> channel.Setup:
         free_bytes_min=config.storage.free_bytes_min,
         settings=table.setting_texts,
         memory_bytes=memory_bytes() // _count_on_machine(config),
+        relay_count=table.relay_count_for(core_count() // _count_on_machine(config)),
     )
 
 
 def _count_on_machine(config: Config) -> int:
-    """Return the number of nodes that share the memory of this machine, as those of `quorate up` do."""
+    """Return the number of nodes that share this machine, as those of `quorate up` do."""
     hosts = [address.rpartition(":")[0] for address in config.peers.values()]
     return hosts.count(config.peers[config.node].rpartition(":")[0])
 

@@ -1,26 +1,46 @@
-"""The port of one node: a process that leads clients to the primary. docs/postgresql/port.md has its behaviour.
+"""The port of one node, which leads clients to the primary. docs/postgresql/port.md has its behaviour.
 
-process           obeys the supervisor, listens, and holds or refuses new connections
-clients           ends the connections of machines that have vanished
-forwarder         passes connections to the port of another node
-greetings         how such a connection begins (no I/O)
+One process, the *owner*, listens and decides. It gives each client to one of its *relays*, which do TLS and move bytes.
+
+In the owner:
+
+process           obeys the supervisor, and holds or refuses new connections
+listener          accepts them
+client_handle     one of them, before and after it goes to a relay
+relays            starts, chooses and replaces the relays
+forwarder         the route to the port of another node
+primary           the route to the server of this node, with its barriers
+sessions          admits clients to that server; `session_record` is one of them
+admission         decides which connections get a place (no I/O)
 other_ports       what the primary's port knows of those that forward to it
-primary           serves connections from the server of this node
-connection        one of those connections
-dialogue          follows the messages of a session, with `frames` (no I/O)
-drain             decides when a session is closed before a switchover or a stop (no I/O)
-drains            runs those drains
 gate              decides when a reply may pass (no I/O)
+leases            lends the gate's lease to the relays, and recalls it
 cancels           passes cancel requests to the server
 barriers          the port's own statements for the gate; `own_session` runs them
 cuts              holds all replies for a backup
-admission         decides which connections get a place (no I/O)
+drains            runs the drains before a switchover or a stop
+session_settings  finds the TCP settings of each session
+
+In a relay:
+
+relay             obeys the owner
+relay_client      follows the orders for one client
+connection        one session with the server of this node
+dialogue          follows the messages of a session, with `frames` (no I/O)
+shares            runs its shares of the drains
+clients           ends the connections of machines that have vanished
 opening           negotiates TLS with a client and with the server
-messages          the few messages that the port reads and writes (no I/O)
+
+In both:
+
+relay_messages    what they tell each other; `wire` carries it
+shared_gate       extends the gate to the relays (no I/O)
+drain             decides when a drain closes a session (no I/O)
+greetings         how a connection to another port begins (no I/O); `approach` opens one
+messages          the few messages of PostgreSQL that the port reads and writes (no I/O)
 hosts             connects to the last known addresses of a host
 link              one socket, with TLS and back-pressure
 limits            all limits
 server_settings   the settings of the server that the port follows (no I/O)
-session_settings  finds those of each session
-context           what these parts share
+context           what the parts of one process share; `event_loop` runs them
 """

@@ -4,9 +4,9 @@ import asyncio
 from typing import Final
 
 from quorate.postgresql.port.barriers import Looks
-from quorate.postgresql.port.connection import Delivery, deliver
 from quorate.postgresql.port.context import Context, now_s
-from quorate.postgresql.port.gate import Backend, Cancel, Gate
+from quorate.postgresql.port.gate import Backend, Cancel
+from quorate.postgresql.port.leases import Leases
 from quorate.postgresql.port.messages import CancelKey
 from quorate.postgresql.port.own_session import OwnSession
 from quorate.postgresql.session import SqlFailed
@@ -17,8 +17,8 @@ _LOOK_INTERVAL_S: Final = 0.003
 class Cancels:
     """The cancels of one route. `run` must be running."""
 
-    def __init__(self, context: Context, gate: Gate[Delivery], session: OwnSession) -> None:
-        self._context, self._gate, self._session = context, gate, session
+    def __init__(self, context: Context, leases: Leases, session: OwnSession) -> None:
+        self._context, self._leases, self._gate, self._session = context, leases, leases.gate, session
         self._looks = Looks()
         # The requests that wait for the next look, by their backends. Each is told when it has been handled.
         self._requests: dict[int, tuple[CancelKey, asyncio.Event]] = {}
@@ -47,7 +47,7 @@ class Cancels:
                     "look", f"cannot look at the backend of a cancel, so replies wait for barriers: {cause}"
                 )
                 sight = None
-            deliver(self._gate.finish_look(look, sight, now_s()))
+            self._leases.pass_on(self._gate.finish_look(look, sight, now_s()))
             for key, is_handled in requests.values():
                 self._begin(key, sight.backends.get(key.pid) if sight else None, is_handled)
 
@@ -61,6 +61,7 @@ class Cancels:
 
     async def _send(self, cancel: Cancel, key: CancelKey, is_handled: asyncio.Event) -> None:
         """Send a request, and wait without a limit: until the server closes the connection, the signal may come."""
+        await self._leases.recall()
         try:
             server = await self._context.hosts.connect(self._context.server_address)
         except OSError as cause:

@@ -1,20 +1,20 @@
-"""One client of the primary's port, and the replies that are held for it."""
+"""One session with the server of this node, in its relay. Every byte of the server passes the gate."""
 
 import asyncio
 import math
 from collections import deque
-from collections.abc import Callable
-from typing import Final, NamedTuple, TypeAlias
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeAlias
 
+from quorate.postgresql.host_order import PRIMARY_PARAMETER
 from quorate.postgresql.port import messages
-from quorate.postgresql.port.admission import Verdict
 from quorate.postgresql.port.context import now_s
 from quorate.postgresql.port.dialogue import Dialogue
-from quorate.postgresql.port.gate import Gate
 from quorate.postgresql.port.link import Link, Pause
-from quorate.postgresql.port.messages import CancelKey, Refusal, Startup
+from quorate.postgresql.port.messages import CancelKey, Refusal
+from quorate.postgresql.port.shared_gate import RelayGate
 
-# The gate holds functions that deliver a reply.
+# The gate of a relay holds functions that deliver a reply.
 Delivery: TypeAlias = Callable[[], None]
 
 _DISMISSAL: Final = Refusal(
@@ -22,56 +22,57 @@ _DISMISSAL: Final = Refusal(
 ).response()
 
 
-def deliver(deliveries: list[Delivery]) -> None:
-    """Pass the replies that the gate has released."""
-    for delivery in deliveries:
-        delivery()
-
-
-class Origin(NamedTuple):
-    """Where a connection comes from."""
-
-    # The machine of the client.
-    host: str
-    # The port that forwards it; empty if the client has connected to this one.
-    port: str = ""
-    # That port's number for the connection.
-    number: int = 0
+async def pass_gate(gate: RelayGate[Delivery], hold: Callable[[Delivery], None]) -> None:
+    """Wait as long as a reply would that arrives now."""
+    if now_s() >= gate.open_until:
+        has_passed = asyncio.Event()
+        hold(has_passed.set)
+        await has_passed.wait()
 
 
 class Connection:
-    """A client, from its first packet on, and the replies that are held for it."""
-
-    # Set before the first reply.
-    startup: Startup
-    server: Link
+    """A client, its backend, and the replies that are held for it. `hold` gives a reply to the gate."""
 
     def __init__(
-        self, client: Link, origin: Origin, gate: Gate[Delivery], hold: Callable[[Delivery], None], bytes_max: int
+        self,
+        client: Link,
+        server: Link,
+        dialogue: Dialogue,
+        *,
+        gate: RelayGate[Delivery],
+        hold: Callable[[Delivery], None],
+        held_bytes_max: int,
     ) -> None:
-        self.client = client
-        self.origin = origin
-        self.task = asyncio.current_task()
-        self.key: CancelKey | None = None
-        self.dialogue = Dialogue()
+        self.client, self.server, self.dialogue = client, server, dialogue
         self.is_dismissed = False
-        self.login_deadline: asyncio.Timeout | None = None
-        self.verdict = Verdict.WAITING
-        self.has_verdict = asyncio.Event()
-        # With the times of their arrival.
-        self.held: deque[tuple[float, bytes]] = deque()
+        self._held: deque[bytes] = deque()
         self._held_bytes = 0
-        self._held_bytes_max = bytes_max
+        self._held_bytes_max = held_bytes_max
         self._gate = gate
         self._hold = hold
 
-    @property
-    def description(self) -> str:
-        """What an operator needs to find the session and its client. It has logged in."""
-        user, database = (name.decode(errors="replace") for name in (self.startup.user, self.startup.database))
-        process = f"process {self.key.pid}, " if self.key else ""
-        application = f", application {self.dialogue.application!r}" if self.dialogue.application else ""
-        return f"{process}user {user!r}, database {database!r}{application}, machine {self.origin.host}"
+    async def log_in(self, packet: bytes) -> bool:
+        """Send a startup packet, and pass the login. Return whether it has succeeded."""
+        self.server.write(packet)
+        self.client.relay_to(self.server, self.on_request)
+        while message := await self._next_message():
+            self.on_reply(message)
+            if message == messages.AUTHENTICATION_OK:
+                return True
+        await self._wait_for_replies()
+        return False
+
+    async def run(self, primary: str, announce_key: Callable[[CancelKey], Awaitable[None]]) -> None:
+        """After the login, pass the session until the server closes it. `primary` is the address that it is told."""
+        while message := await self._next_message():
+            if message.startswith(messages.BACKEND_KEY_DATA):
+                await announce_key(messages.parse_backend_key(message))
+                message += messages.parameter_status(PRIMARY_PARAMETER, primary)
+            self.on_reply(message)
+            if message.startswith(messages.READY_FOR_QUERY):
+                break
+        await self.server.pump(self.on_reply)
+        await self._wait_for_replies()
 
     def on_request(self, data: bytes) -> None:
         """Handle bytes of the client."""
@@ -103,28 +104,34 @@ class Connection:
 
     def reply(self, data: bytes) -> None:
         """Pass bytes to the client, now or when the gate releases them."""
-        now = now_s()  # after the bytes were read: the process may have been paused for any time before
-        if now < self._gate.open_until:
+        # The clock is read after the bytes: the process may have been paused for any time before.
+        if now_s() < self._gate.open_until:
             self.client.write(data)
             return
-        self.held.append((now, data))
+        self._held.append(data)
         self.dialogue.answered_at = math.inf
         self._held_bytes += len(data)
         if self._held_bytes >= self._held_bytes_max:
             self.server.pause(Pause.HELD_REPLIES)
         self._hold(self._deliver_oldest)
 
-    def end(self) -> None:
-        """Close the connection at once, so that the client gets no held reply."""
-        self.client.abort()
-        if self.task is not None:
-            self.task.cancel()
+    async def _next_message(self) -> bytes:
+        """Return a message of the server; empty at the end of the connection."""
+        try:
+            header = await self.server.peek(messages.MESSAGE_HEADER_BYTES)
+            return await self.server.take(messages.message_size(header))
+        except ConnectionError:
+            return b""
+
+    async def _wait_for_replies(self) -> None:
+        if self._held:
+            await pass_gate(self._gate, self._hold)
 
     def _deliver_oldest(self) -> None:
-        _, data = self.held.popleft()
+        data = self._held.popleft()
         self._held_bytes -= len(data)
         self.client.write(data)
-        if not self.held:
+        if not self._held:
             self.dialogue.answered_at = now_s()
         if self._held_bytes < self._held_bytes_max:
             self.server.resume(Pause.HELD_REPLIES)

@@ -1,4 +1,4 @@
-"""What the parts of the port share: the settings, the clock, the log and the newcomers."""
+"""What the parts of one process of the port share: the settings, the clock, the log and the background tasks."""
 
 import asyncio
 import functools
@@ -11,13 +11,10 @@ from typing import Any, Final
 
 from quorate.base.env import Address, parse_address
 from quorate.operating_system import LEASE_CLOCK_ID, raise_file_limit
-from quorate.postgresql.channel import LogLine, Message, PortSetup
-from quorate.postgresql.port.admission import Newcomers
+from quorate.postgresql.channel import LogLine, PortSetup
 from quorate.postgresql.port.hosts import Hosts
 from quorate.postgresql.port.limits import Capacity, Limits
-from quorate.postgresql.port.link import Link
-from quorate.postgresql.port.messages import Request
-from quorate.postgresql.port.opening import Tls, read_request
+from quorate.postgresql.port.opening import Tls
 from quorate.postgresql.port.server_settings import TcpSettings, logs_connections, tcp_settings
 
 now_s: Final[Callable[[], float]] = functools.partial(time.clock_gettime, LEASE_CLOCK_ID)
@@ -32,18 +29,19 @@ class Context:
     setup: PortSetup
     tls: Tls | None
     capacity: Capacity
+    # Why the capacity is less than the configured one; empty if it is not.
+    shortage: str
     logs_connections: bool
     tcp: TcpSettings
 
-    def __init__(self, setup: PortSetup, limits: Limits, send: Callable[[Message], None]) -> None:
+    def __init__(self, setup: PortSetup, limits: Limits, send: Callable[[LogLine], None]) -> None:
         self.limits = limits
-        self.newcomers: Newcomers[Link] = Newcomers()
         self.hosts = Hosts()
         # Until then, the lack of a primary is taken for a planned switch.
         self.expects_primary_until = -math.inf
         # Gets the exception of a background task, which is a bug and ends the process.
         self.failure: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        # To the supervisor.
+        # Towards the supervisor.
         self.send = send
         self._tasks: set[asyncio.Task[None]] = set()
         self._logged_at: dict[str, float] = {}
@@ -61,11 +59,11 @@ class Context:
         raise_file_limit(wanted.file_count)
         file_count, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         self.capacity = wanted if file_count == resource.RLIM_INFINITY else wanted.within(file_count)
+        self.shortage = ""
         if self.capacity != wanted:
-            self.log(
-                "files",
+            self.shortage = (
                 f"may open only {file_count} files, so it takes {self.capacity.session_count} sessions and "
-                f"{self.capacity.newcomer_count} that have not logged in; raise the limit to {wanted.file_count}",
+                f"{self.capacity.newcomer_count} that have not logged in; raise the limit to {wanted.file_count}"
             )
 
     def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -133,9 +131,3 @@ def postpone(deadline: asyncio.Timeout, timeout_s: float) -> None:
     """Give the task that is within a deadline this time from now on."""
     if not deadline.expired():
         deadline.reschedule(asyncio.get_running_loop().time() + timeout_s)
-
-
-async def request_of(context: Context, client: Link) -> Request:
-    """Read the request of a new client. Raise Refusal or OSError."""
-    async with asyncio.timeout(context.limits.login_s):
-        return await read_request(client, context.tls)

@@ -34,7 +34,7 @@ async def serve_cut(context: Context, primary: Primary, client: Link) -> None:
             return
         if not primary.is_ready():
             return
-        with primary.paused():
+        async with primary.paused():
             client.write(messages.ACCEPTED)
             async with asyncio.timeout(min(hold_ms / 1_000, _HOLD_S_MAX)):
                 wants_progress = await client.take(1) == messages.PROGRESS

@@ -78,6 +78,8 @@ class Dialogue:
         self.asked_at = 0.0
         # Whether a drain is in progress, so that a health check is withheld.
         self.is_draining = False
+        # Whether a drain is about to close it as silent, so that every request is withheld.
+        self.is_suspended = False
         self.withheld = b""
         self._requests, self._replies = Frames(b"QFSPBEDC"), Frames(b"ZS")
         # The ReadyForQuery that are due. The login ends with one.
@@ -117,15 +119,15 @@ class Dialogue:
     def on_request(self, data: bytes) -> bytes:
         """Handle bytes of the client. Return those that go to the server now."""
         is_check = self.is_draining and self._is_check(data)
-        if is_check or self.withheld or self.finding is Finding.BEING_INSPECTED:
+        if is_check or self.withheld or self.is_suspended or self.finding is Finding.BEING_INSPECTED:
             self.withheld += data
             return b""
         self._follow_requests(data)
         return data
 
     def release(self) -> bytes:
-        """Return the withheld bytes for the server, unless they must wait for an inspection."""
-        if not self.withheld or self.finding is Finding.BEING_INSPECTED:
+        """Return the withheld bytes for the server, unless they must wait for an inspection or a decision."""
+        if not self.withheld or self.is_suspended or self.finding is Finding.BEING_INSPECTED:
             return b""
         data, self.withheld = self.withheld, b""
         self._follow_requests(data)

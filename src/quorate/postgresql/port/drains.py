@@ -1,17 +1,24 @@
-"""Runs the drains of the primary's port: that of all sessions, and those for the ports of nodes that stop."""
+"""Runs the drains of the primary's port: that of all sessions, and those for the ports of nodes that stop.
+
+The relays have the sessions, and each runs its share (`shares`). The owner decides and sums up.
+"""
 
 import asyncio
+import itertools
 import math
-from collections.abc import Callable, Collection, Iterator
-from typing import Final, assert_never
+from collections.abc import Callable, Collection, Iterator, Mapping
+from typing import Final
 
 from quorate.postgresql.channel import Drained
-from quorate.postgresql.port.connection import Connection
 from quorate.postgresql.port.context import Context, now_s
-from quorate.postgresql.port.drain import Action, Drain, Phase
+from quorate.postgresql.port.drain import Drain, Phase
+from quorate.postgresql.port.relay_messages import BeginShare, ShareReport, TakeStep
+from quorate.postgresql.port.relays import Relay
+from quorate.postgresql.port.session_record import SessionRecord
 
-_REVIEW_INTERVAL_S: Final = 0.01
+_REVIEW_INTERVAL_S: Final = 0.005
 _NAMED_COUNT_MAX: Final = 50
+_numbers: Final = itertools.count(1)
 
 
 class Drains:
@@ -19,15 +26,15 @@ class Drains:
 
     Args:
         context: that of the port.
-        connections: the set in which the primary keeps its connections.
+        records: a view of the connections to the server of this node.
         on_change: is called when `holds_connections` or `expects_cancels` may have changed.
     """
 
-    def __init__(self, context: Context, connections: Collection[Connection], on_change: Callable[[], None]) -> None:
-        self._context, self._connections, self._on_change = context, connections, on_change
+    def __init__(self, context: Context, records: Collection[SessionRecord], on_change: Callable[[], None]) -> None:
+        self._context, self._records, self._on_change = context, records, on_change
         self._holds_until = -math.inf
-        # Each with the port whose sessions it drains; None for all sessions.
-        self._running: dict[Drain[Connection], str | None] = {}
+        # The drains that have a slow statement, each with the port whose sessions it drains; None for all sessions.
+        self._slow: dict[Drain, str | None] = {}
 
     @property
     def holds_connections(self) -> bool:
@@ -36,7 +43,7 @@ class Drains:
 
     def expects_cancels(self, port: str) -> bool:
         """Return whether a drain that covers the sessions of a port has a slow statement."""
-        return any(drain.expects_cancels and covered in (None, port) for drain, covered in self._running.items())
+        return any(covered in (None, port) for covered in self._slow.values())
 
     async def drain_all(self, *, may_end_sessions: bool) -> Drained:
         """Hold new connections, and drain all sessions."""
@@ -44,77 +51,74 @@ class Drains:
         self._holds_until = now_s() + limits.drain_s + limits.hold_s
         self._context.expect_switch()
         self._on_change()
-        drain = await self._run(None, may_end_sessions=may_end_sessions)
-        if drain.phase is Phase.ABANDONED:
+        drained = await self._run(None, may_end_sessions=may_end_sessions)
+        if drained.is_abandoned:
             self._holds_until = -math.inf
             self._on_change()
-        return _outcome(drain, self._context.setup.address)
+        return drained
 
     async def drain_port(self, port: str) -> Drained:
         """Drain the sessions that come through another port, which no longer takes new ones."""
-        return _outcome(await self._run(port, may_end_sessions=True), port)
+        return await self._run(port, may_end_sessions=True)
 
-    async def _run(self, port: str | None, *, may_end_sessions: bool) -> Drain[Connection]:
-        drain: Drain[Connection] = Drain(self._context.limits, now_s(), may_end_sessions=may_end_sessions)
-        self._running[drain] = port
+    async def _run(self, port: str | None, *, may_end_sessions: bool) -> Drained:
+        number, begun_at = next(_numbers), now_s()
+        drain = Drain(self._context.limits, begun_at, may_end_sessions=may_end_sessions)
+        covered: dict[Relay, dict[int, SessionRecord]] = {}
+        for record in self._records:
+            if port in (None, record.origin.port) and record.client.relay is not None:
+                covered.setdefault(record.client.relay, {})[record.client.number] = record
+        for relay, records in covered.items():
+            relay.shares[number] = ShareReport(number)
+            relay.send(BeginShare(number, tuple(records), begun_at, may_end_sessions))
         try:
-            sessions = self._review(drain, port)
-            while drain.phase is Phase.RUNNING:
+            while self._review(drain, number, covered, port) is Phase.RUNNING:  # noqa: ASYNC110
                 await asyncio.sleep(_REVIEW_INTERVAL_S)
-                sessions = self._review(drain, port)
         finally:
-            del self._running[drain]
+            reports = {relay: relay.shares.pop(number) for relay in covered}
+            self._slow.pop(drain, None)
             self._on_change()
-        if drain.phase is Phase.ABANDONED:
-            for connection in sessions:
-                if not connection.is_dismissed:
-                    connection.dialogue.is_draining = False
-                    connection.release()
-        return drain
+        remaining: dict[SessionRecord, str] = {}
+        for relay, report in reports.items():
+            remaining |= _settle(drain, relay, report, covered[relay])
+        notes = _notes(drain, remaining, sum(report.silent_count for report in reports.values()))
+        address = self._context.setup.address if port is None else port
+        return Drained(port=address, is_abandoned=drain.phase is Phase.ABANDONED, notes=tuple(notes))
 
-    def _review(self, drain: Drain[Connection], port: str | None) -> Collection[Connection]:
-        """Take the next actions of a drain, and return the sessions that it had."""
-        sessions = {
-            connection: connection.dialogue
-            for connection in self._connections
-            if port in (None, connection.origin.port) and not connection.is_dismissed
-        }
-        for dialogue in sessions.values():
-            dialogue.is_draining = True
-        expected_cancels = drain.expects_cancels
-        for connection, action in drain.review(sessions, now_s()).items():
-            _take(action, connection)
-        if drain.expects_cancels != expected_cancels:
+    def _review(self, drain: Drain, number: int, relays: Collection[Relay], port: str | None) -> Phase:
+        reports = {relay: relay.shares[number] for relay in relays if not relay.has_ended.is_set()}
+        if drain not in self._slow and any(report.expects_cancels for report in reports.values()):
+            self._slow[drain] = port
             self._on_change()
-        return sessions
+        if (step := drain.review(reports.values(), now_s())) is not None:
+            for relay in reports:
+                relay.send(TakeStep(number, step))
+        return drain.phase
 
 
-def _take(action: Action, connection: Connection) -> None:
-    match action:
-        case Action.INSPECT:
-            connection.server.write(connection.dialogue.inspect())
-        case Action.RELEASE:
-            connection.release()
-        case Action.DISMISS:
-            connection.dismiss()
-        case Action.END:
-            connection.end()
-        case _:
-            assert_never(action)
+def _settle(
+    drain: Drain, relay: Relay, report: ShareReport, records: Mapping[int, SessionRecord]
+) -> dict[SessionRecord, str]:
+    """Return the sessions of a share that were there at the deadline. End those of a relay that has not done so."""
+    if report.phase.is_final:
+        for remaining in report.remaining:
+            records[remaining.client].application = remaining.application
+        return {records[remaining.client]: remaining.reason for remaining in report.remaining}
+    unanswered = [record for number, record in records.items() if number in relay.clients]
+    if drain.phase is Phase.COMPLETE:
+        for record in unanswered:
+            record.end()
+    return dict.fromkeys(unanswered, f"its relay {relay.pid} did not answer")
 
 
-def _outcome(drain: Drain[Connection], port: str) -> Drained:
-    return Drained(port=port, is_abandoned=drain.phase is Phase.ABANDONED, notes=tuple(_notes(drain)))
-
-
-def _notes(drain: Drain[Connection]) -> Iterator[str]:
+def _notes(drain: Drain, remaining: Mapping[SessionRecord, str], silent_count: int) -> Iterator[str]:
     verb = "was prevented by" if drain.phase is Phase.ABANDONED else "had to end"
-    sessions = [connection for connection in drain.remaining if connection.key is not None]
+    sessions = [record for record in remaining if record.key is not None]
     for session in sessions[:_NAMED_COUNT_MAX]:
-        yield f"{verb} a session ({session.description}), because {drain.remaining[session]}"
+        yield f"{verb} a session ({session.description}), because {remaining[session]}"
     if len(sessions) > _NAMED_COUNT_MAX:
         yield f"{verb} {len(sessions) - _NAMED_COUNT_MAX} further sessions"
-    if login_count := len(drain.remaining) - len(sessions):
+    if login_count := len(remaining) - len(sessions):
         yield f"{verb} connections that had not logged in yet: {login_count}"
-    if drain.silent_count:
-        yield f"has closed sessions that were silent outside a transaction: {drain.silent_count}"
+    if silent_count:
+        yield f"has closed sessions that were silent outside a transaction: {silent_count}"

@@ -5,30 +5,32 @@ no byte of the client is sent before. So a connection is never forwarded twice, 
 A probe is a connection with only a greeting. Probes tell when to try again, and that the primary has vanished.
 
 A drain may have made this port do a client's handshake itself, to find cancels. It then encrypts that connection again.
+
+The owner probes and decides. The connection for a client is opened by the client's relay, which then moves the bytes.
 """
 
 import asyncio
 import contextlib
-import itertools
 import math
-from collections.abc import Callable
+from collections.abc import AsyncIterator, Callable
 from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.env import parse_address
+from quorate.base.env import Address, parse_address
 from quorate.postgresql.channel import LEASE_S, Route
 from quorate.postgresql.port import greetings, messages
-from quorate.postgresql.port.context import Context, expire, now_s, request_of
+from quorate.postgresql.port.admission import Newcomers
+from quorate.postgresql.port.approach import greet
+from quorate.postgresql.port.client_handle import ClientHandle
+from quorate.postgresql.port.context import Context, expire, now_s
 from quorate.postgresql.port.greetings import Condition, Greeting, Purpose
 from quorate.postgresql.port.link import Link
 from quorate.postgresql.port.messages import CancelKey, Refusal, Request, Startup
-from quorate.postgresql.port.opening import open_server
+from quorate.postgresql.port.relay_messages import Forward, Greet, Greeted, Hold, Unreachable
 
 _PROBE_INTERVAL_S: Final = 0.25
 _RETRY_INTERVAL_S: Final = 0.05
-# The kernel repeats a lost SYN at growing intervals, so a new attempt finds a healed network sooner.
-_CONNECT_S: Final = 2.0
 # Before and after a drain, for the bytes that are on their way.
 _SETTLE_S: Final = 0.5
 _POLL_S: Final = 0.005
@@ -37,28 +39,29 @@ _POLL_S: Final = 0.005
 class Forwarder:
     """The route to another node."""
 
-    def __init__(self, context: Context, route: Route) -> None:
+    def __init__(self, context: Context, route: Route, newcomers: Newcomers[ClientHandle]) -> None:
         # When the other port last accepted a connection.
         self.usable_at = -math.inf
         # What the other port has last said.
         self.condition = Condition()
         self._context = context
         self._route = route
+        self._newcomers = newcomers
         self._address = parse_address(route.address, "the address of the primary")
+        # Where the last probe was accepted, so that no relay has to find out which addresses of a name are silent.
+        self._reached = self._address
         self._error = ""
         self._is_closed = False
         # False once the other port has turned out to be of version 0.5.0.
         self._understands_greetings = True
         self._attempts: set[asyncio.Timeout] = set()
-        # By their numbers: each client, and its connection to the other port.
-        self._links: dict[int, tuple[Link, Link]] = {}
-        self._numbers = itertools.count(1)
+        self._clients: dict[int, ClientHandle] = {}
         self._probes = context.start(self._probe())
 
     @property
     def session_count(self) -> int:
         """The number of forwarded connections."""
-        return len(self._links)
+        return len(self._clients)
 
     @property
     def obstacle(self) -> str:
@@ -74,49 +77,44 @@ class Forwarder:
         """Return whether a new connection should be tried now."""
         return not self._error and now_s() < self.usable_at + LEASE_S
 
-    async def serve(self, client: Link, request: Request | None) -> bool:
+    async def serve(self, client: ClientHandle, request: Request | None) -> bool:
         """Forward a client until its end, given its request if that was read already. Raise Refusal or OSError.
 
-        Return False, with no further byte read, if that cannot begin.
+        Return False, with no further byte read, if that cannot begin. The client must have a relay.
         """
         purpose = Purpose.CANCEL if isinstance(request, CancelKey) else Purpose.CLIENT
-        number = next(self._numbers)
-        if (remote := await self._connect(purpose, client, number)) is None:
+        if (greeted := await self._introduce(client, purpose)) is None:
+            client.order(Hold())
             return False
+        if (refusal := self._refusal(greeted, request)) is not None:
+            if isinstance(request or await client.read_request(self._context.limits.login_s), Startup):
+                raise refusal  # libpq would ignore it before its request
+            return True
+        self._newcomers.discard(client)
+        self._clients[client.number] = client
         try:
-            if (refusal := self._refusal(remote, request)) is not None:
-                remote.abort()
-                if isinstance(request or await request_of(self._context, client), Startup):
-                    raise refusal  # libpq would ignore it before its request
-                return True
-            self._context.newcomers.discard(client)
-            self._links[number] = client, remote
-            if request is not None:
-                remote.write(request.packet if isinstance(request, Startup) else request.request())
-            client.relay_to(remote, remote.write)
-            await remote.pump(client.write)
+            client.order(Forward(b"" if request is None else messages.packet_of(request)))
+            await client.wait_for_end()
         finally:
-            self._links.pop(number, None)
-            remote.abort()
+            self._clients.pop(client.number, None)
         return True
 
     async def drain(self) -> None:
         """Have the other port drain the sessions of this one, which cannot read them. This one refuses new ones."""
         await _settle(lambda: not self._attempts)
-        if self._links and self._understands_greetings and not self._error:
+        if self._clients and self._understands_greetings and not self._error:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._context.limits.drain_s + _SETTLE_S):
                     if (remote := await self._connect(Purpose.DRAIN)) is not None:
                         with contextlib.closing(remote):
                             await remote.pump(lambda _data: None)
-            await _settle(lambda: not self._links)
+            await _settle(lambda: not self._clients)
 
     def end_sessions(self) -> None:
         """Close all forwarded connections."""
-        for client, remote in self._links.values():
+        for client in self._clients.values():
             client.abort()
-            remote.abort()
-        self._links.clear()
+        self._clients.clear()
 
     def close(self) -> None:
         """End the sessions and the probes. Clients that were not yet forwarded return to being held."""
@@ -126,13 +124,12 @@ class Forwarder:
             expire(attempt)
         self.end_sessions()
 
-    def _refusal(self, remote: Link, request: Request | None) -> Refusal | None:
-        if len(self._links) >= (count_max := self._context.capacity.forwarded_count):
+    def _refusal(self, greeted: Greeted, request: Request | None) -> Refusal | None:
+        if len(self._clients) >= (count_max := self._context.capacity.forwarded_count):
             text = f"sorry, too many clients already: this port forwards at most {count_max}"
             return Refusal(messages.TOO_MANY_CONNECTIONS, text)
         # The client has verified this port's certificate, and binds its login to it.
-        tls = self._context.tls
-        if isinstance(request, Startup) and remote.tls is not None and not (tls and tls.is_certificate_of(remote.tls)):
+        if isinstance(request, Startup) and greeted.has_other_certificate:
             return Refusal(messages.CANNOT_CONNECT_NOW, "cannot connect now: the new primary has another certificate")
         return None
 
@@ -156,60 +153,69 @@ class Forwarder:
 
     def _note(self, condition: Condition) -> None:
         for number in condition.session_tcp.keys() | self.condition.session_tcp.keys():
-            if number in self._links:
-                client, _remote = self._links[number]
-                client.session_tcp = condition.session_tcp.get(number)
+            if number in self._clients:
+                self._clients[number].follow(condition.session_tcp.get(number))
         self.condition = condition
         if condition.is_draining:
             self._context.expect_switch()
         self._context.announce_change()
 
-    async def _connect(self, purpose: Purpose, client: Link | None = None, number: int = 0) -> Link | None:
-        """Return a connection that the other port has accepted, or None. It has TLS if that of the client has."""
-        context = self._context
-        host = client.host if client else ""
-        greeting = Greeting(self._route.epoch, purpose, context.setup.address, host, context.certificate_digest, number)
+    async def _connect(self, purpose: Purpose) -> Link | None:
+        """Return a connection of the owner that the other port has accepted, or None."""
         try:
-            async with asyncio.timeout(context.limits.hold_s) as attempt:
-                self._attempts.add(attempt)
-                try:
-                    remote, answer = await self._greet(greeting)
-                    if answer == messages.ACCEPTED and client is not None and client.tls is not None:
-                        await open_server(remote, context.tls)
-                finally:
-                    self._attempts.remove(attempt)
+            async with self._attempt(self._context.limits.hold_s):
+                remote, answer, self._understands_greetings = await greet(
+                    self._context, self._address, self._greeting(purpose), is_understood=self._understands_greetings
+                )
         except (OSError, UnicodeError) as cause:  # the latter for a malformed name of a host
             self._error = str(cause) or "it does not answer"
             return None
+        if not self._is_accepted(answer):
+            remote.abort()
+            return None
+        self._reached = Address(remote.host or self._address.host, self._address.port)
+        return remote
+
+    async def _introduce(self, client: ClientHandle, purpose: Purpose) -> Greeted | None:
+        """Have the relay of a client greet the other port. Return None unless that accepts it. Raise OSError."""
+        greeting = self._greeting(purpose, client.host, client.number)
+        client.order(Greet(self._reached.host, self._reached.port, greeting, self._understands_greetings))
+        try:
+            async with self._attempt(None):  # the relay has the limit, so a slow relay is not held against the primary
+                result = await client.result()
+        except TimeoutError:
+            return None
+        if isinstance(result, Unreachable):
+            self._error = result.reason or "it does not answer"
+            return None
+        assert isinstance(result, Greeted), "that order has no other result"
+        return result if self._is_accepted(result.answer) else None
+
+    def _greeting(self, purpose: Purpose, client_host: str = "", number: int = 0) -> Greeting:
+        context = self._context
+        return Greeting(
+            self._route.epoch, purpose, context.setup.address, client_host, context.certificate_digest, number
+        )
+
+    @contextlib.asynccontextmanager
+    async def _attempt(self, timeout_s: float | None) -> AsyncIterator[None]:
+        """Raise TimeoutError in a block after some time, or at `close`."""
+        async with asyncio.timeout(timeout_s) as attempt:
+            self._attempts.add(attempt)
+            try:
+                yield
+            finally:
+                self._attempts.remove(attempt)
+
+    def _is_accepted(self, answer: bytes) -> bool:
+        """Note the answer to a greeting, and return whether its connection may be used."""
         if answer == greetings.DRAINING:
             self._note(replace(self.condition, is_draining=True))
         if answer in (messages.ACCEPTED, greetings.DRAINING):
             self._error, self.usable_at = "", now_s()
         else:
             self._error = f"it does not serve the epoch {self._route.epoch}"
-        if self._is_closed or answer != messages.ACCEPTED:
-            remote.abort()
-            return None
-        return remote
-
-    async def _greet(self, greeting: Greeting) -> tuple[Link, bytes]:
-        if self._understands_greetings:
-            remote, answer = await self._ask(greetings.encode_greeting(greeting, self._context.setup.password))
-            if answer != greetings.NOT_UNDERSTOOD:
-                return remote, answer
-            remote.abort()
-            self._understands_greetings = False
-        return await self._ask(messages.preamble(greeting.epoch))
-
-    async def _ask(self, packet: bytes) -> tuple[Link, bytes]:
-        """Open a connection with a packet. Return it, and the first byte of the answer."""
-        remote = await self._context.hosts.connect(self._address, _CONNECT_S)
-        try:
-            remote.write(packet)
-            return remote, await remote.take(1)
-        except BaseException:
-            remote.abort()
-            raise
+        return answer == messages.ACCEPTED and not self._is_closed
 
 
 async def _settle(is_done: Callable[[], bool]) -> None:

@@ -21,7 +21,7 @@ During a pause, which a backup needs for a cut, no reply passes. The lease goes 
 """
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, Generic, NamedTuple, TypeVar
 
@@ -102,6 +102,11 @@ class Gate(Generic[Reply]):
     def is_holding(self) -> bool:
         """Whether a reply waits, so that the next barrier should begin at once."""
         return bool(self._held)
+
+    @property
+    def held(self) -> Sequence[Reply]:
+        """The replies that wait, oldest first."""
+        return self._held
 
     @property
     def has_harmless_cancels(self) -> bool:

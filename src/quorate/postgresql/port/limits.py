@@ -4,7 +4,7 @@ from typing import Final, NamedTuple
 
 from quorate.postgresql.channel import DRAIN_S, OPERATOR_SESSION_COUNT
 
-# For the listener, the channel, the barriers and the event loop.
+# For the listener, the channel, the relays, the barriers and the event loop.
 _OWN_FILE_COUNT: Final = 64
 _NEWCOMER_COUNT_MIN: Final = 16
 
@@ -33,6 +33,8 @@ class Limits(NamedTuple):
     # The deadline of a drain, and the silence outside a transaction after which it closes a session.
     drain_s: float = DRAIN_S
     drain_silence_s: float = 1.0
+    # For this long after the deadline, the owner waits for the last reports of the relays.
+    drain_report_s: float = 0.25
     # This long before the deadline, it also withholds the health checks of sessions that stay for their state.
     last_check_s: float = 0.5
     # Once a statement of a drain has run for this long, the ports look for cancels among the new connections.
@@ -42,6 +44,9 @@ class Limits(NamedTuple):
     # Connections for replication. Each takes a WAL sender before the server checks its password, and the standbys and
     # backups need the rest of `max_wal_senders`.
     sender_count_max: int = 10
+    # A relay that does not answer is killed after the first time if it uses no processor, or else after the second.
+    relay_idle_s: float = 5.0
+    relay_busy_s: float = 60.0
 
 
 class Capacity(NamedTuple):
@@ -57,7 +62,10 @@ class Capacity(NamedTuple):
 
     @property
     def file_count(self) -> int:
-        """The files that this needs. A connection has two sockets, and a session may have one more for a cancel."""
+        """The files that this needs. A connection has two sockets, and a session may have one more for a cancel.
+
+        Each process has this limit, because one relay may get all connections while the others are slow.
+        """
         return 2 * (self.forwarded_count + self.newcomer_count) + self.session_count + _OWN_FILE_COUNT
 
     def within(self, file_count: int) -> "Capacity":

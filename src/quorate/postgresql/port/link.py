@@ -37,16 +37,15 @@ class Link(asyncio.Protocol):
 
     _transport: asyncio.Transport
 
-    def __init__(self, on_connection: Callable[["Link"], None] | None = None) -> None:
+    def __init__(self, unread: bytes = b"") -> None:
         self.host = ""
         self.tls: ssl.SSLObject | None = None
         # Those that the kernel has, and those of the client's session if they are not the server's.
         self.tcp = TcpSettings()
         self.session_tcp: TcpSettings | None = None
-        self._on_connection = on_connection
         self._incoming = ssl.MemoryBIO()
         self._outgoing = ssl.MemoryBIO()
-        self._buffer = bytearray()
+        self._buffer = bytearray(unread)
         self._receiver: Callable[[bytes], None] = self._keep
         self._changed = asyncio.Event()
         self._pauses: set[Pause] = set()
@@ -61,6 +60,12 @@ class Link(asyncio.Protocol):
     async def connect(address: Address) -> "Link":
         """Open a connection, or raise OSError."""
         _, link = await asyncio.get_running_loop().create_connection(Link, address.host, address.port)
+        return link
+
+    @staticmethod
+    async def adopt(connection: socket.socket, unread: bytes) -> "Link":
+        """Take over an accepted socket, given the bytes that were read from it already. Raise OSError."""
+        _, link = await asyncio.get_running_loop().connect_accepted_socket(lambda: Link(unread), connection)
         return link
 
     # -- reading --------
@@ -186,15 +191,13 @@ class Link(asyncio.Protocol):
     # -- calls of the event loop --------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Turn on keepalives, and announce the connection."""
+        """Turn on keepalives."""
         self._transport = cast("asyncio.Transport", transport)  # uvloop's are not asyncio's by inheritance
         if peer := transport.get_extra_info("peername"):
             self.host = peer[0].removeprefix("::ffff:")  # a listener for both families writes IPv4 in this way
             with contextlib.suppress(OSError):  # it has been reset
                 transport.get_extra_info("socket").setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             self.follow(TcpSettings())
-        if self._on_connection is not None:
-            self._on_connection(self)
 
     def data_received(self, data: bytes) -> None:
         """Give the bytes to the receiver."""

@@ -84,6 +84,11 @@ Request: TypeAlias = Startup | CancelKey
 """What a new connection asks for."""
 
 
+def packet_of(request: Request) -> bytes:
+    """Return the bytes of a request."""
+    return request.packet if isinstance(request, Startup) else request.request()
+
+
 def preamble(epoch: int) -> bytes:
     """Return the first bytes of a forwarded connection."""
     return PREAMBLE_HEADER + epoch.to_bytes(8)

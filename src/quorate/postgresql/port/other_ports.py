@@ -22,6 +22,7 @@ class OtherPorts:
         self._ports: dict[str, _Port] = {}
         # The open probes, each with its port.
         self._probes: dict[Link, str] = {}
+        self._is_closed = False
 
     def note(self, port: str, certificate: bytes) -> None:
         """Handle a sign of life."""
@@ -40,6 +41,8 @@ class OtherPorts:
 
     async def serve_probe(self, probe: Link, port: str) -> None:
         """Send the conditions to a port until it closes its probe."""
+        if self._is_closed:
+            return
         self._probes[probe] = port
         try:
             probe.write(encode_condition(self._condition_for(port)))
@@ -54,5 +57,6 @@ class OtherPorts:
 
     def close(self) -> None:
         """Close the probes."""
+        self._is_closed = True
         for probe in self._probes:
             probe.close()

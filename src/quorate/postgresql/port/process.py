@@ -1,4 +1,4 @@
-"""Obeys the supervisor, listens, and holds or refuses new connections.
+"""The owner of the port. It obeys the supervisor, listens, and holds or refuses new connections.
 
 A port without a usable primary refuses connections by closing its listener. Only a failed `connect` makes all drivers
 try their next host: libpq gives up after a closed connection, and older asyncpg after any error message.
@@ -11,10 +11,10 @@ import logging
 import os
 import signal
 import socket
+import time
 import traceback
 from typing import Final, NoReturn
 
-from quorate.base.env import parse_address
 from quorate.kernel.errors import ConfigError
 from quorate.postgresql.channel import (
     HEADER,
@@ -30,24 +30,25 @@ from quorate.postgresql.channel import (
     decode_message,
     framed,
 )
-from quorate.postgresql.port import greetings, messages
-from quorate.postgresql.port.clients import Clients
-from quorate.postgresql.port.connection import Delivery, Origin
-from quorate.postgresql.port.context import Context, now_s, request_of
+from quorate.postgresql.port import event_loop, greetings, messages
+from quorate.postgresql.port.admission import Newcomers
+from quorate.postgresql.port.client_handle import ClientHandle
+from quorate.postgresql.port.context import Context, now_s
 from quorate.postgresql.port.cuts import serve_cut
 from quorate.postgresql.port.forwarder import Forwarder
-from quorate.postgresql.port.gate import Gate
 from quorate.postgresql.port.greetings import Condition, Purpose
+from quorate.postgresql.port.leases import Leases
 from quorate.postgresql.port.limits import Limits
-from quorate.postgresql.port.link import Link
+from quorate.postgresql.port.listener import Listener
 from quorate.postgresql.port.messages import CancelKey, Refusal, Request, Startup
 from quorate.postgresql.port.primary import Primary
+from quorate.postgresql.port.relays import Child, Relays, fork_relays
+from quorate.postgresql.port.session_record import Origin
 
 _TICK_S: Final = 0.1
 _REPORT_INTERVAL_S: Final = 0.5
 # A port that refuses connections holds them again for this long after a route to a primary.
 _NEW_ROUTE_S: Final = 2.0
-_BACKLOG_COUNT: Final = 1_024
 _UNSENT_BYTES_MAX: Final = 64 << 10
 
 
@@ -75,36 +76,28 @@ class _Channel:
 class _Port:
     """The listener and the current route."""
 
-    def __init__(self, context: Context, channel: _Channel) -> None:
+    def __init__(self, context: Context, channel: _Channel, children: list[Child]) -> None:
         self._context = context
         self._channel = channel
         self._route = Route()
+        # It follows `_route` once no relay can pass a reply of an earlier route.
+        self._reported_route = Route()
         self._target: Primary | Forwarder | None = None
-        self._gate: Gate[Delivery] = Gate()
+        self._leases = Leases()
+        self._relays = Relays(context, self._leases, children)
         self._is_cut_off = False
         self._is_stopping = False
         self._routed_at = now_s()
         # When any route was last usable. The start counts as that.
         self._usable_at = now_s()
         self._holds_for_route_until = now_s()
-        self._listener: asyncio.Server | None = None
-        self._listener_lock = asyncio.Lock()
-        # Numeric, so that listening again needs no name server.
-        self._bound_host = ""
+        self.listener = Listener(context.setup.listen, self._accept)
         # Why it refuses sessions; empty while it serves or holds them.
         self._refusal = ""
         self._setup_problem = ""
-        self._tasks: dict[Link, asyncio.Task[None]] = {}
-        self._clients = Clients(context)
-
-    async def listen(self) -> None:
-        """Open the listener, or raise OSError."""
-        address = parse_address(self._context.setup.listen, "the address of the port")
-        listener = _bind(self._bound_host or address.host, address.port)
-        self._bound_host = socket.getnameinfo(listener.getsockname(), socket.NI_NUMERICHOST | socket.NI_NUMERICSERV)[0]
-        self._listener = await asyncio.get_running_loop().create_server(
-            lambda: Link(self._accept), sock=listener, backlog=_BACKLOG_COUNT
-        )
+        self._newcomers: Newcomers[ClientHandle] = Newcomers()
+        self._tasks: dict[ClientHandle, asyncio.Task[None]] = {}
+        self._log_shortage()
 
     async def obey(self) -> None:
         """Apply the messages of the supervisor."""
@@ -112,16 +105,17 @@ class _Port:
             match await self._channel.receive():
                 case Route() as route:
                     self._change_route(route)
-                    await self._review()
-                    self._report()
+                    self._review()
+                    self._context.start(self._report_route())
                 case Reach(is_cut_off):
                     self._is_cut_off = is_cut_off
                 case PortSetup() as setup:
                     self._configure(setup)
                 case Lease(epoch, begun_at) if isinstance(self._target, Primary) and epoch == self._route.epoch:
                     self._target.renew_lease(begun_at)
-                case KnownHosts(addresses):
-                    self._context.hosts.update(addresses)
+                case KnownHosts() as hosts:
+                    self._context.hosts.update(hosts.addresses)
+                    self._relays.set_hosts(hosts)
                 case BeginDrain() as order:
                     self._context.start(self._drain(order))
 
@@ -131,25 +125,32 @@ class _Port:
             self._report()
             for _ in range(round(_REPORT_INTERVAL_S / _TICK_S)):
                 await asyncio.sleep(_TICK_S)
-                await self._review()
+                self._review()
 
     def _configure(self, setup: PortSetup) -> None:
         try:
             self._context.configure(setup)
-            self._setup_problem = ""
         except OSError as cause:
             self._setup_problem = f"keeps its old certificate, because it cannot load {setup.certificate}: {cause}"
             self._context.log("certificate", self._setup_problem, logging.ERROR)
+        else:
+            self._setup_problem = ""
+            self._relays.broadcast(setup)
+            self._log_shortage()
+
+    def _log_shortage(self) -> None:
+        if self._context.shortage:
+            self._context.log("files", self._context.shortage)
 
     async def _drain(self, order: BeginDrain) -> None:
         if order.is_stopping:
             self._is_stopping = True
-            await self._review()
+            self._review()
             self._report()
             self._context.start(self._review_each_change())
         target = self._target
         if isinstance(target, Primary):
-            self._channel.send(await target.drains.drain_all(may_end_sessions=order.may_end_sessions))
+            self._channel.send(await target.sessions.drains.drain_all(may_end_sessions=order.may_end_sessions))
             return
         if target is not None:
             await target.drain()
@@ -158,7 +159,7 @@ class _Port:
     async def _review_each_change(self) -> None:
         """Listen again as soon as the drain expects cancels."""
         while True:
-            await self._review()
+            self._review()
             await self._context.wait_for_change()
 
     def _change_route(self, route: Route) -> None:
@@ -171,56 +172,70 @@ class _Port:
                 self._usable_at = now_s()
             self._target = None
         else:
-            self._target = Forwarder(self._context, route) if route.address else Primary(self._context, self._gate)
+            if route.address:
+                self._target = Forwarder(self._context, route, self._newcomers)
+            else:
+                self._target = Primary(self._context, self._leases, self._newcomers)
             self._holds_for_route_until = now_s() + _NEW_ROUTE_S
         self._context.announce_change()
 
+    async def _report_route(self) -> None:
+        await self._leases.recall()
+        self._report()
+
     def _report(self) -> None:
+        if self._leases.are_recalled:
+            self._reported_route = self._route
         session_count = 0 if self._target is None else self._target.session_count
         refusal = self._refusal and f"refuses connections, because {self._refusal}"
         problem = refusal or self._context.recent_loss() or self._setup_problem
-        hosts = self._target.client_hosts() if isinstance(self._target, Primary) else {}
-        self._channel.send(
-            PortReport(self._route, session_count, problem and f"the port {problem}", self._refusal, hosts)
+        report = PortReport(
+            route=self._reported_route,
+            session_count=session_count,
+            problem=problem and f"the port {problem}",
+            refusal=self._refusal,
+            client_hosts=self._target.sessions.client_hosts() if isinstance(self._target, Primary) else {},
+            relays=self._relays.loads(),
+            processor_s=time.process_time(),
         )
+        self._channel.send(report)
 
-    async def _review(self) -> None:
+    def _review(self) -> None:
         """End the sessions of a long outage, and open or close the listener."""
-        async with self._listener_lock:
-            limits, target = self._context.limits, self._target
-            obstacle = "the cluster has no primary" if target is None else target.obstacle
-            hold_s, outage_s = limits.hold_s, limits.outage_s
-            holds_until = max(self._holds_for_route_until, self._context.expects_primary_until)
-            if self._is_cut_off:
-                hold_s = outage_s = limits.cut_off_s
-                holds_until = self._holds_for_route_until
-                obstacle = f"this node reaches too few members, and {obstacle}"
-            if target is not None:
-                self._usable_at = max(self._usable_at, target.usable_at)
-                if target.session_count and now_s() > max(target.usable_at, self._routed_at) + outage_s:
-                    target.end_sessions()
-                    self._context.report_loss(obstacle)
-            if self._is_stopping:
-                self._refuse("its node is stopping", logging.INFO)
-                await self._listen_only_for_cancels()
-            elif now_s() > max(self._usable_at + hold_s, holds_until):
-                self._refuse(obstacle)
-                self._close_listener()
-            elif self._listener is None:
-                try:
-                    await self.listen()
-                except OSError as cause:
-                    self._refuse(f"it cannot listen on {self._context.setup.listen} again: {cause}")
-                else:
-                    self._refusal = ""
-                    self._context.log("listening", "accepts connections again", logging.INFO)
+        limits, target = self._context.limits, self._target
+        obstacle = "the cluster has no primary" if target is None else target.obstacle
+        hold_s, outage_s = limits.hold_s, limits.outage_s
+        holds_until = max(self._holds_for_route_until, self._context.expects_primary_until)
+        if self._is_cut_off:
+            hold_s = outage_s = limits.cut_off_s
+            holds_until = self._holds_for_route_until
+            obstacle = f"this node reaches too few members, and {obstacle}"
+        if target is not None:
+            self._usable_at = max(self._usable_at, target.usable_at)
+            if target.session_count and now_s() > max(target.usable_at, self._routed_at) + outage_s:
+                target.end_sessions()
+                self._context.report_loss(obstacle)
+        if self._is_stopping:
+            self._refuse("its node is stopping", logging.INFO)
+            self._listen_only_for_cancels()
+        elif now_s() > max(self._usable_at + hold_s, holds_until):
+            self._refuse(obstacle)
+            self.listener.close()
+        elif not self.listener.is_open:
+            try:
+                self.listener.open()
+            except OSError as cause:
+                self._refuse(f"it cannot listen on {self._context.setup.listen} again: {cause}")
+            else:
+                self._refusal = ""
+                self._context.log("listening", "accepts connections again", logging.INFO)
 
-    async def _listen_only_for_cancels(self) -> None:
+    def _listen_only_for_cancels(self) -> None:
         if self._target is None or not self._target.condition.expects_cancels:
-            self._close_listener()
-        elif self._listener is None:
+            self.listener.close()
+        elif not self.listener.is_open:
             with contextlib.suppress(OSError):  # the drain ends the statement soon
-                await self.listen()
+                self.listener.open()
 
     def _refuse(self, reason: str, level: int = logging.WARNING) -> None:
         was_refusing, self._refusal = bool(self._refusal), reason
@@ -228,28 +243,24 @@ class _Port:
             self._context.log("refusing", f"refuses connections, because {reason}", level)
             self._context.announce_change()
 
-    def _close_listener(self) -> None:
-        if self._listener is not None:
-            self._listener.close()
-            self._listener = None
-
     # -- one connection --------
 
-    def _accept(self, client: Link) -> None:
+    def _accept(self, connection: socket.socket, host: str) -> None:
+        client = ClientHandle(connection, host, self._relays)
         self._tasks[client] = self._context.start(self._handle(client))
         self._tasks[client].add_done_callback(lambda _task: self._forget(client))
         count_max = self._context.capacity.newcomer_count
-        if (evicted := self._context.newcomers.add(client, client.host, count_max)) is not None:
+        if (evicted := self._newcomers.add(client, client.host, count_max)) is not None:
             evicted.abort()
             self._tasks[evicted].cancel()
             self._context.log("newcomers", f"drops connections from {evicted.host}: {count_max} have not logged in")
 
-    def _forget(self, client: Link) -> None:
+    def _forget(self, client: ClientHandle) -> None:
         del self._tasks[client]
-        self._context.newcomers.discard(client)
+        self._newcomers.discard(client)
         client.close()
 
-    async def _handle(self, client: Link) -> None:
+    async def _handle(self, client: ClientHandle) -> None:
         try:
             async with asyncio.timeout(self._context.limits.login_s):
                 header = await client.peek(len(messages.PREAMBLE_HEADER))
@@ -263,23 +274,28 @@ class _Port:
                 await self._serve_older_port(client, preamble)
             elif header == messages.CUT_HEADER:
                 if isinstance(self._target, Primary) and preamble == messages.cut_preamble(self._route.epoch):
-                    await serve_cut(self._context, self._target, client)
+                    primary = self._target
+                    with contextlib.closing(await client.keep()) as link:
+                        await serve_cut(self._context, primary, link)
             else:
-                with self._clients.watching(client):
-                    await self._serve(client)
+                client.is_direct = True
+                await self._serve(client)
         except Refusal as refusal:
-            client.write(refusal.response())
+            client.close(refusal.response())
             self._context.log(refusal.state, f"has refused a connection from {client.host}: {refusal}", logging.INFO)
         except OSError:
             pass  # the client has left, is silent, or has failed in the handshake of TLS
         except Exception:  # noqa: BLE001 - a bug that one client meets must not end the sessions of all
             self._context.log("bug", f"has failed with a connection: {traceback.format_exc()}", logging.ERROR)
 
-    async def _serve_port(self, remote: Link, packet: bytes) -> None:
+    async def _serve_port(self, remote: ClientHandle, packet: bytes) -> None:
         greeting = greetings.decode_greeting(packet, self._context.setup.password)
         if greeting is None:
             remote.write(messages.DECLINED)
             return
+        # The owner answers probes itself, so that a slow relay does not make the primary seem lost.
+        if greeting.purpose in (Purpose.CLIENT, Purpose.CANCEL):
+            await remote.find_relay()
         primary = await self._ready_primary(greeting.epoch, greeting.port, greeting.certificate)
         if primary is None:
             remote.write(messages.DECLINED)
@@ -289,35 +305,42 @@ class _Port:
             return
         remote.write(messages.ACCEPTED)
         if greeting.purpose is Purpose.PROBE:
-            self._context.newcomers.discard(remote)
-            await primary.other_ports.serve_probe(remote, greeting.port)
+            self._newcomers.discard(remote)
+            with contextlib.closing(await remote.keep()) as probe:
+                await primary.sessions.other_ports.serve_probe(probe, greeting.port)
         elif greeting.purpose is Purpose.DRAIN:
-            self._context.newcomers.discard(remote)
-            self._channel.send(await primary.drains.drain_port(greeting.port))
+            self._newcomers.discard(remote)
+            self._channel.send(await primary.sessions.drains.drain_port(greeting.port))
         else:
-            await primary.serve(remote, Origin(greeting.client_host, greeting.port, greeting.number))
+            await primary.sessions.serve(remote, Origin(greeting.client_host, greeting.port, greeting.number))
 
-    async def _serve_older_port(self, remote: Link, preamble: bytes) -> None:
+    async def _serve_older_port(self, remote: ClientHandle, preamble: bytes) -> None:
         epoch = int.from_bytes(preamble[len(messages.PREAMBLE_HEADER) :])
-        while (primary := await self._ready_primary(epoch, remote.host, b"")) is not None and primary.is_draining:
-            await self._context.wait_for_change()
-        remote.write(messages.DECLINED if primary is None else messages.ACCEPTED)
-        if primary is not None:
-            await primary.serve(remote, Origin(f"unknown, behind {remote.host}", remote.host))
+        while (primary := await self._ready_primary(epoch, remote.host, b"")) is not None:
+            if primary.is_draining:
+                await self._context.wait_for_change()
+            elif not remote.has_relay:
+                await remote.find_relay()
+            else:
+                remote.write(messages.ACCEPTED)
+                await primary.sessions.serve(remote, Origin(f"unknown, behind {remote.host}", remote.host))
+                return
+        remote.write(messages.DECLINED)
 
     async def _ready_primary(self, epoch: int, port: str, certificate: bytes) -> Primary | None:
         """For another port, return the primary of an epoch when it is ready; None if this node does not have it."""
         target = self._target
         if isinstance(target, Primary) and epoch == self._route.epoch:
-            target.other_ports.note(port, certificate)
+            target.sessions.other_ports.note(port, certificate)
             while self._target is target and (not self._refusal or (self._is_stopping and target.is_draining)):
                 if target.is_ready():
                     return target
                 await self._context.wait_for_change()
         return None
 
-    async def _serve(self, client: Link) -> None:
+    async def _serve(self, client: ClientHandle) -> None:
         """Hold a client until a primary takes it. Raise Refusal if none does."""
+        login_s = self._context.limits.login_s
         gives_up_at = now_s() + 2 * self._context.limits.hold_s  # for a primary that passes only the probes
         is_plain_cancel = messages.is_cancel(await client.peek(messages.PACKET_BYTES_MIN))
         # Only the primary's port reads it, unless a drain must know whether it is a cancel.
@@ -327,25 +350,27 @@ class _Port:
             if target is None or not target.is_ready():
                 await self._context.wait_for_change()
             elif not target.is_draining or isinstance(request, CancelKey):
-                if await _pass_on(client, request, target):
+                if not client.has_relay:
+                    await client.find_relay()  # the route may change meanwhile
+                elif await _pass_on(client, request, target):
                     return
             elif request is None and (is_plain_cancel or _may_look_for_cancels(target.condition)):
-                request = await request_of(self._context, client)
+                request = await client.read_request(login_s)
             else:
                 await self._context.wait_for_change()
         reason = self._refusal or "the primary does not take the connection"
-        request = request or await request_of(self._context, client)
+        request = request or await client.read_request(login_s)
         if isinstance(request, Startup):  # libpq would have ignored an earlier error
             raise Refusal(messages.CANNOT_CONNECT_NOW, f"cannot connect now: {reason}")
         if self._is_stopping and self._target is not None:
             await _pass_on(client, request, self._target)
 
 
-async def _pass_on(client: Link, request: Request | None, target: Primary | Forwarder) -> bool:
+async def _pass_on(client: ClientHandle, request: Request | None, target: Primary | Forwarder) -> bool:
     """Serve a client until its end. Return False if that cannot begin."""
     if isinstance(target, Forwarder):
         return await target.serve(client, request)
-    await target.serve(client, Origin(client.host), request)
+    await target.sessions.serve(client, Origin(client.host), request)
     return True
 
 
@@ -354,30 +379,17 @@ def _may_look_for_cancels(condition: Condition) -> bool:
     return condition.expects_cancels and condition.has_one_certificate
 
 
-def _bind(host: str, port: int) -> socket.socket:
-    """Return a listening socket. uvloop would leave its own open if the address is in use."""
-    family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    return socket.create_server((host, port), family=family, backlog=_BACKLOG_COUNT, dualstack_ipv6=host == "::")
-
-
-def _fail(text: str) -> NoReturn:
-    os.write(2, f"the port of PostgreSQL {text}\n".encode(errors="replace"))
-    os._exit(1)  # a normal exit would wait for the thread of a barrier
-
-
-async def _run(limits: Limits) -> None:
+async def _run(limits: Limits, setup: PortSetup, children: list[Child]) -> None:
     channel = _Channel(*await asyncio.open_unix_connection(sock=socket.socket(fileno=os.dup(0))))
-    setup = await channel.receive()
-    assert isinstance(setup, PortSetup), "the supervisor sends the setup first"
     try:
         context = Context(setup, limits, channel.send)
     except OSError as cause:
-        _fail(f"cannot load the certificate {setup.certificate} with the key {setup.key}: {cause}")
-    port = _Port(context, channel)
+        event_loop.fail(f"cannot load the certificate {setup.certificate} with the key {setup.key}: {cause}")
+    port = _Port(context, channel, children)
     try:
-        await port.listen()
+        port.listener.open()
     except (OSError, ConfigError) as cause:
-        _fail(f"cannot listen on {setup.listen}: {cause}")
+        event_loop.fail(f"cannot listen on {setup.listen}: {cause}")
     context.start(port.watch())
     context.start(port.obey())
     await context.failure
@@ -386,13 +398,17 @@ async def _run(limits: Limits) -> None:
 def main(limits: Limits) -> NoReturn:
     """Run the port until the supervisor closes the socket that is the standard input."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches all processes, and the supervisor decides the order
-    try:
-        import uvloop
-    except ImportError:
-        loop = asyncio.new_event_loop()
-    else:
-        loop = uvloop.new_event_loop()
-    try:
-        loop.run_until_complete(_run(limits))
-    finally:
-        _fail(f"has failed: {traceback.format_exc()}")
+    if (setup := _read_setup()) is None:
+        os._exit(0)
+    event_loop.run(_run(limits, setup, fork_relays(setup.relay_count)))
+
+
+def _read_setup() -> PortSetup | None:
+    """Wait for the first message, and read no byte of the second. Return None if the supervisor has ended."""
+    with socket.socket(fileno=os.dup(0)) as supervisor:
+        header = supervisor.recv(HEADER.size, socket.MSG_WAITALL)
+        if len(header) < HEADER.size:
+            return None
+        setup = decode_message(supervisor.recv(HEADER.unpack(header)[0], socket.MSG_WAITALL))
+    assert isinstance(setup, PortSetup), "the supervisor sends the setup first"
+    return setup

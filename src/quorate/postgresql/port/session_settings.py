@@ -8,10 +8,10 @@ import asyncio
 from collections.abc import Iterable
 from typing import Final
 
-from quorate.postgresql.port.connection import Connection
 from quorate.postgresql.port.context import Context
 from quorate.postgresql.port.own_session import OwnSession
 from quorate.postgresql.port.server_settings import StoredSettings, session_overrides, tcp_settings
+from quorate.postgresql.port.session_record import SessionRecord
 from quorate.postgresql.session import Session, SqlFailed
 
 _READ_INTERVAL_S: Final = 1.0
@@ -23,14 +23,14 @@ WHERE starts_with(setting, 'tcp_')"""
 class SessionSettings:
     """It is given a view of the sessions that have logged in. `run` must be running."""
 
-    def __init__(self, context: Context, session: OwnSession, sessions: Iterable[Connection]) -> None:
+    def __init__(self, context: Context, session: OwnSession, sessions: Iterable[SessionRecord]) -> None:
         self._context, self._session, self._sessions = context, session, sessions
         self._stored: StoredSettings = {}
 
-    def apply(self, connection: Connection) -> None:
-        """Note the settings of a session in its link, for the port to which its client has connected."""
-        overrides = session_overrides(self._stored, connection.startup)
-        connection.client.session_tcp = tcp_settings(self._context.setup.settings | overrides) if overrides else None
+    def apply(self, record: SessionRecord) -> None:
+        """Note the settings of a session in its handle, for the port to which its client has connected."""
+        overrides = session_overrides(self._stored, record.startup)
+        record.client.follow(tcp_settings(self._context.setup.settings | overrides) if overrides else None)
 
     async def run(self) -> None:
         """Follow the changes. This also keeps the session connected, so that a cancel needs no login."""
@@ -43,8 +43,8 @@ class SessionSettings:
                 continue  # the barriers report a server that is not usable
             if applied != (self._stored, self._context.tcp):
                 applied = self._stored, self._context.tcp
-                for connection in self._sessions:
-                    self.apply(connection)
+                for record in self._sessions:
+                    self.apply(record)
 
 
 def _read_stored(session: Session) -> StoredSettings:

@@ -1,7 +1,13 @@
-"""Keeps the process of the port running, and tells it where the primary is."""
+"""Keeps the port running, and tells it where the primary is.
+
+The port is a group of processes: the owner, and its relays. They all have the socket, so its end proves that none is
+left. Only then is another owner started, which knows nothing of the leases that its predecessor has lent.
+"""
 
 import contextlib
 import logging
+import os
+import signal
 import socket
 import subprocess
 import sys
@@ -13,6 +19,7 @@ from typing import Final
 from quorate.operating_system import processor_s
 from quorate.postgresql.channel import (
     DRAIN_S,
+    LEASE_S,
     BeginDrain,
     Drained,
     KnownHosts,
@@ -33,7 +40,8 @@ log = logging.getLogger("quorate.postgresql")
 _WORK_S_MAX: Final = 60.0
 _SILENCE_S_MAX: Final = 5.0
 _RESTART_PAUSE_S: Final = 1.0
-_CLOSE_S_MAX: Final = 1.0
+# The port itself waits until the lease of a frozen relay has run out.
+_CLOSE_S_MAX: Final = 1.0 + LEASE_S
 _POLL_S: Final = 0.05
 _DRAIN_S_MAX: Final = DRAIN_S + 1.5
 
@@ -83,11 +91,11 @@ class PortProcess:
             self._send(lease)
 
     def wait_until_closed(self) -> None:
-        """Return when no session is left of the routes before an empty one."""
+        """Return when no session of the routes before an empty one can get a further reply."""
         began_s = self._clock.now_s
         while (report := self.report) is None or report.route != Route():
             if self._clock.since(began_s) > _CLOSE_S_MAX:
-                self._process.kill()
+                self._kill()
                 return
             time.sleep(0.002)
 
@@ -123,12 +131,18 @@ class PortProcess:
         earlier_s, self._processor_s = self._processor_s, processor_s(self._process.pid)
         is_working = self.report is None or self._processor_s > earlier_s
         if silence_s > (_WORK_S_MAX if is_working else _SILENCE_S_MAX):
-            self._process.kill()
+            self._kill()
+
+    def _kill(self) -> None:
+        if (process := self._process).returncode is None:  # afterwards, the number may be that of another group
+            with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS has the latter for zombies
+                os.killpg(process.pid, signal.SIGKILL)
 
     def _start(self) -> tuple[subprocess.Popen[bytes], socket.socket]:
         own, other = socket.socketpair()
         with other:
-            process = subprocess.Popen([sys.executable, "-P", "-m", "quorate.postgresql.port"], stdin=other.fileno())
+            command = [sys.executable, "-P", "-m", "quorate.postgresql.port"]
+            process = subprocess.Popen(command, stdin=other.fileno(), process_group=0)
         own.sendall(framed(self._setup) + framed(self._hosts) + framed(self._route) + framed(self._reach))
         return process, own
 
@@ -155,7 +169,7 @@ class PortProcess:
                         log.log(message.level, "%s", message.text)
                     elif isinstance(message, Drained):
                         self._note_drained(message)
-            self._process.kill()
+            self._kill()
             log.warning("the port has ended with status %d, and is started again", self._process.wait())
             if self.report is None:
                 time.sleep(_RESTART_PAUSE_S)

@@ -6,7 +6,7 @@ import pytest
 
 from quorate.postgresql.host_order import DECLARE_RECONNECTS
 from quorate.postgresql.port.dialogue import Dialogue, Finding
-from quorate.postgresql.port.drain import Action, Drain, Phase
+from quorate.postgresql.port.drain import Action, Drain, Phase, Share
 from quorate.postgresql.port.frames import HEAD_BYTES_MAX, Frames
 from quorate.postgresql.port.limits import Limits
 from quorate.postgresql.port.messages import message, message_size
@@ -94,7 +94,7 @@ def test_a_client_declares_that_it_reconnects(requests, reconnects):
 @pytest.mark.parametrize(("now", "actions"), [(1.9, [Action.RELEASE]), (2.1, []), (2.5, [Action.END])])
 def test_a_session_with_state_begins_no_request_shortly_before_the_deadline(now, actions):
     """A connection of a pool keeps a temporary table that one request has left, and goes on to serve others."""
-    drain, dialogue = Drain(Limits(), 0.0, may_end_sessions=True), dialogue_after(CHECK)
+    drain, dialogue = Share(Limits(), 0.0, may_end_sessions=True), dialogue_after(CHECK)
     dialogue.finding = Finding.STATEFUL
 
     assert dialogue.on_request(CHECK) == b""
@@ -103,7 +103,7 @@ def test_a_session_with_state_begins_no_request_shortly_before_the_deadline(now,
 
 def test_a_drain_expects_cancels_once_a_statement_is_slow_and_not_for_a_login():
     limits, running = Limits(), dialogue_after()
-    drain, sessions = Drain(limits, 0.0, may_end_sessions=True), {"login": Dialogue(), "running": running}
+    drain, sessions = Share(limits, 0.0, may_end_sessions=True), {"login": Dialogue(), "running": running}
     running.on_request(simple(b"SELECT pg_sleep(9)"))
     running.asked_at = 1.0
 
@@ -182,17 +182,21 @@ class Session:
             assert not (self.is_in_request and (self.script or self.to_port)), "a request fails"
 
 
-def run(seed, dialogue=Dialogue, drain=Drain):
+def run(seed, dialogue=Dialogue, share=Share):
     """Return the phase at the end. No request pauses for as long as a silence."""
     rng, now = random.Random(seed), 0.0
     sessions = [Session(dialogue(), rng) for _ in range(2)]
     for _ in range(rng.randrange(400)):
         rng.choice(sessions).step(now)
-    machine = drain(Limits(), now, may_end_sessions=rng.random() < 0.5)
-    while machine.phase is Phase.RUNNING:
-        for session in sessions:
-            session.dialogue.is_draining = True
-        for session, action in machine.review({session: session.dialogue for session in sessions}, now).items():
+    may_end_sessions = rng.random() < 0.5
+    owner, machine = (side(Limits(), now, may_end_sessions=may_end_sessions) for side in (Drain, share))
+    while owner.phase is Phase.RUNNING:
+        dialogues = {session: session.dialogue for session in sessions}
+        if (step := owner.review([machine], now)) is not None:
+            actions = machine.take(step, dialogues, now)
+        else:
+            actions = {} if machine.phase.is_final else machine.review(dialogues, now)
+        for session, action in actions.items():
             session.take(action)
             if action in (Action.DISMISS, Action.END):
                 sessions.remove(session)
@@ -239,7 +243,7 @@ class ChecksInTransactions(Dialogue):
         return self.is_answered and data == CHECK
 
 
-class ClosesBetweenStatements(Drain):
+class ClosesBetweenStatements(Share):
     def _is_silent(self, dialogue, now):
         return dialogue.is_idle and not dialogue.withheld
 
@@ -260,7 +264,7 @@ def test_no_request_fails_and_no_client_sees_an_inspection():
         ({"dialogue": KeepsItsFinding}, "a lock is lost"),
         ({"dialogue": InspectsNothing}, "a lock is lost"),
         ({"dialogue": ChecksInTransactions}, "a transaction is lost"),
-        ({"drain": ClosesBetweenStatements}, "a request fails"),
+        ({"share": ClosesBetweenStatements}, "a request fails"),
     ],
 )
 def test_the_model_finds_a_planted_bug(bug, finding):

@@ -24,6 +24,8 @@ class Postgresql(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     key: str = ""
     # Sessions of applications, through all ports together. Above: refused. The setting max_connections prevails.
     session_count_max: int = 200
+    # The processes that move the bytes of the port, each on at most one core. 0: one for every two cores, at most 8.
+    relay_count: int = 0
     # A primary that is silent for this time is replaced. Greater: longer outages, and fewer failovers in a network that
     # loses packets.
     suspect_after_ms: int = 2_000
@@ -38,7 +40,8 @@ class Postgresql(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             raise ValueError("certificate and key are needed together")
         if not (self.app_password.isascii() and self.app_password.isprintable()):
             raise ValueError("app_password must be printable ASCII; change it later with ALTER ROLE")
-        for key, least, most in (("session_count_max", 1, 10_000), ("suspect_after_ms", 500, 600_000)):
+        ranges = ("session_count_max", 1, 10_000), ("relay_count", 0, 32), ("suspect_after_ms", 500, 600_000)
+        for key, least, most in ranges:
             if not least <= getattr(self, key) <= most:
                 raise ValueError(f"{key} must be from {least} to {most}, got {getattr(self, key)}")
         for name, value in self.setting_texts.items():
@@ -49,6 +52,10 @@ class Postgresql(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def addresses(self) -> tuple[str, str]:
         """Both addresses."""
         return self.listen, self.server
+
+    def relay_count_for(self, core_count: int) -> int:
+        """Return the number of relays. For the smallest statements, they need about as many cores as the server."""
+        return self.relay_count or max(1, min(core_count // 2, 8))
 
     @property
     def setting_texts(self) -> dict[str, str]:

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from quorate.base.common.backend import PostgresqlInfo, PostgresqlLoad, Problem
+from quorate.base.common.backend import PostgresqlInfo, PostgresqlLoad, Problem, RelayLoad
 from quorate.kernel.errors import Corrupt
 from quorate.node.server.config import Config
 from quorate.node.server.postgresql.load_problems import load_problems, problem
@@ -52,6 +52,8 @@ def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlI
         load=load,
         port_refusal="its process is not running, or its supervisor is silent" if is_port_down else report.port_refusal,
         client_hosts={pid: report.client_hosts[pid] for pid in named_pids if pid in report.client_hosts},
+        relays=tuple(RelayLoad(relay.pid, relay.session_count, relay.processor_s) for relay in report.relays),
+        port_processor_s=report.port_processor_s,
     )
     own = [*report.problems, *_of_settings(report)]
     if stored.report is None and config.postgresql.listen:
