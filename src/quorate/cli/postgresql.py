@@ -19,7 +19,9 @@ from quorate.cli.postgresql_access import (
     superuser_session,
 )
 from quorate.cli.postgresql_collations import repair
+from quorate.cli.postgresql_costs import history, statements, tables
 from quorate.cli.postgresql_import import import_
+from quorate.cli.postgresql_logs import logs
 from quorate.cli.postgresql_sessions import sessions
 from quorate.cli.postgresql_settings import settings
 from quorate.cli.postgresql_status import status
@@ -36,6 +38,10 @@ app = typer.Typer(help="Create, import, configure and upgrade the real PostgreSQ
 
 app.command()(status)
 app.command()(sessions)
+app.command()(statements)
+app.command()(tables)
+app.command()(history)
+app.command()(logs)
 app.command()(switchover)
 
 

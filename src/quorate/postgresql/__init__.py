@@ -6,6 +6,7 @@ election     decides each step of a node, without I/O; from record, steps and po
 supervisor   the child of a node that takes those steps, with settings for the server
 port         the child of the supervisor that leads clients to the primary
 channel      the messages between these processes
+activity     reads what is slow, for the console; statement_library decides whether a server counts statements
 imports      copies a database from another PostgreSQL; search_columns finds what it or an upgrade leaves outdated
 host_order   which port an application tries first; urls has the forms in which it names them
 session      our own client, with scram for its login

@@ -11,6 +11,7 @@ from quorate.base.env import parse_address
 from quorate.operating_system import IS_MACOS
 from quorate.postgresql.channel import OPERATOR_SESSION_COUNT, Setup
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE
+from quorate.postgresql.statement_library import TRACKING
 
 UNUSED_SETTINGS_FILE: Final = "# Not used. Run `quorate postgresql settings` instead.\n"
 """The content of postgresql.conf inside a copy."""
@@ -72,6 +73,8 @@ def why_refused(name: str, value: str) -> str:
         return "Quorate sets this itself, because its guarantees depend on it"
     if name == "wal_level" and value not in ("replica", "logical"):
         return f"must be replica or logical, got {value!r}"
+    if name == TRACKING and value not in ("on", "off"):
+        return f"must be on or off, got {value!r}"
     if name == "max_slot_wal_keep_size" and value.startswith("-"):
         return "without a limit, a stopped standby would fill the disk"
     if any(name == limit for limit, _default in OF_THE_PRIMARY.values()) and not value.isdecimal():

@@ -17,6 +17,7 @@ from quorate.base.env import parse_address
 from quorate.base.runtime import extend_timeout
 from quorate.kernel.errors import ConfigError, QuorateError, UsageError
 from quorate.node.process.member_addresses import MemberAddresses
+from quorate.node.process.postgresql_activity import Activity
 from quorate.node.process.postgresql_wal import WalRelay
 from quorate.node.server import Config, Node
 from quorate.node.storage import memory_bytes
@@ -104,6 +105,7 @@ class SupervisorProcess:
     def __init__(self, node: Node, addresses: MemberAddresses) -> None:
         self._node, self._stored, self._addresses = node, node.postgresql, addresses
         self._wal = WalRelay(node, _home_of(node.config) / "data" / "pg_wal")
+        self._activity = Activity(node, _home_of(node.config))
         self._writer: asyncio.StreamWriter | None = None
         self._puts: set[asyncio.Task[None]] = set()
         self._is_closing = False
@@ -113,6 +115,7 @@ class SupervisorProcess:
     async def close(self) -> None:
         """Stop PostgreSQL in order, or at once if that makes no progress."""
         self._is_closing = True
+        self._activity.close()
         if self._writer is not None:
             self._send(channel.Stop())
             former_count = None

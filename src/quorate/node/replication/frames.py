@@ -78,6 +78,11 @@ class Kind(IntEnum):
     # A part of a file of PostgreSQL's WAL, and the question for it; see `node/process/postgresql_wal.py`.
     WAL_REQUEST = 40
     WAL_REPLY = 41
+    # A subcommand of QUORATE.POSTGRESQL ACTIVITY and its reply, and what the sender has recorded of that activity; see
+    # `node/process/postgresql_activity.py`.
+    ACTIVITY_REQUEST = 44
+    ACTIVITY_REPLY = 45
+    ACTIVITY_ITEMS = 46
 
 
 def frame(kind: int, payload: bytes) -> bytes:

@@ -1,81 +1,12 @@
 """Passes QUORATE.BACKUP to any member over the links between nodes, so that the cluster's own backups need no login."""
 
-import asyncio
-from collections.abc import Awaitable, Callable
-from typing import Any, Final
-
-from quorate.base.env import Env
-from quorate.kernel import Codec, NodeId
-from quorate.kernel.errors import QuorateError, Unreachable, from_code
-from quorate.node.replication import Kind, Links
-from quorate.node.store import Reply
-
-_FORMAT: Final = 4
-# A token with the arguments; and with the code of an error, or none, and its text or the reply.
-_REQUESTS: Final[Codec[tuple[int, list[bytes]]]] = Codec(tuple[int, list[bytes]])
-_REPLIES: Final[Codec[tuple[int, str, bytes | int]]] = Codec(tuple[int, str, bytes | int])
+from quorate.node.replication import Kind
+from quorate.node.server.command_relay import CommandRelay
+from quorate.node.server.command_relay import outcome_of as outcome_of  # noqa: PLC0414  (also for the backups' process)
+from quorate.node.server.command_relay import reply_in as reply_in  # noqa: PLC0414
 
 
-async def outcome_of(work: Awaitable[Reply]) -> tuple[str, bytes | int]:
-    """Return the reply to a subcommand, or the code and text of its error."""
-    try:
-        reply = await work
-    except (QuorateError, OSError) as cause:
-        return getattr(cause, "code", Unreachable.code), str(cause).encode()
-    return "", reply if isinstance(reply, bytes | int) else b""
+class BackupRelay(CommandRelay):
+    """The part of one node."""
 
-
-def reply_in(code: str, data: Any) -> Any:
-    """Undo `outcome_of`."""
-    if code:
-        raise from_code(code, data.decode())
-    return data
-
-
-class BackupRelay:
-    """The part of one node. `run` executes a subcommand on it."""
-
-    def __init__(self, env: Env, links: Links, run: Callable[[list[bytes]], Awaitable[Reply]]) -> None:
-        self.env, self._links, self._run = env, links, run
-        self._waiting: dict[int, asyncio.Future[tuple[str, bytes | int]]] = {}
-        links.on_frame(Kind.BACKUP_REQUEST, self._on_request)
-        links.on_frame(Kind.BACKUP_REPLY, self._on_reply)
-
-    async def ask(self, node: int, args: list[bytes], timeout_s: float) -> Any:
-        """Return the reply of a node, or raise its error."""
-        try:
-            async with asyncio.timeout(timeout_s):
-                if node != self.env.node:
-                    return reply_in(*await self._ask_peer(NodeId(node), args))
-                # In a task of its own, because a checkpoint must not be cancelled.
-                task = self.env.background.spawn(outcome_of(self._run(args)), "answer a backup")
-                return reply_in(*await asyncio.shield(task))
-        except TimeoutError:
-            raise Unreachable(f"node {node} did not answer within {timeout_s:g} s") from None
-
-    async def _ask_peer(self, node: NodeId, args: list[bytes]) -> tuple[str, bytes | int]:
-        links, token = self._links, self.env.rng.getrandbits(62)
-        if 0 < links.version_of(node) < _FORMAT:
-            raise Unreachable(f"node {node} runs an earlier version")
-        answer = self._waiting[token] = asyncio.Future[tuple[str, bytes | int]]()
-        try:
-            is_sent = links.send(node, Kind.BACKUP_REQUEST, _REQUESTS.encode((token, args)))
-            while is_sent and links.is_up(node) and not answer.done():
-                await asyncio.wait([answer], timeout=0.5)
-        finally:
-            del self._waiting[token]
-        if not answer.done():
-            raise Unreachable(f"node {node} is not reachable")
-        result: tuple[str, bytes | int] = answer.result()
-        return result
-
-    def _on_request(self, sender: NodeId, payload: bytes) -> None:
-        async def answer(token: int, args: list[bytes]) -> None:
-            self._links.send(sender, Kind.BACKUP_REPLY, _REPLIES.encode((token, *await outcome_of(self._run(args)))))
-
-        self.env.background.spawn(answer(*_REQUESTS.decode(payload)), "answer a backup")
-
-    def _on_reply(self, _sender: NodeId, payload: bytes) -> None:
-        token, code, data = _REPLIES.decode(payload)
-        if (answer := self._waiting.get(token)) is not None and not answer.done():
-            answer.set_result((code, data))
+    REQUEST, REPLY, FORMAT, WORK = Kind.BACKUP_REQUEST, Kind.BACKUP_REPLY, 4, "answer a backup"

@@ -52,6 +52,7 @@ Format 5 added these:
 Format 6 changes no logged command, so a draft outlasts the step to it. It added this:
 
 - Backups of a cluster with PostgreSQL may give their repository format 5, which 0.5.0 cannot continue.
+- Only nodes that know this format get the frames with the activity of PostgreSQL.
 
 These are written in any format, because earlier releases ignore them:
 

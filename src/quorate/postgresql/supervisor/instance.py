@@ -37,6 +37,7 @@ from quorate.postgresql.settings import (
     settings_text,
     why_refused,
 )
+from quorate.postgresql.statement_library import with_library
 from quorate.postgresql.supervisor.clock import AwakeClock
 from quorate.postgresql.supervisor.high_water import HighWater
 from quorate.postgresql.supervisor.home import Control, Home
@@ -234,6 +235,7 @@ class Instance:
     def _settings_of(self, setup: Setup, programs: Programs) -> dict[str, str]:
         home = self.home
         settings = server_settings(setup, version=home.version(), disk_bytes=shutil.disk_usage(home.path).total)
+        settings = with_library(settings, programs)
         settings |= {"cluster_name": self._name, "hba_file": str(home.path / "pg_hba.conf")}
         settings["ident_file"] = str(home.path / "pg_ident.conf")
         if setup.certificate:

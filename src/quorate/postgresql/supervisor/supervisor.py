@@ -26,6 +26,7 @@ from quorate.postgresql.channel import LEASE_S, BeginDrain, Waiting
 from quorate.postgresql.election import REPLAY_PATIENCE_S, Election
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import Entry, Readiness, Record, listed
+from quorate.postgresql.statement_library import TRACKING
 from quorate.postgresql.steps import Fault, Fenced, Following, Leading, Role, Signs, Step, Unfenced
 from quorate.postgresql.supervisor.checkpoints import shorten_stop
 from quorate.postgresql.supervisor.clock import AwakeClock
@@ -543,7 +544,7 @@ def _wait_for_record(link: NodeLink) -> Record | None:
     while (seen := link.seen).record is None and not link.is_stopping:
         link.send(Waiting())
         if seen.version >= 0:
-            link.put(Record(secret=secrets.token_hex(16)), seen.version)
+            link.put(Record(secret=secrets.token_hex(16), settings={TRACKING: "on"}), seen.version)
         link.has_news.wait(_PUT_S)
         link.has_news.clear()
     return seen.record

@@ -34,6 +34,7 @@ from quorate.postgresql.scram import stored_password
 from quorate.postgresql.server import Server, run_while
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Login, Session, password_of, quoted_text
 from quorate.postgresql.settings import settings_text
+from quorate.postgresql.statement_library import without_library
 from quorate.postgresql.supervisor.home import Home, sync_directory
 from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES, read_history, segment_name
 from quorate.postgresql.versions import why_closed
@@ -168,7 +169,7 @@ class Recovery:
         home.write(home.path / "pg_ident.conf", "")
         self._server.log.write_bytes(b"")
         buffers_bytes = min(self._allowance.memory_bytes // 2, base.size_bytes, wal.size_bytes, _BUFFERS_BYTES_MAX)
-        self._settings |= moment.settings
+        self._settings |= without_library(moment.settings)
         if attempt.stage is Stage.FETCHING:
             self._unpack(archive.repository, base)
         elif attempt.stage is Stage.REPLAYING:

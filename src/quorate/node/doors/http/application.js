@@ -23,6 +23,7 @@ const payload = shown => shown && make("div", {}, make("pre", { tabIndex: shown.
 const facts = pairs => make("dl", {}, pairs.filter(pair => pair[1]).map(([name, value]) => make("div", {}, make("dt", {}, name), make("dd", {}, value))));
 const tally = (number, view, fields) => number ? link(count(number), view, fields) : "0";
 const refresher = () => button("Refresh", () => render());
+const isSelecting = place => place.querySelector("select:focus") || (!getSelection().isCollapsed && place.contains(getSelection().anchorNode));
 
 function took({ started_at, ended_at }) {
   if (!started_at || !ended_at) return "";
@@ -250,10 +251,12 @@ async function sqlView(fields, get) {
 
 // -- navigation --------
 
-const VIEWS = new Map(Object.entries({ runs: [runsView, "runs"], run: [runView, "runs"], queues: [queuesView, "queues"], jobs: [jobsView, "queues"], job: [jobView, "queues"], sql: [sqlView, "sql"] }));
+const VIEWS = new Map(Object.entries({ runs: [runsView, "runs"], run: [runView, "runs"], queues: [queuesView, "queues"], jobs: [jobsView, "queues"], job: [jobView, "queues"], sql: [sqlView, "sql"],
+  postgresql: [postgresqlView, "postgresql"] }));
 
-function refusalOf({ status, message }) {
+function refusalOf({ status, message }, tab) {
   if (status !== 401) return ["This view is not available", message];
+  if (tab === "postgresql") return ["Sign in to see what is slow", ADMINISTRATORS_ONLY];
   if (!headers.Authorization) return ["Sign in to see runs, jobs and SQL", message];
   // A wrong password signs out by itself, so this is http_password.
   return ["This password shows only the node", "Runs, jobs and SQL need a user of this cluster. Sign out, and enter user:password, "
@@ -274,13 +277,13 @@ async function render({ isNew = false, isQuiet = false } = {}) {
   place.ariaBusy = !isQuiet;
   place.inert = isNew; // the buttons of the previous view belong to another run or job
   const [title, ...cards] = await view(Object.fromEntries(new URLSearchParams(query)), get).catch(error => {
-    const [heading, text] = refusalOf(error);
+    const [heading, text] = refusalOf(error, tab);
     return [heading, card(heading, warning(text, error.status === 401 ? "" : "error"), line(refresher()))];
   });
   if (signal.aborted) return;
   loading = null;
   place.ariaBusy = place.inert = false;
-  if (isQuiet && (shownText === JSON.stringify(replies) || byId("confirm").open)) return;
+  if (isQuiet && (shownText === JSON.stringify(replies) || byId("confirm").open || isSelecting(place))) return;
   shownText = JSON.stringify(replies);
   const controls = () => [...place.querySelectorAll("a, button, input, select")], focused = document.activeElement;
   const rank = controls().filter(one => one.textContent === focused.textContent).indexOf(focused);

@@ -96,7 +96,7 @@ function showCluster({ node, cluster, alerts, groups, ranges }) {
 }
 
 function showPostgresql({ node: { node, postgresql: info, backups } }) {
-  byId("postgresql").hidden = !info;
+  byId("postgresql").hidden = byId("postgresql-tab").hidden = !info;
   if (!info) return;
   const { load } = info, seconds = value => value < 120 ? `${count(value)}\u00a0s` : `${count(Math.round(value / 60))}\u00a0min`;
   byId("postgresql-place").textContent = `version ${info.release || info.version || "–"} · epoch ${info.epoch}`;

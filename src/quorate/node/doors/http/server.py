@@ -54,6 +54,7 @@ _CONSOLE: Final = {
         ("/console.css", "console.css", "css"),
         ("/console.js", "console.js", "javascript"),
         ("/application.js", "application.js", "javascript"),
+        ("/postgresql.js", "postgresql.js", "javascript"),
     )
 }
 

@@ -1,4 +1,4 @@
-"""Answers the requests of the console for runs, jobs and SQL, through the services that Python clients use."""
+"""Answers the requests of the console for runs, jobs, SQL and PostgreSQL, through the services that clients use."""
 
 import asyncio
 import logging
@@ -31,11 +31,12 @@ _IN_DOUBT: Final = "the action may have happened, so look before you repeat it"
 def _routes() -> dict[str, type[View] | type[Action]]:
     from quorate.node.server.console import (  # slow to import, and most nodes never need them
         job_views,
+        postgresql_views,
         run_views,
         sql_views,
     )
 
-    return {**run_views.ROUTES, **job_views.ROUTES, **sql_views.ROUTES}
+    return {**run_views.ROUTES, **job_views.ROUTES, **sql_views.ROUTES, **postgresql_views.ROUTES}
 
 
 class Application:

@@ -106,6 +106,16 @@ class Visitor(LocalExecutor):
         right = b"admin" if user.may_run("quorate.sqlkill") else b"read"
         return await super().admin([b"SQL", *args[1:], user.name.encode(), right])
 
+    async def ask_postgresql(self, *args: bytes, needed: str = "quorate.postgresql") -> bytes:
+        """Run a subcommand of QUORATE.POSTGRESQL ACTIVITY if the user may run the `needed` command. Raise Denied."""
+        user = self._users.current(self._login)
+        if user is None or not user.may_run(needed):
+            raise Denied(f"this user needs +{needed}, which the user admin has")
+        if self.on_write is not None:
+            self.on_write()
+        reply: bytes = await super().admin([b"POSTGRESQL", b"ACTIVITY", *args])
+        return reply
+
     async def queue_names(self, prefix: str = "", after: str = "") -> AsyncIterator[str]:
         """Yield the names of the queues that the user may read, also if it may not list those of others."""
         head = queue_messages.HEADER_PREFIX + b"{"

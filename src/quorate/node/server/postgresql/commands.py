@@ -46,8 +46,8 @@ class PostgresqlCommands:
                 return await self._switch_over(int(node), may_end_sessions=False)
             case [b"DRAINS", age_ms] if age_ms.isdigit():
                 return [note.encode() for note in self.stored.drains.notes(int(age_ms))]
-            case [b"SESSIONS"]:
-                return msgspec.json.encode(self.stored.report.client_hosts if self.stored.report else {})
+            case [b"ACTIVITY", *rest]:
+                return await self._show_activity(rest)
             case [b"SETTINGS", *rest]:
                 return await run_settings(self.stored, rest)
             case [b"UPGRADE", *rest]:
@@ -56,9 +56,16 @@ class PostgresqlCommands:
                 await self.stored.update(partial(_adopted, voters=self._members.first.configuration.voters))
                 return OK
         raise Refused(
-            "QUORATE.POSTGRESQL takes LOGIN, SESSIONS, SWITCHOVER id [ABANDON-IF-BUSY], DRAINS ms, "
+            "QUORATE.POSTGRESQL takes LOGIN, ACTIVITY, SWITCHOVER id [ABANDON-IF-BUSY], DRAINS ms, "
             "SETTINGS, UPGRADE and ADOPT"
         )
+
+    async def _show_activity(self, args: list[bytes]) -> bytes:
+        if self.stored.activity is not None:
+            return await self.stored.activity(args)
+        if (record := self.stored.last_known()) is None:
+            raise Refused("this cluster runs no PostgreSQL; see `quorate init --run-postgresql`")
+        raise Refused(f"this node runs no PostgreSQL; ask one of the nodes {list(record.members)}")
 
     async def _current(self) -> Record:
         return await self.stored.update(lambda record: record)

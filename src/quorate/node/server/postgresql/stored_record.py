@@ -1,7 +1,7 @@
 """The record of the election in the system database, which no command of a client, eviction or import reaches."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final, cast
 
@@ -27,6 +27,8 @@ class PostgresqlRecord:
         # The last report of this node's supervisor; None if it has none, or that is not running.
         self.report: Report | None = None
         self.drains = Drains()
+        # Answers QUORATE.POSTGRESQL ACTIVITY; None if this node runs no PostgreSQL.
+        self.activity: Callable[[list[bytes]], Awaitable[bytes]] | None = None
 
     def applied(self) -> tuple[bytes, int]:
         """Return the stored form and its version, as far as this node has applied the log. Both are empty at first."""

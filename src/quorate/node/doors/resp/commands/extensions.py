@@ -261,7 +261,7 @@ def _move(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
 @_declare_admin(
     "QUORATE.POSTGRESQL",
     -2,
-    "For `quorate postgresql`: QUORATE.POSTGRESQL LOGIN | SESSIONS | SWITCHOVER id [ABANDON-IF-BUSY] | DRAINS ms | "
+    "For `quorate postgresql`: QUORATE.POSTGRESQL LOGIN | ACTIVITY | SWITCHOVER id [ABANDON-IF-BUSY] | DRAINS ms | "
     "SETTINGS | UPGRADE | ADOPT.",
 )
 def _postgresql(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:

@@ -1,0 +1,276 @@
+"""The readers of statements, sessions and tables, on one real server."""
+
+import contextlib
+import shutil
+import time
+
+import msgspec
+import psycopg
+import pytest
+
+from quorate.kernel.errors import Refused
+from quorate.postgresql.activity import tables
+from quorate.postgresql.activity.last_hour import LastHour
+from quorate.postgresql.activity.redaction import HIDDEN
+from quorate.postgresql.activity.sessions import read_sessions
+from quorate.postgresql.activity.statements import STATEMENT_COUNT_MAX, TEXT_LENGTH_MAX, StatementReader
+from quorate.postgresql.programs import Programs
+from quorate.postgresql.session import OPERATOR_ROLE, Session, password_of
+from quorate.postgresql.statement_library import TRACKING, with_library
+from tests.contract.supervisor.rig import WAIT_S, wait_until
+from tests.contract.supervisor.test_one_server import SECRET, first_copy, member  # noqa: F401
+
+pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
+
+ORDERS = """CREATE TABLE orders (id serial PRIMARY KEY, number int, buyer text, note text) WITH (autovacuum_enabled = off);
+INSERT INTO orders (number, buyer) SELECT n, 'buyer ' || n % 100 FROM generate_series(1, 30000) AS n; ANALYZE orders"""
+
+
+class Site:
+    def __init__(self, server, stack):
+        self.member, self.stack, self.login = server, stack, server.instance.login
+        self.restart()
+
+    def restart(self, **settings):
+        self.member.promote(**{TRACKING: "on", "max_connections": "40", "jit": "off"} | settings)
+        self.reader, self.last_hour = StatementReader(), LastHour()
+        self.own = self.stack.enter_context(Session(self.login, WAIT_S))
+        self.sql = self.connect()
+        self.read()
+
+    def connect(self, database="postgres", **options):
+        host, port = self.login.address
+        password = password_of(OPERATOR_ROLE, SECRET)
+        made = psycopg.connect(
+            host=host, port=port, user=OPERATOR_ROLE, password=password, dbname=database, autocommit=True, **options
+        )
+        return self.stack.enter_context(contextlib.closing(made))
+
+    def read(self):
+        reading = self.reader.read(self.own, self.last_hour.labelled)
+        self.last_hour.add_reading(reading, 0.0, 1)
+        return self.last_hour.statements()
+
+    def calls(self):
+        return {statement.text: statement.call_count for statement in self.read().statements}
+
+    def tables(self, database=""):
+        self.sql.execute("SELECT pg_stat_force_next_flush()")
+        self.sql.execute("SELECT")
+        return tables.read_tables(self.login, [], database, self.read().statements, 60)
+
+    def sessions(self):
+        return read_sessions(self.own, {self.sql.info.backend_pid: "192.0.2.7"}).sessions
+
+    def wait_in_queue(self, statement):
+        waiter = self.connect()
+        waiter.pgconn.send_query(statement.encode())
+        query = "SELECT FROM pg_locks WHERE NOT granted AND pid = %s"
+        wait_until(lambda: self.member.rows(query % waiter.info.backend_pid))
+        return waiter.info.backend_pid
+
+
+@pytest.fixture
+def site(member):  # noqa: F811
+    with contextlib.ExitStack() as stack:
+        yield Site(member, stack)
+
+
+def test_each_call_counts_once_across_resets_and_restarts_and_no_database_gets_an_object(site):
+    def run(count):
+        for _ in range(count):
+            site.sql.execute("SELECT 1 + 1")
+
+    objects = "SELECT (SELECT count(*) FROM pg_proc), (SELECT count(*) FROM pg_namespace)"
+    before = site.member.rows(objects)
+    run(3)
+    assert site.calls() == site.calls() == {"SELECT $1 + $2": 3}
+    assert site.member.rows(objects) == before
+
+    site.member.rows("CREATE SCHEMA own; CREATE EXTENSION pg_stat_statements SCHEMA own VERSION '1.4'")
+    site.member.rows("SELECT own.pg_stat_statements_reset()")
+    run(5)
+    assert site.calls() == {"SELECT $1 + $2": 8}
+
+    site.member.instance.stop(WAIT_S)  # which saves the totals
+    site.restart()
+    run(1)
+    assert site.calls() == {"SELECT $1 + $2": 1}
+
+
+def test_evictions_are_named_and_a_reading_is_bounded(site):
+    site.restart(**{"pg_stat_statements.max": "200"})
+    for count in range(1, 400):
+        site.sql.execute(f"SELECT {', '.join(['1 AS some_name'] * count)} WHERE true")
+
+    found = site.read()
+
+    assert len(found.statements) == STATEMENT_COUNT_MAX
+    assert found.total_ms > sum(statement.total_ms for statement in found.statements)
+    assert all(len(statement.text) <= TEXT_LENGTH_MAX and "WHERE" in statement.text for statement in found.statements)
+    assert ["pg_stat_statements.max" in note for note in found.notes] == [True]
+
+
+def test_no_password_is_stored_or_shown(site):
+    site.sql.execute("CREATE ROLE eve PASSWORD 'hunter2'")
+    assert site.calls() == {}
+    assert [session.statement for session in site.sessions()] == [f"CREATE ROLE eve PASSWORD {HIDDEN}"]
+    assert b"hunter2" not in (site.member.home.data / "pg_stat_tmp/pgss_query_texts.stat").read_bytes()
+
+    site.restart(**{"pg_stat_statements.track_utility": "on"})
+    site.sql.execute("ALTER ROLE eve PASSWORD 'hunter2'")
+    assert site.calls() == {f"ALTER ROLE eve PASSWORD {HIDDEN}": 1}
+
+
+def test_a_server_that_does_not_count_says_what_to_do(site):
+    site.restart(**{TRACKING: "off"})
+    assert site.read().notes[0].endswith(f"quorate postgresql settings {TRACKING}=on")
+
+    site.restart(compute_query_id="off")
+    assert site.read().notes[0].endswith("--reset compute_query_id")
+
+    site.restart(**{TRACKING: "off", "shared_preload_libraries": "pg_stat_statements"})
+    site.sql.execute("SELECT 1")
+    assert (site.calls(), site.read().notes) == ({"SELECT $1": 1}, [])
+
+
+def test_the_library_joins_those_of_the_user_and_a_machine_without_it_starts(site, tmp_path, monkeypatch):
+    site.restart(shared_preload_libraries="auto_explain")
+    assert site.member.rows("SHOW shared_preload_libraries") == [["auto_explain,pg_stat_statements"]]
+
+    (tmp_path / "bin").mkdir()
+    assert with_library({TRACKING: "on"}, Programs(tmp_path / "bin")) == {TRACKING: "on"}
+    (tmp_path / "lib").mkdir()
+    shutil.copy(__file__, tmp_path / "lib/pg_stat_statements.so")
+    assert "shared_preload_libraries" in with_library({TRACKING: "on"}, Programs(tmp_path / "bin"))
+
+    monkeypatch.setattr("quorate.postgresql.statement_library._is_installed", lambda _programs: False)
+    site.restart()
+    assert "install the contrib package" in site.read().notes[0]
+
+
+def test_a_text_in_another_encoding_does_not_hide_the_others(site):
+    site.sql.execute("CREATE DATABASE raw ENCODING SQL_ASCII LOCALE 'C' LOCALE_PROVIDER libc TEMPLATE template0")
+    site.sql.execute("SELECT 1")
+    site.read()
+    site.connect("raw").pgconn.exec_(b"SELECT 1 AS caf\xe9")
+
+    assert "SELECT 1 AS caf\ufffd" in [session.statement for session in site.sessions()]
+    assert {(statement.database, statement.text) for statement in site.read().statements} == {
+        ("postgres", "SELECT $1"),
+        ("raw", ""),
+    }
+
+
+def test_sessions_begin_with_the_one_that_blocks_and_get_a_new_id_with_each_statement(site):
+    site.connect().execute("BEGIN; SELECT 'an older transaction'")
+    site.sql.execute("CREATE TABLE stock ()")
+    site.sql.execute("BEGIN; SELECT FROM stock")
+    migration = site.wait_in_queue("ALTER TABLE stock ADD n int")
+    reader = site.wait_in_queue("SELECT FROM stock")
+
+    first, second, third, _older = site.sessions()
+    site.sql.execute("SELECT 1")
+
+    assert (first.pid, first.machine, first.state) == (site.sql.info.backend_pid, "192.0.2.7", "idle in transaction")
+    assert (second.pid, second.blocked_by, second.waits_for) == (migration, [first.pid], "Lock: relation")
+    assert (third.pid, third.blocked_by, third.machine) == (reader, [migration], "")
+    later, same, *_others = site.sessions()
+    assert same.id == second.id
+    assert later.id != first.id
+    assert later.id.rpartition("-")[0] == first.id.rpartition("-")[0]
+
+
+def test_a_missing_index_is_named_until_it_exists_and_is_then_unused(site):
+    site.sql.execute(ORDERS)
+    site.sql.execute("SELECT count(*) FROM orders WHERE buyer > ''")
+    site.sql.execute("SELECT * FROM orders WHERE id = 7")
+    site.sql.execute("UPDATE orders SET note = 'sent' WHERE id <= 3000")
+    assert [hint.columns for hint in site.tables().missing_indexes] == []
+    for number in range(5):
+        site.sql.execute('SELECT "orders"."id" FROM "orders" WHERE "orders"."number" = %s LIMIT 21', [number])
+
+    found = site.tables()
+
+    [hint] = found.missing_indexes
+    assert (hint.suggestion, hint.statement.call_count) == ("CREATE INDEX CONCURRENTLY ON public.orders (number)", 5)
+    assert found.largest == found.most_scanned == found.most_dead == [hint.table]
+    assert hint.table.dead_row_count == 3_000
+    assert 1 << 20 < hint.table.index_bytes * 2 < hint.table.size_bytes * 2 < 8 << 20
+    site.sql.execute(hint.suggestion)
+    found = site.tables()
+    assert found.missing_indexes == []
+    assert [(index.name, index.unused_s) for index in found.unused_indexes] == [("public.orders_number_idx", 60)]
+
+
+def test_a_partition_gets_the_hint_for_a_statement_that_names_its_parent(site):
+    site.sql.execute("""CREATE TABLE "Events" (day int, "Kind" int) PARTITION BY LIST (day);
+        CREATE TABLE events_1 PARTITION OF "Events" DEFAULT;
+        INSERT INTO events_1 SELECT 1, generate_series(1, 30000); ANALYZE events_1""")
+    site.sql.execute('SELECT FROM "Events" e WHERE e."Kind" = 5')
+
+    assert [hint.suggestion for hint in site.tables().missing_indexes] == [
+        'CREATE INDEX CONCURRENTLY ON public.events_1 ("Kind")'
+    ]
+
+
+def test_no_reader_waits_for_a_locked_table_or_catalog(site):
+    site.sql.execute(f"{ORDERS}; CREATE INDEX ON orders (note)")
+    site.sql.execute("SELECT FROM orders WHERE number = 1")
+    site.sql.execute("CREATE DATABASE other")
+    site.connect().execute("BEGIN; LOCK orders; REINDEX TABLE orders")
+    site.connect("other").execute("BEGIN; LOCK pg_inherits, pg_statistic")
+
+    found = site.tables()
+
+    assert (found.databases, len(found.missing_indexes), len(found.unused_indexes)) == (["postgres"], 1, 1)
+    assert found.notes == ["The database other cannot be examined now: canceling statement due to lock timeout"]
+    assert len(site.sessions()) == 3
+    with pytest.raises(Refused, match="there is no database 'gone'"):
+        site.tables("gone")
+
+
+def test_the_cost_does_not_grow_with_10_000_tables_or_many_databases(site, monkeypatch):
+    """With `-s`, it prints the times."""
+
+    class Counted(Session):
+        def rows(self, statements):
+            rows = super().rows(statements)
+            answers.append((self.login.database, len(rows), sum(len(cell) for row in rows for cell in row)))
+            return rows
+
+    def measured(what, work):
+        answers.clear()
+        began_s, own_s = time.monotonic(), time.thread_time()
+        result = work()
+        own_ms, all_ms = 1_000 * (time.thread_time() - own_s), 1_000 * (time.monotonic() - began_s)
+        print(f"{what}: {all_ms:.0f} ms, of that {own_ms:.0f} ms in Python; {answers}")
+        return result
+
+    answers = []
+    monkeypatch.setattr(tables, "Session", Counted)
+    site.sql.execute("SET synchronous_commit = off")
+    for number in range(8):
+        site.sql.execute(f"CREATE DATABASE small_{number} STRATEGY file_copy")
+    for first in range(0, 10_000, 100):
+        site.sql.execute("".join(f"CREATE TABLE t{n} (id int PRIMARY KEY, n int);" for n in range(first, first + 100)))
+        site.sql.execute("".join(f"SELECT FROM t{n} WHERE n = 1;" for n in range(first, first + 100)))
+    site.sql.execute(ORDERS)
+    site.sql.execute("ANALYZE pg_class, pg_index, pg_attribute")
+    site.own = site.stack.enter_context(Counted(site.login, WAIT_S))
+    measured("statements, with texts", site.read)
+    assert len(answers) == 3
+    measured("statements", site.read)
+    assert [row_count for _database, row_count, _size_bytes in answers] == [1, 1]
+    site.sql.execute("SELECT FROM orders WHERE number = 1")
+    site.tables()
+    statements = site.read().statements
+
+    found = measured("tables", lambda: tables.read_tables(site.login, [], "", statements, 60))
+
+    assert (found.databases[0], len(found.databases), len(found.other_databases)) == ("postgres", 5, 4)
+    assert [row_count for _database, row_count, _size_bytes in answers] == [1] * 6
+    assert max(size_bytes for _database, _row_count, size_bytes in answers) < 20_000
+    assert len(msgspec.json.encode(found)) < 10_000
+    assert (len(found.largest), found.missing_indexes[0].columns) == (20, ["number"])
+    assert tables.read_tables(site.login, [], "small_7", statements, 60).databases == ["small_7"]
