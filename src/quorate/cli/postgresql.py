@@ -22,7 +22,7 @@ from quorate.cli.postgresql_collations import repair
 from quorate.cli.postgresql_costs import history, statements, tables
 from quorate.cli.postgresql_import import import_
 from quorate.cli.postgresql_logs import logs
-from quorate.cli.postgresql_sessions import sessions
+from quorate.cli.postgresql_sessions import cancel, sessions
 from quorate.cli.postgresql_settings import settings
 from quorate.cli.postgresql_status import status
 from quorate.cli.postgresql_switchover import switchover
@@ -38,6 +38,7 @@ app = typer.Typer(help="Create, import, configure and upgrade the real PostgreSQ
 
 app.command()(status)
 app.command()(sessions)
+app.command()(cancel)
 app.command()(statements)
 app.command()(tables)
 app.command()(history)

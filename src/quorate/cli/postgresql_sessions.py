@@ -1,13 +1,15 @@
-"""`quorate postgresql sessions`: `pg_stat_activity` with the machine of each session, which only the port knows."""
+"""`quorate postgresql sessions` and `cancel`: the sessions with their machines, which only the port knows."""
 
-from typing import Final
+from typing import Annotated, Final
 
 import msgspec
+import typer
 
 from quorate.cli.access import Access, for_admin
 from quorate.cli.output import echo
 from quorate.cli.postgresql_activity import AsJson, ask, echo_json, one_line, print_table
 from quorate.postgresql.activity.facts import Backend, Sessions
+from quorate.postgresql.activity.sessions import pid_in
 
 _TITLES: Final = ("process", "machine", "user", "database", "state", "transaction", "blocked by", "query", "id")
 _QUERY_LENGTH_MAX: Final = 60
@@ -23,6 +25,19 @@ def sessions(access: Access, as_json: AsJson = False) -> None:
     print_table(_TITLES, map(_cells, found.sessions))
     if found.session_count > len(found.sessions):
         echo(f"These are the first {len(found.sessions):,} of {found.session_count:,} sessions.")
+
+
+@for_admin
+def cancel(
+    access: Access,
+    session_id: Annotated[str, typer.Argument(help="From `quorate postgresql sessions`.", metavar="ID")],
+    end_session: Annotated[
+        bool, typer.Option("--end-session", help="Close the session instead, which also ends an idle transaction.")
+    ] = False,
+) -> None:
+    """Cancel a statement safely, unless its session has gone on to another one."""
+    pid_in(session_id)
+    echo(ask(access, b"END" if end_session else b"CANCEL", session_id.encode()))
 
 
 def _cells(backend: Backend) -> list[str]:

@@ -76,6 +76,15 @@ class WalBytes(_Message, frozen=True):
     data: bytes | None
 
 
+class Interrupt(_Message, frozen=True):
+    """Cancel a statement, or end its session. The supervisor passes this to its port, which answers `Interrupted`."""
+
+    token: int
+    # See `activity/sessions.py`.
+    session_id: str
+    ends_session: bool
+
+
 class Stop(_Message, frozen=True):
     """Stop in order. If the socket is closed instead, the server is stopped at once."""
 
@@ -258,6 +267,14 @@ class Drained(_Message, frozen=True, kw_only=True):
     notes: tuple[str, ...] = ()
 
 
+class Interrupted(_Message, frozen=True):
+    """The outcome of `Interrupt`, in words. The supervisor passes it on to its node."""
+
+    token: int
+    text: str
+    is_refused: bool = False
+
+
 class PortReport(_Message, frozen=True):
     """The state of the port, twice a second. The first one says that it listens."""
 
@@ -277,6 +294,8 @@ Message: TypeAlias = (
     Setup
     | View
     | WalBytes
+    | Interrupt
+    | Interrupted
     | Stop
     | Put
     | Waiting

@@ -19,7 +19,17 @@ import pytest
 
 from quorate.base.runtime import authority
 from quorate.operating_system import first_ephemeral_port, is_port_taken
-from quorate.postgresql.channel import BeginDrain, Drained, LogLine, PortReport, PortSetup, Route, framed, read_message
+from quorate.postgresql.channel import (
+    BeginDrain,
+    Drained,
+    Interrupted,
+    LogLine,
+    PortReport,
+    PortSetup,
+    Route,
+    framed,
+    read_message,
+)
 from quorate.postgresql.port.messages import parse_backend_key
 from quorate.postgresql.scram import ScramLogin
 from quorate.postgresql.server import Server
@@ -169,7 +179,7 @@ class Port:
         self.port = listen_port or free_port()
         self.address = f"{HOST}:{self.port}"
         self.has_tls = has_tls
-        self.reports, self.lines, self.drains = [], [], []
+        self.reports, self.lines, self.drains, self.interrupts = [], [], [], []
         self.setup = PortSetup(
             listen=self.address,
             server=f"{HOST}:{pair.port}",
@@ -196,7 +206,13 @@ class Port:
     def _read(self):
         with self.channel.makefile("rb") as file:
             while (message := read_message(file)) is not None:
-                {LogLine: self.lines, PortReport: self.reports, Drained: self.drains}[type(message)].append(message)
+                kinds = {
+                    LogLine: self.lines,
+                    PortReport: self.reports,
+                    Drained: self.drains,
+                    Interrupted: self.interrupts,
+                }
+                kinds[type(message)].append(message)
 
     def send(self, message):
         self.channel.sendall(framed(message))

@@ -45,11 +45,13 @@ def facts(machine, *args):
     return json.loads(machine.rig.access(machine).ask(b"POSTGRESQL", b"ACTIVITY", *args, timeout=5))
 
 
-def get(machine, path, login):
+def get(machine, path, login, body=None):
     context = ssl.create_default_context(cafile=machine.rig.directory / "ca.pem")
     headers = {"Authorization": f"Bearer {login}", "Quorate-Console": "1"}
     url = f"https://{machine.host.address}:7180/{path}"
-    return httpx.get(url, headers=headers, verify=context, trust_env=False, timeout=60)
+    return httpx.request(
+        "POST" if body else "GET", url, json=body, headers=headers, verify=context, trust_env=False, timeout=60
+    )
 
 
 def login_of(rig, user):
@@ -67,6 +69,7 @@ def test_the_commands_show_a_missing_index_and_a_blocking_session(rig, primary, 
 
     print(*printed.values(), sep="\n")
     assert re.search(r'(?m)^ *\d+ % .* shop +SELECT .* WHERE "shop_order"."item" = \$1', printed["statements"])
+    assert {statement["user"] for statement in parsed["statements"]["statements"]} == {"app"}
     assert f"\n  {SUGGESTION}\n" in printed["tables"]
     assert re.match(rf"{pid} +{re.escape(host_of(100))} +app +shop +idle in tr", printed["sessions"].splitlines()[1])
     assert "<img src=x onerror=alert(1)> [2J" in printed["statements"]
@@ -77,6 +80,12 @@ def test_the_commands_show_a_missing_index_and_a_blocking_session(rig, primary, 
     assert [series["node"] for series in parsed["history"]["free_bytes"]] == [1, 2, 3]
     assert max(value for _time_s, value in parsed["history"]["transactions_per_s"][0]["points"]) > 1
     assert "there is no database 'gone'" in rig.cli("quorate postgresql tables gone", status=1)
+    blocker, waiter = (session["id"] for session in parsed["sessions"]["sessions"][:2])
+    assert "could meet a later statement" in rig.cli(f"quorate postgresql cancel {pid}", status=1)
+    assert "End its session instead" in rig.cli(f"quorate postgresql cancel {blocker}", status=1)
+    assert "the statement is cancelled" in rig.cli(f"quorate postgresql cancel {waiter}")
+    assert "the session is closed" in rig.cli(f"quorate postgresql cancel {blocker} --end-session")
+    wait_until(lambda: pid not in [session["pid"] for session in facts(primary, b"SESSIONS")["sessions"]])
 
 
 def test_an_index_that_only_a_standby_scans_is_not_called_unused(rig, primary):
@@ -102,6 +111,8 @@ def test_only_administrators_see_more_than_the_plots(rig, primary):
     statuses = [[get(standby, path, login).status_code for path in paths] for login in logins]
 
     assert statuses == [[200] * 4, [200, 403, 403, 403], [401] * 4]
+    for path in ("app/postgresql/cancel", "app/postgresql/end-session"):
+        assert [get(standby, path, login, {"id": "1-000000-000000"}).status_code for login in logins] == [409, 403, 401]
     for path in ("overview", "status", "metrics"):
         assert "shop_order" not in get(primary, path, logins[0]).text
 
@@ -128,8 +139,8 @@ def test_the_log_of_any_server_is_printed_and_followed_without_passwords_or_esca
     with subprocess.Popen(["bash", "-c", script], stdout=subprocess.PIPE, text=True) as follower:
         try:
             follower.stdout.readline()
-            fail("later")
-            assert any("STATEMENT:  later" in line for line in follower.stdout)
+            fail("oops later")
+            assert any("STATEMENT:  oops later" in line for line in follower.stdout)
         finally:
             follower.terminate()
 
@@ -203,4 +214,8 @@ def test_a_new_user_finds_a_missing_index_and_a_blocking_session_from_the_page(r
 
         with rig.connect("shop") as sql:
             sql.execute(page.run("document.querySelector('.remedy').textContent"))
-        wait_until(lambda: "An index" not in page.run("byId('findings').textContent"))
+        page.click("#findings .error .line button")
+        page.see("#confirm", f"End the session of process {pid}?")
+        page.click("#confirm .danger")
+        page.see("#outcome", "the session is closed")
+        page.see("#findings", "Nothing stands out")

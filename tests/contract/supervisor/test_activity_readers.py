@@ -15,10 +15,10 @@ from quorate.postgresql.activity.redaction import HIDDEN
 from quorate.postgresql.activity.sessions import read_sessions
 from quorate.postgresql.activity.statements import STATEMENT_COUNT_MAX, TEXT_LENGTH_MAX, StatementReader
 from quorate.postgresql.programs import Programs
-from quorate.postgresql.session import OPERATOR_ROLE, Session, password_of
+from quorate.postgresql.session import Session
 from quorate.postgresql.statement_library import TRACKING, with_library
 from tests.contract.supervisor.rig import WAIT_S, wait_until
-from tests.contract.supervisor.test_one_server import SECRET, first_copy, member  # noqa: F401
+from tests.contract.supervisor.test_one_server import first_copy, member  # noqa: F401
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
 
@@ -29,6 +29,7 @@ INSERT INTO orders (number, buyer) SELECT n, 'buyer ' || n % 100 FROM generate_s
 class Site:
     def __init__(self, server, stack):
         self.member, self.stack, self.login = server, stack, server.instance.login
+        server.rows("CREATE ROLE app SUPERUSER LOGIN PASSWORD 'app'")
         self.restart()
 
     def restart(self, **settings):
@@ -40,9 +41,8 @@ class Site:
 
     def connect(self, database="postgres", **options):
         host, port = self.login.address
-        password = password_of(OPERATOR_ROLE, SECRET)
         made = psycopg.connect(
-            host=host, port=port, user=OPERATOR_ROLE, password=password, dbname=database, autocommit=True, **options
+            host=host, port=port, user="app", password="app", dbname=database, autocommit=True, **options
         )
         return self.stack.enter_context(contextlib.closing(made))
 

@@ -80,12 +80,15 @@ def test_every_member_shows_the_load_of_the_primary(rig, primary):
 
 
 def test_the_commands_of_the_runbook_work(rig, primary):
-    lines = {line for name, steps in STEPS.items() for line in steps.splitlines() if "shell" in line}
+    lines = {
+        line for name, steps in STEPS.items() for line in steps.splitlines() if re.search("shell|sessions|cancel", line)
+    }
     with blocked_query(rig) as pid:
-        printed = rig.cli(f"set -e; PID={pid} DATABASE=app\n" + "\n".join(sorted(lines)), timeout_s=300)
+        [session_id] = re.findall(rf"{pid}-\S+", rig.cli("quorate postgresql sessions"))
+        printed = rig.cli(f"set -e; ID={session_id} DATABASE=app\n" + "\n".join(sorted(lines)), timeout_s=300)
 
         with primary.superuser() as sql:
-            assert sql.execute("SELECT FROM pg_stat_activity WHERE pid = %s", [pid]).fetchall() == []
+            wait_until(lambda: not sql.execute("SELECT FROM pg_stat_activity WHERE pid = %s", [pid]).fetchall())
     assert len(STEPS) == 8
     assert "VACUUM" in printed
 

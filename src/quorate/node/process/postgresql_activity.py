@@ -5,6 +5,7 @@
     TABLES [database]       the same
     LOG node count          the last lines of the server of a node; 0 names the primary, or without one this node
     LOG node AFTER cursor   the next lines, for which it waits a few seconds
+    CANCEL id, END id       has the primary's port cancel a statement, or end its session; the reply is a sentence
 
 The server is asked only on request, in a thread. One request of each kind runs at a time, and its answer is reused for
 a while. So the cost does not grow with the number of consoles.
@@ -24,20 +25,22 @@ import msgspec
 from quorate.base.common.backend import PostgresqlLoad
 from quorate.base.env import Address, parse_address
 from quorate.kernel import SECOND, NodeId
-from quorate.kernel.errors import Refused, Unreachable
+from quorate.kernel.errors import Refused, TimedOut, Unreachable
 from quorate.node.process.postgresql_recorder import Recorder
 from quorate.node.server import ActivityRelay, Node
 from quorate.postgresql.activity import server_log
 from quorate.postgresql.activity.facts import LogPart
 from quorate.postgresql.activity.queries import SILENCE_S
-from quorate.postgresql.activity.sessions import read_sessions
+from quorate.postgresql.activity.sessions import pid_in, read_sessions
 from quorate.postgresql.activity.tables import read_tables
+from quorate.postgresql.channel import Interrupt, Interrupted
 from quorate.postgresql.record import Record
 from quorate.postgresql.session import OWN_ROLE, Login, Session, SqlFailed, password_of
 
 # The recorder, the sessions, the tables and the log.
 _THREAD_COUNT: Final = 4
 _RELAY_TIMEOUT_S: Final = 20.0
+_INTERRUPT_TIMEOUT_S: Final = 8.0
 # An answer is reused for this many times as long as it has taken, within the least and the most time of its kind. An
 # overloaded server is slow to answer, but that is when an administrator needs current facts.
 _REST_FACTOR: Final = 20
@@ -46,7 +49,7 @@ _TABLES_AGES_S: Final = (5.0, 20.0)
 _ANSWER_COUNT_MAX: Final = 8
 _LOG_POLL_S: Final = 0.5
 _LOG_POLL_COUNT: Final = 20
-_USAGE: Final = "ACTIVITY takes STATEMENTS, HISTORY, SESSIONS, TABLES [database], and LOG node count | AFTER cursor"
+_USAGE: Final = "ACTIVITY takes STATEMENTS, HISTORY, SESSIONS, TABLES [database], LOG node …, CANCEL id and END id"
 
 
 class _Answer(NamedTuple):
@@ -62,6 +65,9 @@ class _Answers:
         self._lock = asyncio.Lock()
         self._kept: dict[object, _Answer] = {}
 
+    def forget(self) -> None:
+        self._kept = {}
+
     async def get(self, key: object, read: Callable[[], Awaitable[bytes]]) -> bytes:
         async with self._lock:
             began_s = self._now_s()
@@ -76,8 +82,9 @@ class _Answers:
 class Activity:
     """Answers from its creation until `close`. `home` is the node's folder for PostgreSQL."""
 
-    def __init__(self, node: Node, home: Path) -> None:
-        self._node, self._stored, self._home = node, node.postgresql, home
+    def __init__(self, node: Node, home: Path, to_supervisor: Callable[[Interrupt], None]) -> None:
+        self._node, self._stored, self._home, self._to_supervisor = node, node.postgresql, home, to_supervisor
+        self._interrupts: dict[int, asyncio.Future[Interrupted]] = {}
         self._threads = ThreadPoolExecutor(_THREAD_COUNT, "activity")
         self._relay = ActivityRelay(node.env, node.links, self._answer_here)
         self._recorder = Recorder(node, self._relay, self._threads, self._own_login)
@@ -89,6 +96,11 @@ class Activity:
         """End the recording. A thread that reads ends with the server."""
         self._recorder.close()
 
+    def on_interrupted(self, outcome: Interrupted) -> None:
+        """Handle the answer of the port."""
+        if (waiting := self._interrupts.get(outcome.token)) is not None:
+            waiting.set_result(outcome)
+
     async def _answer(self, args: list[bytes]) -> bytes:
         record, own = self._stored.last_known() or Record(secret=""), self._node.config.node
         match args:
@@ -99,6 +111,13 @@ class Activity:
                 return msgspec.json.encode(self._recorder.last_hour.history(self._recorder.now_s(), wall_s))
             case [b"SESSIONS"] | [b"TABLES"] | [b"TABLES", _]:
                 return await self._ask(_serving_primary(record), args)
+            case [b"CANCEL" | b"END", session_id]:
+                pid_in(session_id.decode(errors="replace"))
+                primary = _serving_primary(record)
+                try:
+                    return await self._ask(primary, args)
+                except Unreachable as cause:
+                    raise TimedOut(f"{cause}; it may have been done, so look at the sessions again") from cause
             case [b"LOG", node, *rest] if node.isdigit():
                 if int(node) not in (0, own, *record.nodes):
                     raise Refused(f"node {int(node)} runs no PostgreSQL; the nodes {sorted(record.nodes)} do")
@@ -132,6 +151,8 @@ class Activity:
             case [b"TABLES", *names]:
                 record, name = self._own_epoch(), b"".join(names).decode(errors="replace")
                 return await self._tables.get((record.epoch, name), partial(self._read_tables, record, name))
+            case [b"CANCEL" | b"END" as kind, session_id]:
+                return await self._interrupt(session_id.decode(), ends_session=kind == b"END")
             case [b"LOG", count] if count.isdigit():
                 return msgspec.json.encode(await self._read_log(partial(server_log.last_lines, line_count=int(count))))
             case [b"LOG", b"AFTER", cursor]:
@@ -143,6 +164,21 @@ class Activity:
         if _serving_primary(record) != self._node.config.node:
             raise Unreachable("the primary has just changed; try again")
         return record
+
+    async def _interrupt(self, session_id: str, *, ends_session: bool) -> bytes:
+        token = self._node.env.rng.getrandbits(62)
+        waiting = self._interrupts[token] = asyncio.Future[Interrupted]()
+        try:
+            self._to_supervisor(Interrupt(token, session_id, ends_session))
+            await asyncio.wait([waiting], timeout=_INTERRUPT_TIMEOUT_S)
+        finally:
+            del self._interrupts[token]
+        self._sessions.forget()
+        if not waiting.done():
+            raise Unreachable("the port of the primary does not answer")
+        if waiting.result().is_refused:
+            raise Refused(waiting.result().text)
+        return waiting.result().text.encode()
 
     async def _in_thread(self, read: Callable[[], object]) -> bytes:
         try:

@@ -105,7 +105,7 @@ class SupervisorProcess:
     def __init__(self, node: Node, addresses: MemberAddresses) -> None:
         self._node, self._stored, self._addresses = node, node.postgresql, addresses
         self._wal = WalRelay(node, _home_of(node.config) / "data" / "pg_wal")
-        self._activity = Activity(node, _home_of(node.config))
+        self._activity = Activity(node, _home_of(node.config), self._send)
         self._writer: asyncio.StreamWriter | None = None
         self._puts: set[asyncio.Task[None]] = set()
         self._is_closing = False
@@ -201,6 +201,8 @@ class SupervisorProcess:
                     background.spawn(self._read_wal(message), "fetch the WAL of another node")
                 case channel.Drained():
                     self._stored.drains.add(message)
+                case channel.Interrupted():
+                    self._activity.on_interrupted(message)
                 case channel.LogLine(level, text):
                     log.log(level, "%s", text)
                 case channel.Report():

@@ -14,7 +14,7 @@ import msgspec
 
 from quorate.postgresql.activity.queries import read_json
 from quorate.postgresql.activity.redaction import without_secrets
-from quorate.postgresql.session import OWN_ROLE, Session, SqlFailed, quoted_text
+from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Session, SqlFailed, quoted_text
 from quorate.postgresql.statement_library import LIBRARY, TRACKING
 
 Key: TypeAlias = str
@@ -33,6 +33,7 @@ _DECLARED: Final = f"""BEGIN; SET LOCAL session_replication_role = replica;
 CREATE FUNCTION pg_temp.entries(boolean) RETURNS SETOF record LANGUAGE c STRICT AS '{LIBRARY}', '{LIBRARY}_1_9';
 CREATE FUNCTION pg_temp.info(OUT dealloc int8, OUT reset timestamptz) LANGUAGE c AS '{LIBRARY}', '{LIBRARY}_info';
 {{}}; ROLLBACK"""
+# The supervisor also works with the operator's role, but only in that one database.
 _ENTRIES: Final = f"""SELECT concat_ws('.', dbid, userid, queryid) AS key, * FROM pg_temp.entries({{}}) AS (
   userid oid, dbid oid, toplevel bool, queryid int8, query text,
   plans int8, total_plan float8, min_plan float8, max_plan float8, mean_plan float8, stddev_plan float8,
@@ -40,7 +41,8 @@ _ENTRIES: Final = f"""SELECT concat_ws('.', dbid, userid, queryid) AS key, * FRO
   shared_hit int8, shared_read int8, shared_dirtied int8, shared_written int8,
   local_hit int8, local_read int8, local_dirtied int8, local_written int8, temp_read int8, temp_written int8,
   read_time float8, write_time float8, wal_records int8, wal_fpi int8, wal_bytes numeric
-) WHERE toplevel AND calls > 0 AND userid <> '{OWN_ROLE}'::regrole"""
+) WHERE toplevel AND calls > 0 AND userid <> '{OWN_ROLE}'::regrole
+  AND (userid, dbid) <> ('{OPERATOR_ROLE}'::regrole, (SELECT oid FROM pg_database WHERE datname = 'postgres'))"""
 _TOTALS: Final = f"""SELECT json_build_array(reset, dealloc, (
   SELECT coalesce(json_object_agg(key, json_build_array(
     calls, total_plan + total_exec, row_count, shared_hit + shared_read)), '{{}}')

@@ -13,6 +13,7 @@ from quorate.postgresql.port.cancels import Cancels
 from quorate.postgresql.port.client_handle import ClientHandle
 from quorate.postgresql.port.context import Context, now_s, postpone
 from quorate.postgresql.port.greetings import Condition
+from quorate.postgresql.port.interrupts import Interrupts
 from quorate.postgresql.port.leases import Leases
 from quorate.postgresql.port.own_session import OwnSession
 from quorate.postgresql.port.sessions import Sessions
@@ -40,6 +41,7 @@ class Primary:
         self._cancels = Cancels(context, leases, self._read_session)
         # If a relay cannot connect and the next barrier fails too, further connections are held.
         self.sessions = Sessions(context, newcomers, self._read_session, self._cancels.cancel, self._needs_barrier.set)
+        self.interrupts = Interrupts(context, leases, self._cancels, self._read_session, self.sessions.by_pid)
         loops = self._run_barriers(), self._enforce_limits(), self._cancels.run()
         self._tasks = [context.start(loop) for loop in loops]
 
@@ -83,6 +85,7 @@ class Primary:
         """End the sessions and the barriers, and drop the held replies."""
         for task in self._tasks:
             task.cancel()
+        self.interrupts.close()
         self._barrier_session.close()
         self._read_session.close()
         self._leases.reset()

@@ -20,6 +20,8 @@ from quorate.postgresql.channel import (
     HEADER,
     BeginDrain,
     Drained,
+    Interrupt,
+    Interrupted,
     KnownHosts,
     Lease,
     Message,
@@ -118,6 +120,8 @@ class _Port:
                     self._relays.set_hosts(hosts)
                 case BeginDrain() as order:
                     self._context.start(self._drain(order))
+                case Interrupt() as order:
+                    self._context.start(self._interrupt(order))
 
     async def watch(self) -> None:
         """Follow the state of the primary, and report."""
@@ -141,6 +145,12 @@ class _Port:
     def _log_shortage(self) -> None:
         if self._context.shortage:
             self._context.log("files", self._context.shortage)
+
+    async def _interrupt(self, order: Interrupt) -> None:
+        if isinstance(self._target, Primary):
+            self._channel.send(await self._target.interrupts.run(order))
+        else:
+            self._channel.send(Interrupted(order.token, "the primary has changed; nothing was done", is_refused=True))
 
     async def _drain(self, order: BeginDrain) -> None:
         if order.is_stopping:

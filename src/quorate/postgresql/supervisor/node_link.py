@@ -12,7 +12,19 @@ from typing import Final, NamedTuple
 from quorate.base.env import parse_address
 from quorate.kernel.errors import Unreachable
 from quorate.postgresql.addresses import assume_addresses
-from quorate.postgresql.channel import LogLine, Message, Put, ReadWal, Setup, Stop, View, WalBytes, framed, read_message
+from quorate.postgresql.channel import (
+    Interrupt,
+    LogLine,
+    Message,
+    Put,
+    ReadWal,
+    Setup,
+    Stop,
+    View,
+    WalBytes,
+    framed,
+    read_message,
+)
 from quorate.postgresql.record import Record, decode_record, encode_record, is_majority
 
 _READ_TIMEOUT_S: Final = 10.0
@@ -51,6 +63,7 @@ class NodeLink(logging.Handler):
         self.has_news = threading.Event()
         # Called in the thread of this link.
         self.on_view: Callable[[], None] = lambda: None
+        self.on_interrupt: Callable[[Interrupt], None] = lambda _order: None
         self._outbox: queue.Queue[Message] = queue.Queue(_OUTBOX_COUNT_MAX)
         self._wal_bytes: queue.Queue[WalBytes] = queue.Queue()
         self._tokens = itertools.count()
@@ -100,6 +113,8 @@ class NodeLink(logging.Handler):
                     self.on_view()
                 case WalBytes():
                     self._wal_bytes.put(message)
+                case Interrupt():
+                    self.on_interrupt(message)
                 case Stop():
                     self.is_stopping = True
             self.has_news.set()

@@ -22,6 +22,8 @@ from quorate.postgresql.channel import (
     LEASE_S,
     BeginDrain,
     Drained,
+    Interrupt,
+    Interrupted,
     KnownHosts,
     Lease,
     LogLine,
@@ -47,14 +49,14 @@ _DRAIN_S_MAX: Final = DRAIN_S + 1.5
 
 
 class PortProcess:
-    """Any thread may use it. `on_drained` is called for each drain that the port has finished."""
+    """Any thread may use it. `to_node` is called with the outcome of each drain and each interrupt."""
 
-    def __init__(self, setup: PortSetup, clock: AwakeClock, on_drained: Callable[[Drained], None]) -> None:
+    def __init__(self, setup: PortSetup, clock: AwakeClock, to_node: Callable[[Drained | Interrupted], None]) -> None:
         # None while the port does not listen.
         self.report: PortReport | None = None
         self._setup, self._clock = setup, clock
         self._route, self._reach, self._hosts = Route(), Reach(), KnownHosts()
-        self._on_drained = on_drained
+        self._to_node = to_node
         # The end of the last drain of this port's own sessions.
         self._drained: Drained | None = None
         self._is_drained = threading.Event()
@@ -89,6 +91,11 @@ class PortProcess:
         """Give the port a lease."""
         with self._lock:
             self._send(lease)
+
+    def interrupt(self, order: Interrupt) -> None:
+        """Pass on an administrator's cancel."""
+        with self._lock:
+            self._send(order)
 
     def wait_until_closed(self) -> None:
         """Return when no session of the routes before an empty one can get a further reply."""
@@ -154,7 +161,7 @@ class PortProcess:
     def _note_drained(self, drained: Drained) -> None:
         for note in drained.notes:
             log.warning("the drain of the port at %s %s", drained.port, note)
-        self._on_drained(drained)
+        self._to_node(drained)
         if drained.port == self._setup.address:
             self._drained = drained
             self._is_drained.set()
@@ -169,6 +176,8 @@ class PortProcess:
                         log.log(message.level, "%s", message.text)
                     elif isinstance(message, Drained):
                         self._note_drained(message)
+                    elif isinstance(message, Interrupted):
+                        self._to_node(message)
             self._kill()
             log.warning("the port has ended with status %d, and is started again", self._process.wait())
             if self.report is None:

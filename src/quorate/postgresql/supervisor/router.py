@@ -24,6 +24,7 @@ class Router:
         self._closed_databases: dict[str, str] = {}
         self._lock = threading.Lock()
         self.port = PortProcess(self._port_setup(), instance.clock, link.send)
+        link.on_interrupt = self.port.interrupt
         self._renewal = LeaseRenewal(instance, lambda: link.seen.record, self.port.renew_lease, self._note_deposed)
 
     def lead(self, role: Leading | None) -> None:

@@ -104,8 +104,17 @@ function blockingOrder(sessions) {
 const originOf = ({ user, database, machine, application }) =>
   [database, user && `user ${user}`, machine && `from ${machine}`, application].filter(Boolean).join(" · ");
 
-function sessionActions() {
-  return [];
+// A cancel frees the locks of a statement. Those of an idle transaction are freed only by the end of its session.
+function sessionActions(session, hasBoth = true) {
+  const { id, pid, state, machine, waits_for } = session, isRunning = state === "active";
+  if (!machine || waits_for === "IPC: SyncRep") return []; // the port would refuse
+  const offer = (label, path, title, text) => action(label, `postgresql/${path}`, () => ({ id }), {
+    title, text, isDestructive: true, inputs: () => [note(originOf(session)), make("pre", {}, session.statement)],
+  });
+  return [isRunning && offer("Cancel", "cancel", `Cancel the statement of process ${pid}?`,
+    "Its application gets an error, and its transaction fails. If this statement has ended meanwhile, nothing happens."),
+  (hasBoth || !isRunning) && offer("End session", "end-session", `End the session of process ${pid}?`,
+    "Its connection is closed, and its open transaction is rolled back. If it has begun another transaction meanwhile, nothing happens.")];
 }
 
 function sessionRow({ session, depth, waiting }) {
@@ -115,7 +124,7 @@ function sessionRow({ session, depth, waiting }) {
     waiting.length > 0 && pill(`blocks ${count(waiting.length)}`, depth ? "warning" : "error"),
     blocked_by.length > 0 ? pill(`waits for ${blocked_by.map(other => other || "a prepared transaction").join(", ")}`, "warning") : make("div", {}, state),
     note([state_s !== null && `for ${span(state_s)}`, waits_for === "IPC: SyncRep" ? "its commit waits for a standby" : waits_for].filter(Boolean).join(" · ")),
-  ], session.transaction_s !== null && span(session.transaction_s), session.statement && statementText(session.statement), line(...sessionActions(session))];
+  ], session.transaction_s !== null && span(session.transaction_s), session.statement && statementText(session.statement), line(...sessionActions(session, waiting.length > 0 && !depth))];
 }
 
 function sessionsCard(found, order) {

@@ -43,9 +43,31 @@ class Tables(View):
         return msgspec.Raw(await visitor.ask_postgresql(b"TABLES", self.database.encode()))
 
 
+class Cancel(Action):
+    """Cancels a statement."""
+
+    id: str
+
+    async def answer(self, visitor: Visitor) -> str:
+        """Cancel it, if its session still runs it."""
+        return (await visitor.ask_postgresql(b"CANCEL", self.id.encode())).decode()
+
+
+class EndSession(Action):
+    """Ends a session."""
+
+    id: str
+
+    async def answer(self, visitor: Visitor) -> str:
+        """End it, if it still has the same transaction."""
+        return (await visitor.ask_postgresql(b"END", self.id.encode())).decode()
+
+
 ROUTES: Final[dict[str, type[View] | type[Action]]] = {
     "postgresql/history": History,
     "postgresql/statements": Statements,
     "postgresql/sessions": Sessions,
     "postgresql/tables": Tables,
+    "postgresql/cancel": Cancel,
+    "postgresql/end-session": EndSession,
 }
