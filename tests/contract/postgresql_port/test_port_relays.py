@@ -122,6 +122,22 @@ def test_logins_cancels_cuts_and_routes_go_on_beside_a_frozen_relay(pair, make_p
     assert relay.is_running()
 
 
+def test_clients_are_served_while_all_relays_are_late(make_port):
+    """Each answer comes while the owner is waiting for another relay."""
+    answers_late = """
+import asyncio
+from quorate.postgresql.port.relay import Ping, _Relay
+handle = _Relay._on_message
+def delay(relay, message):
+    asyncio.get_running_loop().call_later(0.125, handle, relay, message) if message == Ping() else handle(relay, message)
+_Relay._on_message = delay"""
+    port = make_port(prelude=answers_late).route(1)
+
+    for _ in range(3):
+        with port.connect() as session:
+            assert answer_of(session) == 42
+
+
 def test_a_cancel_and_the_report_of_a_route_wait_for_a_frozen_relay_that_has_the_lease(pair, make_port, threads, stack):
     port = make_port(prelude=LONG_LEASE, cancel_s=60, **PATIENT).route(1)
     (relay, _), (_, session), _ = one_session_for_each_relay(port, stack).items()

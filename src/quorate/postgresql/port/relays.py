@@ -122,18 +122,16 @@ class Relay:
             self._has_answered.clear()
             self.send(Ping())
 
-    async def answers_in_time(self) -> bool:
-        """Ask for a sign of life, and return whether it comes soon."""
+    async def wait_for_answer(self) -> None:
+        """Ask for a sign of life, and return when it has come or is late."""
         self.ping()
         self.candidate_count += 1
         try:
-            async with asyncio.timeout(_LATE_S):
-                await self._has_answered.wait()
-        except TimeoutError:
-            return False
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_LATE_S):
+                    await self._has_answered.wait()
         finally:
             self.candidate_count -= 1
-        return not self.has_ended.is_set()
 
     def _on_message(self, message: ToOwner) -> None:
         match message:
@@ -193,13 +191,18 @@ class Relays:
 
     async def choose(self) -> Relay:
         """Return the relay with the fewest clients among those that answer. Equal ones take turns."""
+        # A late answer counts too. Otherwise no client would be served while all relays are slow.
+        asked: dict[Relay, int] = {}
         while True:
             if (relay := min(self._relays, key=_rank, default=None)) is None:
                 await asyncio.sleep(_LATE_S)
                 continue
             relay.choice_number = next(self._choice_numbers)
-            if await relay.answers_in_time():
-                return relay
+            asked.setdefault(relay, relay.answer_count)
+            await relay.wait_for_answer()
+            for candidate, answer_count in asked.items():
+                if candidate.answer_count > answer_count and not candidate.has_ended.is_set():
+                    return candidate
 
     async def _keep(self, relay: Relay) -> None:
         """Replace a relay whenever it ends."""
