@@ -47,6 +47,10 @@ def up(
     run_postgresql: Annotated[
         bool, typer.Option("--run-postgresql", help="Run a real PostgreSQL on those ports, with failover.")
     ] = False,
+    postgresql_read_port: Annotated[
+        int | None,
+        typer.Option(help="First port for reports on standbys; 0: none. Default: as before.", min=0, max=65_526),
+    ] = None,
     detach: Annotated[
         bool, typer.Option("--detach", "-d", help="Return when it serves, and let it run until `quorate down`.")
     ] = False,
@@ -63,6 +67,7 @@ def up(
         etcd_port=etcd_port,
         postgresql_port=postgresql_port,
         runs_postgresql=run_postgresql,
+        read_port=postgresql_read_port,
         is_detached=detach,
     )
     raise typer.Exit(exit_status)

@@ -44,11 +44,15 @@ def init(
     postgresql_port: Annotated[
         int, typer.Option(help="With that: its port for applications.", min=1, max=64_000)
     ] = 5432,
+    postgresql_read_port: Annotated[
+        int | None,
+        typer.Option(help="Its port for reports on standbys; 0: none. It can be added later.", min=0, max=64_000),
+    ] = None,
 ) -> None:
     """Write configurations, certificates and passwords for a secure cluster."""
     from quorate.kernel.errors import UsageError
     from quorate.node.backups import open_objects
-    from quorate.node.process.provisioning import add_postgresql, rewrite_for_restore, write_cluster, write_next_node
+    from quorate.node.process.provisioning import check_read_port, rewrite_for_restore, write_cluster, write_next_node
 
     is_new = not (add or for_restore)
     if sum(map(bool, (hosts, nodes, add, for_restore))) > 1:
@@ -57,9 +61,12 @@ def init(
         raise UsageError("--replace needs --add with the host of the new node")
     if not is_new:
         _refuse_options_of_new_cluster(has_backups=bool(backups or keep), mount=mount, run_postgresql=run_postgresql)
-    if run_postgresql and any(directory.glob("node-*.toml")) and not (hosts or nodes or backups or keep or mount):
-        add_postgresql(directory, postgresql_port)
-        _print_steps_for_postgresql(directory)
+    if not is_new and postgresql_read_port is not None:
+        raise UsageError("--postgresql-read-port is for all nodes; run it alone, and --add copies its settings")
+    is_change = any(directory.glob("node-*.toml")) and not (hosts or nodes or backups or keep or mount)
+    if is_change and (run_postgresql or postgresql_read_port is not None):
+        _add_postgresql(directory, postgresql_port if run_postgresql else None, postgresql_read_port)
+        _print_steps_for_postgresql(directory, is_new=run_postgresql)
         return
     if for_restore:
         ids = for_restore.split(",")
@@ -70,6 +77,8 @@ def init(
         placed = {node: add}
     else:
         names = [host.strip() for host in hosts.split(",")] if hosts else ["127.0.0.1"] * (nodes or 3)
+        if postgresql_read_port:
+            check_read_port(names, port, postgresql_port if run_postgresql else None, postgresql_read_port)
         if not backups and sys.stdin and sys.stdin.isatty() and sys.stdout.isatty():
             backups, keep, mount = _ask_for_storage(directory, keep, mount, is_local=not hosts)
         if backups and "://" not in backups:  # once it is a full path, a misspelled one is no longer refused
@@ -78,18 +87,20 @@ def init(
             directory, names, port, backups="" if backups == "none" else backups, keep=keep or "7d", mount=mount
         )
         if run_postgresql:
-            add_postgresql(directory, postgresql_port)
-        if backups.startswith("s3://"):
-            _keep_s3_login(directory)
-        if hosts and not mount:
-            echo("If the data has a volume of its own, name it with --mount, or as `mount` under [storage].")
-        if backups in ("", "none"):
-            echo("This cluster takes no backups until you set `repository` under [backups] in its files.")
-        echo(
-            f"Keep a copy of {shlex.quote(str(directory))}/backup-key elsewhere: backups cannot be restored without it."
-        )
+            _add_postgresql(directory, postgresql_port, postgresql_read_port)
+        _advise_on_storage(directory, backups, lacks_mount=bool(hosts) and not mount)
         placed, commands = dict(enumerate(names, 1)), ["quorate status"]
     _print_next_steps(directory, placed, commands, is_new=is_new)
+
+
+def _advise_on_storage(directory: Path, backups: str, *, lacks_mount: bool) -> None:
+    if backups.startswith("s3://"):
+        _keep_s3_login(directory)
+    if lacks_mount:
+        echo("If the data has a volume of its own, name it with --mount, or as `mount` under [storage].")
+    if backups in ("", "none"):
+        echo("This cluster takes no backups until you set `repository` under [backups] in its files.")
+    echo(f"Keep a copy of {shlex.quote(str(directory))}/backup-key elsewhere: backups cannot be restored without it.")
 
 
 def _keep_s3_login(directory: Path) -> None:
@@ -108,10 +119,22 @@ def _keep_s3_login(directory: Path) -> None:
         echo(f"This shell has {found} for S3. Add {' and '.join(_S3_KEYS)} to {file}, unless the hosts have a role.")
 
 
-def _print_steps_for_postgresql(directory: Path) -> None:
+def _add_postgresql(directory: Path, port: int | None, read_port: int | None) -> None:
+    from quorate.node.process.provisioning import add_postgresql, set_read_port
+
+    if port is not None:
+        add_postgresql(directory, port)
+    if read_port is not None:
+        set_read_port(directory, read_port)
+
+
+def _print_steps_for_postgresql(directory: Path, *, is_new: bool) -> None:
     shown = shlex.quote(str(directory))
     echo(f"If `quorate deploy` has installed this cluster, run `quorate deploy {shown}` again. Otherwise:")
-    echo(f"Install PostgreSQL on each host, and copy {shown}/postgresql.* and its node-ID.toml there. Then run:")
+    if is_new:
+        echo(f"Install PostgreSQL on each host, and copy {shown}/postgresql.* and its node-ID.toml there. Then run:")
+    else:
+        echo(f"Copy {shown}/node-ID.toml to each host. Then run:")
     echo(f"  . {shown}/env\n  quorate rollout restart\n  quorate postgresql status")
 
 

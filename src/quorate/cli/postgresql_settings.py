@@ -28,7 +28,7 @@ from quorate.kernel.errors import QuorateError, Refused, Unreachable, UsageError
 from quorate.postgresql.channel import SharedSettings, Tuned
 from quorate.postgresql.session import quoted_text
 from quorate.postgresql.setting_syntax import parse_change, unquoted
-from quorate.postgresql.settings import is_setting_name, why_not_shared
+from quorate.postgresql.settings import READER_DELAYS, is_setting_name, why_not_shared
 
 _COMMAND: Final = (b"POSTGRESQL", b"SETTINGS")
 
@@ -127,6 +127,8 @@ class _SettingsRollout:
                     echo(f"node {node}: {name} stays {tuned.values[name]}, from [postgresql.settings] in its file")
                 elif name in tuned.of_primary:
                     echo(f"node {node}: {name} stays {tuned.values[name]}, because PostgreSQL cannot lower it here")
+                elif name in READER_DELAYS and name in wanted and tuned.values.get(name) != wanted[name]:
+                    echo(f"node {node}: {name} stays {tuned.values[name]}, because the node has a read port")
             left.remove(node)
         self._access.ask(*_COMMAND, b"ALL", msgspec.json.encode(wanted))
         echo("all nodes have the new settings")

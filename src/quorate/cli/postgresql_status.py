@@ -81,6 +81,9 @@ def _show_nodes(newest: PostgresqlInfo, infos: Mapping[int, PostgresqlInfo]) -> 
     Console().print(table)
     if load := _load(newest):
         echo(load)
+    for node, info in sorted(infos.items()):
+        if info.read_port:
+            echo(f"read port of node {node}: {_readers(newest, node, info)}")
     for what, (pid, host) in status_json.notable_sessions(newest, infos).items():
         echo(f"{_SESSION_TITLES[what]}: process {pid}, from {host or 'an unknown machine'}")
 
@@ -104,6 +107,16 @@ def _roles(info: PostgresqlInfo, answering_nodes: Collection[int]) -> str:
     if info.load is None and any(node in answering_nodes for node in info.members):  # only members measure
         primary += ", but does not answer"
     return f"PostgreSQL {info.version}: {primary}; {copies}"
+
+
+def _readers(newest: PostgresqlInfo, node: int, info: PostgresqlInfo) -> str:
+    route = {"own standby": "its own standby", "primary": "the primary, read-only", "": "no server now"}
+    parts = [f"{info.read_port} leads to {route.get(info.read_route, info.read_route)}"]
+    if info.activity == "standby":
+        parts.append(f"readers: {info.read_session_count:,}; oldest report: {info.oldest_report_s:,.0f} s")
+    if newest.load is not None and (age := newest.load.standby_xmin_age.get(node)) is not None:
+        parts.append(f"the primary keeps the dead rows of {age:,} transactions for them")
+    return "; ".join(parts)
 
 
 def _lag(info: PostgresqlInfo, node: int) -> str:

@@ -60,6 +60,7 @@ def of_postgresql(
                 "replay_lag_bytes": lags.get(node),
                 "session_count": info.session_count if node in infos else None,
                 "free_bytes": info.free_bytes or None,
+                "read_port": _read_port(info, newest.load.standby_xmin_age.get(node) if newest.load else None),
             }
         )
     fields = {
@@ -72,6 +73,18 @@ def of_postgresql(
         },
     }
     return _to_text(fields, archiver, problems)
+
+
+def _read_port(info: PostgresqlInfo, xmin_age: int | None) -> dict[str, object] | None:
+    if not info.read_port:
+        return None
+    return {
+        "address": info.read_port,
+        "leads_to": info.read_route or None,
+        "session_count": info.read_session_count,
+        "oldest_report_s": info.oldest_report_s,
+        "xmin_age": xmin_age,
+    }
 
 
 def _to_text(fields: Mapping[str, object], archiver: _Status, problems: Sequence[Problem]) -> str:

@@ -49,6 +49,9 @@ class Setup(_Message, frozen=True, kw_only=True):
     # The node's share of the machine.
     memory_bytes: int = 0
     relay_count: int = 1
+    # Where the read port listens; empty if there is none. Then the limit for the transactions of readers.
+    read_listen: str = ""
+    read_transaction_s_max: float = 3_600.0
     # The supervisor adds them from the record.
     cluster_settings: dict[str, str] = {}
 
@@ -187,6 +190,10 @@ class Report(_Message, frozen=True, kw_only=True):
     port_refusal: str = ""
     # On a primary: the machine of each session, by the process id of its backend.
     client_hosts: dict[int, str] = {}
+    # As in `PostgresqlInfo`.
+    read_route: str = ""
+    read_session_count: int = 0
+    oldest_report_s: float = 0.0
     # The relays of the port, and the processor time of their owner.
     relays: tuple[RelayLoad, ...] = ()
     port_processor_s: float = 0.0
@@ -212,6 +219,9 @@ class PortSetup(_Message, frozen=True, kw_only=True):
     settings: dict[str, str] = {}
     # The databases that only the cluster's own roles may use, each with the error message for other clients.
     closed_databases: dict[str, str] = {}
+    # Where the read port listens, and its address for clients; both empty if there is none.
+    read_listen: str = ""
+    read_address: str = ""
     # Only that of the first message counts.
     relay_count: int = 1
 
@@ -223,6 +233,12 @@ class Route(_Message, frozen=True):
     epoch: int = 0
     # The port of the primary's node; empty if that is this node.
     address: str = ""
+
+
+class Follow(_Message, frozen=True):
+    """The server of this node is a standby whose WAL is a prefix of that of an epoch's primary; 0: it is not."""
+
+    epoch: int = 0
 
 
 class Reach(_Message, frozen=True):
@@ -252,6 +268,8 @@ class BeginDrain(_Message, frozen=True, kw_only=True):
     is_stopping: bool = False
     # Otherwise the drain is abandoned at its deadline.
     may_end_sessions: bool = True
+    # Only the server of a standby stops, so the sessions that the port forwards stay.
+    has_only_readers: bool = False
 
 
 class Drained(_Message, frozen=True, kw_only=True):
@@ -286,6 +304,8 @@ class PortReport(_Message, frozen=True):
     # As in `Report`.
     refusal: str = ""
     client_hosts: dict[int, str] = {}
+    read_route: str = ""
+    read_session_count: int = 0
     relays: tuple[RelayLoad, ...] = ()
     processor_s: float = 0.0
 
@@ -304,6 +324,7 @@ Message: TypeAlias = (
     | Report
     | PortSetup
     | Route
+    | Follow
     | Reach
     | Lease
     | KnownHosts

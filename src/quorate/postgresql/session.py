@@ -62,6 +62,11 @@ def password_of(role: str, secret: str) -> str:
     return hmac.digest(secret.encode(), role.encode(), "sha256").hex()[:32]
 
 
+def looks_like_own_process(title: str) -> bool:
+    """Return whether the title of a backend, which begins with its user and database, is that of the own role."""
+    return title.startswith((f"{OWN_ROLE} ", f"walsender {OWN_ROLE} "))
+
+
 def quoted_text(text: str) -> str:
     """Return a literal of SQL."""
     return "'" + text.replace("'", "''") + "'"

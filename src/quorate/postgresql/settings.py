@@ -42,6 +42,8 @@ _FIXED: Final = {
     # The supervisor tells two states of a starting server apart by their messages.
     "lc_messages": "C",
 }
+READER_DELAYS: Final = {"max_standby_streaming_delay": "1s", "max_standby_archive_delay": "1s"}
+"""Fixed on a node with a read port. While replay waits for one reader, all others wait, and so would a promotion."""
 _RESERVED: Final = re.compile(
     r"synchronous_standby_names|primary_conninfo|primary_slot_name|promote_trigger_file|restore_command|recovery_target.*"
     r"|recovery_min_apply_delay|archive_.*|listen_addresses|port|ssl|ssl_cert_file|ssl_key_file|cluster_name"
@@ -146,7 +148,12 @@ def changeable_settings(setup: Setup, *, disk_bytes: int) -> dict[str, str]:
     if not _may_generate_code():
         # Otherwise the first expensive query would end its session.
         defaults["jit"] = "off"
-    return defaults | setup.cluster_settings | setup.settings | {"max_connections": str(session_count_max(setup))}
+    own = {"max_connections": str(session_count_max(setup))}
+    if setup.read_listen:
+        # Otherwise each vacuum could cancel a report. `supervisor/readers.py` limits the dead rows that this keeps.
+        defaults["hot_standby_feedback"] = "on"
+        own |= READER_DELAYS
+    return defaults | setup.cluster_settings | setup.settings | own
 
 
 def server_settings(setup: Setup, *, version: int, disk_bytes: int) -> dict[str, str]:
@@ -162,6 +169,9 @@ def server_settings(setup: Setup, *, version: int, disk_bytes: int) -> dict[str,
     }
     if version >= 17:
         own["allow_alter_system"] = "off"
+    if setup.read_listen:
+        # Also that of the feedback. Even without any reader, the primary keeps dead rows for this long.
+        own["wal_receiver_status_interval"] = "1s"
     return changeable_settings(setup, disk_bytes=disk_bytes) | _FIXED | own
 
 

@@ -11,13 +11,15 @@ from dataclasses import replace
 from typing import Final
 
 from quorate.postgresql.positions import lsn_text
-from quorate.postgresql.session import Login, Session, SqlFailed
+from quorate.postgresql.session import Login, Session, SqlFailed, quoted_name
 
 WAL_REMOVED: Final = "58P01"
 """The SQLSTATE of a request for a segment that the server no longer has."""
 _SILENCE_S: Final = 10.0
 # The type, the position of the data, the end of the server's WAL, and its time.
 _DATA_HEADER: Final = struct.Struct("!cQ16x")
+# The type, a time, and two horizons with their epochs.
+_EMPTY_FEEDBACK: Final = b"h" + bytes(24)
 
 
 class WalSession(Session):
@@ -59,6 +61,16 @@ class WalSession(Session):
         used_bytes = len(parts[-1]) - (lsn - end_lsn)
         self._lsn, self._ahead = end_lsn, bytes(parts[-1][used_bytes:])
         return b"".join([*parts[:-1], parts[-1][:used_bytes]])
+
+    def clear_horizon(self, slot: str) -> None:
+        """Report through a physical slot that its standby has no snapshot. Raise SqlFailed."""
+        [[_system_id, _timeline, end, _database]] = self.rows("IDENTIFY_SYSTEM")
+        with self._as_sql_failure():
+            self._send(b"Q", f"START_REPLICATION SLOT {quoted_name(slot)} PHYSICAL {end}\0".encode())
+            while self._next_message()[0] != b"W":
+                pass
+            self._send(b"d", _EMPTY_FEEDBACK)
+        self.end()
 
     def end(self) -> None:
         """Make the server stop sending. Raise SqlFailed."""

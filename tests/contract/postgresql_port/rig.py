@@ -106,24 +106,29 @@ class Pair:
         (data / "pg_hba.conf").write_text("host all all all scram-sha-256\nhost replication all all trust\n")
         subprocess.run(["cp", "-Rp", data, self.home / "standby"], check=True)
         (self.home / "standby/standby.signal").touch()
-        self.primary = self._start(stack, "primary", self.port, "synchronous_standby_names=*")
-        self._start(stack, "standby", free_port(), f"primary_conninfo=host={HOST} port={self.port} user=quorate")
+        with (data / "postgresql.conf").open("a") as file:  # not an argument, so that a test can change it
+            file.write("synchronous_standby_names = '*'\n")
+        self.primary = self._start(stack, "primary", self.port)
+        self.standby_port = free_port()
+        self._start(
+            stack, "standby", self.standby_port, "-c", f"primary_conninfo=host={HOST} port={self.port} user=quorate"
+        )
         self.admin = stack.enter_context(self.connect())
         self._sender = wait_until(
             lambda: self.value("SELECT max(pid) FROM pg_stat_replication WHERE sync_priority > 0")
         )
         self.version = self.admin.info.server_version // 10_000
 
-    def _start(self, stack, name, port, setting):
+    def _start(self, stack, name, port, *options):
         server = Server(self.programs, self.home / name, self.home / f"{name}.log")
-        server.start("-p", str(port), "-c", setting)
+        server.start("-p", str(port), *options)
         stack.callback(server.kill)
         server.wait_until_ready(PATIENCE_S)
         return server
 
-    def connect(self):
+    def connect(self, port=None):
         """Connect as a superuser, without a port."""
-        return psycopg.connect(host=HOST, port=self.port, user="postgres", password=PASSWORD, autocommit=True)
+        return psycopg.connect(host=HOST, port=port or self.port, user="postgres", password=PASSWORD, autocommit=True)
 
     def value(self, statement, *parameters):
         return self.admin.execute(statement, parameters or None).fetchone()[0]
@@ -173,6 +178,8 @@ class Port:
         settings=None,
         name="node",
         relay_count=3,
+        is_standby=False,
+        has_read_port=False,
         **limits,
     ):
         self.pair = pair
@@ -180,9 +187,13 @@ class Port:
         self.address = f"{HOST}:{self.port}"
         self.has_tls = has_tls
         self.reports, self.lines, self.drains, self.interrupts = [], [], [], []
+        self.read_port = free_port() if has_read_port else None
+        read_address = f"{HOST}:{self.read_port}" if has_read_port else ""
         self.setup = PortSetup(
             listen=self.address,
-            server=f"{HOST}:{pair.port}",
+            server=f"{HOST}:{pair.standby_port if is_standby else pair.port}",
+            read_listen=read_address,
+            read_address=read_address,
             password=PASSWORD,
             certificate=f"{pair.home}/{name}.pem" if has_tls else "",
             key=f"{pair.home}/{name}.key" if has_tls else "",

@@ -70,7 +70,7 @@ def test_other_settings_reach_the_server_unchanged():
 
 def settings_with(memory_gib, **fields):
     plain = {"server": "a:7280", "session_count_max": 200, "settings": {}, "cluster_settings": {}}
-    setup = types.SimpleNamespace(memory_bytes=int(memory_gib * 2**30), **plain | fields)
+    setup = types.SimpleNamespace(memory_bytes=int(memory_gib * 2**30), read_listen="", **plain | fields)
     return server_settings(setup, version=18, disk_bytes=1 << 36)
 
 
@@ -124,6 +124,7 @@ PR_SET_MDWE = 65
 if sys.argv[1] == "forbidden" and (sys.platform != "linux" or ctypes.CDLL(None).prctl(PR_SET_MDWE, 1, 0, 0, 0)):
     sys.exit(print("unknown"))
 setup = types.SimpleNamespace(server="a:7280", session_count_max=10, settings={}, cluster_settings={}, memory_bytes=0)
+setup.read_listen = ""
 print(server_settings(setup, version=15, disk_bytes=1 << 30).get("jit", "default"))
 """
 

@@ -110,6 +110,8 @@ class PostgresqlLoad(msgspec.Struct, frozen=True, kw_only=True):
     blocker_pid: int = 0
     # Of the oldest id of a transaction or a multixact that is not frozen.
     transaction_id_age: int = 0
+    # For each standby with a read port: the number of recent transactions whose dead rows are kept for its readers.
+    standby_xmin_age: dict[int, int] = {}
 
 
 class RelayLoad(msgspec.Struct, frozen=True):
@@ -161,6 +163,13 @@ class PostgresqlInfo(msgspec.Struct, frozen=True, kw_only=True):
     # The relays of this node's port, and the processor time of the process that owns them.
     relays: tuple[RelayLoad, ...] = ()
     port_processor_s: float = 0.0
+    # The read port of this node; empty if it has none. It leads new sessions to its "own standby", to "another
+    # standby", to the "primary", or nowhere.
+    read_port: str = ""
+    read_route: str = ""
+    # On a standby: the sessions of readers, and the age of the oldest transaction that has a snapshot.
+    read_session_count: int = 0
+    oldest_report_s: float = 0.0
 
     @property
     def missing_standbys(self) -> list[int]:

@@ -169,9 +169,10 @@ def require_free_ports(configs: list[Config], directory: Path) -> None:
         listening = [
             (kind, getattr(config.listen, kind)) for kind in ("redis", "peer", "http", "dns", "etcd", "postgresql")
         ]
-        for kind, text in [*listening, ("postgresql", config.postgresql.listen), ("server", config.postgresql.server)]:
+        listening += zip(("postgresql", "server", "postgresql-read"), config.postgresql.addresses, strict=True)
+        for kind, text in listening:
             if text and is_port_taken(*parse_address(text, kind)):
-                option = f"--{kind}-port" if kind in ("etcd", "postgresql") else "--port"
+                option = f"--{kind}-port" if kind in ("etcd", "postgresql", "postgresql-read") else "--port"
                 raise ConfigError(
                     f"{text}, the {kind} address of node {config.node} in {directory}, is in use, and no node was "
                     f"started. Stop the other cluster or program, or move this cluster with another {option}"

@@ -1,10 +1,15 @@
 """Gives the nodes of `quorate up` a real PostgreSQL."""
 
 import json
+import re
 import secrets
+from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
+from quorate.base.env import parse_address
 from quorate.base.runtime import write_secret
 from quorate.kernel.errors import ConfigError, UsageError
 from quorate.node.process.config_file import load_config, read_text
@@ -15,6 +20,7 @@ from quorate.postgresql.programs import Programs, installed_directories
 from quorate.postgresql.scram import stored_password
 from quorate.postgresql.versions import require_runnable
 
+NO_POSTGRESQL: Final = "--postgresql-read-port needs a real PostgreSQL; add --run-postgresql"
 _PASSWORD_FILE: Final = "postgresql-password"
 _HOST: Final = "127.0.0.1"
 _USUAL_PORT: Final = 5432
@@ -54,6 +60,45 @@ def add_postgresql(paths: list[Path], first_port: int | None, *, is_new: bool) -
         rewrite_config(path, text, f"{path} with PostgreSQL")
 
 
+def place_read_ports(paths: list[Path], first_port: int) -> None:
+    """Write the read ports into the files of a stopped cluster, or with 0 remove them. Raise before any change."""
+    configs = [load_config(path) for path in paths]
+    if first_port and not all(config.postgresql.listen for config in configs):
+        raise UsageError(NO_POSTGRESQL)
+    if first_port:
+        taken = [parse_address(text, "listen").port for config in configs for text in _other_addresses(config) if text]
+        check_read_ports(range(first_port, first_port + len(paths)), taken)
+    texts = {}
+    for place, (path, config) in enumerate(zip(paths, configs, strict=True)):
+        host = config.postgresql.listen.rpartition(":")[0]
+        texts[path] = with_read_port(path, f"{host}:{first_port + place}" if first_port else "")
+    for path, text in texts.items():
+        rewrite_config(path, text, f"{path} with the read port")
+
+
+def check_read_ports(ports: Iterable[int], taken: Collection[int]) -> None:
+    """Raise UsageError if the cluster needs one of some ports for another purpose."""
+    for port in ports:
+        if port in taken:
+            raise UsageError(
+                f"a read port would be {port}, which the cluster uses already; give another --postgresql-read-port, "
+                "such as 5442. Nodes on one machine use consecutive ports"
+            )
+
+
+def _other_addresses(config: Config) -> tuple[str, ...]:
+    return *msgspec.structs.astuple(config.listen), config.postgresql.listen, config.postgresql.server
+
+
+def with_read_port(path: Path, address: str) -> str:
+    """Return the text of a node's file with another `postgresql.read_listen`; with "", without that key."""
+    before, header, table = read_text(path).partition("[postgresql]\n")
+    if address and not header:
+        raise UsageError(f"{path} has no line [postgresql]; set postgresql.read_listen by hand")
+    line = f'read_listen = "{address}"\n' if address else ""
+    return before + header + line + re.sub(r"(?m)^ *read_listen *=.*\n?", "", table, count=1)
+
+
 def add_restored_postgresql(paths: list[Path], programs: Programs) -> None:
     """Add [postgresql] to the new files of a restored cluster. Its roles have their passwords already."""
     configs = [load_config(path) for path in paths]
@@ -80,9 +125,10 @@ app_password = "{stored_password(read_text(file).strip())}"
 """
 
 
-def postgresql_url(configs: list[Config], directory: Path) -> str:
+def postgresql_url(configs: list[Config], directory: Path, *, is_for_reports: bool = False) -> str:
     """Return the URL of the first database. It has the password, because the ports are only on this machine."""
     file = directory / _PASSWORD_FILE
     password = f":{read_text(file).strip()}" if file.exists() else ""
-    addresses = ",".join(config.postgresql.listen for config in configs if config.postgresql.listen)
+    tables = [config.postgresql for config in configs]
+    addresses = ",".join(filter(None, (table.read_listen if is_for_reports else table.listen for table in tables)))
     return f"postgresql://app{password}@{addresses}/app"

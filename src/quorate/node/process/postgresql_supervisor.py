@@ -51,7 +51,7 @@ def check_machine(config: Config, *, running: Config | None = None) -> None:
     table = config.postgresql
     if not table.listen:
         return
-    for key in ("listen", "server"):
+    for key in ("listen", "server", "read_listen") if table.read_listen else ("listen", "server"):
         text = getattr(table, key)
         is_own = running is not None and text in running.postgresql.addresses
         # The server of a killed node may still be ending. The supervisor waits for it, or reports the other program.
@@ -78,6 +78,8 @@ def _setup_of(config: Config) -> channel.Setup:
         home=str(_home_of(config)),
         listen=table.listen,
         server=table.server,
+        read_listen=table.read_listen,
+        read_transaction_s_max=table.read_transaction_ms_max / 1_000,
         host=config.peers[config.node].rpartition(":")[0],
         programs=table.programs,
         app_password=table.app_password,

@@ -18,12 +18,14 @@ from quorate.base.runtime.encryption import add_key
 from quorate.kernel.errors import UsageError
 from quorate.node.doors.access import hash_password
 from quorate.node.process.config_file import read_text
+from quorate.node.process.local_postgresql import NO_POSTGRESQL, check_read_ports, with_read_port
 from quorate.node.server import Backups, parse_toml
 from quorate.postgresql.scram import stored_password
 from quorate.postgresql.urls import hosts_of_url
 
 _LOOPBACK: Final = ("127.0.0.1", "localhost")
 _PORT_OFFSETS: Final = {"redis": 0, "peer": 720, "http": 800}
+_ADDRESS_KEYS: Final = ("listen", "server", "read_listen")
 _SERVER_PORT_OFFSET: Final = 900
 _FIND_DIRECTORY: Final = """\
 # bash and zsh know where this file is. For other shells, correct the path after you copy or rename the directory.
@@ -202,6 +204,35 @@ def add_postgresql(directory: Path, port: int) -> None:
     _write_env(directory, newest)
 
 
+def check_read_port(hosts: Sequence[str], redis_port: int, postgresql_port: int | None, read_port: int) -> None:
+    """Raise UsageError if a new cluster cannot have a read port, before any of its files is written."""
+    if postgresql_port is None:
+        raise UsageError(NO_POSTGRESQL)
+    others = [postgresql_port, *(redis_port + offset for offset in (*_PORT_OFFSETS.values(), _SERVER_PORT_OFFSET))]
+    count = len(hosts) if hosts[0] in _LOOPBACK else 1
+    check_read_ports(range(read_port, read_port + count), [port + shift for port in others for shift in range(count)])
+
+
+def set_read_port(directory: Path, port: int) -> None:
+    """Give all nodes of a cluster, new or running, a read port, or with 0 none. Raise before any change."""
+    if "postgresql" not in newest_config(directory):
+        raise UsageError(NO_POSTGRESQL)
+    configs = {path: parse_toml(read_text(path), str(path)) for path in sorted(directory.glob("node-*.toml"))}
+    tables = {path: config["postgresql"] for path, config in configs.items() if "postgresql" in config}
+    taken = [text for config in configs.values() for text in config["listen"].values() if text]
+    taken += [table[key] for table in tables.values() for key in ("listen", "server")]
+    texts = {}
+    for path, table in tables.items():
+        host = parse_address(table["listen"], f"{path}: postgresql.listen").host
+        own_port = port + (configs[path]["node"] - 1 if host in _LOOPBACK else 0)
+        if port:
+            check_read_ports([own_port], [parse_address(text, str(path)).port for text in taken])
+        texts[path] = with_read_port(path, f"{host}:{own_port}" if port else "")
+    for path, text in texts.items():
+        write_secret(path, text)
+    _write_env(directory, newest_config(directory))
+
+
 def _certify_postgresql(directory: Path, config: Table) -> None:
     """Any port leads to the primary, so its certificate must name all hosts."""
     hosts = sorted({*(parse_address(text, "peers").host for text in config["peers"].values()), *_LOOPBACK})
@@ -271,7 +302,7 @@ def _add_node(config: Table, node: int, host: str) -> Table:
         bound = parse_address(listen[kind], kind).host
         listen[kind] = f"{bound if not is_local and bound in ('0.0.0.0', *_LOOPBACK) else host}:{port}"
     if table := config.get("postgresql"):
-        own = {key: parse_address(table[key], f"postgresql.{key}") for key in ("listen", "server")}
+        own = {key: parse_address(table[key], f"postgresql.{key}") for key in _ADDRESS_KEYS if table.get(key)}
         moved = {key: f"{at.host if at.host == '0.0.0.0' else host}:{at.port + shift}" for key, at in own.items()}
         config = config | {"postgresql": table | moved}
     stem = f"${{dir}}/node-{node}"
@@ -319,9 +350,10 @@ def _write_env(directory: Path, config: Table) -> None:
         write_secret(directory / "prometheus-targets.json", json.dumps([{"targets": targets}]) + "\n")
     if "postgresql" in config and (directory / "postgresql-password").exists():
         password = f'"$({stripped} {here}/postgresql-password)"'
-        ports = hosts_of_url(_addresses_like(config, config["postgresql"]["listen"]))
-        place = f"@{ports}/app?sslmode=verify-full&sslrootcert="
-        values["POSTGRESQL_URL"] = f"postgresql://app:{password}{shlex.quote(place)}{here}/ca.pem"
+        for name, key in (("POSTGRESQL_URL", "listen"), ("POSTGRESQL_READ_URL", "read_listen")):
+            if listen := config["postgresql"].get(key):
+                place = f"@{hosts_of_url(_addresses_like(config, listen))}/app?sslmode=verify-full&sslrootcert="
+                values[name] = f"postgresql://app:{password}{shlex.quote(place)}{here}/ca.pem"
     exports = "".join(f"export QUORATE_{name}={value}\n" for name, value in values.items())
     of_s3 = _READ_S3_FILE if repository and "://" in repository else ""
     write_secret(directory / "env", _FIND_DIRECTORY % shlex.quote(str(directory.absolute() / "env")) + exports + of_s3)

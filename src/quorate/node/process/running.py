@@ -34,7 +34,7 @@ from quorate.base.runtime import (
     write_identity,
 )
 from quorate.kernel import FORMAT, GroupId
-from quorate.kernel.errors import ConfigError, Corrupt, DiskError, StorageError
+from quorate.kernel.errors import ConfigError, Corrupt, DiskError, StorageError, UsageError
 from quorate.node.process.config_file import load_config
 from quorate.node.process.damage import DamagedDirectory, has_damage_note, recording_crashes
 from quorate.node.process.later_members import FormerPeersNote, LaterMembersNote, listening_span
@@ -50,7 +50,13 @@ from quorate.node.process.local_configs import (
     require_stopped,
 )
 from quorate.node.process.local_configs import write_local_configs as write_local_configs  # noqa: PLC0414  (its former place)
-from quorate.node.process.local_postgresql import add_postgresql, postgresql_url, require_postgresql
+from quorate.node.process.local_postgresql import (
+    NO_POSTGRESQL,
+    add_postgresql,
+    place_read_ports,
+    postgresql_url,
+    require_postgresql,
+)
 from quorate.node.process.local_start import LocalNode, wait_for_postgresql, wait_until_serving
 from quorate.node.process.member_addresses import MemberAddresses
 from quorate.node.process.migration import migrate, read_settings, with_first_meaning, write_settings
@@ -276,6 +282,7 @@ def run_local_cluster(
     etcd_port: int = 0,
     postgresql_port: int | None = None,
     runs_postgresql: bool = False,
+    read_port: int | None = None,
     is_detached: bool = False,
 ) -> int:
     """Run a cluster of processes on this machine until Ctrl-C or SIGTERM; return the exit status.
@@ -286,6 +293,8 @@ def run_local_cluster(
     is_new = not (directory / "node-1.toml").exists()
     if runs_postgresql and is_new:
         require_postgresql(directory, postgresql_port)
+    elif read_port and is_new:
+        raise UsageError(NO_POSTGRESQL)
     paths = prepare_local_configs(
         node_count, directory, 6380 if first_port is None else first_port, keyspaces, etcd_port
     )
@@ -297,6 +306,8 @@ def run_local_cluster(
         add_postgresql(paths, postgresql_port, is_new=is_new)
     else:
         place_postgresql_ports(paths, postgresql_port, is_new=is_new)
+    if read_port is not None:
+        place_read_ports(paths, read_port)
     configs = [load_config(path) for path in paths]
     require_free_ports(configs, directory)
     processes: list[subprocess.Popen[bytes]] = []
@@ -396,6 +407,9 @@ def _print_addresses(configs: list[Config], directory: Path, console: "Console")
         console.print(f"  services: dig @{host} -p {port} NAME.service.quorate SRV", highlight=False)
     if configs[0].postgresql.listen:
         console.print(f"  PostgreSQL: {postgresql_url(configs, directory)}", highlight=False, soft_wrap=True)
+    if configs[0].postgresql.read_listen:
+        url = postgresql_url(configs, directory, is_for_reports=True)
+        console.print(f"  reports on standbys: {url}", highlight=False, soft_wrap=True)
     if configs[0].listen.postgresql:
         host, _, port = configs[0].listen.postgresql.rpartition(":")
         console.print(f"  psql -h {host} -p {port} -U default postgres", highlight=False, soft_wrap=True)

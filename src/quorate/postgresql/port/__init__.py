@@ -40,6 +40,7 @@ greetings         how a connection to another port begins (no I/O); `approach` o
 messages          the few messages of PostgreSQL that the port reads and writes (no I/O)
 hosts             connects to the last known addresses of a host
 link              one socket, with TLS and back-pressure
+reads/            the second port, for reports on standbys
 limits            all limits
 server_settings   the settings of the server that the port follows (no I/O)
 context           what the parts of one process share; `event_loop` runs them

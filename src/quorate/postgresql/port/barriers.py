@@ -4,6 +4,7 @@ from collections.abc import Collection
 from typing import Final, NamedTuple
 
 from quorate.postgresql.port.gate import Backend, Sight
+from quorate.postgresql.positions import parse_lsn
 from quorate.postgresql.session import Session, SqlFailed
 
 # A commit waits for the standbys only if it has a transaction id and has written WAL. This one needs no table or lock.
@@ -20,13 +21,13 @@ _NEW_ID_COUNT_MAX: Final = 1_000
 _ID_MODULUS: Final = 1 << 32
 
 
-def look_and_commit(session: Session, pids: Collection[int]) -> dict[int, Backend]:
-    """Read some backends, then commit a barrier. Return the backends that exist. Raise SqlFailed."""
+def look_and_commit(session: Session, pids: Collection[int]) -> tuple[dict[int, Backend], int]:
+    """Read some backends, then commit a barrier. Return those that exist, and its position. Raise SqlFailed."""
     backends = _backends(session, pids)
-    session.rows(_BARRIER)
+    position = session.value(_BARRIER)
     if session.has_skipped_standbys:  # a script that cancels all slow statements also meets this one
         raise SqlFailed("its wait for the standbys was cancelled")
-    return backends
+    return backends, parse_lsn(position)
 
 
 class _Transactions(NamedTuple):

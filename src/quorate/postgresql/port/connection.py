@@ -115,6 +115,10 @@ class Connection:
             self.server.pause(Pause.HELD_REPLIES)
         self._hold(self._deliver_oldest)
 
+    def close(self) -> None:
+        """Close the connection to the server."""
+        self.server.close()
+
     async def _next_message(self) -> bytes:
         """Return a message of the server; empty at the end of the connection."""
         try:

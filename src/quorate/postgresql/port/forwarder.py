@@ -37,9 +37,11 @@ _POLL_S: Final = 0.005
 
 
 class Forwarder:
-    """The route to another node."""
+    """The route to another node: to the primary, or for readers to a standby."""
 
-    def __init__(self, context: Context, route: Route, newcomers: Newcomers[ClientHandle]) -> None:
+    def __init__(
+        self, context: Context, route: Route, newcomers: Newcomers[ClientHandle], *, is_to_standby: bool = False
+    ) -> None:
         # When the other port last accepted a connection.
         self.usable_at = -math.inf
         # What the other port has last said.
@@ -47,6 +49,7 @@ class Forwarder:
         self._context = context
         self._route = route
         self._newcomers = newcomers
+        self._is_to_standby = is_to_standby
         self._address = parse_address(route.address, "the address of the primary")
         # Where the last probe was accepted, so that no relay has to find out which addresses of a name are silent.
         self._reached = self._address
@@ -77,13 +80,17 @@ class Forwarder:
         """Return whether a new connection should be tried now."""
         return not self._error and now_s() < self.usable_at + LEASE_S
 
-    async def serve(self, client: ClientHandle, request: Request | None) -> bool:
+    def answers_questions(self) -> bool:
+        """Return whether the other port is ready, and later than version 0.5.0."""
+        return self.is_ready() and self._understands_greetings
+
+    async def serve(self, client: ClientHandle, request: Request | None, *, is_reader: bool = False) -> bool:
         """Forward a client until its end, given its request if that was read already. Raise Refusal or OSError.
 
         Return False, with no further byte read, if that cannot begin. The client must have a relay.
         """
         purpose = Purpose.CANCEL if isinstance(request, CancelKey) else Purpose.CLIENT
-        if (greeted := await self._introduce(client, purpose)) is None:
+        if (greeted := await self._introduce(client, purpose, is_reader=is_reader)) is None:
             client.order(Hold())
             return False
         if (refusal := self._refusal(greeted, request)) is not None:
@@ -156,7 +163,7 @@ class Forwarder:
             if number in self._clients:
                 self._clients[number].follow(condition.session_tcp.get(number))
         self.condition = condition
-        if condition.is_draining:
+        if condition.is_draining and not self._is_to_standby:
             self._context.expect_switch()
         self._context.announce_change()
 
@@ -176,9 +183,9 @@ class Forwarder:
         self._reached = Address(remote.host or self._address.host, self._address.port)
         return remote
 
-    async def _introduce(self, client: ClientHandle, purpose: Purpose) -> Greeted | None:
+    async def _introduce(self, client: ClientHandle, purpose: Purpose, *, is_reader: bool) -> Greeted | None:
         """Have the relay of a client greet the other port. Return None unless that accepts it. Raise OSError."""
-        greeting = self._greeting(purpose, client.host, client.number)
+        greeting = replace(self._greeting(purpose), client_host=client.host, number=client.number, is_reader=is_reader)
         client.order(Greet(self._reached.host, self._reached.port, greeting, self._understands_greetings))
         try:
             async with self._attempt(None):  # the relay has the limit, so a slow relay is not held against the primary
@@ -191,11 +198,9 @@ class Forwarder:
         assert isinstance(result, Greeted), "that order has no other result"
         return result if self._is_accepted(result.answer) else None
 
-    def _greeting(self, purpose: Purpose, client_host: str = "", number: int = 0) -> Greeting:
-        context = self._context
-        return Greeting(
-            self._route.epoch, purpose, context.setup.address, client_host, context.certificate_digest, number
-        )
+    def _greeting(self, purpose: Purpose) -> Greeting:
+        address, certificate = self._context.setup.address, self._context.certificate_digest
+        return Greeting(self._route.epoch, purpose, address, certificate=certificate, is_reader=self._is_to_standby)
 
     @contextlib.asynccontextmanager
     async def _attempt(self, timeout_s: float | None) -> AsyncIterator[None]:

@@ -109,6 +109,11 @@ class Gate(Generic[Reply]):
         return self._held
 
     @property
+    def is_paused(self) -> bool:
+        """Whether a cut is in progress."""
+        return self._pause_count > 0
+
+    @property
     def has_harmless_cancels(self) -> bool:
         """Whether a look can achieve anything."""
         return any(cancel.is_harmless for cancel in self._cancels.values())

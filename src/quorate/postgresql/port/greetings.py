@@ -38,6 +38,8 @@ class Purpose(enum.Enum):
     CANCEL = "cancel"
     # The node of the port stops. The connection is closed when the sessions of that port are drained.
     DRAIN = "drain"
+    # A standby asks for barriers; see `reads/questions.py`.
+    QUESTIONS = "questions"
 
 
 class Greeting(msgspec.Struct, frozen=True):
@@ -52,10 +54,12 @@ class Greeting(msgspec.Struct, frozen=True):
     certificate: bytes = b""
     # That port's number for the connection.
     number: int = 0
+    # Whether it is about readers. A standby's port accepts only those, and the primary's makes them read-only.
+    is_reader: bool = False
 
 
 class Condition(msgspec.Struct, frozen=True, kw_only=True):
-    """What a port must know of the primary's port."""
+    """What a port must know of the primary's port, or of a standby's port to which it forwards readers."""
 
     # Whether only cancels are served now.
     is_draining: bool = False
@@ -65,6 +69,8 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     has_one_certificate: bool = False
     # By the numbers of that port's connections. Only the primary's port can read their roles and databases.
     session_tcp: dict[int, TcpSettings] = {}
+    # The ports of the standbys that serve readers.
+    standby_ports: tuple[str, ...] = ()
 
 
 def encode_greeting(greeting: Greeting, password: str) -> bytes:

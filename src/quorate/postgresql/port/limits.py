@@ -44,6 +44,13 @@ class Limits(NamedTuple):
     # Connections for replication. Each takes a WAL sender before the server checks its password, and the standbys and
     # backups need the rest of `max_wal_senders`.
     sender_count_max: int = 10
+    # A standby that is further behind takes no new readers.
+    reader_lag_s: float = 2.0
+    # A reader is closed when its request has waited this long. Within a transaction, it has more to lose.
+    reader_request_s: float = 5.0
+    reader_transaction_request_s: float = 60.0
+    # A large result costs the primary one barrier for this many bytes.
+    reader_held_bytes_max: int = 4 << 20
     # A relay that does not answer is killed after the first time if it uses no processor, or else after the second.
     relay_idle_s: float = 5.0
     relay_busy_s: float = 60.0

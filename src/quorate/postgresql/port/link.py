@@ -29,6 +29,7 @@ class Pause(enum.Enum):
     UNREAD_BYTES = enum.auto()
     SLOW_RECEIVER = enum.auto()
     HELD_REPLIES = enum.auto()
+    HELD_REQUESTS = enum.auto()
     WITHHELD_REQUEST = enum.auto()
 
 

@@ -135,6 +135,12 @@ def parse_packet(packet: bytes) -> Request:
     return Startup(packet, user, database, is_replication, tuple(parameters.items()))
 
 
+def with_parameter(startup: Startup, name: bytes, value: bytes) -> Startup:
+    """Return a request with one more parameter, which prevails over its others and over its `options`."""
+    body = startup.packet[4:-1] + name + b"\0" + value + b"\0\0"
+    return startup._replace(packet=(4 + len(body)).to_bytes(4) + body, parameters=(*startup.parameters, (name, value)))
+
+
 def parameter_status(name: str, value: str) -> bytes:
     """Return a ParameterStatus, which drivers keep for the application to read."""
     return message(b"S", f"{name}\0{value}\0".encode())

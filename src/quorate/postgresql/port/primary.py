@@ -6,6 +6,8 @@ import math
 from collections.abc import Callable
 from typing import Final
 
+from msgspec.structs import replace
+
 from quorate.postgresql.channel import LEASE_S
 from quorate.postgresql.port.admission import Newcomers, Verdict
 from quorate.postgresql.port.barriers import look_and_commit
@@ -16,6 +18,7 @@ from quorate.postgresql.port.greetings import Condition
 from quorate.postgresql.port.interrupts import Interrupts
 from quorate.postgresql.port.leases import Leases
 from quorate.postgresql.port.own_session import OwnSession
+from quorate.postgresql.port.reads.questions import Answers
 from quorate.postgresql.port.sessions import Sessions
 from quorate.postgresql.session import SqlFailed
 
@@ -33,6 +36,7 @@ class Primary:
         self.usable_at = -math.inf
         # When the last acknowledged barrier had begun, and when one last failed.
         self._confirmed_at = self._failed_at = -math.inf
+        self._confirmed_lsn = 0
         self._context = context
         self._leases, self._gate, self._needs_barrier = leases, leases.gate, leases.needs_barrier
         self._error = ""
@@ -40,8 +44,11 @@ class Primary:
         self._barrier_session, self._read_session = OwnSession(context, None), OwnSession(context, _READ_TIMEOUT_S)
         self._cancels = Cancels(context, leases, self._read_session)
         # If a relay cannot connect and the next barrier fails too, further connections are held.
-        self.sessions = Sessions(context, newcomers, self._read_session, self._cancels.cancel, self._needs_barrier.set)
+        self.sessions = Sessions(
+            context, newcomers, self._read_session, self._cancels.cancel, self._needs_barrier.set, self._amend
+        )
         self.interrupts = Interrupts(context, leases, self._cancels, self._read_session, self.sessions.by_pid)
+        self.answers = Answers(context, self._barrier_position)
         loops = self._run_barriers(), self._enforce_limits(), self._cancels.run()
         self._tasks = [context.start(loop) for loop in loops]
 
@@ -90,6 +97,7 @@ class Primary:
         self._read_session.close()
         self._leases.reset()
         self.sessions.close()
+        self.answers.close()
 
     def paused(self) -> contextlib.AbstractAsyncContextManager[None]:
         """Hold all replies during a block."""
@@ -105,12 +113,23 @@ class Primary:
             self._needs_barrier.set()
             await self._context.wait_for_change()
 
+    async def _barrier_position(self, on_progress: Callable[[], None]) -> int:
+        """Return the answer for a standby's readers. It lets their replies pass, so a cut holds it too."""
+        await self.wait_for_barrier(on_progress)
+        while self._gate.is_paused:  # a barrier follows the end of a cut
+            await self._context.wait_for_change()
+        return self._confirmed_lsn
+
+    def _amend(self, condition: Condition) -> Condition:
+        return replace(condition, standby_ports=self.answers.ports)
+
     async def _run_barriers(self) -> None:
         while True:
             self._needs_barrier.clear()
             barrier = self._gate.begin_barrier(now_s())
+            pids = [cancel.pid for cancel in barrier.cancels]
             try:
-                backends = await self._barrier_session.run(look_and_commit, [cancel.pid for cancel in barrier.cancels])
+                backends, lsn = await self._barrier_session.run(look_and_commit, pids)
             except SqlFailed as cause:
                 self._gate.shut()
                 self._leases.pass_on()
@@ -119,7 +138,7 @@ class Primary:
                 await asyncio.sleep(_RETRY_INTERVAL_S)
                 continue
             self._error, self.usable_at = "", now_s()
-            self._confirmed_at = barrier.begun_at
+            self._confirmed_at, self._confirmed_lsn = barrier.begun_at, lsn
             self._leases.pass_on(self._gate.acknowledge(barrier, backends, self.usable_at))
             self._context.announce_change()
             with contextlib.suppress(TimeoutError):

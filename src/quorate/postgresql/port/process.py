@@ -13,6 +13,7 @@ import signal
 import socket
 import time
 import traceback
+from collections.abc import Awaitable, Callable
 from typing import Final, NoReturn
 
 from quorate.kernel.errors import ConfigError
@@ -20,6 +21,7 @@ from quorate.postgresql.channel import (
     HEADER,
     BeginDrain,
     Drained,
+    Follow,
     Interrupt,
     Interrupted,
     KnownHosts,
@@ -44,6 +46,7 @@ from quorate.postgresql.port.limits import Limits
 from quorate.postgresql.port.listener import Listener
 from quorate.postgresql.port.messages import CancelKey, Refusal, Request, Startup
 from quorate.postgresql.port.primary import Primary
+from quorate.postgresql.port.reads.routes import ReadRoutes
 from quorate.postgresql.port.relays import Child, Relays, fork_relays
 from quorate.postgresql.port.session_record import Origin
 
@@ -98,6 +101,7 @@ class _Port:
         self._refusal = ""
         self._setup_problem = ""
         self._newcomers: Newcomers[ClientHandle] = Newcomers()
+        self._reads = ReadRoutes(context, self._relays, self._newcomers, self._accept_reader)
         self._tasks: dict[ClientHandle, asyncio.Task[None]] = {}
         self._log_shortage()
 
@@ -109,6 +113,8 @@ class _Port:
                     self._change_route(route)
                     self._review()
                     self._context.start(self._report_route())
+                case Follow(epoch):
+                    self._reads.follow(epoch)
                 case Reach(is_cut_off):
                     self._is_cut_off = is_cut_off
                 case PortSetup() as setup:
@@ -162,9 +168,9 @@ class _Port:
         if isinstance(target, Primary):
             self._channel.send(await target.sessions.drains.drain_all(may_end_sessions=order.may_end_sessions))
             return
-        if target is not None:
-            await target.drain()
-        self._channel.send(Drained(port=self._context.setup.address))
+        forwarders = [] if target is None or order.has_only_readers else [target.drain(), self._reads.drain_forwarded()]
+        notes, _ = await asyncio.gather(self._reads.drain_standby(), asyncio.gather(*forwarders))
+        self._channel.send(Drained(port=self._context.setup.address, notes=notes))
 
     async def _review_each_change(self) -> None:
         """Listen again as soon as the drain expects cancels."""
@@ -187,6 +193,7 @@ class _Port:
             else:
                 self._target = Primary(self._context, self._leases, self._newcomers)
             self._holds_for_route_until = now_s() + _NEW_ROUTE_S
+        self._reads.change_route(route, self._target)
         self._context.announce_change()
 
     async def _report_route(self) -> None:
@@ -198,13 +205,15 @@ class _Port:
             self._reported_route = self._route
         session_count = 0 if self._target is None else self._target.session_count
         refusal = self._refusal and f"refuses connections, because {self._refusal}"
-        problem = refusal or self._context.recent_loss() or self._setup_problem
+        problem = refusal or self._context.recent_loss() or self._setup_problem or self._reads.problem
         report = PortReport(
             route=self._reported_route,
             session_count=session_count,
             problem=problem and f"the port {problem}",
             refusal=self._refusal,
             client_hosts=self._target.sessions.client_hosts() if isinstance(self._target, Primary) else {},
+            read_route=self._reads.leads_to,
+            read_session_count=self._reads.session_count,
             relays=self._relays.loads(),
             processor_s=time.process_time(),
         )
@@ -239,6 +248,7 @@ class _Port:
             else:
                 self._refusal = ""
                 self._context.log("listening", "accepts connections again", logging.INFO)
+        self._reads.review(self._refusal, outage_s)
 
     def _listen_only_for_cancels(self) -> None:
         if self._target is None or not self._target.condition.expects_cancels:
@@ -256,8 +266,13 @@ class _Port:
     # -- one connection --------
 
     def _accept(self, connection: socket.socket, host: str) -> None:
-        client = ClientHandle(connection, host, self._relays)
-        self._tasks[client] = self._context.start(self._handle(client))
+        self._begin(ClientHandle(connection, host, self._relays), self._serve_any)
+
+    def _accept_reader(self, connection: socket.socket, host: str) -> None:
+        self._begin(ClientHandle(connection, host, self._relays), self._reads.serve)
+
+    def _begin(self, client: ClientHandle, serve: Callable[[ClientHandle], Awaitable[None]]) -> None:
+        self._tasks[client] = self._context.start(self._handle(client, serve))
         self._tasks[client].add_done_callback(lambda _task: self._forget(client))
         count_max = self._context.capacity.newcomer_count
         if (evicted := self._newcomers.add(client, client.host, count_max)) is not None:
@@ -270,26 +285,9 @@ class _Port:
         self._newcomers.discard(client)
         client.close()
 
-    async def _handle(self, client: ClientHandle) -> None:
+    async def _handle(self, client: ClientHandle, serve: Callable[[ClientHandle], Awaitable[None]]) -> None:
         try:
-            async with asyncio.timeout(self._context.limits.login_s):
-                header = await client.peek(len(messages.PREAMBLE_HEADER))
-                is_of_cluster = (
-                    header in (messages.PREAMBLE_HEADER, messages.CUT_HEADER) or header[4:] == greetings.CODE
-                )
-                preamble = await client.take(messages.packet_size(header)) if is_of_cluster else b""
-            if header[4:] == greetings.CODE:
-                await self._serve_port(client, preamble)
-            elif header == messages.PREAMBLE_HEADER:
-                await self._serve_older_port(client, preamble)
-            elif header == messages.CUT_HEADER:
-                if isinstance(self._target, Primary) and preamble == messages.cut_preamble(self._route.epoch):
-                    primary = self._target
-                    with contextlib.closing(await client.keep()) as link:
-                        await serve_cut(self._context, primary, link)
-            else:
-                client.is_direct = True
-                await self._serve(client)
+            await serve(client)
         except Refusal as refusal:
             client.close(refusal.response())
             self._context.log(refusal.state, f"has refused a connection from {client.host}: {refusal}", logging.INFO)
@@ -297,6 +295,24 @@ class _Port:
             pass  # the client has left, is silent, or has failed in the handshake of TLS
         except Exception:  # noqa: BLE001 - a bug that one client meets must not end the sessions of all
             self._context.log("bug", f"has failed with a connection: {traceback.format_exc()}", logging.ERROR)
+
+    async def _serve_any(self, client: ClientHandle) -> None:
+        async with asyncio.timeout(self._context.limits.login_s):
+            header = await client.peek(len(messages.PREAMBLE_HEADER))
+            is_of_cluster = header in (messages.PREAMBLE_HEADER, messages.CUT_HEADER) or header[4:] == greetings.CODE
+            preamble = await client.take(messages.packet_size(header)) if is_of_cluster else b""
+        if header[4:] == greetings.CODE:
+            await self._serve_port(client, preamble)
+        elif header == messages.PREAMBLE_HEADER:
+            await self._serve_older_port(client, preamble)
+        elif header == messages.CUT_HEADER:
+            if isinstance(self._target, Primary) and preamble == messages.cut_preamble(self._route.epoch):
+                primary = self._target
+                with contextlib.closing(await client.keep()) as link:
+                    await serve_cut(self._context, primary, link)
+        else:
+            client.is_direct = True
+            await self._serve(client)
 
     async def _serve_port(self, remote: ClientHandle, packet: bytes) -> None:
         greeting = greetings.decode_greeting(packet, self._context.setup.password)
@@ -306,6 +322,9 @@ class _Port:
         # The owner answers probes itself, so that a slow relay does not make the primary seem lost.
         if greeting.purpose in (Purpose.CLIENT, Purpose.CANCEL):
             await remote.find_relay()
+        if greeting.is_reader and not isinstance(self._target, Primary):
+            await self._reads.serve_port(remote, greeting)
+            return
         primary = await self._ready_primary(greeting.epoch, greeting.port, greeting.certificate)
         if primary is None:
             remote.write(messages.DECLINED)
@@ -321,6 +340,12 @@ class _Port:
         elif greeting.purpose is Purpose.DRAIN:
             self._newcomers.discard(remote)
             self._channel.send(await primary.sessions.drains.drain_port(greeting.port))
+        elif greeting.purpose is Purpose.QUESTIONS:
+            self._newcomers.discard(remote)
+            with contextlib.closing(await remote.keep()) as link:
+                await primary.answers.serve(link, greeting.port)
+        elif greeting.is_reader:
+            await self._reads.serve_forwarded(primary, remote, greeting)
         else:
             await primary.sessions.serve(remote, Origin(greeting.client_host, greeting.port, greeting.number))
 

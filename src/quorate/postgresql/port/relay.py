@@ -17,12 +17,14 @@ from quorate.postgresql.port import event_loop
 from quorate.postgresql.port.clients import Clients
 from quorate.postgresql.port.connection import Delivery
 from quorate.postgresql.port.context import Context, now_s
+from quorate.postgresql.port.reads.connection import ReadQueues
 from quorate.postgresql.port.relay_client import RelayClient, Surroundings
 from quorate.postgresql.port.relay_messages import (
     TO_RELAY,
     Adopt,
     BeginShare,
     Ended,
+    EndReaders,
     FollowTcp,
     IsShut,
     KeyKnown,
@@ -31,6 +33,7 @@ from quorate.postgresql.port.relay_messages import (
     Pass,
     Ping,
     Pong,
+    ReadPass,
     Shut,
     Start,
     TakeStep,
@@ -52,6 +55,7 @@ class _Relay:
     def __init__(self, connection: socket.socket) -> None:
         self._wire = Wire(connection, TO_RELAY, self._on_message, lambda: os._exit(0))
         self._gate: RelayGate[Delivery] = RelayGate()
+        self._read_queues = ReadQueues(self._wire.send)
         self._clients: dict[int, RelayClient] = {}
         self._shares: dict[int, RunningShare] = {}
         self._has_started = asyncio.Event()
@@ -72,6 +76,10 @@ class _Relay:
                 self._wire.send(Pong(time.process_time()))
             case Pass() | Shut() | NewRoute():
                 self._follow_gate(message)
+            case ReadPass():
+                self._read_queues.on_pass(message)
+            case EndReaders():
+                self._read_queues.drop_all()
             case BeginShare():
                 self._shares[message.drain] = RunningShare(self._context, message, self._clients, self._wire.send)
                 self._context.start(self._run_share(message.drain))
@@ -93,7 +101,9 @@ class _Relay:
             self._context = Context(start.setup, start.limits, self._wire.send)
         except OSError as cause:
             event_loop.fail(f"cannot load the certificate {start.setup.certificate} in a relay: {cause}")
-        self._surroundings = Surroundings(self._context, Clients(self._context), self._gate, self._wire.send)
+        self._surroundings = Surroundings(
+            self._context, Clients(self._context), self._gate, self._read_queues, self._wire.send
+        )
         self._has_started.set()
 
     def _configure(self, setup: PortSetup) -> None:

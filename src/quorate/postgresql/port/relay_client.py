@@ -18,6 +18,7 @@ from quorate.postgresql.port.dialogue import Dialogue
 from quorate.postgresql.port.link import Link
 from quorate.postgresql.port.messages import CancelKey, Refusal
 from quorate.postgresql.port.opening import open_server, read_request
+from quorate.postgresql.port.reads.connection import ReaderConnection, ReadQueues
 from quorate.postgresql.port.relay_messages import (
     Abort,
     Adopt,
@@ -49,6 +50,7 @@ class Surroundings(NamedTuple):
     context: Context
     watch: Clients
     gate: RelayGate[Delivery]
+    read_queues: ReadQueues
     # To the owner.
     send: Callable[[ToOwner], None]
 
@@ -64,7 +66,7 @@ class RelayClient:
         # Its session with the server of this node.
         self.connection: Connection | None = None
         self.is_key_known = asyncio.Event()
-        self._context, self._watch, self._gate, self._send = surroundings
+        self._context, self._watch, self._gate, self._read_queues, self._send = surroundings
         self._next_order: Order | None = None
         self._has_order = asyncio.Event()
         self._order_number = 0
@@ -169,19 +171,21 @@ class RelayClient:
         except OSError as cause:
             self._answer(Unreachable(str(cause)))
             return False
-        with contextlib.closing(server):
-            connection = self.connection = Connection(
-                link,
-                server,
-                self.dialogue,
-                gate=self._gate,
-                hold=self._hold,
-                held_bytes_max=context.limits.held_bytes_max,
-            )
+        with contextlib.closing(self._connection_for(work, link, server)) as connection:
+            self.connection = connection
             if await connection.log_in(work.packet):
                 self._answer(LoggedIn())
                 await connection.run(work.primary, self._announce_key)
         return True
+
+    def _connection_for(self, work: LogIn, link: Link, server: Link) -> Connection:
+        context, dialogue = self._context, self.dialogue
+        if work.is_reader:
+            return ReaderConnection(
+                link, server, dialogue, queues=self._read_queues, number=self.number, context=context
+            )
+        bytes_max = context.limits.held_bytes_max
+        return Connection(link, server, dialogue, gate=self._gate, hold=self._hold, held_bytes_max=bytes_max)
 
     async def _announce_key(self, key: CancelKey) -> None:
         self._answer(Keyed(key.pid, key.secret, self.dialogue.application))

@@ -69,6 +69,28 @@ class NewRoute(_Message, frozen=True):
     """End all sessions with the server of this node, and drop their held replies."""
 
 
+# -- readers on a standby; `reads/gate.py` has the rules --------
+
+
+class ReadNeed(_Message, frozen=True):
+    """The relay has held this many requests, or replies, of readers since its start."""
+
+    count: int
+    clients: tuple[int, ...]
+    is_for_requests: bool
+
+
+class ReadPass(_Message, frozen=True):
+    """Release the first `count` of them."""
+
+    count: int
+    is_for_requests: bool
+
+
+class EndReaders(_Message, frozen=True):
+    """All readers have been ended. Drop their held bytes."""
+
+
 # -- what a relay does with a client --------
 
 
@@ -82,6 +104,8 @@ class LogIn(_Message, frozen=True):
     packet: bytes
     # The address of the primary's port, which the session is told.
     primary: str
+    # Whether the server is a standby. The session is then told the read port of this node instead.
+    is_reader: bool = False
 
 
 class Greet(_Message, frozen=True):
@@ -255,6 +279,8 @@ ToRelay: TypeAlias = (
     | Pass
     | Shut
     | NewRoute
+    | ReadPass
+    | EndReaders
     | Adopt
     | Order
     | KeyKnown
@@ -262,7 +288,7 @@ ToRelay: TypeAlias = (
     | BeginShare
     | TakeStep
 )
-ToOwner: TypeAlias = LogLine | Pong | Need | IsShut | Answer | Ended | ShareReport
+ToOwner: TypeAlias = LogLine | Pong | Need | ReadNeed | IsShut | Answer | Ended | ShareReport
 
 TO_RELAY: Final[msgspec.msgpack.Decoder[ToRelay]] = msgspec.msgpack.Decoder(ToRelay)
 TO_OWNER: Final[msgspec.msgpack.Decoder[ToOwner]] = msgspec.msgpack.Decoder(ToOwner)

@@ -24,6 +24,7 @@ from quorate.postgresql.channel import KnownHosts, LogLine, RelayLoad
 from quorate.postgresql.port import relay as relay_program
 from quorate.postgresql.port.context import Context, now_s
 from quorate.postgresql.port.leases import Leases
+from quorate.postgresql.port.reads.needs import ReadNeeds
 from quorate.postgresql.port.relay_messages import (
     TO_OWNER,
     Answer,
@@ -32,6 +33,7 @@ from quorate.postgresql.port.relay_messages import (
     Need,
     Ping,
     Pong,
+    ReadNeed,
     ShareReport,
     Start,
     ToOwner,
@@ -83,7 +85,7 @@ def _spawn_relay() -> Child:
 class Relay:
     """One process."""
 
-    def __init__(self, child: Child, context: Context, leases: Leases) -> None:
+    def __init__(self, child: Child, context: Context, leases: Leases, read_needs: ReadNeeds) -> None:
         self.pid = child.pid
         # For each of its clients, the function that takes the messages about it.
         self.clients: dict[int, Callable[[Answer | Ended], None]] = {}
@@ -97,7 +99,7 @@ class Relay:
         self.has_ended = asyncio.Event()
         # The clients that it had at its end.
         self.lost_count = 0
-        self._context, self._leases = context, leases
+        self._context, self._leases, self._read_needs = context, leases, read_needs
         # When the unanswered `Ping` was sent.
         self._asked_at: float | None = None
         self._has_answered = asyncio.Event()
@@ -145,6 +147,8 @@ class Relay:
                 self._has_answered.set()
             case Need():
                 self._leases.on_need(self, message)
+            case ReadNeed():
+                self._read_needs.on_need(self, message)
             case IsShut():
                 self._leases.on_is_shut(self)
             case ShareReport():
@@ -169,8 +173,9 @@ class Relays:
 
     def __init__(self, context: Context, leases: Leases, children: list[Child]) -> None:
         self._context, self._leases = context, leases
+        self.read_needs = ReadNeeds()
         self._hosts = KnownHosts()
-        self._relays = [Relay(child, context, leases) for child in children]
+        self._relays = [Relay(child, context, leases, self.read_needs) for child in children]
         self._choice_numbers = itertools.count(1)
         for relay in self._relays:
             context.start(self._keep(relay))
@@ -223,7 +228,7 @@ class Relays:
     async def _start(self) -> Relay:
         while True:
             try:
-                relay = Relay(_spawn_relay(), self._context, self._leases)
+                relay = Relay(_spawn_relay(), self._context, self._leases, self.read_needs)
             except OSError as cause:
                 self._context.log("spawn", f"cannot start a relay: {cause}", logging.ERROR)
                 await asyncio.sleep(_RESTART_PAUSE_S)

@@ -35,6 +35,8 @@ class Sessions:
         own_session: reads the settings of the roles and databases.
         cancel: passes the request of a known session to the server.
         on_unreachable: is called when a relay cannot connect to the server.
+        amend: completes the condition that the ports are told.
+        is_standby: whether the sessions are those of readers on a standby.
     """
 
     def __init__(
@@ -44,14 +46,18 @@ class Sessions:
         own_session: OwnSession,
         cancel: Callable[[CancelKey], Awaitable[None]],
         on_unreachable: Callable[[], None],
+        amend: Callable[[Condition], Condition],
+        *,
+        is_standby: bool = False,
     ) -> None:
         # All connections by the numbers of their clients, and those that have a key by their backends.
         self.by_number: dict[int, SessionRecord] = {}
         self.by_pid: dict[int, SessionRecord] = {}
-        self.drains = Drains(context, self.by_number.values(), self._announce_condition)
+        self.drains = Drains(context, self.by_number.values(), self.announce_condition)
         self.other_ports = OtherPorts(self._condition_for)
         self._context, self._newcomers = context, newcomers
         self._pass_cancel, self._on_unreachable = cancel, on_unreachable
+        self._amend, self._is_standby = amend, is_standby
         self._places: Places[SessionRecord] = Places(context.limits.protected_login_s)
         # A connection for replication needs one of these first.
         self._senders: Places[SessionRecord] = Places(context.limits.protected_login_s)
@@ -69,11 +75,19 @@ class Sessions:
 
     def drain_condition(self, port: str) -> Condition:
         """Return what the listener of a port must know."""
-        return Condition(
+        condition = Condition(
             is_draining=self.drains.holds_connections,
             expects_cancels=self.drains.expects_cancels(port),
             has_one_certificate=self.other_ports.all_have(self._context.certificate_digest),
         )
+        return self._amend(condition)
+
+    def find(self, key: CancelKey) -> SessionRecord | None:
+        """Return the session that has a key."""
+        record = self.by_pid.get(key.pid)
+        if record is None or record.key is None or not hmac.compare_digest(record.key.secret, key.secret):
+            return None
+        return record
 
     async def serve(self, client: ClientHandle, origin: Origin, request: Request | None = None) -> None:
         """Serve a client until its end, given its request if that was read already. Raise Refusal or OSError.
@@ -112,7 +126,8 @@ class Sessions:
         }
         return replace(self.drain_condition(port), session_tcp=session_tcp)
 
-    def _announce_condition(self) -> None:
+    def announce_condition(self) -> None:
+        """Tell all ports at once, and not only at their next probes."""
         self.other_ports.announce_change()
         self._context.announce_change()
 
@@ -130,10 +145,13 @@ class Sessions:
                 if reason := self._why_closed(request):
                     raise Refusal(messages.DATABASE_CLOSED, reason)
                 await self._take_places(record, request)
-                client.order(LogIn(request.packet, self._context.setup.address))
+                setup = self._context.setup
+                address = setup.read_address if self._is_standby else setup.address
+                client.order(LogIn(request.packet, address, is_reader=self._is_standby))
                 if isinstance(result := await client.result(), Unreachable):
                     self._on_unreachable()
-                    text = f"cannot connect to the primary's server: {result.reason}"
+                    role = "standby" if self._is_standby else "primary"
+                    text = f"cannot connect to the {role}'s server: {result.reason}"
                     raise Refusal(messages.CANNOT_CONNECT_NOW, text)
         except TimeoutError:
             if record.verdict is Verdict.EVICTED:
@@ -160,8 +178,7 @@ class Sessions:
 
     async def _cancel(self, client: ClientHandle, key: CancelKey) -> None:
         """Handle a cancel request. One with an unknown key reaches neither the gate nor the server."""
-        target = self.by_pid.get(key.pid)
-        if target is None or target.key is None or not hmac.compare_digest(target.key.secret, key.secret):
+        if self.find(key) is None:
             client.close()
             return
         await self._pass_cancel(key)

@@ -26,7 +26,16 @@ from quorate.postgresql.positions import History, parse_lsn
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import Copy, Readiness, Record
 from quorate.postgresql.server import Server
-from quorate.postgresql.session import NO_TIMEOUTS, OPERATOR_ROLE, OWN_ROLE, Login, Session, SqlFailed, password_of
+from quorate.postgresql.session import (
+    NO_TIMEOUTS,
+    OPERATOR_ROLE,
+    OWN_ROLE,
+    Login,
+    Session,
+    SqlFailed,
+    looks_like_own_process,
+    password_of,
+)
 from quorate.postgresql.settings import (
     NO_STANDBY,
     OF_THE_PRIMARY,
@@ -58,6 +67,8 @@ _KILL_S: Final = 10.0
 _LOG_BYTES_MAX: Final = 16 << 20
 # The state in the control file after the last checkpoint of a primary.
 _SHUT_DOWN: Final = 1
+# Only the title of a process with a client has its host and port.
+_CLIENT_PORT: Final = re.compile(r"\S\(\d+\)")
 _RECOVERY_TITLE: Final = re.compile(r"startup (?:recovering|waiting for) ([0-9A-F]{24})")
 
 
@@ -231,6 +242,12 @@ class Instance:
         if is_needed != self._holds_wal:
             self._holds_wal = is_needed
             self.configure()
+
+    def mute_feedback(self, *, is_needed: bool) -> None:
+        """Keep a standby from holding dead rows on its primary, or follow the settings again."""
+        if is_needed != ("hot_standby_feedback" in self._of_role):
+            self._of_role.pop("hot_standby_feedback", None)
+            self.configure(**({"hot_standby_feedback": "off"} if is_needed else {}))
 
     def _settings_of(self, setup: Setup, programs: Programs) -> dict[str, str]:
         home = self.home
@@ -474,6 +491,8 @@ class Instance:
             passfile.unlink()
         if stops_server or self.may_be_primary or not self.is_running or not self._has_ended_receiver():
             self.kill()
+        elif self.setup.read_listen:
+            self._end_readers()
         self._fenced_control = self.home.control()
         copy = self.home.examine(replayed_lsn := self._replayed_lsn())
         self.unreplayed_bytes = copy.position.lsn - replayed_lsn if copy and copy.position and replayed_lsn else 0
@@ -516,6 +535,17 @@ class Instance:
         progress = self.progress("walreceiver")
         self.wait_until(lambda: has_none() or progress.idle_s() > _RECEIVER_IDLE_S, _KILL_S)
         return has_none()
+
+    def _end_readers(self) -> None:
+        """A reader would delay the replay, and could write after a promotion. The port ends them too, unless it hangs.
+
+        The receiver has ended, so the port passes no new request. A login that has no title yet needs one more. No
+        statement begins after the signal, so nothing waits for the end of a backend.
+        """
+        own = f"postgres: {self._name}: "
+        titles = {pid: line.removeprefix(own) for pid, line in command_lines().items() if line.startswith(own)}
+        clients = [pid for pid, title in titles.items() if _CLIENT_PORT.search(title)]
+        _send([pid for pid in clients if not looks_like_own_process(titles[pid])], signal.SIGTERM)
 
     def _replayed_lsn(self) -> int:
         """Return 0 if the server does not say. The position does not depend on it."""

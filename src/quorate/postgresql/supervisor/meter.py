@@ -9,6 +9,7 @@ from typing import Final
 from quorate.postgresql.positions import History, Position
 from quorate.postgresql.record import Record
 from quorate.postgresql.session import Session, SqlFailed
+from quorate.postgresql.supervisor.home import SLOT_PREFIX
 from quorate.postgresql.supervisor.instance import Instance
 
 _INTERVAL_S: Final = 1.0
@@ -39,7 +40,9 @@ SELECT json_strip_nulls(json_build_object(
   'blocked_count', (SELECT count(*) FROM sessions WHERE wait_event_type = 'Lock'),
   'longest_block_s', (SELECT greatest(0, extract(epoch FROM now() - waitstart)) FROM longest),
   'blocker_pid', (SELECT (pg_blocking_pids(pid))[1] FROM longest),
-  'transaction_id_age', (SELECT max(greatest(age(datfrozenxid), mxid_age(datminmxid))) FROM pg_database)
+  'transaction_id_age', (SELECT max(greatest(age(datfrozenxid), mxid_age(datminmxid))) FROM pg_database),
+  'standby_xmin_age', (SELECT json_object_agg(substring(slot_name FROM '[0-9]+$'), greatest(0, age(xmin)))
+    FROM pg_replication_slots WHERE slot_name ~ '^{slot_prefix}[0-9]+$' AND xmin IS NOT NULL)
 )) FROM wal"""
 
 
@@ -97,7 +100,7 @@ class Meter:
             while (record := self._measurable_record()) is not None and record.epoch == first.epoch:
                 names = ", ".join(f"({node}, '{record.standby_name(node)}')" for node in record.nodes)
                 try:
-                    self._measured = (record.epoch, session.value(_LOAD.format(names=names)))
+                    self._measured = (record.epoch, session.value(_LOAD.format(names=names, slot_prefix=SLOT_PREFIX)))
                 except SqlFailed:  # the watch reports a primary that does not answer
                     return
                 time.sleep(_INTERVAL_S)

@@ -22,6 +22,7 @@ from quorate.postgresql.channel import (
     LEASE_S,
     BeginDrain,
     Drained,
+    Follow,
     Interrupt,
     Interrupted,
     KnownHosts,
@@ -57,6 +58,7 @@ class PortProcess:
         self._setup, self._clock = setup, clock
         self._route, self._reach, self._hosts = Route(), Reach(), KnownHosts()
         self._to_node = to_node
+        self._follow = Follow()
         # The end of the last drain of this port's own sessions.
         self._drained: Drained | None = None
         self._is_drained = threading.Event()
@@ -72,6 +74,13 @@ class PortProcess:
             if route != self._route:
                 self._route = route
                 self._send(route)
+
+    def set_follow(self, follow: Follow) -> None:
+        """Tell the port whether the server of its node may serve readers."""
+        with self._lock:
+            if follow != self._follow:
+                self._follow = follow
+                self._send(follow)
 
     def set_reach(self, reach: Reach) -> None:
         """Tell the port whether its node is cut off."""
@@ -150,7 +159,8 @@ class PortProcess:
         with other:
             command = [sys.executable, "-P", "-m", "quorate.postgresql.port"]
             process = subprocess.Popen(command, stdin=other.fileno(), process_group=0)
-        own.sendall(framed(self._setup) + framed(self._hosts) + framed(self._route) + framed(self._reach))
+        first: list[Message] = [self._setup, self._hosts, self._route, self._reach, self._follow]
+        own.sendall(b"".join(map(framed, first)))
         return process, own
 
     def _send(self, message: Message) -> None:

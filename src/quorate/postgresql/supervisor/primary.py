@@ -19,6 +19,7 @@ from quorate.postgresql.supervisor.home import SLOT_PREFIX
 from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.lags import Lags, Sender
 from quorate.postgresql.supervisor.own_roles import OwnRoles, is_lockout
+from quorate.postgresql.supervisor.readers import AbandonedHorizons
 from quorate.postgresql.supervisor.subscriptions import make_subscriptions_synchronous
 from quorate.postgresql.supervisor.unlogged_sequences import BlankSequences
 from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES, has_first_page, read_history, segment_name
@@ -42,6 +43,8 @@ _WITHOUT_COMMIT: Final = "SELECT pg_logical_emit_message(false, 'quorate', '')"
 _NO_TRANSACTION_ID: Final = "54000"
 _STANDBYS: Final = """SELECT application_name, pid, flush_lsn, coalesce(replay_lsn, '0/0'), flush_lsn >= {}
 FROM pg_stat_replication WHERE state IN ('streaming', 'catchup') AND flush_lsn IS NOT NULL"""
+_SLOTS: Final = f"""SELECT slot_name, active, wal_status, xmin FROM pg_replication_slots
+WHERE slot_name ^@ '{SLOT_PREFIX}'"""
 _HAS_DAMAGE: Final = f"""SELECT (SELECT sum(checksum_failures) > 0 FROM pg_stat_database)
   OR EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = '{DAMAGE_SLOT}')"""
 
@@ -64,6 +67,7 @@ class Primary:
         # The members that have not streamed in this epoch, and may still need the WAL from before it.
         self._awaited = {*record.all_members} - {self._node}
         self._needs_checkpoint = True
+        self._horizons = AbandonedHorizons(instance, record)
         self._analysis: Analysis | None = None
         # The name and the inode of the file of WAL at the last look.
         self._segment = ("", 0)
@@ -322,14 +326,17 @@ class Primary:
 
     def _keep_slots(self, standbys: Collection[int], *, is_space_tight: bool) -> None:
         sql, wanted = self._instance.sql, {f"{SLOT_PREFIX}{node}" for node in standbys}
-        query = f"SELECT slot_name, active, wal_status FROM pg_replication_slots WHERE slot_name ^@ '{SLOT_PREFIX}'"
-        for name, is_active, wal_status in sql.rows(query):
+        abandoned = []
+        for name, is_active, wal_status, horizon in sql.rows(_SLOTS):
             is_in_the_way = is_space_tight and wal_status in ("extended", "unreserved")
             if is_active == "f" and (name not in wanted or wal_status == "lost" or is_in_the_way):
                 sql.rows(f"SELECT pg_drop_replication_slot({quoted_text(name)})")
                 self._awaited = {node for node in self._awaited if name != f"{SLOT_PREFIX}{node}"}
             else:
                 wanted.discard(name)
+                if horizon and is_active == "f":
+                    abandoned.append(name)
+        self._horizons.look(abandoned)
         for name in sorted(wanted):
             sql.rows(f"SELECT pg_create_physical_replication_slot('{name}', true)")
 

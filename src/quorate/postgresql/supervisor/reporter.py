@@ -15,6 +15,7 @@ from quorate.postgresql.supervisor.primary import Primary
 from quorate.postgresql.supervisor.router import Router
 from quorate.postgresql.supervisor.routine import LOOK_S
 from quorate.postgresql.supervisor.space import Space, SpaceGuard
+from quorate.postgresql.supervisor.standby import Standby
 from quorate.postgresql.supervisor.watch import Watch
 from quorate.postgresql.versions import why_missing
 
@@ -31,7 +32,7 @@ class Reporter:
     space: SpaceGuard
     meter: Meter
     # Returns what the main thread does, in words, and what belongs to its role and its epoch.
-    state: Callable[[], tuple[str, Primary | None, Watch | None]]
+    state: Callable[[], tuple[str, Primary | None, Standby | None, Watch | None]]
 
     def run(self) -> None:
         """Never return. This thread also replaces a port that hangs, and keeps the addresses current."""
@@ -41,7 +42,7 @@ class Reporter:
                 work_count = self.instance.work_count
             self.router.port.look()
             self.router.update_hosts()
-            port, (activity, primary, watch) = self.router.port.report, self.state()
+            port, (activity, primary, standby, watch) = self.router.port.report, self.state()
             report = Report(
                 activity=activity,
                 is_listening=port is not None,
@@ -57,6 +58,9 @@ class Reporter:
                 load=self.meter.load,
                 port_refusal=port.refusal if port else "",
                 client_hosts=port.client_hosts if port else {},
+                read_route=port.read_route if port else "",
+                read_session_count=port.read_session_count if port else 0,
+                oldest_report_s=standby.oldest_report_s if standby else 0.0,
                 relays=port.relays if port else (),
                 port_processor_s=port.processor_s if port else 0.0,
             )

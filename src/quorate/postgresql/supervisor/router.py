@@ -87,6 +87,8 @@ class Router:
             address=self._link.public(setup.listen),
             settings=setup.cluster_settings | setup.settings,
             closed_databases=self._closed_databases,
+            read_listen=setup.read_listen,
+            read_address=setup.read_listen and self._link.public(setup.read_listen),
             relay_count=setup.relay_count,
         )
 

@@ -12,6 +12,7 @@ from quorate.postgresql.session import Session, SqlFailed
 from quorate.postgresql.steps import Fault
 from quorate.postgresql.supervisor.home import SLOT_PREFIX
 from quorate.postgresql.supervisor.instance import Instance
+from quorate.postgresql.supervisor.readers import limit_readers
 from quorate.postgresql.supervisor.wal_files import has_first_page, segment_name
 
 log = logging.getLogger("quorate.postgresql")
@@ -57,6 +58,7 @@ class Standby:
         self._recovery = instance.progress("startup", polls=True)
         self._may_have_logical_slots = True
         self.error = ""
+        self.oldest_report_s = 0.0
         # Set by the routine, after a look.
         self.fault: Fault | None = None
         instance.aim_at(history)
@@ -80,6 +82,8 @@ class Standby:
             if self._may_have_logical_slots and receiver == "streaming":
                 self._instance.sql.rows(_DROP_LOGICAL_SLOTS)
                 self._may_have_logical_slots = False
+            if self._instance.setup.read_listen:
+                self.oldest_report_s = limit_readers(self._instance)
         except SqlFailed as error:
             if not error.state:
                 return Condition.NEEDS_RESTART if clock.since(self._answered_s) > _STUCK_S else Condition.WAITING

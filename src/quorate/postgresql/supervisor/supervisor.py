@@ -22,7 +22,7 @@ from msgspec.structs import replace
 
 from quorate.kernel.errors import QuorateError, Stopped
 from quorate.postgresql import steps
-from quorate.postgresql.channel import LEASE_S, BeginDrain, Waiting
+from quorate.postgresql.channel import LEASE_S, BeginDrain, Follow, Waiting
 from quorate.postgresql.election import REPLAY_PATIENCE_S, Election
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import Entry, Readiness, Record, listed
@@ -111,7 +111,7 @@ class Supervisor:
             failures=self._failures,
             space=self._space,
             meter=self._meter,
-            state=lambda: (self._activity, self._primary, self._watches.current),
+            state=lambda: (self._activity, self._primary, self._standby, self._watches.current),
         )
         threading.Thread(target=reporter.run, name="report", daemon=True).start()
         while not self._link.is_stopping and self._take_next_step():
@@ -141,6 +141,7 @@ class Supervisor:
             self._upgrader.look(record)
             self._notice_end_of_server()
             self._notice_lacks(record)
+            self._offer_standby()
             signs = self._observe(record, seen)
             # After the signs: if they let the primary serve, then these findings are at least as new.
             self._router.close_databases(dict(self._inventory.findings.closed))
@@ -303,6 +304,12 @@ class Supervisor:
             self._standby = None
         self._activity = {Leading: "primary", Following: "standby"}.get(type(role), "waiting")
         self._router.lead(role if isinstance(role, Leading) else None)
+        self._offer_standby()
+
+    def _offer_standby(self) -> None:
+        """Without an extension or a collation, or with damaged pages, its readers would get errors or wrong rows."""
+        role, is_unfit = self._role, self._inventory.findings.lacks or self._failures.has_damaged_pages
+        self._router.port.set_follow(Follow(role.epoch if isinstance(role, Following) and not is_unfit else 0))
 
     def _take(self, step: Step, record: Record, version: int, signs: Signs) -> None:
         match step:
@@ -401,6 +408,8 @@ class Supervisor:
                 self._shorten_stop()
                 if isinstance(self._role, Leading):
                     self._router.port.drain(BeginDrain())
+                elif self._setup.read_listen:
+                    self._router.port.drain(BeginDrain(has_only_readers=True))
             self._stop_in_order()
         self._inventory.has_lost_shared_memory = False
 

@@ -208,6 +208,7 @@ POSTGRESQL: Final = {
     "postgresql_standbys_missing": "Members that do not replicate.",
     "postgresql_standby_lag_bytes": "WAL of the primary that a standby has not replayed.",
     "postgresql_standby_lag_seconds": "Delay of the last WAL that a standby has replayed.",
+    "postgresql_standby_xmin_age": "Transactions whose dead rows the primary keeps for the readers of a standby.",
     "postgresql_connections": "Sessions of applications and operators on the primary.",
     "postgresql_connections_max": "Sessions that applications may have.",
     "postgresql_oldest_transaction_seconds": "Age of the oldest open or prepared transaction on the primary.",

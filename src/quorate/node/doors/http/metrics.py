@@ -116,6 +116,8 @@ def _put_postgresql(page: _Page, info: PostgresqlInfo) -> None:
     page.put("postgresql_blocked_queries", load.blocked_count)
     page.put("postgresql_longest_block_seconds", load.longest_block_s)
     page.put("postgresql_transaction_id_age", load.transaction_id_age)
+    for node, age in load.standby_xmin_age.items():
+        page.put("postgresql_standby_xmin_age", age, standby=node)
 
 
 def _put_data(page: _Page, overview: Overview) -> None:

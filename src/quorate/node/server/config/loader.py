@@ -212,7 +212,7 @@ def _check_postgresql(config: Config, name: str) -> None:
             f"{config.design} can lose or withhold. Use raft, or a synchronous design with witnesses = 0"
         )
     taken = {text.rpartition(":")[2]: f"listen.{key}" for key, text in msgspec.structs.asdict(config.listen).items()}
-    for key in ("listen", "server"):
+    for key in ("listen", "server", "read_listen") if table.read_listen else ("listen", "server"):
         port = parse_address(getattr(table, key), f"{name}: postgresql.{key}").port
         if not port or str(port) in taken:
             other = f"that of {taken[str(port)]}" if port else "0"

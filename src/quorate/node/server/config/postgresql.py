@@ -3,7 +3,7 @@
 import msgspec
 
 from quorate.postgresql.setting_syntax import unquoted
-from quorate.postgresql.settings import why_refused
+from quorate.postgresql.settings import READER_DELAYS, why_refused
 
 
 class Postgresql(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -13,6 +13,10 @@ class Postgresql(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     listen: str = ""
     # Where the server of this node listens, for the other nodes. They use this port and the host in [peers].
     server: str = ""
+    # The [read port](../postgresql/reports.md), for reports on standbys, as host:port. "": there is none.
+    read_listen: str = ""
+    # A reader on this node's standby whose transaction is older is ended. Greater: more dead rows on the primary.
+    read_transaction_ms_max: int = 3_600_000
     # The folder of `postgres` and `initdb`; for a major upgrade, two folders with a colon between them. Default:
     # that of the PATH, and those of the packages of Debian and Red Hat.
     programs: str = ""
@@ -36,6 +40,10 @@ class Postgresql(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def __post_init__(self) -> None:
         if bool(self.listen) != bool(self.server):
             raise ValueError("listen and server are needed together")
+        if self.read_listen and not self.listen:
+            raise ValueError("read_listen needs listen and server")
+        if not 1_000 <= self.read_transaction_ms_max <= 7 * 86_400_000:
+            raise ValueError(f"read_transaction_ms_max must be from 1 s to 7 days, got {self.read_transaction_ms_max}")
         if bool(self.certificate) != bool(self.key):
             raise ValueError("certificate and key are needed together")
         if not (self.app_password.isascii() and self.app_password.isprintable()):
@@ -47,11 +55,13 @@ class Postgresql(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         for name, value in self.setting_texts.items():
             if reason := why_refused(name, value):
                 raise ValueError(f"settings.{name}: {reason}")
+            if self.read_listen and name in READER_DELAYS:
+                raise ValueError(f"settings.{name}: with read_listen it is fixed, so that readers delay no failover")
 
     @property
-    def addresses(self) -> tuple[str, str]:
-        """Both addresses."""
-        return self.listen, self.server
+    def addresses(self) -> tuple[str, str, str]:
+        """Where it listens; each may be empty."""
+        return self.listen, self.server, self.read_listen
 
     def relay_count_for(self, core_count: int) -> int:
         """Return the number of relays. For the smallest statements, they need about as many cores as the server."""

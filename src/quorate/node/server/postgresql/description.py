@@ -54,6 +54,10 @@ def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlI
         client_hosts={pid: report.client_hosts[pid] for pid in named_pids if pid in report.client_hosts},
         relays=tuple(RelayLoad(relay.pid, relay.session_count, relay.processor_s) for relay in report.relays),
         port_processor_s=report.port_processor_s,
+        read_port=_read_port(config),
+        read_route=report.read_route,
+        read_session_count=report.read_session_count,
+        oldest_report_s=report.oldest_report_s,
     )
     own = [*report.problems, *_of_settings(report)]
     if stored.report is None and config.postgresql.listen:
@@ -70,6 +74,13 @@ def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlI
         ),
     ]
     return msgspec.structs.replace(info, problems=problems)
+
+
+def _read_port(config: Config) -> str:
+    """The record does not have it, because a node of version 0.5.0 would drop it with each change."""
+    if not (listen := config.postgresql.read_listen):
+        return ""
+    return f"{config.peers[config.node].rpartition(':')[0]}:{listen.rpartition(':')[2]}"
 
 
 def _of_election(record: Record) -> Iterator[str]:
