@@ -22,6 +22,7 @@ from quorate.cli.postgresql_collations import repair
 from quorate.cli.postgresql_costs import history, statements, tables
 from quorate.cli.postgresql_import import import_
 from quorate.cli.postgresql_logs import logs
+from quorate.cli.postgresql_reader import reader
 from quorate.cli.postgresql_sessions import cancel, sessions
 from quorate.cli.postgresql_settings import settings
 from quorate.cli.postgresql_status import status
@@ -129,6 +130,7 @@ def create(
     print_settings(info, name, owner, password, authority_of(access, info))
 
 
+app.command()(reader)
 app.command("import")(import_)
 app.command("repair-collations")(repair)
 app.command()(settings)

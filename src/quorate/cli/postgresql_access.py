@@ -5,9 +5,10 @@ import json
 import re
 import ssl
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, TypeVar
+from urllib.parse import quote
 
 import msgspec
 
@@ -112,11 +113,16 @@ def wait_for_tested_backup(access: Access, timeout_s: float) -> str:
     return wait_for(check, timeout_s)
 
 
+def check_name(what: str, text: str) -> None:
+    """Raise UsageError unless a new database or role may have a name."""
+    if not _NAME.fullmatch(text):
+        raise UsageError(f"{what} must have up to 63 lower-case letters, digits and _, got {text!r}")
+
+
 def check_names(*, database: str, owner: str) -> None:
     """Raise UsageError unless a new database and its owner may have these names."""
-    for what, text in (("the name", database), ("--owner", owner)):
-        if not _NAME.fullmatch(text):
-            raise UsageError(f"{what} must have up to 63 lower-case letters, digits and _, got {text!r}")
+    check_name("the name", database)
+    check_name("--owner", owner)
     if owner in (OPERATOR_ROLE, OWN_ROLE):
         raise UsageError(f"the role {owner} is a superuser, which applications do not get; give another --owner")
 
@@ -155,16 +161,56 @@ def print_settings(info: PostgresqlInfo, name: str, owner: str, password: str, a
 
     Scripts take the first line as a URL, and the rest as Python. The line with DATABASE_URL suits a shell too.
     """
+    ports, password = list(info.ports.values()), _password_to_print(owner, password)
+    place, options = (f"{owner}:{password}", ports, name), _options(authority)
+    _print_urls("DATABASE_URL", *place, authority)
+    echo('\n# Django\nDATABASES = {\n    "default": {')
+    _print_entries(_django_entry("django.db.backends.postgresql", ports, name, owner, password, options), indent=8)
+    echo("    }\n}\n\n# SQLAlchemy")
+    echo(f'engine = create_engine("{urls.sqlalchemy_url(*place, options)}", pool_pre_ping=True)')
+    echo("# Then call quorate.sqlalchemy.follow_primary(engine). With +asyncpg, this URL needs that call.")
+
+
+def print_reader_settings(ports: Sequence[str], database: str, user: str, password: str, authority: str) -> None:
+    """Do the same for a login at the read ports."""
+    password = _password_to_print(user, password)
+    place, options = (f"{user}:{password}", ports, quote(database, safe="")), _options(authority)
+    _print_urls("REPORTS_URL", *place, authority)
+    echo('\n# Django: Order.objects.using("reports")\nDATABASES["reports"] = {')
+    entry = _django_entry("quorate.django.reports", ports, database, user, password, options)
+    _print_entries(entry | {"TEST": {"MIRROR": "default"}}, indent=4)
+    echo("}\n\n# SQLAlchemy")
+    echo(f'reports = create_engine("{urls.sqlalchemy_url(*place, options)}", pool_pre_ping=True)')
+
+
+def _password_to_print(user: str, password: str) -> str:
     if not password:
-        echo(f"The role {owner} exists already, so replace PASSWORD by its password.", err=True)
-        password = "PASSWORD"
-    addresses = [parse_address(text, "node") for text in info.ports.values()]
-    tls = {"sslmode": "verify-full", "sslrootcert": authority} if authority else {}
-    options = {"connect_timeout": CONNECT_TIMEOUT_S, **_SILENCE_OPTIONS, **tls}
-    django = {
-        "ENGINE": "django.db.backends.postgresql",
-        "NAME": name,
-        "USER": owner,
+        echo(f"The role {user} exists already, so replace PASSWORD by its password.", err=True)
+    return password or "PASSWORD"
+
+
+def _tls_options(authority: str) -> dict[str, str]:
+    return {"sslmode": "verify-full", "sslrootcert": authority} if authority else {}
+
+
+def _options(authority: str) -> dict[str, object]:
+    return {"connect_timeout": CONNECT_TIMEOUT_S, **_SILENCE_OPTIONS, **_tls_options(authority)}
+
+
+def _print_urls(variable: str, login: str, ports: Sequence[str], database: str, authority: str) -> None:
+    echo(urls.plain_url(login, ports, database, _tls_options(authority)))
+    echo("\n# psql, psycopg and dj-database-url. Unlike the first line, this URL passes a machine that is off.")
+    echo(f'{variable}="{urls.libpq_url(login, ports, database, _options(authority))}"')
+
+
+def _django_entry(
+    engine: str, ports: Sequence[str], database: str, user: str, password: str, options: Mapping[str, object]
+) -> dict[str, object]:
+    addresses = [parse_address(text, "node") for text in ports]
+    return {
+        "ENGINE": engine,
+        "NAME": database,
+        "USER": user,
         "PASSWORD": password,
         "HOST": ",".join(address.host for address in addresses),
         "PORT": ",".join(str(address.port) for address in addresses),
@@ -172,13 +218,8 @@ def print_settings(info: PostgresqlInfo, name: str, owner: str, password: str, a
         "CONN_MAX_AGE": 60,
         "CONN_HEALTH_CHECKS": True,
     }
-    place = (f"{owner}:{password}", list(info.ports.values()), name)
-    echo(urls.plain_url(*place, tls))
-    echo("\n# psql, psycopg and dj-database-url. Unlike the first line, this URL passes a machine that is off.")
-    echo(f'DATABASE_URL="{urls.libpq_url(*place, options)}"')
-    echo('\n# Django\nDATABASES = {\n    "default": {')
-    for key, value in django.items():
-        echo(f'        "{key}": {value if isinstance(value, bool) else json.dumps(value)},')
-    echo("    }\n}\n\n# SQLAlchemy")
-    echo(f'engine = create_engine("{urls.sqlalchemy_url(*place, options)}", pool_pre_ping=True)')
-    echo("# Then call quorate.sqlalchemy.follow_primary(engine). With +asyncpg, this URL needs that call.")
+
+
+def _print_entries(entries: Mapping[str, object], *, indent: int) -> None:
+    for key, value in entries.items():
+        echo(f'{" " * indent}"{key}": {value if isinstance(value, bool) else json.dumps(value)},')

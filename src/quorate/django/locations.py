@@ -24,7 +24,7 @@ from quorate.api import CONNECTION_OPTIONS, SyncDatabase, parse_url, shared_clie
 from quorate.api.url_parts import url_of_parts, with_client_options
 from quorate.base.common.slots import place_of
 from quorate.client import Database, key_observers
-from quorate.django import internals, real_keys
+from quorate.django import internals, real_keys, reports
 from quorate.django.leftovers import remove_work
 from quorate.django.shared_store import address_of
 from quorate.kernel.errors import QuorateError, UsageError
@@ -177,7 +177,7 @@ def _with_login_of_environment(options: dict[str, Any]) -> dict[str, Any]:
 @functools.cache
 def _is_our_engine(engine: str) -> bool:
     if engine.startswith(("quorate.", "django.")):
-        return engine.startswith("quorate.")
+        return engine.startswith("quorate.") and engine != reports.ENGINE
     with contextlib.suppress(ImproperlyConfigured):  # the driver of an unused database may be missing
         return hasattr(load_backend(engine).DatabaseWrapper, "_join")
     return False

@@ -22,6 +22,7 @@ from quorate.client import Database
 from quorate.django.handlers import JoiningWrapper, watch_blocks
 from quorate.django.host_order import parameters_of
 from quorate.django.locations import Location, _is_testing, broker_urls, locate_project, project_url
+from quorate.django.reports import ENGINE
 from quorate.django.tickets.outages import connection_failure
 from quorate.django.tickets.outbox import DjangoOutbox, run_on
 from quorate.django.tickets.watchers import watcher_of
@@ -256,7 +257,7 @@ def is_routed_away(alias: str) -> bool:
 def declare_sources() -> None:
     """Register the databases that can have tickets, unless they are registered. This connects to nothing."""
     for alias in connections:
-        if tickets.source_named(alias) or is_routed_away(alias):
+        if tickets.source_named(alias) or is_routed_away(alias) or connections.settings[alias]["ENGINE"] == ENGINE:
             continue
         with contextlib.suppress(ImproperlyConfigured):  # the driver of an unused database may be missing
             is_moved = isinstance(connections[alias], JoiningWrapper)

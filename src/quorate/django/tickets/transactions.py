@@ -8,6 +8,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 
 from quorate.django.cluster_wrapper import ClusterWrapper
 from quorate.django.locations import Location
+from quorate.django.reports import is_for_reports
 from quorate.django.tickets.tasks import never_commits
 from quorate.django.tickets.watchers import ticks_of_context, watcher_of
 from quorate.kernel.errors import UsageError
@@ -61,7 +62,11 @@ def choose_transaction(location: Location, alias: str | None) -> TransactionChoi
     if alias is not None and alias not in connections.settings:
         raise UsageError(f"database must be one of {', '.join(connections.settings)}, got {alias!r}")
     ticks = transactions_of_coroutine()
-    transactions = [wrapper for wrapper in (*open_transactions(), *ticks) if alias in (None, wrapper.alias)]
+    transactions = [
+        wrapper
+        for wrapper in (*open_transactions(), *ticks)
+        if alias == wrapper.alias or (alias is None and not is_for_reports(wrapper))
+    ]
     in_cluster = [
         wrapper
         for wrapper in transactions
@@ -84,6 +89,7 @@ def _manual_transactions() -> list[BaseDatabaseWrapper]:
         if wrapper.connection is not None
         and not (wrapper.in_atomic_block or wrapper.autocommit or isinstance(wrapper, ClusterWrapper))
         and wrapper.vendor == "postgresql"
+        and not is_for_reports(wrapper)
         and wrapper.connection.info.transaction_status != _IDLE
     ]
 

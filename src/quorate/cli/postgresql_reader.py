@@ -1,0 +1,96 @@
+"""`quorate postgresql reader`: a read-only login for the read port.
+
+The predefined role `pg_read_all_data` would be simpler. But it also reads the password hashes of all roles, and each
+database that it may connect to. So the login gets grants and default privileges in one database.
+"""
+
+import secrets
+from collections.abc import Iterator
+from typing import Annotated, Final
+
+import typer
+
+from quorate.cli.access import Access, for_new_database
+from quorate.cli.output import echo
+from quorate.cli.postgresql_access import (
+    ask_all,
+    authority_of,
+    check_name,
+    parsed_info,
+    print_reader_settings,
+    superuser_session,
+)
+from quorate.client.standby_check import newest_info
+from quorate.kernel.errors import Refused
+from quorate.postgresql.scram import stored_password
+from quorate.postgresql.session import OWN_ROLE, Session, quoted_name, quoted_text
+
+_SUFFIX: Final = "_reader"
+_NAME_LENGTH_MAX: Final = 63
+_COMMENT: Final = "A read-only login, made by `quorate postgresql reader`."
+_COMMENT_OF_ROLE: Final = "SELECT shobj_description(oid, 'pg_authid') FROM pg_roles WHERE rolname = {}"
+_SCHEMAS: Final = "SELECT oid, nspname FROM pg_namespace WHERE nspname !~ '^(pg_|information_schema$)'"
+# The roles that have made something here, or could. A default privilege covers only what its own role creates.
+_CREATORS: Final = f"""WITH schemas AS ({_SCHEMAS})
+SELECT rolname FROM pg_roles AS role WHERE rolname !~ '^pg_' AND rolname NOT IN ('{OWN_ROLE}', {{reader}}) AND (
+  has_database_privilege(role.oid, current_database(), 'CREATE')
+  OR role.oid IN (SELECT relowner FROM pg_class WHERE relnamespace IN (SELECT oid FROM schemas))
+  OR EXISTS (SELECT FROM schemas WHERE has_schema_privilege(role.oid, schemas.oid, 'CREATE'))
+    AND (NOT rolcanlogin OR has_database_privilege(role.oid, current_database(), 'CONNECT'))
+) ORDER BY 1"""
+
+
+@for_new_database
+def reader(
+    database: Annotated[str, typer.Argument(help="The database that it may read.")],
+    access: Access,
+    name: Annotated[str, typer.Option(help="The name of the login. Default: DATABASE_reader.")] = "",
+) -> None:
+    """Create a read-only login for reports on standbys, and print its settings. It also covers later tables."""
+    name = name or database[: _NAME_LENGTH_MAX - len(_SUFFIX)] + _SUFFIX
+    check_name("--name", name)
+    infos = {node: parsed_info(status["postgresql"]) for node, status in ask_all(access).items()}
+    info = newest_info(infos.values())
+    ports = {node: infos[node].read_port for node in info.ports if node in infos and infos[node].read_port}
+    if not ports:
+        raise Refused("no node has a read port; add --postgresql-read-port to `quorate up` or `quorate init`")
+    with superuser_session(access, info, "postgres") as session:
+        if not session.rows(f"SELECT 1 FROM pg_database WHERE datname = {quoted_text(database)} AND datallowconn"):
+            raise Refused(f"there is no database {database}; create it with `quorate postgresql create {database}`")
+        is_new = not _is_reader(session, name)
+    password = ""
+    with superuser_session(access, info, database) as session:
+        if is_new:  # it can log in only once it is complete, and its password is printed
+            role = quoted_name(name)
+            session.rows(f"CREATE ROLE {role}; COMMENT ON ROLE {role} IS {quoted_text(_COMMENT)}")
+        for statements in _grants(session, database, name):
+            session.rows(statements)
+        if not session.rows(f"SELECT 1 FROM pg_authid WHERE rolname = {quoted_text(name)} AND rolpassword IS NOT NULL"):
+            password = secrets.token_hex(16)
+            session.rows(f"ALTER ROLE {quoted_name(name)} LOGIN PASSWORD '{stored_password(password)}'")
+    if missing := [node for node in info.ports if node not in ports]:
+        echo(f"The settings lack the nodes {missing}, which have no read port or do not answer.", err=True)
+    print_reader_settings(list(ports.values()), database, name, password, authority_of(access, info))
+
+
+def _is_reader(session: Session, name: str) -> bool:
+    """Return whether the login exists. Raise Refused if another kind of role has its name."""
+    found = session.rows(_COMMENT_OF_ROLE.format(quoted_text(name)))
+    if found and found != [[_COMMENT]]:
+        raise Refused(f"the role {name} exists already, and was not made by this command; give another --name")
+    return bool(found)
+
+
+def _grants(session: Session, database: str, name: str) -> Iterator[str]:
+    """Yield short transactions. The defaults come first, so that they cover a table that is created meanwhile."""
+    role = quoted_name(name)
+    yield f"ALTER ROLE {role} SET default_transaction_read_only = on"
+    yield f"GRANT CONNECT ON DATABASE {quoted_name(database)} TO {role}"
+    for (creator,) in session.rows(_CREATORS.format(reader=quoted_text(name))):
+        defaults = f"ALTER DEFAULT PRIVILEGES FOR ROLE {quoted_name(creator)} GRANT"
+        yield "; ".join(
+            f"{defaults} {right} TO {role}" for right in ("USAGE ON SCHEMAS", "SELECT ON TABLES", "SELECT ON SEQUENCES")
+        )
+    for _oid, schema in session.rows(_SCHEMAS):
+        place = f"SCHEMA {quoted_name(schema)} TO {role}"
+        yield f"GRANT USAGE ON {place}; GRANT SELECT ON ALL TABLES IN {place}; GRANT SELECT ON ALL SEQUENCES IN {place}"
