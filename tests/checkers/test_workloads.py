@@ -10,6 +10,7 @@ from quorate.check.workloads import (
     check_bank,
     check_causal_reverse,
     check_counter,
+    check_fresh_reports,
     check_kafka,
     check_long_fork,
     check_set_full,
@@ -38,6 +39,16 @@ PAIRS = [
     (strict_set, "an acknowledged element is late",
      [(1, "add", 1, None, 0, 1), (2, "read", None, [], 2, 3), (2, "read", None, [1], 4, 5)],
      [(1, "add", 1, None, 0, 3), (2, "read", None, [], 2, 4), (2, "read", None, [1], 5, 6)]),
+    (check_fresh_reports, "a stale report",
+     [(1, "add", 1, None, 0, 1), (2, "report", None, [], 2, 3), (2, "read", None, [1], 4, 5)],
+     [(1, "add", 1, None, 0, 3), (2, "report", None, [], 2, 4), (2, "read", None, [1], 5, 6)]),
+    (check_fresh_reports, "a reported element that a failover has removed",
+     [(1, "add", 1, None, 0, None), (2, "report", None, [1], 2, 3), (2, "read", None, [], 4, 5)],
+     [(1, "add", 1, None, 0, None), (2, "report", None, [1], 2, 3), (2, "report", None, [], 4, 5),
+      (2, "read", None, [1], 6, 7)]),
+    (check_fresh_reports, "a reported element that was not added yet",
+     [(2, "report", None, [1], 0, 1), (1, "add", 1, None, 2, 3)],
+     [(2, "report", None, [1], 0, 3), (1, "add", 1, None, 2, 4)]),
     (check_unique_ids, "an id twice",
      [(1, "generate", None, "a", 0, 1), (2, "generate", None, "a", 2, 3)],
      [(1, "generate", None, "a", 0, 1), (2, "generate", None, "b", 2, 3)]),
@@ -114,7 +125,7 @@ def test_an_error_is_found_and_its_near_miss_is_not(ops, checker, claim, bad, go
     assert checker(ops(*good, key="k")).verdict == "valid"
 
 
-@pytest.mark.parametrize("checker", [check_set_full, check_unique_ids, bank, check_long_fork])
+@pytest.mark.parametrize("checker", [check_set_full, check_fresh_reports, check_unique_ids, bank, check_long_fork])
 def test_a_history_that_shows_nothing_is_unknown(checker):
     assert checker([]).verdict == "unknown"
 
@@ -123,6 +134,7 @@ def test_a_history_that_shows_nothing_is_unknown(checker):
     ("checker", "row"),
     [
         (check_set_full, (1, "read", None, 5, 0, 1)),
+        (check_fresh_reports, (1, "report", None, 5, 0, 1)),
         (check_counter, (1, "add", "x", None, 0, 1)),
         (bank, (1, "read", None, [1], 0, 1)),
         (check_long_fork, (1, "read", None, 1, 0, 1)),

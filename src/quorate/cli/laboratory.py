@@ -15,7 +15,9 @@ def trial(
     system: Annotated[
         str, typer.Option(help="A name (etcd, …) or a cluster's URL; see docs/lab/trials.md.")
     ] = "quorate",
-    workload: Annotated[str, typer.Option(help="registers, inserts, or for PostgreSQL transactions.")] = "registers",
+    workload: Annotated[
+        str, typer.Option(help="registers, inserts, for PostgreSQL transactions, or for its read port reports.")
+    ] = "registers",
     nodes: Annotated[int, typer.Option(help="Number of nodes.", min=1, max=9)] = 5,
     duration: Annotated[float, typer.Option(help="Seconds of load.", min=1, max=86_400)] = 30.0,
     seed: Seed = 1,

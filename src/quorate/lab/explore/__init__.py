@@ -19,6 +19,7 @@ from quorate.lab.explore import (
     published,
     raft,
     ranges,
+    readers_model,
     scp,
     views,
 )
@@ -32,6 +33,7 @@ SYSTEMS = (
     raft,
     paxos,
     postgresql,
+    readers_model,
     scp,
     views,
     byzantine,

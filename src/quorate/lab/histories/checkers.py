@@ -205,6 +205,9 @@ JUDGES: Final[Mapping[str, Judge]] = {
     "set-full-linearizable": Judge(
         "set-full, and no stale reads", lambda h, _o: workloads.check_set_full(h, linearizable=True)
     ),
+    "fresh-reports": Judge(
+        "reports are not stale, and show nothing that is lost", lambda h, _o: workloads.check_fresh_reports(h)
+    ),
     "unique-ids": Judge("no id is issued twice", lambda h, _o: workloads.check_unique_ids(h)),
     "counter-bounds": Judge("every read is within the possible totals", lambda h, _o: workloads.check_counter(h)),
     "total-queue": Judge("every enqueued element is dequeued", lambda h, _o: workloads.check_total_queue(h)),

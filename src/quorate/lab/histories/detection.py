@@ -45,6 +45,8 @@ def detect_model(history: History) -> str:
     functions = {o.f for o in history}
     if "poll" in functions:
         return "kafka"
+    if "report" in functions:
+        return "fresh-reports"
     if functions <= {"txn", "init"}:
         lists = (o.value for o in history if isinstance(o.value, list))
         steps = {str(step[0]) for value in lists for step in value if isinstance(step, list) and step}

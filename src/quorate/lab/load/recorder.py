@@ -44,7 +44,7 @@ class Call(msgspec.Struct, kw_only=True):
         """Whether the operation changes data."""
         if self.f == "txn" and isinstance(self.value, list):
             return any(function == "append" for function, _key, _element in self.value)
-        return self.f != "read"
+        return self.f not in ("read", "report")
 
     @property
     def was_served(self) -> bool:

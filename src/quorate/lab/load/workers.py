@@ -6,7 +6,7 @@ from typing import Any
 
 from quorate.kernel import SECOND, errors
 from quorate.lab.load.recorder import Call, Recorder, Result
-from quorate.lab.load.workload import Bucket, Intent, Workload
+from quorate.lab.load.workload import SET_PREFIX, Bucket, Intent, Workload
 from quorate.lab.systems import Client, PostgresClient
 
 # Pause after an operation on an unreachable node, seconds.
@@ -85,6 +85,13 @@ def _timed_out(error: Exception) -> Exception:
 
 async def _send(client: Client, intent: Intent) -> Result:
     match intent.f, intent.value:
+        case "read", None if intent.key.startswith(SET_PREFIX) and isinstance(client, PostgresClient):
+            return await client.elements(intent.key)
+        case "report", None if isinstance(client, PostgresClient) and client.reports is not None:
+            return await client.reports.elements(intent.key)
+        case "add", int(element) if isinstance(client, PostgresClient):
+            await client.add(intent.key, element)
+            return None
         case "read", None:
             return await client.read(intent.key)
         case "write", int(value):

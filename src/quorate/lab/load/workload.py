@@ -8,22 +8,23 @@ import random
 
 import msgspec
 
-from quorate.check import Finding, History, check, txn
+from quorate.check import Finding, History, check, txn, workloads
 from quorate.kernel import SECOND
 from quorate.lab.load.recorder import Step
 
 _LEVEL = "strict-serializable"
 _STEP_COUNT_MAX = 4
+SET_PREFIX = "set-"
 
 
 class Intent(msgspec.Struct, frozen=True):
     """One operation to perform."""
 
-    # read, write, cas, increment or txn.
+    # read, write, cas, increment, txn, add or report.
     f: str
     # Empty for a transaction.
     key: str
-    # write: the value; cas: (expected, new); increment: 1; read: None; txn: its steps.
+    # write and add: the value; cas: (expected, new); increment: 1; read and report: None; txn: its steps.
     value: int | tuple[int, int] | list[Step] | None = None
 
 
@@ -161,7 +162,31 @@ def _count_lost_commits(history: History) -> tuple[int, int]:
     return lost_count, commit_count
 
 
-WORKLOADS = {"registers": Workload, "inserts": Inserts, "transactions": Transactions}
+class Reports(Workload):
+    """Adds elements to sets on the primary, and reports the sets through the read port."""
+
+    guarantee = "free of stale reports, and of reported elements that are lost"
+    _last_key = ""
+
+    def next(self) -> Intent:
+        """Return an add or a report. Half of the reports ask for the set of the last add, which is the hardest case."""
+        if self._rng.random() < 0.5:
+            return Intent(
+                "report", self._last_key if self._last_value and self._rng.random() < 0.5 else self._next_key()
+            )
+        self._last_key, self._last_value = self._next_key(), self._last_value + 1
+        return Intent("add", self._last_key, self._last_value)
+
+    def _name_of(self, number: int) -> str:
+        return f"{SET_PREFIX}{number}"
+
+    def judge(self, history: History, budget: int) -> Finding:
+        """Check the promises of the read port. That needs no search."""
+        del budget
+        return workloads.check_fresh_reports(history)
+
+
+WORKLOADS = {"registers": Workload, "inserts": Inserts, "transactions": Transactions, "reports": Reports}
 
 
 class Bucket:

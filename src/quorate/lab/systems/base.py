@@ -111,6 +111,10 @@ class System(ABC):
         """Return the CPU time of all nodes so far, seconds; 0 if it is unknown."""
         return 0.0
 
+    def use_workload(self, name: str) -> None:
+        """Prepare for one of `workloads`, before `setup`."""
+        del name
+
     def allow_skew(self) -> None:
         """Prepare for clock skew, before `setup`. Raise UsageError if it is not available."""
         raise errors.UsageError(f"skew is not available for {self.name}: its adapter cannot set the clock")

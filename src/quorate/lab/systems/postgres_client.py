@@ -71,6 +71,8 @@ class PostgresClient:
             server_settings={"application_name": "quorate-trial"},
         )
         self.table = table
+        # The client of a read port, which `close` also closes.
+        self.reports: PostgresClient | None = None
         self._address: Address | None = None
         self._connection: Any = None
         self._warnings: list[str] = []
@@ -99,6 +101,18 @@ class PostgresClient:
         sql = f"INSERT INTO {table} VALUES ($1, 1) ON CONFLICT (k) DO UPDATE SET v = {table}.v + 1 RETURNING v"
         total: int = (await self.query(sql, key))[0][0]
         return total
+
+    async def add(self, key: str, element: int) -> None:
+        """Append an element to a list."""
+        await self.query(_APPEND, key, element)
+
+    async def elements(self, key: str) -> list[int]:
+        """Return a list."""
+        try:
+            rows = await self.query("SELECT v FROM lists WHERE k = $1", key)
+        except errors.IndefiniteError as cause:
+            raise errors.Refused(f"read: {cause}") from cause
+        return list(rows[0][0]) if rows else []
 
     async def transact(self, steps: Sequence[_Step]) -> list[_Step]:
         """Run steps on the table `lists` in a serializable transaction; return them with the lists that were read."""
@@ -142,7 +156,7 @@ class PostgresClient:
             await asyncio.wait([running], timeout=self._timeout_s)
         finally:
             if not running.done():
-                await self.close()
+                self._disconnect()
         if not running.done():
             raise errors.TimedOut(f"no answer from {self._address} within {self._timeout_s} s")
         error = running.exception()
@@ -154,11 +168,16 @@ class PostgresClient:
             if getattr(error, "sqlstate", None) == _SERIALIZATION_FAILURE:
                 raise errors.Conflict(str(error)) from error
             raise errors.Refused(str(error)) from error
-        await self.close()
+        self._disconnect()
         raise errors.ConnectionLost(f"{self._address}: {error or self._warnings[0]}") from error
 
     async def close(self) -> None:
         """Close the connection without cancelling the statement on the server. Never raises."""
+        self._disconnect()
+        if self.reports is not None:
+            await self.reports.close()
+
+    def _disconnect(self) -> None:
         connection, self._connection = self._connection, None
         if connection is not None:
             connection.terminate()
@@ -167,7 +186,7 @@ class PostgresClient:
         address = self._address_of()
         if address == self._address and self._connection is not None and not self._connection.is_closed():
             return self._connection
-        await self.close()
+        self._disconnect()
         self._address, self._warnings = address, []
         try:
             self._connection = await self._open(host=address.host, port=address.port)

@@ -37,11 +37,12 @@ def require_programs() -> Programs:
     return versions[max(versions)]
 
 
-def postgresql_table(app_password: str) -> str:
+def postgresql_table(app_password: str, *, has_read_port: bool = False) -> str:
     """Return [postgresql] for one node. With `mmap`, a killed server leaves no files in /dev/shm."""
+    read_port = f'read_listen = "{SECOND_LOOPBACK}:{free_address().port}"\n' if has_read_port else ""
     return f"""
 [postgresql]
-listen = "{SECOND_LOOPBACK}:{free_address().port}"
+{read_port}listen = "{SECOND_LOOPBACK}:{free_address().port}"
 server = "{SECOND_LOOPBACK}:{free_address().port}"
 app_password = "{stored_password(app_password)}"
 settings = {{ shared_buffers = "16MB", dynamic_shared_memory_type = "mmap" }}
@@ -52,7 +53,7 @@ async def open_proxies(links: Links, configs: Mapping[NodeId, Config], children:
     """Open the proxies of nodes that have a `postgresql_table`, and whose processes are `children`."""
     callers = Callers(children)
     for node, config in configs.items():
-        for text in config.postgresql.addresses:
+        for text in (config.postgresql.listen, config.postgresql.server):
             hidden = parse_address(text, "postgresql")
             await callers.route(links, node, hidden, listen=Address(_PUBLIC_HOST, hidden.port))
 

@@ -4,7 +4,6 @@ So a primary that is cut off keeps its clients, and any reply that it should hav
 """
 
 import contextlib
-import functools
 import secrets
 import shutil
 from collections.abc import Sequence
@@ -38,7 +37,7 @@ class QuoratePostgresqlSystem(QuorateSystem):
         timeout_s: client timeout for a statement and for a new connection, seconds.
     """
 
-    workloads = SQL_WORKLOADS
+    workloads = (*SQL_WORKLOADS, "reports")
     is_slow_to_start = True
     skew_refusal = "its servers may run as another user, who cannot read the setting of the clock"
 
@@ -49,6 +48,12 @@ class QuoratePostgresqlSystem(QuorateSystem):
         self._password = secrets.token_hex(16)
         self._ports: dict[NodeId, Address] = {}
         self._has_tables = False
+        self._has_read_ports = False
+        self._read_ports: dict[NodeId, Address] = {}
+
+    def use_workload(self, name: str) -> None:
+        """Give the nodes read ports if the workload has reports."""
+        self._has_read_ports = name == "reports"
 
     async def setup(self, directory: Path, nodes: Sequence[NodeId], links: Links) -> None:
         """Write one configuration per node. Raft, replication and forwarded sessions all pass through proxies."""
@@ -60,9 +65,12 @@ class QuoratePostgresqlSystem(QuorateSystem):
         await super().setup(directory, nodes, links)
         paths = {node: directory / f"node-{node}.toml" for node in nodes}
         for path in paths.values():
-            path.write_text(path.read_text(encoding="utf-8") + postgresql_table(self._password), encoding="utf-8")
+            table = postgresql_table(self._password, has_read_port=self._has_read_ports)
+            path.write_text(path.read_text(encoding="utf-8") + table, encoding="utf-8")
         configs = {node: load_config(path) for node, path in paths.items()}
         self._ports = {node: parse_address(config.postgresql.listen, "listen") for node, config in configs.items()}
+        for node, config in configs.items() if self._has_read_ports else ():
+            self._read_ports[node] = parse_address(config.postgresql.read_listen, "read_listen")
         await open_proxies(links, configs, self._children)
 
     async def stop(self, node: NodeId, how: Signal) -> None:
@@ -80,7 +88,7 @@ class QuoratePostgresqlSystem(QuorateSystem):
         return leadership if self._has_tables else Leadership()
 
     async def _create_tables(self, primary: NodeId) -> None:
-        client = self._client_of(primary)
+        client = self._client_at(self._ports[primary])
         with contextlib.suppress(errors.OperationError):
             for statement in TABLES:
                 await client.query(statement)
@@ -88,12 +96,16 @@ class QuoratePostgresqlSystem(QuorateSystem):
         await client.close()
 
     def client(self, process: int) -> PostgresClient:
-        """Return a client of one node's port."""
-        return self._client_of(self._node_of_client(process))
+        """Return a client of one node's ports."""
+        node = self._node_of_client(process)
+        client = self._client_at(self._ports[node])
+        if self._has_read_ports:
+            client.reports = self._client_at(self._read_ports[node])
+        return client
 
-    def _client_of(self, node: NodeId) -> PostgresClient:
+    def _client_at(self, address: Address) -> PostgresClient:
         return PostgresClient(
-            functools.partial(self._ports.__getitem__, node),
+            lambda: address,
             timeout_s=self._timeout_s,
             connect_timeout_s=self._timeout_s,
             user="app",

@@ -66,6 +66,7 @@ def run_trial(options: TrialOptions, *, system: System | None = None, console: C
         raise errors.UsageError(
             f"{chosen.name} runs --workload {' or '.join(chosen.workloads)}, got {options.workload}"
         )
+    chosen.use_workload(options.workload)
     if chosen.is_slow_to_start:
         options = dataclasses.replace(options, recovery_timeout=max(options.recovery_timeout, _SLOW_START))
     if isinstance(chosen, AttachedSystem):
