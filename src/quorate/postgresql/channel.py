@@ -9,7 +9,7 @@ from quorate.postgresql.record import Upgrade
 
 LEASE_S: Final = 1.0
 """A primary may answer for this long after the beginning of a commit or a question that a majority has answered."""
-DRAIN_S: Final = 2.5
+DRAIN_S: Final = 2.0
 """The deadline of a drain. Together with the switch that follows, it must stay below the printed `connect_timeout`."""
 OPERATOR_SESSION_COUNT: Final = 3
 """The port admits this many sessions of the role `postgres` beyond its limit."""

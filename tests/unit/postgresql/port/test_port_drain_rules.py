@@ -91,7 +91,7 @@ def test_a_client_declares_that_it_reconnects(requests, reconnects):
     assert dialogue_after(*requests).reconnects == reconnects
 
 
-@pytest.mark.parametrize(("now", "actions"), [(1.9, [Action.RELEASE]), (2.1, []), (2.5, [Action.END])])
+@pytest.mark.parametrize(("now", "actions"), [(1.4, [Action.RELEASE]), (1.6, []), (2.0, [Action.END])])
 def test_a_session_with_state_begins_no_request_shortly_before_the_deadline(now, actions):
     """A connection of a pool keeps a temporary table that one request has left, and goes on to serve others."""
     drain, dialogue = Share(Limits(), 0.0, may_end_sessions=True), dialogue_after(CHECK)
