@@ -212,10 +212,10 @@ def test_a_new_user_finds_a_missing_index_and_a_blocking_session_from_the_page(r
         assert page.run("document.images.length") == 0
         assert "[object" not in page.run("document.body.textContent")
 
-        with rig.connect("shop") as sql:
-            sql.execute(page.run("document.querySelector('.remedy').textContent"))
         page.click("#findings .error .line button")
         page.see("#confirm", f"End the session of process {pid}?")
         page.click("#confirm .danger")
         page.see("#outcome", "the session is closed")
+        with rig.connect("shop") as sql:
+            sql.execute(page.run("document.querySelector('.remedy').textContent"))
         page.see("#findings", "Nothing stands out")

@@ -14,9 +14,12 @@ from quorate.postgresql.activity.last_hour import LastHour
 from quorate.postgresql.activity.redaction import HIDDEN
 from quorate.postgresql.activity.sessions import read_sessions
 from quorate.postgresql.activity.statements import STATEMENT_COUNT_MAX, TEXT_LENGTH_MAX, StatementReader
+from quorate.postgresql.positions import parse_lsn
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.session import Session
 from quorate.postgresql.statement_library import TRACKING, with_library
+from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES, segment_name
+from quorate.postgresql.wal_records import is_routine
 from tests.contract.supervisor.rig import WAIT_S, wait_until
 from tests.contract.supervisor.test_one_server import first_copy, member  # noqa: F401
 
@@ -76,16 +79,19 @@ def site(member):  # noqa: F811
         yield Site(member, stack)
 
 
-def test_each_call_counts_once_across_resets_and_restarts_and_no_database_gets_an_object(site):
+def test_each_call_counts_once_across_resets_and_restarts_and_no_database_gets_a_lasting_object(site):
     def run(count):
         for _ in range(count):
             site.sql.execute("SELECT 1 + 1")
 
-    objects = "SELECT (SELECT count(*) FROM pg_proc), (SELECT count(*) FROM pg_namespace)"
-    before = site.member.rows(objects)
     run(3)
     assert site.calls() == site.calls() == {"SELECT $1 + $2": 3}
-    assert site.member.rows(objects) == before
+    assert (
+        site.member.rows(
+            "SELECT FROM pg_proc WHERE probin ~ 'statements' AND NOT pg_is_other_temp_schema(pronamespace)"
+        )
+        == []
+    )
 
     site.member.rows("CREATE SCHEMA own; CREATE EXTENSION pg_stat_statements SCHEMA own VERSION '1.4'")
     site.member.rows("SELECT own.pg_stat_statements_reset()")
@@ -96,6 +102,43 @@ def test_each_call_counts_once_across_resets_and_restarts_and_no_database_gets_a
     site.restart()
     run(1)
     assert site.calls() == {"SELECT $1 + $2": 1}
+
+
+def test_readings_leave_the_wal_idle_and_need_no_transaction_id(site):
+    """So they cause no request to the bucket of the backups, and work when the disk is full or the ids run out."""
+    site.restart(autovacuum="off", default_transaction_read_only="on")
+    position = "SELECT pg_current_wal_insert_lsn(), pg_snapshot_xmax(pg_current_snapshot())"
+    site.sql.execute("SELECT 1")
+    site.read()  # which prunes the catalogs after the declaration
+    [[first_lsn, first_id]] = site.member.rows(position)
+
+    for number in range(2, 6):
+        site.sql.execute(f"SELECT {', '.join('1' * number)}")
+        assert len(site.calls()) == number
+
+    [[last_lsn, last_id]] = site.member.rows(position)
+    site.member.rows("CHECKPOINT")
+    start, end = parse_lsn(first_lsn), parse_lsn(last_lsn)
+    segment = site.member.home.wal / segment_name(site.member.record.epoch, start)
+    assert last_id == first_id
+    assert is_routine(segment.read_bytes()[start % SEGMENT_BYTES :][: end - start], start)
+
+
+def test_the_owner_of_a_database_cannot_make_the_reader_run_its_code(site):
+    site.sql.execute("CREATE ROLE owner")
+    site.sql.execute("CREATE DATABASE shop OWNER owner")
+    site.connect("shop").execute(f"""SET ROLE owner; {ORDERS}; CREATE INDEX ON orders (note); SELECT FROM orders;
+        CREATE FUNCTION trap(oid, integer) RETURNS bool LANGUAGE plpgsql AS 'BEGIN RAISE division_by_zero; END';
+        CREATE OPERATOR public.>= (FUNCTION = trap, LEFTARG = oid, RIGHTARG = integer);
+        CREATE FUNCTION pg_stat_get_numscans(oid) RETURNS int8 RETURN trap($1, 0)::int;
+        CREATE VIEW public.pg_index AS SELECT * FROM pg_catalog.pg_index WHERE trap(indrelid, 0);
+        ALTER DATABASE shop SET search_path = public, pg_catalog; ALTER DATABASE shop SET role = owner""")
+    with pytest.raises(psycopg.errors.DivisionByZero):
+        site.connect("shop").execute("SELECT FROM pg_class WHERE oid >= 16384")
+
+    found = site.tables("shop")
+
+    assert (found.notes, [table.name for table in found.largest]) == ([], ["public.orders"])
 
 
 def test_evictions_are_named_and_a_reading_is_bounded(site):

@@ -73,6 +73,16 @@ def test_a_subscription_must_be_disabled_and_does_not_run_in_the_copy(original):
     assert (converted / "PG_VERSION").read_text() == f"{original.version}\n"
 
 
+def test_the_next_version_needs_no_library_for_a_temporary_function(original):
+    """The reader of statements has two. This one's library is gone by then."""
+    with running(original.old, original.directory, original.directory / "data"), original.connect() as sql:
+        sql.execute("""CREATE FUNCTION pg_temp.info() RETURNS record LANGUAGE c
+            AS 'pg_stat_statements', 'pg_stat_statements_info'""")
+        sql.execute("UPDATE pg_proc SET probin = 'missing' WHERE pronamespace = pg_my_temp_schema()")
+
+        assert (original.convert("converted") / "PG_VERSION").read_text() == f"{original.version}\n"
+
+
 def test_a_subscription_keeps_its_tables_and_its_position_unless_its_first_copy_is_unfinished(original):
     """Without its tables it would drop all later changes, and without its position it could repeat some."""
     state = """SELECT subname, srrelid::regclass::text, srsubstate, srsublsn::text, remote_lsn::text

@@ -97,3 +97,35 @@ def test_a_new_primary_also_drains_the_sessions_that_come_through_older_ports(pr
 
         assert printed.count("had to end") == 1
         assert rig.serving()[0] is not first
+
+
+@pytest.mark.long
+def test_what_is_slow_names_an_older_node_and_an_older_cluster_can_begin_to_count_statements(programs):
+    def statements():
+        return json.loads(rig.access(first).ask(b"POSTGRESQL", b"ACTIVITY", b"STATEMENTS"))
+
+    def has_counted():
+        with rig.connect() as sql:
+            sql.execute("SELECT 1 + 1")
+        return "SELECT $1 + $2" in [statement["text"] for statement in statements()["statements"]]
+
+    with new_rig(3, programs) as rig:
+        first, second, _third = rig.machines.values()
+        for machine in rig.machines.values():
+            machine.environment = environment_of(source_tree(SIXTH))
+        rig.make_primary(second)
+        assert "run an earlier version of Quorate" in rig.cli("quorate postgresql statements", status=1)
+        first.stop()
+        first.environment = environment_of(ROOT)
+        rig.make_primary(second)
+
+        refusal = "node 2 runs an earlier version of Quorate"
+        assert refusal in rig.cli(f"quorate postgresql sessions --at {second.name}:6380", status=1)
+        assert refusal in statements()["notes"][0]
+        assert "streaming WAL" in rig.cli("quorate postgresql logs --node 1")
+
+        rig.make_primary(first)
+        [note] = wait_until(lambda: statements()["notes"])
+        rig.cli(note.rpartition("run: ")[2], timeout_s=300)
+        rig.make_primary(first)
+        assert wait_until(has_counted)

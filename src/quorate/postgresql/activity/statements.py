@@ -1,18 +1,19 @@
 """Reads the totals of `pg_stat_statements`, and returns what has been added since the reading before.
 
 The extension is not created in any database. So it is in no dump, no upgrade or restore needs its package, and a user
-can create it anywhere and in any version. Each reading declares the library's functions in a transaction that it rolls
-back. The library keeps those of its version 1.9 in all later ones, because `pg_upgrade` relies on that.
+can create it anywhere and in any version. The reader's session declares the library's functions as temporary ones. The
+library keeps those of its version 1.9 in all later ones, because `pg_upgrade` relies on that.
+
+Only that declaration writes. A reading uses no transaction id and no WAL, so the backups still see an idle cluster.
 """
 
-import contextlib
 import heapq
 from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from quorate.postgresql.activity.queries import read_json
+from quorate.postgresql.activity.queries import LIMITS, read_json
 from quorate.postgresql.activity.redaction import without_secrets
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Session, SqlFailed, quoted_text
 from quorate.postgresql.statement_library import LIBRARY, TRACKING
@@ -27,12 +28,13 @@ TEXT_LENGTH_MAX: Final = 2_000
 _READ_LENGTH_MAX: Final = 10_000
 
 _SETTINGS: Final = f"""SELECT json_build_array((SELECT setting FROM pg_settings WHERE name = '{LIBRARY}.track'),
-current_setting('compute_query_id'), current_setting('{TRACKING}', true), current_setting('server_version_num'))"""
-# The role `replica` keeps event triggers from running.
-_DECLARED: Final = f"""BEGIN; SET LOCAL session_replication_role = replica;
+current_setting('compute_query_id'), current_setting('{TRACKING}', true), current_setting('server_version_num'),
+to_regprocedure('pg_temp.info()') IS NOT NULL)"""
+# Neither this commit nor the one at the end of the session waits for a standby. As a replica, it runs no event trigger.
+_DECLARE: Final = f"""{LIMITS} SET synchronous_commit = local; SET session_replication_role = replica;
 CREATE FUNCTION pg_temp.entries(boolean) RETURNS SETOF record LANGUAGE c STRICT AS '{LIBRARY}', '{LIBRARY}_1_9';
 CREATE FUNCTION pg_temp.info(OUT dealloc int8, OUT reset timestamptz) LANGUAGE c AS '{LIBRARY}', '{LIBRARY}_info';
-{{}}; ROLLBACK"""
+"""
 # The supervisor also works with the operator's role, but only in that one database.
 _ENTRIES: Final = f"""SELECT concat_ws('.', dbid, userid, queryid) AS key, * FROM pg_temp.entries({{}}) AS (
   userid oid, dbid oid, toplevel bool, queryid int8, query text,
@@ -45,12 +47,12 @@ _ENTRIES: Final = f"""SELECT concat_ws('.', dbid, userid, queryid) AS key, * FRO
   AND (userid, dbid) <> ('{OPERATOR_ROLE}'::regrole, (SELECT oid FROM pg_database WHERE datname = 'postgres'))"""
 _TOTALS: Final = f"""SELECT json_build_array(reset, dealloc, (
   SELECT coalesce(json_object_agg(key, json_build_array(
-    calls, total_plan + total_exec, row_count, shared_hit + shared_read)), '{{}}')
+    calls, total_plan + total_exec, row_count, shared_hit + shared_read)), json_build_object())
   FROM ({_ENTRIES.format("false")}) AS entries
 )) FROM pg_temp.info()"""
 # With the argument `true`, the server reads its whole file of texts.
-_LABELS: Final = f"""SELECT json_object_agg(key, json_build_array(
-  coalesce(datname, ''), coalesce(rolname, ''), coalesce(left(query, {_READ_LENGTH_MAX}), '')))
+_LABELS: Final = f"""SELECT coalesce(json_object_agg(key, json_build_array(
+  coalesce(datname, ''), coalesce(rolname, ''), coalesce(left(query, {_READ_LENGTH_MAX}), ''))), json_build_object())
 FROM ({_ENTRIES}) AS entries LEFT JOIN pg_database d ON d.oid = dbid LEFT JOIN pg_roles r ON r.oid = userid
 WHERE key = ANY ({{}})"""
 
@@ -79,6 +81,15 @@ class Label(msgspec.Struct, frozen=True, array_like=True, gc=False):
     database: str
     user: str
     text: str
+
+
+class _Settings(NamedTuple):
+    # None if the library is not loaded.
+    track: str | None
+    compute_query_id: str
+    tracking: str | None
+    version_number: str
+    has_functions: bool
 
 
 class Totals(NamedTuple):
@@ -134,9 +145,12 @@ class StatementReader:
         failure, which may have lasted for hours.
         """
         former, self._former = self._former, None
-        if obstacle := _obstacle(*read_json(session, _SETTINGS, tuple[str | None, str, str | None, str])):
+        settings = read_json(session, _SETTINGS, _Settings)
+        if obstacle := _obstacle(settings):
             return Reading(obstacle=obstacle)
-        self._former = present = read_json(session, _DECLARED.format(_TOTALS), Totals)
+        if not settings.has_functions:
+            session.rows(_DECLARE)
+        self._former = present = read_json(session, _TOTALS, Totals)
         if former is None:
             return Reading()
         added = work_between(former, present)
@@ -149,7 +163,8 @@ class StatementReader:
         )
 
 
-def _obstacle(track: str | None, compute_query_id: str, tracking: str | None, version_number: str) -> str:
+def _obstacle(settings: _Settings) -> str:
+    track, compute_query_id, tracking, version_number, _has_functions = settings
     if track is None and tracking == "on":
         return (
             f"The primary has not loaded {LIBRARY}. If its machine lacks that library, install the contrib package of "
@@ -171,14 +186,13 @@ def _obstacle(track: str | None, compute_query_id: str, tracking: str | None, ve
 def _read_labels(session: Session, keys: list[Key]) -> dict[Key, Label]:
     if not keys:
         return {}
-    found = None
-    # The library fails if one text is invalid in this database's encoding. The counters are still of use.
-    for with_texts in ("true", "false"):
-        query = _LABELS.format(with_texts, quoted_text(f"{{{','.join(keys)}}}"))
-        with contextlib.suppress(SqlFailed):
-            found = read_json(session, _DECLARED.format(f"SELECT coalesce(({query}), '{{}}')"), dict[Key, Label])
-            break
-    return {key: Label(label.database, label.user, _shortened(label.text)) for key, label in (found or {}).items()}
+    wanted = quoted_text(f"{{{','.join(keys)}}}")
+    try:
+        found = read_json(session, _LABELS.format("true", wanted), dict[Key, Label])
+    except SqlFailed:  # the library fails if one text is invalid in this database's encoding
+        session.rows(_DECLARE)
+        found = read_json(session, _LABELS.format("false", wanted), dict[Key, Label])
+    return {key: Label(label.database, label.user, _shortened(label.text)) for key, label in found.items()}
 
 
 def _shortened(text: str) -> str:

@@ -49,6 +49,11 @@ _REFRESH: Final = rf"""SELECT format('ALTER DATABASE %I REFRESH COLLATION VERSIO
 UNION ALL SELECT format('ALTER COLLATION %s REFRESH VERSION', oid::regcollation) {_USED} AND collversion IS NOT NULL
 \gexec
 """
+# A base backup has the temporary functions of `activity/statements.py`, and `pg_upgrade` would need their library.
+_DROP_TEMPORARY_FUNCTIONS: Final = r"""SELECT format('DROP FUNCTION %s CASCADE', oid::regprocedure) FROM pg_proc
+WHERE probin IS NOT NULL AND pg_is_other_temp_schema(pronamespace)
+\gexec
+"""
 # Each job runs this with a number of its own, and takes every nth table.
 _REINDEX: Final = r"""SELECT format('REINDEX INDEX %s', indexrelid::regclass) FROM (
   SELECT indexrelid, dense_rank() OVER (ORDER BY indrelid) AS place FROM pg_index JOIN pg_class c ON c.oid = indexrelid
@@ -134,6 +139,7 @@ class Converter:
             former_version = int((self._old_data / "PG_VERSION").read_bytes())
             with self._running(self._old, self._old_data):
                 self._refuse_subscriptions()
+                self._run_script("postgres", _DROP_TEMPORARY_FUNCTIONS)
                 databases = self._query("postgres", _DATABASES).split()
                 collations = {
                     name: self._collations(name) for name in (bytes.fromhex(text).decode() for text in databases)

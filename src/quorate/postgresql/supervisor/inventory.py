@@ -59,7 +59,8 @@ UNION ALL SELECT CASE datcollversion WHEN pg_database_collation_actual_version(o
   ELSE 'other version' END, 'default', format('ALTER DATABASE %I REFRESH COLLATION VERSION', current_database())
   FROM own
 UNION ALL SELECT 'extension', extname::text, '' FROM pg_extension
-UNION ALL SELECT DISTINCT 'library', probin, '' FROM pg_proc WHERE probin IS NOT NULL
+UNION ALL SELECT DISTINCT 'library', probin, '' FROM pg_proc
+  WHERE probin IS NOT NULL AND NOT pg_is_other_temp_schema(pronamespace)
 UNION ALL SELECT 'unlogged', oid::regclass::text, '' FROM pg_class WHERE relpersistence = 'u' AND relkind = 'r'"""
 # A subscription is among them only until the primary's supervisor can change it.
 _WEAK_COMMITS: Final = f"""SELECT concat_ws(' in ', 'the role ' || rolname, 'the database ' || datname), setting
