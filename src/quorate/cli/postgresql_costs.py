@@ -71,6 +71,8 @@ def tables(
     print_table(("database", "table", "scans>", "rows/scan>"), map(_scan_cells, found.most_scanned), "none")
     echo("\nDead rows:")
     print_table(("database", "table", "dead rows>", "share>", "vacuumed"), map(_dead_cells, found.most_dead), "none")
+    for node, age in sorted(found.standby_xmin_age.items()):
+        echo(f"The dead rows of the last {age:,} transactions are kept for the reports on node {node}.")
     echo("\nUnused indexes:")
     unused = [
         (index.database, index.name, index.table, size_text(index.size_bytes), duration_text(index.unused_s))

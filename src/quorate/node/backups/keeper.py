@@ -29,7 +29,7 @@ from quorate.node.process.backup_process import (
     next_message,
     send_message,
 )
-from quorate.node.server import Backups, backup_relay
+from quorate.node.server import Backups, command_relay
 from quorate.postgresql.addresses import assume_addresses
 
 _FAILING_S_MAX: Final = 20
@@ -62,7 +62,7 @@ class _Keeper:
         """See `Relay`."""
         answer = self._waiting[token := next(self._tokens)] = asyncio.get_running_loop().create_future()
         send_message(self._writer, "ask", token, node, args, timeout_s)
-        return backup_relay.reply_in(*await answer)
+        return command_relay.reply_in(*await answer)
 
     def _say(self, line: str) -> None:
         send_message(self._writer, "say", line)

@@ -27,7 +27,7 @@ from quorate.base.runtime.encryption import KeyRing
 from quorate.kernel import seconds
 from quorate.kernel.errors import Stopped, UsageError
 from quorate.node.process.archive_slot import ArchiveSlot
-from quorate.node.server import BackupDuty, Backups, Node, backup_relay
+from quorate.node.server import BackupDuty, Backups, Node, command_relay
 from quorate.node.store import NodeInfo
 
 log = logging.getLogger("quorate.backups")
@@ -229,7 +229,7 @@ async def _serve(
     """Answer the child until it wants to be started again. Raise Stopped if it has failed."""
 
     async def ask(token: int, *args: Any) -> None:
-        send_message(writer, token, *await backup_relay.outcome_of(node.backup_relay.ask(*args)))
+        send_message(writer, token, *await command_relay.outcome_of(node.backup_relay.ask(*args)))
 
     while True:
         try:

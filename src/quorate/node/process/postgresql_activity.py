@@ -26,8 +26,8 @@ from quorate.base.common.backend import PostgresqlLoad
 from quorate.base.env import Address, parse_address
 from quorate.kernel import SECOND, NodeId
 from quorate.kernel.errors import Refused, TimedOut, Unreachable
-from quorate.node.process.postgresql_recorder import Recorder
-from quorate.node.server import ActivityRelay, Node
+from quorate.node.process.postgresql_recorder import ActivityRelay, Recorder
+from quorate.node.server import Node
 from quorate.postgresql.activity import server_log
 from quorate.postgresql.activity.facts import LogPart
 from quorate.postgresql.activity.queries import SILENCE_S
@@ -44,6 +44,7 @@ _INTERRUPT_TIMEOUT_S: Final = 8.0
 # An answer is reused for this many times as long as it has taken, within the least and the most time of its kind. An
 # overloaded server is slow to answer, but that is when an administrator needs current facts.
 _REST_FACTOR: Final = 20
+_LAST_HOUR_AGES_S: Final = (1.0, 5.0)
 _SESSIONS_AGES_S: Final = (0.5, 5.0)
 _TABLES_AGES_S: Final = (5.0, 20.0)
 _ANSWER_COUNT_MAX: Final = 8
@@ -88,6 +89,7 @@ class Activity:
         self._threads = ThreadPoolExecutor(_THREAD_COUNT, "activity")
         self._relay = ActivityRelay(node.env, node.links, self._answer_here)
         self._recorder = Recorder(node, self._relay, self._threads, self._own_login)
+        self._last_hour = _Answers(self._recorder.now_s, *_LAST_HOUR_AGES_S)
         self._sessions = _Answers(self._recorder.now_s, *_SESSIONS_AGES_S)
         self._tables = _Answers(self._recorder.now_s, *_TABLES_AGES_S)
         self._stored.activity = self._answer
@@ -105,10 +107,9 @@ class Activity:
         record, own = self._stored.last_known() or Record(secret=""), self._node.config.node
         match args:
             case [b"STATEMENTS"]:
-                return self._statements(record)
+                return await self._last_hour.get("statements", partial(self._statements, record))
             case [b"HISTORY"]:
-                wall_s = self._node.env.clock.wall_ns() / SECOND
-                return msgspec.json.encode(self._recorder.last_hour.history(self._recorder.now_s(), wall_s))
+                return await self._last_hour.get("history", self._history)
             case [b"SESSIONS"] | [b"TABLES"] | [b"TABLES", _]:
                 return await self._ask(_serving_primary(record), args)
             case [b"CANCEL" | b"END", session_id]:
@@ -124,7 +125,11 @@ class Activity:
                 return await self._ask(int(node) or (record.primary if record.is_serving else own), [b"LOG", *rest])
         raise Refused(_USAGE)
 
-    def _statements(self, record: Record) -> bytes:
+    async def _history(self) -> bytes:
+        wall_s = self._node.env.clock.wall_ns() / SECOND
+        return msgspec.json.encode(self._recorder.last_hour.history(self._recorder.now_s(), wall_s))
+
+    async def _statements(self, record: Record) -> bytes:
         found = self._recorder.last_hour.statements()
         if obstacle := self._why_too_old(record.primary):
             found = msgspec.structs.replace(found, notes=[f"No statements are collected now: {obstacle}."])
@@ -144,7 +149,7 @@ class Activity:
     async def _answer_here(self, args: list[bytes]) -> bytes:
         match args:
             case [b"ITEMS"]:
-                return msgspec.msgpack.encode(self._recorder.last_hour.all_items(self._recorder.now_s()))
+                return self._recorder.all_items()
             case [b"SESSIONS"]:
                 record = self._own_epoch()
                 return await self._sessions.get(record.epoch, partial(self._read_sessions, record))
@@ -199,7 +204,8 @@ class Activity:
             tls = self._tls() if nodes else None
             addresses = [parse_address(record.nodes[node].server, "the address of a server") for node in nodes]
             standbys = [replace(login, address=address, tls=tls) for address in addresses]
-            return read_tables(login, standbys, database, statements, primary_s)
+            found = read_tables(login, standbys, database, statements, primary_s)
+            return msgspec.structs.replace(found, standby_xmin_age=load.standby_xmin_age)
 
         login, report = self._own_login(record), self._stored.report
         load = msgspec.json.decode((report and report.load) or "{}", type=PostgresqlLoad)

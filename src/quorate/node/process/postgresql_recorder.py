@@ -11,16 +11,17 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.common.backend import PostgresqlLoad
-from quorate.kernel import SECOND, NodeId
+from quorate.kernel import SECOND, Codec, NodeId
 from quorate.kernel.errors import Corrupt, QuorateError
 from quorate.node.replication import Kind
-from quorate.node.server import ActivityRelay, Node
+from quorate.node.server import Node, command_relay
 from quorate.postgresql.activity.last_hour import SAMPLE_INTERVAL_S, Items, LastHour, Sample
 from quorate.postgresql.activity.queries import SILENCE_S, read_json
 from quorate.postgresql.activity.statements import Reading, StatementReader
 from quorate.postgresql.record import Record
 from quorate.postgresql.session import Login, Session, SqlFailed
 
+_ITEMS: Final[Codec[Items]] = Codec(Items)
 _TICK_S: Final = 0.25
 _READING_INTERVAL_S: Final = 10.0
 # It rests this many times as long as a reading has taken, which matters with a large `pg_stat_statements.max`.
@@ -33,6 +34,12 @@ _CATCH_UP_TIMEOUT_S: Final = 10.0
 _COUNTERS: Final = """SELECT json_build_array(pg_current_wal_lsn() - '0/0', (
   SELECT coalesce(sum(pg_stat_get_db_xact_commit(oid) + pg_stat_get_db_xact_rollback(oid)), 0)
   FROM pg_database WHERE datname <> 'postgres'))"""
+
+
+class ActivityRelay(command_relay.CommandRelay):
+    """Passes a subcommand of QUORATE.POSTGRESQL ACTIVITY to another node that runs PostgreSQL."""
+
+    REQUEST, REPLY, FORMAT, WORK = Kind.ACTIVITY_REQUEST, Kind.ACTIVITY_REPLY, 6, "show the activity of PostgreSQL"
 
 
 class _Counters(NamedTuple):
@@ -104,6 +111,10 @@ class Recorder:
     def primary_s(self) -> float:
         """For how long this node has been the primary."""
         return 0.0 if self._primary is None else self.now_s() - self._primary.began_s
+
+    def all_items(self) -> bytes:
+        """Return the answer to another node that catches up."""
+        return _ITEMS.encode(self.last_hour.all_items(self.now_s()))
 
     def close(self) -> None:
         """End the work, and a statement in progress."""
@@ -184,12 +195,12 @@ class Recorder:
         return [node for node in nodes if links.is_up(node) and links.version_of(node) >= ActivityRelay.FORMAT]
 
     def _send(self, items: Items) -> None:
-        payload = msgspec.msgpack.encode(items)
+        payload = _ITEMS.encode(items)
         for peer in self._peers():
             self._node.links.send(peer, Kind.ACTIVITY_ITEMS, payload)
 
     def _merge(self, payload: bytes) -> None:
-        self.last_hour.merge(msgspec.msgpack.decode(payload, type=Items), self.now_s())
+        self.last_hour.merge(_ITEMS.decode(payload), self.now_s())
 
     async def _catch_up(self) -> None:
         while True:

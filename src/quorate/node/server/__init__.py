@@ -1,6 +1,6 @@
 """A complete member of a cluster: configuration, node, Redis and HTTP ports. Runs on a real or simulated `Env`."""
 
-from quorate.node.server import backup_relay
+from quorate.node.server import command_relay
 from quorate.node.server.backup_duty import BackupDuty
 from quorate.node.server.config import (
     AUDIT_GROUP,
@@ -53,7 +53,6 @@ from quorate.node.server.leaderless.layout import decoded, meta_at_rest, records
 from quorate.node.server.leaderless.machine_config import load_merges, machine_config
 from quorate.node.server.leaderless.topologies import first_topology
 from quorate.node.server.node import Node
-from quorate.node.server.postgresql.activity_relay import ActivityRelay
 from quorate.node.server.raft_part import Replica
 from quorate.node.server.raft_recovery import SYSTEM_DB, founding_mark, initial_records, mark_of, open_state
 from quorate.node.server.ranges.exchange import Move

@@ -2,8 +2,6 @@
 
 from quorate.node.replication import Kind
 from quorate.node.server.command_relay import CommandRelay
-from quorate.node.server.command_relay import outcome_of as outcome_of  # noqa: PLC0414  (also for the backups' process)
-from quorate.node.server.command_relay import reply_in as reply_in  # noqa: PLC0414
 
 
 class BackupRelay(CommandRelay):

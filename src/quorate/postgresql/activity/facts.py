@@ -117,6 +117,8 @@ class Tables(_Facts, frozen=True, kw_only=True):
     unused_indexes: list[Index]
     # Why a database is missing.
     notes: list[str]
+    # For each standby with a read port: the number of recent transactions whose dead rows are kept for its reports.
+    standby_xmin_age: dict[int, int] = {}
 
 
 class Series(_Facts, frozen=True, kw_only=True):

@@ -169,7 +169,8 @@ function tableCards(found, database) {
       card(titled("Dead rows", "which a vacuum has not removed yet"), briefGrid("dead", ["Table", "Dead rows", "Share", "Vacuumed"], found.most_dead.map(table => [
         name(table), count(table.dead_row_count), [percent(deadShare(table)), meter(deadShare(table))],
         table.vacuumed_s_ago === null ? "–" : `${span(table.vacuumed_s_ago || 1)} ago`,
-      ]), "No table has dead rows.")),
+      ]), "No table has dead rows."), Object.entries(found.standby_xmin_age).map(([node, age]) =>
+        note(`The dead rows of the last ${plural(age, "transaction")} are kept for the reports on node ${node}.`))),
       card(titled("Unused indexes", "a weekly job may still need one"), briefGrid("unused", ["Index", "Size", "Unused for at least"], found.unused_indexes.map(index => [
         [...name(index), note(`on ${index.table}`)], size(index.size_bytes), span(index.unused_s || 1),
       ]), "Each index is used, or enforces a constraint.")))];
