@@ -22,6 +22,7 @@ def add_options(add: Callable[..., object]) -> None:
     add("--find-races", action="store_true", help="after the suite, search its requests for races and crashes")
     add("--races-budget", metavar="SECONDS", type=float, default=300, help="time for the search (default: 300)")
     add("--races-switches", metavar="COUNT", type=int, default=1, help="interruptions in a race (default: 1)")
+    add("--races-values", metavar="COUNT", type=int, default=20, help="searches of the same code (default: 20)")
     add("--races-strict", action="store_true", help="also fail for the differences that are probably harmless")
     add(
         "--races-coverage",
@@ -35,6 +36,7 @@ def add_options(add: Callable[..., object]) -> None:
     add("--races-memory", metavar="DIR", default=".quorate-races", help="remembered verdicts (default: %(default)s)")
     add("--races-fresh", action="store_true", help="ignore the remembered verdicts, and search everything again")
     add("--races-redis", metavar="URL", action="append", default=[], help="a Redis database that the search may change")
+    add("--races-database", metavar="NAME", action="append", default=[], help="a database that the search may copy")
     add("--races-postgresql", action="store_true", help="run a suite for SQLite on a throw-away PostgreSQL")
     add("--races-html", metavar="PATH", type=Path, help="write the findings as a page")
     add("--races-junitxml", metavar="PATH", type=Path, help="write the findings as JUnit XML")

@@ -334,7 +334,7 @@ class _Advice:
             for one in points:
                 if one.verb == "insert" and one.error and one.subjects == self._write.subjects:
                     if points[-1].has_raised or points[-1].status == 500:
-                        then = "use the row of the other request" if columns else "begin again with the query"
+                        then = "go on as if the query had found the row" if columns else "begin again with the query"
                         yield f"catch IntegrityError at {one.line}{_around(one)}, and then {then}"
                     return
         if columns and self._own_write is not None and self._own_write.subjects == self._write.subjects:

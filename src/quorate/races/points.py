@@ -13,6 +13,7 @@ import traceback
 from collections.abc import Callable, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass, field
+from types import FrameType
 from typing import Any, Final, Literal, Protocol, TypeVar
 
 import quorate.sql
@@ -141,9 +142,23 @@ def without_points(function: Callable[..., T]) -> Callable[..., T]:
     return call
 
 
+def running_lines() -> Iterator[tuple[FrameType, int]]:
+    """Yield the frames and their lines from the innermost on.
+
+    SQLAlchemy runs each call of a coroutine in a greenlet, whose own stack ends before the application.
+    """
+    yield from traceback.walk_stack(sys._getframe(1))
+    greenlet = sys.modules["greenlet"].getcurrent() if "greenlet" in sys.modules else None
+    if greenlet is not None and type(greenlet).__module__.startswith("sqlalchemy."):
+        for frame, line in traceback.walk_stack(greenlet.parent.gr_frame):
+            if frame.f_globals.get("__name__", "").startswith("asyncio."):  # the event loop has called the task
+                break
+            yield frame, line
+
+
 def own_place() -> str:
     """Return the innermost line of the application that is running, or ""."""
-    for frame, line in traceback.walk_stack(sys._getframe()):
+    for frame, line in running_lines():
         if frame.f_globals.get("__name__") == "quorate.sim.scheduler":  # below it is the test that began the proof
             break
         if is_own_code(path := frame.f_code.co_filename):
@@ -153,7 +168,7 @@ def own_place() -> str:
 
 def _package_place() -> str:
     """Return the line of an installed package that makes a call, or "" if the application makes it."""
-    for frame, line in traceback.walk_stack(sys._getframe()):
+    for frame, line in running_lines():
         module = frame.f_globals.get("__name__", "")
         path = frame.f_code.co_filename
         if module == "quorate.sim.scheduler" or is_own_code(path):

@@ -19,6 +19,7 @@ from quorate.kernel.errors import UsageError
 from quorate.race_options import add_options
 from quorate.races.finder.actions import Listener
 from quorate.races.finder.clients import wrap
+from quorate.races.finder.launcher import rerun_arguments
 from quorate.races.finder.options import Options
 from quorate.races.finder.plans import Command
 from quorate.races.finder.recorder import Recorder
@@ -97,10 +98,8 @@ class Runner(_ProjectRunner):  # type: ignore[misc]
                 session.tests[test.id()] = recorder.end_test(test.id(), _file_of(test))
 
         options = Options.of(self._given, Path.cwd(), is_verbose=self.verbosity > 1)
-        program = [sys.executable, *sys.orig_argv[1:]]
-        command = Command(lambda directory: [*program, f"--races-plan={directory}"], Path.cwd())
-        session = Session(options, command, self._replay)
-        recorder = Recorder()
+        session = Session(options, Command(rerun_arguments, Path.cwd()), self._replay)
+        recorder = Recorder(options.databases)
         _name_fixtures(recorder, stack)
         wrap(unittest.TestCase, "run", run)
         return session

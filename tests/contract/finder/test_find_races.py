@@ -212,6 +212,23 @@ def test_sqlalchemy_is_searched_in_a_copy_of_its_database(project, client, drive
 
 
 @pytest.mark.long
+def test_a_database_without_test_in_its_name_is_copied_only_with_the_option(project, url):  # noqa: F811
+    name = f"app_{os.getpid()}"
+    with psycopg.connect(url, autocommit=True) as control:
+        control.execute(f"CREATE DATABASE {name}")
+        try:
+            project.rows = url.replace(control.info.dbname, name)
+            args = ("alchemy_suite.py::test_flask", "--find-races")
+            assert f"add --races-database={name}" in project.run(*args, status=1, DRIVER="psycopg")
+
+            project.paste_tests(project.run(*args, f"--races-database={name}", status=1, DRIVER="psycopg"))
+
+            assert "balance=5 instead of balance=10" in project.run("printed.py", status=1, DRIVER="psycopg")
+        finally:
+            control.execute(f"DROP DATABASE {name} WITH (FORCE)")
+
+
+@pytest.mark.long
 @pytest.mark.parametrize("client", ["flask", "webtest", "session"])
 def test_a_race_that_shows_only_in_a_cookie_is_listed_with_each_client(project, client):
     report = project.run(

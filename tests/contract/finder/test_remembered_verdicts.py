@@ -17,6 +17,7 @@ FILES = {
 from settings import *
 INSTALLED_APPS, ROOT_URLCONF = ["bank"], "bank.views"
 DATABASES["default"]["ATOMIC_REQUESTS"] = True
+TEMPLATES = [{"BACKEND": "django.template.backends.django.DjangoTemplates", "APP_DIRS": True}]
 """,
     "bank/__init__.py": "",
     "bank/models.py": """
@@ -25,9 +26,15 @@ from django.db import models
 class Account(models.Model):
     balance = models.IntegerField(default=0)
 
+    def take(self):
+        self.balance -= 1
+        self.save()
+
 class Member(models.Model):
     name = models.TextField()
 """,
+    "bank/templates/base.html": "{% block main %}{% endblock %}",
+    "bank/templates/done.html": "{% extends 'base.html' %}{% block main %}Done.{% endblock %}",
     "bank/migrations/__init__.py": "",
     "bank/migrations/0001_initial.py": """
 from django.db import migrations
@@ -57,8 +64,8 @@ def on_conflict():
 """,
     "bank/views.py": """
 from django.db import transaction
-from django.db.models import F
 from django.http import HttpResponse
+from django.shortcuts import render
 from django.urls import path
 from bank import helpers
 from bank.models import *
@@ -67,12 +74,10 @@ def deposit(request, pk):
     account = Account.objects.select_for_update().get(pk=pk)
     account.balance += 1
     account.save()
-    return HttpResponse()
+    return render(request, "done.html")
 
 def withdraw(request, pk):
-    account = helpers.locked(pk)
-    account.balance -= 1
-    account.save()
+    helpers.locked(pk).take()
     return HttpResponse()
 
 def join(request, pk):
@@ -92,7 +97,13 @@ def invite_two(request, pk):
     Member.objects.create(name=None)
     return HttpResponse()
 
-urlpatterns = [path(f"{view.__name__}/<int:pk>", view) for view in (deposit, withdraw, join, open_two, invite_two)]
+urlpatterns = [
+    path("deposit/<int:pk>", deposit),
+    path("withdraw/<int:pk>", withdraw),
+    path("join/<int:pk>", join),
+    path("open_two/<int:pk>", open_two),
+    path("invite_two/<int:pk>", invite_two),
+]
 """,
     "bank_suite.py": """
 from django.test import TestCase
@@ -166,6 +177,28 @@ def test_the_run_with_memory_finds_what_a_fresh_run_finds(bank, runner, removal)
     assert findings(with_memory) == findings(find(bank, runner, "--races-fresh", status=1))
     if name in ("bank/views.py", "bank/helpers.py"):
         assert remembered(with_memory)[0] > 0, with_memory
+
+
+# The file, its old and new text, and the route that is searched again.
+EDITS = [
+    ("bank/views.py", "from bank import", "import logging\nfrom django.db.models import F\nfrom bank import", "/none/"),
+    ("bank/views.py", "def join", "def more():\n    return F('id')\n\n@transaction.atomic\ndef join", "/join/"),
+    ("bank/models.py", "-= 1", "-= 2 - 1", "/withdraw/"),
+    ("bank/templates/base.html", "{% block", "<h1>{% block", "/deposit/"),
+]
+
+
+@pytest.mark.parametrize("runner", RUNNERS)
+def test_an_ordinary_change_repeats_only_the_searches_that_have_used_that_code(bank, runner):
+    find(bank, runner, status=0)
+    for name, old, new, route in EDITS:
+        (bank.path / name).write_text((bank.path / name).read_text().replace(old, new, 1))
+
+        report = find(bank, runner, "-vv" if runner == "pytest" else "-v2", status=0)
+
+        searches = re.findall(r"(?m)^(?:race|crash) POST .* in \d+ runs?.*", report)
+        assert len(searches) == 4, report
+        assert all((route in search) != search.endswith("(remembered)") for search in searches), report
 
 
 def test_a_remembered_finding_fails_again_at_its_present_line_also_in_another_folder(bank):

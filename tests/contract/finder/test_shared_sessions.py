@@ -50,3 +50,9 @@ def test_what_cannot_be_separated_names_its_fixture_and_the_lines_that_would_do(
     assert "with engine.begin() as connection:" in report
     assert "changes a Post that the session of the fixture `db` (session_suite.py:" in report
     assert "db.get(Post, key)" in report
+
+
+def test_a_request_that_writes_and_never_commits_is_covered(project):
+    test = "alchemy_suite.py::test_a_write_that_is_never_committed"
+
+    assert "races: 1 of 1 writing request covered" in project.run(test, "--find-races", status=0, DRIVER="psycopg")

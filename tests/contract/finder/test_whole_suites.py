@@ -226,16 +226,19 @@ def test_sqlalchemy_pairs_requests_whose_templates_have_a_cache(project, rows):
 
 
 @long
-@pytest.mark.parametrize("driver", ["psycopg", "asyncpg", "aiosqlite"])
-def test_asynchronous_clients_and_engines_are_searched(project, driver):
+@pytest.mark.parametrize(
+    ("driver", "variables"), [("psycopg", {}), ("asyncpg", {}), ("asyncpg", {"KEEPS_POOL": "1"}), ("aiosqlite", {})]
+)
+def test_asynchronous_clients_and_engines_are_searched(project, driver, variables):
     args = []
     if driver == "aiosqlite":
         project.rows = "sqlite://"
         args = ["--races-postgresql"]
 
-    report = project.run("async_suite.py", "--find-races", *args, status=1, DRIVER=driver)
+    report = project.run("async_suite.py", "--find-races", *args, status=1, DRIVER=driver, **variables)
 
     assert entries(report) == {"race POST /bank/{number} -> account"}, report
+    assert "-> account | in deposit | changes balance" in report
     assert re.search(r"read +async_suite.py:\d+ .*SELECT balance", report), report
 
 

@@ -143,7 +143,7 @@ EXAMPLES = {
         COMMON_ROW,
     ),
     "unique": (unique_name, f"add a {CONSTRAINT} on name, and answer its IntegrityError around a savepoint"),
-    "get or create": (get_or_create, "around a savepoint, and then use the row of the other request"),
+    "get or create": (get_or_create, "around a savepoint, and then go on as if the query had found the row"),
     "next number": (next_number, "around a savepoint, and then begin again with the query"),
     "check in a statement": (check_in_statement, "first locks a common row"),
     "row lock": (deposit("FOR UPDATE"), "read the row with select_for_update()"),

@@ -9,10 +9,10 @@ import pytest
 
 from quorate.races.card import Refutation
 from quorate.races.finder.memory import Memory
+from quorate.races.finder.needs import Usage
 from quorate.races.finder.plans import Ending, SearchResult
 from quorate.races.finder.surroundings import surroundings
 from quorate.races.finder.survey import Failure, SurveyCard
-from quorate.races.finder.usage import Usage
 from tests.unit.races.test_finder import READ, TAKE, recorded, step, take
 
 pytestmark = pytest.mark.real
@@ -22,7 +22,21 @@ FILES = {
     "shop/helpers.py": """
 import functools
 LEVEL = "serializable"
+SIZE = 10
+TRIES = 3
 _store = {}
+
+def only_if(flag):
+    def decorate(view):
+        @functools.wraps(view)
+        def wrapper():
+            return flag and view()
+        return wrapper
+    return decorate
+
+@only_if(False)
+def audit():
+    return SIZE
 
 def guarded(view):
     return view  # the decorator
@@ -41,20 +55,55 @@ def recover():
     return 0  # the handler
 
 def unused():
-    return 0  # the unused
+    return TRIES  # the unused
+
+def lock():
+    return 0
+""",
+    "shop/exports.py": "from shop.helpers import *\nfrom shop.helpers import lock as hold\n",
+    "shop/receivers.py": "import shop\nshop.connected = True\n",
+    "shop/idle.py": "import shop\nshop.idle = True\n",
+    "shop/urls.py": """
+from shop import receivers, views
+def path(*_): ...
+urlpatterns = [path("pay", views.pay), path("other", views.other), path("refused", views.refused)]
 """,
     "shop/views.py": """
 import os, pathlib
 from shop import helpers
+from shop.exports import SIZE, hold
 
+class App:
+    def post(self, path, **options):
+        return lambda view: view
+
+app = App()
+
+@app.post("/other", status=200)
 def other():
     return 0  # the other view
+
+@helpers.only_if(False)
+def refused():
+    return 0
+
+class Base:
+    def run(self):
+        return self._check()
+
+    def _check(self):
+        return 0
+
+class Checked(Base):
+    def clean(self):
+        return 0  # the subclass
 
 @helpers.guarded
 def pay():
     "Its docstring stays."
     helpers.store()
     helpers.recover()
+    helpers.audit(), Checked().run(), len([SIZE, hold])
     pathlib.Path("query.sql").read_text()
     return 0  # the view
 
@@ -75,11 +124,12 @@ from quorate.races.finder.usage import UsageLog
 pathlib.Path("../usage").touch()
 log = UsageLog(pathlib.Path("../usage"))
 import test_pay, test_other
-from shop import helpers, views
+from shop import helpers, urls, views
 log.begin_test()
 helpers.limit(), helpers.store(), views.other()
 log.begin_test()
 if not (child := os.fork()):
+    log.note_view(views.refused)
     os._exit(views.pay() + (views.pay.__doc__ != "Its docstring stays."))
 assert os.waitpid(child, 0)[1] == 0
 tests = [os.path.abspath(name) for name in ("test_pay.py", "test_base.py", "test_other.py")]
@@ -132,7 +182,7 @@ def runs(tmp_path, usage):
     [
         ("shop/views.py", "0  # the view", "1"),
         ("shop/views.py", "@helpers.guarded", ""),
-        ("shop/views.py", "    def clean", "    def save(self): ...\n    def clean"),
+        ("shop/views.py", "class Form:", "class Form:\n    def save(self): ..."),
         ("shop/views.py", "def other", "def ("),
         ("shop/helpers.py", "0  # the handler", "1"),
         ("shop/helpers.py", "view  # the decorator", "None"),
@@ -146,6 +196,27 @@ def runs(tmp_path, usage):
         ("test_pay.py", "0  # the test", "1"),
         ("test_base.py", "0  # the base", "1"),
         ("test_other.py", "flag = 0", "flag = 1"),
+        # The names that it uses, also through other modules.
+        ("shop/helpers.py", "SIZE = 10", "SIZE = 11"),
+        ("shop/exports.py", "lock as hold", "unused as hold"),
+        ("shop/views.py", "SIZE, hold", "TRIES as SIZE, hold"),
+        ("shop/views.py", "class App", "def len(items): ...\nclass App"),
+        ("shop/views.py", "class App", "from operator import length_hint as len\nclass App"),
+        # The headers of functions that have not run.
+        ("shop/helpers.py", "@only_if(False)", "@only_if(True)"),
+        ("shop/helpers.py", "def lock()", "def lock(key)"),
+        ("shop/views.py", "only_if(False)", "only_if(True)"),
+        # What may register a function, or override one.
+        ("shop/views.py", "def other", "@helpers.guarded\ndef other"),
+        ("shop/views.py", "class Base", "@receiver(post_save)\ndef new(): ...\nclass Base"),
+        ("shop/views.py", "def other()", "def other(flag=helpers.unused())"),
+        ("shop/views.py", '"/other"', '"/pay"'),
+        ("shop/views.py", "0  # the subclass", "self._check()\n    def _check(self): ..."),
+        ("shop/views.py", "0  # the subclass", "0\n    def _save_table(self): ..."),
+        # Which modules are loaded.
+        ("shop/views.py", "import helpers", "import helpers, idle"),
+        ("shop/views.py", "import os", "from gevent import monkey\nimport os"),
+        ("shop/urls.py", "receivers, ", ""),
     ],
 )
 def test_a_change_of_what_a_search_has_used_outdates_it(runs, name, old, new):
@@ -162,7 +233,15 @@ def test_a_change_of_what_a_search_has_used_outdates_it(runs, name, old, new):
         ("shop/views.py", "0  # the other view", "1\n\n\n"),
         ("shop/views.py", "0  # the method", "1"),
         ("shop/views.py", "import os", "# A comment.\nimport os"),
-        ("shop/helpers.py", "0  # the unused", "1"),
+        ("shop/helpers.py", "TRIES  # the unused", "TRIES + 1"),
+        ("shop/helpers.py", "TRIES = 3", "TRIES = 4"),
+        ("shop/views.py", "0  # the other view", "extra(MOST)\nMOST = 2\ndef extra(count): ..."),
+        ("shop/views.py", "import os", "from json import dumps\nimport logging, os"),
+        ("shop/views.py", "import helpers", "import helpers, receivers"),
+        ("shop/views.py", "SIZE, hold", "SIZE, TRIES, hold"),
+        ("shop/views.py", "def other()", "@helpers.only_if(True)\ndef other(count: int = 1)"),
+        ("shop/views.py", "status=200", "status=201"),
+        ("shop/views.py", "0  # the method", "self._extra()\n    def _extra(self): ..."),
         ("test_other.py", "0  # the other test", "1\ndef test_new(): ..."),
         ("test_new.py", "", "def test_new(): ..."),
         ("notes.txt", "", "new"),
@@ -173,6 +252,15 @@ def test_another_change_keeps_it(runs, name, old, new):
     runs.edit(name, old, new)
 
     assert runs.run().is_remembered
+
+
+@pytest.mark.parametrize(("text", "is_kept"), [("def extra(): ...", True), ("helpers.flag = 1", False)])
+def test_a_new_module_that_a_view_imports_keeps_it_only_if_it_has_no_effects(runs, text, is_kept):
+    runs.run()
+    runs.edit("shop/new.py", "", f"from shop import helpers\n{text}")
+    runs.edit("shop/views.py", "import helpers", "import helpers, new")
+
+    assert bool(runs.run()) == is_kept
 
 
 @pytest.mark.parametrize(
@@ -216,17 +304,17 @@ def test_each_variable_and_package_counts_except_those_of_a_job(monkeypatch, tmp
 
 def test_a_finding_is_reported_again_at_the_present_lines(runs):
     card = SurveyCard("pay", "race", {"serial": 2}, refuted={"serial": Refutation("wrong", "1x2", [])})
-    card.refuted["serial"].story.append((0.0, "request 1", "shop/views.py:12", "SELECT 1"))
-    card._finding, card._marks, card._remarks = "Race: wrong.", {0: "stale read"}, [("read", "shop/views.py:12")]
-    failure = Failure(card, ("shop/views.py:12 ['seat']",), place="shop/views.py:12")
+    card.refuted["serial"].story.append((0.0, "request 1", "shop/views.py:35", "SELECT 1"))
+    card._finding, card._marks, card._remarks = "Race: wrong.", {0: "stale read"}, [("read", "shop/views.py:35")]
+    failure = Failure(card, ("shop/views.py:35 ['seat']",), place="shop/views.py:35")
     runs.run(Ending.FOUND, SurveyCard("pay", "race", {}, failures={"seat": failure, "mail": failure}))
     assert runs.run().card.failures["seat"] == failure
 
     runs.edit("shop/views.py", "0  # the other view", "(\n1\n)")
 
     failures = runs.run().card.failures
-    assert failures["seat"][1:] == (("shop/views.py:14 ['seat']",), False, False, "shop/views.py:14")
-    assert str(failures["seat"].card) == str(card).replace(":12", ":14")
+    assert failures["seat"][1:] == (("shop/views.py:37 ['seat']",), False, False, "shop/views.py:37")
+    assert str(failures["seat"].card) == str(card).replace(":35", ":37")
     assert failures["seat"].card is failures["mail"].card
 
 

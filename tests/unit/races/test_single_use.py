@@ -5,7 +5,7 @@ from collections import Counter
 import pytest
 
 from quorate.races.cures import RacingPair
-from quorate.races.finder.single_use import are_two_deletes, succeeds_twice
+from quorate.races.finder.single_use import are_two_deletes, issues_credential, succeeds_twice
 from quorate.races.interleaving import Event, Trace
 from quorate.races.orders import Access, Move
 from quorate.races.outcomes import Record
@@ -80,3 +80,23 @@ def test_two_deletes_are_of_the_row_that_was_checked(method, deleted, is_excepte
     read = Event("1", Point("statement", "", verb="select", subjects={"seat"}))
 
     assert are_two_deletes(Trace(events=events), [f"{method} /a"] * 2, RacingPair("lock", read, read)) == is_excepted
+
+
+OLD_KEY = "k3Jd8s0PqLm2Xv7Bn4Tz"
+
+
+@pytest.mark.parametrize(
+    ("body", "is_credential"),
+    [
+        ({"a": "9f86d081884c7d659a2feaa0c55ad015"}, True),
+        ({"a": "eyJhbGciOiJIUzI1NiJ9.eyJleHAiOjF9." + "s" * 43}, True),
+        ({"a": OLD_KEY}, False),
+        ({"a": "123e4567-e89b-12d3-a456-426614174000", "b": "2026-01-01T10:00:00.000001"}, False),
+        ({"a": "the_booking_has_been_deleted"}, False),
+        ("<input value=9f86d081884c7d659a2feaa0c55ad015>", False),
+    ],
+)
+def test_a_delete_that_hands_out_a_credential_has_used_up_a_token(body, is_credential):
+    answer = {"status": 200, "body": body}
+
+    assert issues_credential(run(answer, answer), Counter([Record.of("seat", {"key": OLD_KEY})])) == is_credential

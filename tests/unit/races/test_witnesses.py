@@ -8,9 +8,9 @@ import pytest
 from psycopg.types.json import Jsonb
 
 from quorate.races.finder.actions import COMMAND
-from quorate.races.finder.agenda import Agenda
+from quorate.races.finder.agenda import Agenda, surplus_witnesses
 from quorate.races.finder.borrowing import pairs_among
-from quorate.races.finder.coverage import coverage_of, untried_pairs
+from quorate.races.finder.coverage import TOO_MANY_VALUES, coverage_of, untried_pairs
 from quorate.races.finder.messages import Message
 from quorate.races.finder.plans import Ending, SearchResult
 from quorate.races.finder.witnesses import values_of
@@ -42,6 +42,20 @@ def test_further_tests_never_take_a_witness_from_the_search(seed):
     for count in range(1, len(tests)):
         tried = sorted(values[result.target.test] for result in raced(*tests[:count]))
         assert tried == sorted({values[test.test] for test in tests[:count]})
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_beyond_the_cap_the_extreme_values_are_searched_and_the_others_are_not_covered(seed):
+    amounts = random.Random(seed).sample(range(1, 101), 100)
+    tests = [withdrawal(str(amount), 100, amount) for amount in amounts]
+    targets = [target for test in tests for target in test.targets if target.kind == "race"]
+
+    surplus = surplus_witnesses(targets, 3)
+
+    results = [SearchResult(0, target, Ending.HELD) for target in targets if target.witness not in surplus]
+    assert {result.target.test for result in results} > {"1", "100"}
+    coverage = coverage_of("race", tests, (), results, "the budget", surplus)
+    assert (coverage.covered_count, list(coverage.gaps)) == (3, [TOO_MANY_VALUES])
 
 
 def test_ids_and_free_text_make_no_further_witness_but_a_state_does():

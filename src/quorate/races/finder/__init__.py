@@ -13,7 +13,7 @@ recorder    notes the statements of each action; steps says which rows each one 
 prediction  finds the candidates of a test, and the targets whose search would settle them; witnesses tells those apart
 borrowing   adds the targets that pair actions of different tests
 session     has the targets searched after the last test, through plans; agenda chooses them
-memory      keeps the results for later runs, by their surroundings and by the outlines of source files
+memory      keeps the results for later runs, by their surroundings and their needs; outlines and sources read the code
 findings    merges the results; accepted keeps the accepted ones; coverage counts the requests and the pairs
 report      prints both; report_files writes them as HTML and JUnit XML
 
@@ -23,5 +23,5 @@ searcher    runs a test up to a target, and searches from there; usage notes the
 databases   gives that process its own databases, commits the fixtures with alchemy_fixtures, and undoes a request
 survey      is `race` or `crash`, but goes on after the first failure; single_use, harmless and secrets rate it
 
-Only plugin, rerun and replays use pytest. `quorate.races.runner` does their work for `manage.py test`.
+Only plugin, rerun and replays use pytest. `quorate.races.runner` and launcher do their work for `manage.py test`.
 """

@@ -97,6 +97,9 @@ class Listener:
     def on_route(self, pattern: str) -> None:
         """Handle that the view of the present request is known."""
 
+    def on_view(self, view: object) -> None:
+        """Handle the function to which the present request is routed."""
+
     def on_status(self, status: int) -> None:
         """Handle that the present request has its response."""
 

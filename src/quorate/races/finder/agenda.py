@@ -1,5 +1,6 @@
-"""Chooses the targets to search: few, but enough to settle every candidate, and to try every witness."""
+"""Chooses the targets to search: few, but enough to settle every candidate, and to try their witnesses."""
 
+import contextlib
 import heapq
 import math
 from collections import Counter, defaultdict
@@ -42,6 +43,37 @@ def add_limits(tests: Sequence[RecordedTest]) -> None:
 
 def _distance(numbers: tuple[int, ...], others: tuple[int, ...]) -> int:
     return sum(abs(number - other) for number, other in zip(numbers, others, strict=False))
+
+
+def surplus_witnesses(targets: Sequence[Target], count_max: int) -> set[str]:
+    """Return the witnesses that get no search, because the same candidates have `count_max` others.
+
+    A limit is broken at the ends of a range. So those with the least or the greatest value of a number are chosen
+    first, and then those with a state that the others lack.
+    """
+    groups: defaultdict[frozenset[str], dict[str, set[str]]] = defaultdict(dict)
+    for target in [target for target in targets if target.witness]:
+        groups[frozenset(target.candidates)][target.witness] = set(target.traits)
+    surplus, chosen = set(), set()
+    for left in groups.values():
+        unseen = set().union(*left.values())
+        extremes = _extremes(unseen)
+        for _ in range(min(count_max, len(left))):
+            gains = {name: (len(own & unseen & extremes), len(own & unseen)) for name, own in left.items()}
+            chosen.add(best := max(gains, key=gains.__getitem__))
+            unseen -= left.pop(best)
+        surplus.update(left)
+    return surplus - chosen
+
+
+def _extremes(traits: set[str]) -> set[str]:
+    numbers = defaultdict(list)
+    for trait in traits:
+        place, _, value = trait.rpartition("=")
+        with contextlib.suppress(ValueError):
+            number = float(value)
+            numbers[place].append((number, trait))
+    return {end(found)[1] for found in numbers.values() for end in (min, max)}
 
 
 class Agenda:

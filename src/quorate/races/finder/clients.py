@@ -117,6 +117,7 @@ def _watch_django(listener: Listener, module: Any) -> None:
         match = real(*args)
         pattern = match.route.removeprefix("^").removesuffix("$")
         listener.on_route("/" + re.sub(r"\(\?P(<\w+>)[^()]*\)", r"\1", pattern))
+        listener.on_view(match.func)
         return match
 
     wrap(module.Client, "request", request)
@@ -171,9 +172,10 @@ def _watch_werkzeug(listener: Listener, module: Any) -> None:
 
 
 def _watch_flask_routes(listener: Listener, flask: Any) -> None:
-    def on_start(_app: object, **_: object) -> None:
+    def on_start(app: Any, **_: object) -> None:
         if rule := flask.request.url_rule:
             listener.on_route(rule.rule)
+            listener.on_view(app.view_functions.get(rule.endpoint))
 
     flask.request_started.connect(on_start, weak=False)
 
@@ -216,6 +218,7 @@ def _watch_starlette_routes(listener: Listener, module: Any) -> None:
         real(connection, *args, **options)
         if pattern := getattr(connection.scope.get("route"), "path", ""):
             listener.on_route(_with_prefix(pattern, connection.scope["path"]))
+            listener.on_view(connection.scope.get("endpoint"))
 
     wrap(module.HTTPConnection, "__init__", connect)
 

@@ -9,6 +9,7 @@ from quorate.races.finder.plans import Ending, SearchResult
 from quorate.races.finder.prediction import Kind, RecordedTest, SeenRequest, Target
 
 BEYOND_BUDGET: Final = "the budget has ended before their search; run again to continue, or raise --races-budget"
+TOO_MANY_VALUES: Final = "the same code was searched with other values; raise --races-values to try these too"
 TEST_FAILED: Final = "their test has failed"
 _OBSTACLE_OF_TASK: Final = "a task of their test uses the network or a child process; mock that call"
 
@@ -37,9 +38,17 @@ class Coverage:
 
 
 def coverage_of(
-    kind: Kind, tests: Sequence[RecordedTest], failed_tests: Collection[str], results: Sequence[SearchResult], rest: str
+    kind: Kind,
+    tests: Sequence[RecordedTest],
+    failed_tests: Collection[str],
+    results: Sequence[SearchResult],
+    rest: str,
+    surplus: Collection[str] = (),
 ) -> Coverage:
-    """Count the requests of some tests. `rest` says why the search has ended before some targets."""
+    """Count the requests of some tests. `rest` says why the search has ended before some targets.
+
+    `surplus` has the witnesses that were left out.
+    """
     coverage = Coverage()
     settled: set[str] = set()
     # By candidate, and by the test and name of a request that was itself tried.
@@ -55,7 +64,7 @@ def coverage_of(
         else:
             reasons |= dict.fromkeys(result.target.settles, reason_of(result))
             own_reasons[result.target.test, result.target.name] = reason_of(result)
-    reasons = _obstacles(kind, tests, failed_tests) | reasons
+    reasons = _obstacles(kind, tests, failed_tests) | dict.fromkeys(surplus, TOO_MANY_VALUES) | reasons
     covered: list[SeenRequest] = []
     requests = [(test.test, request) for test in tests for request in test.requests]
     for test_id, request in requests:

@@ -4,6 +4,7 @@ import contextlib
 import functools
 import importlib.util
 import os
+import socket
 import sys
 import zlib
 from collections.abc import Callable, Collection, Iterator
@@ -55,6 +56,12 @@ def close_idle_connections() -> None:
                 engine.pool.dispose()
             elif type(engine.pool) is sqlalchemy.pool.AsyncAdaptedQueuePool and engine.driver == "psycopg":
                 call_async(engine.pool.dispose)
+    # These can be closed only by their event loop, which has ended with its test.
+    for connection in instances(sys.modules["asyncpg"].Connection) if "asyncpg" in sys.modules else ():
+        with contextlib.suppress(AttributeError, OSError):
+            descriptor = os.dup(connection._transport.get_extra_info("socket").fileno())
+            with socket.socket(fileno=descriptor) as link:
+                link.shutdown(socket.SHUT_RDWR)
 
 
 def why_not_postgresql(vendor: str) -> str:
@@ -71,7 +78,7 @@ def _has_psycopg() -> bool:
     return importlib.util.find_spec("psycopg") is not None
 
 
-def why_not_copied(dialect: Any, name: str | None) -> str:
+def why_not_copied(dialect: Any, name: str | None, allowed: Collection[str]) -> str:
     """Return why the search cannot have a copy of the database of an engine, or ""."""
     if dialect.driver.startswith("quorate"):
         return "the search cannot give SQLAlchemy a separate database in Quorate; write a test with `race`"
@@ -81,8 +88,9 @@ def why_not_copied(dialect: Any, name: str | None) -> str:
         return "the search runs an engine of asyncpg on psycopg; install psycopg"
     if dialect.driver not in (*_DRIVERS, "asyncpg"):
         return f"the search needs an engine with psycopg, psycopg2 or asyncpg, got {dialect.driver}"
-    if "test" not in (name or "").lower():
-        return f"the search copies only a database with 'test' in its name, got {name!r}"
+    if "test" not in (name or "").lower() and name not in allowed:
+        advice = f"to allow this one, add --races-database={name}"
+        return f"the search copies only a database with 'test' in its name, got {name!r}; {advice}"
     return ""
 
 
@@ -122,8 +130,9 @@ def replace_asyncpg() -> None:
 class SeparateDatabases(contextlib.ExitStack):
     """See the module. Django removes its databases by itself; closing this removes those of SQLAlchemy."""
 
-    def __init__(self) -> None:
+    def __init__(self, allowed: Collection[str]) -> None:
         super().__init__()
+        self._allowed = allowed
         # The databases in PostgreSQL that only this process uses.
         self.names: list[str] = []
         self._pid = os.getpid()
@@ -161,7 +170,7 @@ class SeparateDatabases(contextlib.ExitStack):
     def _redirect_engine(self, dialect: Any, _record: object, _args: object, parameters: dict[str, Any]) -> None:
         """Connect to a copy of a test database. SQLAlchemy has no common way to create one."""
         name = parameters.get("dbname", "")
-        if why_not_copied(dialect, name) or name in self.names:
+        if why_not_copied(dialect, name, self._allowed) or name in self.names:
             return
         if name.startswith(ENGINE_PREFIX):  # this process has created it, perhaps for only one test
             self._engine_connectors[ENGINE_PREFIX] = functools.partial(_control, dialect.driver, dict(parameters), name)

@@ -2,7 +2,7 @@
 
 Three things must be the same. The *surroundings* of the run: packages, variables and options. The *key* of the target:
 its place, and all that the suite has just recorded of its test, which is the statements with their transactions and
-values, the schema and the settings. And the code that its search has used; see `usage`.
+values, the schema and the settings. And the code that its search has used; see `needs`.
 
 The file is JSON, because a CI restores it from a cache. It is only a hint: one that cannot be read, or has
 another format, is replaced.
@@ -19,11 +19,12 @@ from typing import Any, Final
 import msgspec
 
 from quorate.races.card import Refutation
-from quorate.races.finder.outlines import Outline, digest_of
+from quorate.races.finder.needs import Changes, Needs
+from quorate.races.finder.outlines import digest_of
 from quorate.races.finder.plans import Ending, SearchResult
 from quorate.races.finder.prediction import RecordedTest, Target
+from quorate.races.finder.sources import Sources
 from quorate.races.finder.survey import Failure, SurveyCard
-from quorate.races.finder.usage import Need, Needs, content_digest, read_outline
 
 _FORMAT: Final = 1
 _FILE: Final = "verdicts.json"
@@ -67,9 +68,9 @@ class Memory:
         self.changes: Counter[str] = Counter()
         # The numbers of the targets at which the budget of the previous run has ended.
         self.cut_numbers: set[int] = set()
-        self._digests: dict[str, str] = {}
-        self._outlines: dict[str, Outline | None] = {}
-        self._changes_of_commons: dict[str, str] = {}
+        self._sources: dict[tuple[str, ...], Sources] = {}
+        # By the name of each `Usage.common`.
+        self._changes: dict[str, Changes] = {}
         if not is_fresh:
             self._read()
 
@@ -150,46 +151,27 @@ class Memory:
         """Return what outdates an entry, or ""."""
         if entry.common not in self._content.commons:
             return "the memory itself"
-        if entry.common not in self._changes_of_commons:
-            self._changes_of_commons[entry.common] = self._first_changed(self._content.commons[entry.common])
-        if path := self._changes_of_commons[entry.common] or self._first_changed(entry.own):
-            return path
-        return "" if entry.key == self._key_of(target) else _RECORDING
+        if entry.common not in self._changes:
+            common = self._content.commons[entry.common]
+            self._changes[entry.common] = Changes(self._sources_of(common), common)
+        change = self._changes[entry.common].first(entry.own)
+        return change or ("" if entry.key == self._key_of(target) else _RECORDING)
 
-    def _first_changed(self, needs: Needs) -> str:
-        path = next((path for path, need in needs.items() if not self._is_met(path, need)), "")
-        return f"the modules in {path}" if path and (self._directory / path).is_dir() else path
-
-    def _is_met(self, path: str, need: Need) -> bool:
-        if self._digest(path) == need.digest:
-            return True
-        outline = None if need.part == "whole" else self._outline(path)
-        if outline is None or getattr(outline, need.part) != need.part_digest:
-            return False
-        present = {name: function.digest for name, function in outline.functions.items()}
-        return all(present.get(name) == function.digest for name, function in need.functions.items())
+    def _sources_of(self, needs: Needs) -> Sources:
+        return self._sources.setdefault(tuple(needs.roots), Sources(self._directory, needs.roots))
 
     def _with_present_lines(self, card: str, entry: _Entry) -> str:
         """Renumber the lines of the functions that have moved."""
-        for path in entry.own:
-            if card and self._digest(path) != entry.own[path].digest and (outline := self._outline(path)):
+        sources = self._sources_of(entry.own)
+        for path, need in entry.own.files.items():
+            if card and sources.digest(path) != need.digest:
                 shifts = {
-                    line: outline.functions[name].first_line - function.first_line
-                    for name, function in entry.own[path].functions.items()
+                    line: sources.outline(path).functions[name].first_line - function.first_line
+                    for name, function in need.functions.items()
                     for line in range(function.first_line, function.last_line + 1)
                 }
                 card = _shifted(card, os.path.basename(path) if path.startswith("..") else path, shifts)
         return card
-
-    def _digest(self, path: str) -> str:
-        if path not in self._digests:
-            self._digests[path] = content_digest(str(self._directory / path))
-        return self._digests[path]
-
-    def _outline(self, path: str) -> Outline | None:
-        if path not in self._outlines:
-            self._outlines[path] = read_outline(str(self._directory / path))
-        return self._outlines[path]
 
 
 def _place_of(target: Target) -> str:

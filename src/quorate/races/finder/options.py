@@ -6,7 +6,7 @@ from typing import Any, Final, NamedTuple
 from quorate.kernel.errors import UsageError
 
 _WHOLE_PERCENT: Final = 100
-_OF_DATABASE: Final = ("races_postgresql", "reuse_db", "create_db", "nomigrations", "keepdb")
+_OF_DATABASE: Final = ("races_postgresql", "races_database", "reuse_db", "create_db", "nomigrations", "keepdb")
 
 
 class Options(NamedTuple):
@@ -14,7 +14,10 @@ class Options(NamedTuple):
 
     budget_s: float
     switch_count_max: int
+    witness_count_max: int
     redis: list[str]
+    # The databases of SQLAlchemy that are for tests, although their names do not say so.
+    databases: list[str]
     accepts: bool
     accepted_file: Path
     html_file: Path | None
@@ -37,6 +40,8 @@ class Options(NamedTuple):
             raise UsageError(f"--races-budget must be 0 or more seconds, got {given.races_budget}")
         if given.races_switches < 1:
             raise UsageError(f"--races-switches must be at least 1, got {given.races_switches}")
+        if given.races_values < 1:
+            raise UsageError(f"--races-values must be at least 1, got {given.races_values}")
         if given.races_coverage is not None and not 0 <= given.races_coverage <= _WHOLE_PERCENT:
             raise UsageError(f"--races-coverage must be between 0 and 100 percent, got {given.races_coverage:g}")
         if given.races_jobs < 1:
@@ -46,7 +51,9 @@ class Options(NamedTuple):
         return cls(
             given.races_budget,
             given.races_switches,
+            given.races_values,
             given.races_redis,
+            given.races_database,
             given.races_accept,
             root / given.races_file,
             _output_file("--races-html", given.races_html),

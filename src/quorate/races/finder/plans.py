@@ -19,9 +19,10 @@ from typing import BinaryIO, Final, NamedTuple
 
 from quorate.races.finder.agenda import Agenda
 from quorate.races.finder.databases import PROCESS_VARIABLE
+from quorate.races.finder.needs import Usage
 from quorate.races.finder.prediction import Target
 from quorate.races.finder.survey import SurveyCard
-from quorate.races.finder.usage import USAGE_FILE, Usage
+from quorate.races.finder.usage import USAGE_FILE
 
 _PLAN_FILE: Final = "plan"
 _RESULTS_FILE: Final = "results"
@@ -55,6 +56,7 @@ class SearchPlan(NamedTuple):
     modules: Sequence[str]
     switch_count_max: int
     redis: Sequence[str]
+    databases: Sequence[str] = ()
     budget_s: float = math.inf
     ignore: Sequence[str] = ()
     retries_conflicts: bool = False

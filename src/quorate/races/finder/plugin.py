@@ -30,7 +30,7 @@ def start_finder(config: pytest.Config) -> None:
             config.pluginmanager.register(_Finder(config, session))
         except UsageError as error:
             raise pytest.UsageError(str(error)) from None
-    recorder = Recorder()
+    recorder = Recorder(config.option.races_database)
     config.pluginmanager.register(FixtureNames(recorder))
     config.pluginmanager.register(_Recording(recorder))
 

@@ -95,12 +95,16 @@ class Target(msgspec.Struct):
     # The tables that get back the content which they had before the earlier action.
     rewound: list[str] = []
     is_flushed: bool = False
+    # See `Recording`.
+    status: int = 0
     # The line and table of each write, in the spelling of `Failure.cause`.
     writes: set[str] = set()
     # For each query of a candidate: its `Step.numbers`.
     numbers: dict[str, tuple[int, ...]] = {}
     # Equal for the races that have the same candidates, and that read and write alike; "" for a crash.
     witness: str = ""
+    # The values that make up its witness, each as "place=value".
+    traits: list[str] = []
     # For each table that it writes; and under "" for all other subjects.
     operations: dict[str, Operation] = {}
 
@@ -251,6 +255,7 @@ class _Analysis:
         recording = self.recording
         target = Target(kind, test, recording.position, recording.name, is_flushed=recording.is_flushed)
         target.writes = {f"{step.line} {[rows.table]}" for _, step, rows in self.writes}
+        target.status = recording.status
         target.operations = self._operations
         return target
 
@@ -298,7 +303,8 @@ def predict(test: str, recordings: Sequence[Recording]) -> RecordedTest:
             target = _add_target(recorded, "race", analysis, _own_candidates(analysis, analyses[index + 1 :]))
             target.numbers = {step.name: step.numbers for _, step, rows in analysis.reads if analysis.rival_of(rows)}
             if _depends_on_rows(analysis) and target.candidates:
-                analysis.witness = target.witness = _witness_of(analysis)
+                target.witness, target.traits = _witness_of(analysis)
+                analysis.witness = target.witness
             _add_target(recorded, "crash", analysis, _crash_candidates(analysis))
         # Of equal pairs the first is kept. For a refused request, the nearest partner is the last one let through.
         for earlier in reversed(analyses[max(0, index - _PARTNER_COUNT_MAX) : index]):
@@ -328,11 +334,18 @@ def _depends_on_rows(analysis: _Analysis) -> bool:
     return bool(stale) or any(step.is_opaque for step in analysis.steps)
 
 
-def _witness_of(analysis: _Analysis) -> str:
-    """Only the steps up to the last effect count. Later ones build the response."""
+def _witness_of(analysis: _Analysis) -> tuple[str, list[str]]:
+    """Return it with its traits. Only the steps up to the last effect count. Later ones build the response."""
     steps = analysis.own_steps
     end = max((index for index, step in enumerate(steps, 1) if step.write or step.is_opaque), default=0)
-    return candidate_of("witness", [step.name for step in steps[:end]], values_of(steps[:end]))
+    values = values_of(steps[:end])
+    return candidate_of("witness", [step.name for step in steps[:end]], values), _traits_of(values)
+
+
+def _traits_of(values: Sequence[Sequence[str]]) -> list[str]:
+    return [
+        f"{index}:{text}" if "=" in text else f"{index}:={text}" for index, own in enumerate(values) for text in own
+    ]
 
 
 def _row_changes(test: str, analysis: _Analysis) -> Iterator[RowChange]:
@@ -402,6 +415,7 @@ def _add_target(
         target.earlier = earlier.recording.position
         target.join(earlier.target(kind, recorded.test))
         target.witness = candidate_of("witness", sorted(candidates), sorted([earlier.numbers, analysis.numbers]))
+        target.traits = _traits_of([*earlier.numbers, *analysis.numbers])
     for member in members:
         member.candidates[kind] |= candidates
     is_repetition = bool(earlier and candidates) and any(candidates == other.candidates for other in recorded.targets)

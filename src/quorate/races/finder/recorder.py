@@ -8,7 +8,7 @@ import sys
 import time
 import traceback
 from collections import Counter, deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from types import CodeType
 from typing import Any, Final, NamedTuple
 
@@ -23,12 +23,11 @@ from quorate.races.finder.tasks import watch_tasks
 from quorate.races.finder.views import DirectViews
 from quorate.races.native_clients import watch_native_clients
 from quorate.races.patching import when_imported
-from quorate.races.points import calling_line, has_django, own_place
+from quorate.races.points import calling_line, has_django, own_place, running_lines
 from quorate.races.shared_sessions import sessions
 from quorate.sim.own_code import is_own_code
 
 _EFFECT_EVENTS: Final = ("subprocess.Popen", "os.system", "http.client.send", "smtplib.send")
-_IMPORTER: Final = "<frozen importlib._bootstrap>"
 # This many rows of a query tell its witnesses apart, and this many functions name an operation.
 _ROW_COUNT_MAX: Final = 10
 _FUNCTION_COUNT_MAX: Final = 2
@@ -87,17 +86,19 @@ class _HiddenCode(NamedTuple):
 
 
 class Recorder(Listener):
-    """See the module. Creating it installs the hooks."""
+    """See the module. Creating it installs the hooks. `databases` are those of `Options`."""
 
-    def __init__(self) -> None:
+    def __init__(self, databases: Collection[str] = ()) -> None:
         super().__init__()
+        self._databases = databases
         self._recordings: list[Recording] = []
         self._current: Recording | None = None
         self._has_outside_effect = False
         self._imported: list[str] = []
         self._is_in_step = False
-        # The functions that were running when the present action began.
+        # The functions that were running when the present action began, and the number of modules then.
         self._outer_code: set[CodeType] = set()
+        self._module_count = 0
         # By the name of a database. Each is read at its first use after a change of a schema.
         self._hidden_code: dict[object, _HiddenCode] = {}
         self._schema_digests: dict[object, str] = {}
@@ -164,13 +165,13 @@ class Recorder(Listener):
         self._depths.clear()
         self._cached_reads = {session.hash_key: reads_in(session) for session in sessions()}
         self._outer_code = {frame.f_code for frame, _ in traceback.walk_stack(sys._getframe())}
-        module_count = len(sys.modules)
+        self._module_count = len(sys.modules)
         try:
             yield
         finally:
             self._current = None
-            if len(sys.modules) > module_count:
-                self._imported += list(sys.modules)[module_count:]
+            if len(sys.modules) > self._module_count:
+                self._imported += list(sys.modules)[self._module_count :]
 
     def on_route(self, pattern: str) -> None:
         """See `Listener`."""
@@ -194,7 +195,7 @@ class Recorder(Listener):
 
     def _add(self, step: Step) -> None:
         if self._current is not None:
-            # On an event loop, or in another thread, the code that has caused a statement is not on the stack.
+            # In a task of a library, or in another thread, the code that has caused a statement is not on the stack.
             step.line = step.line or self._current.name
             step.time_s = time.time()
             if step.write or step.is_opaque:
@@ -203,7 +204,7 @@ class Recorder(Listener):
 
     def _own_functions(self) -> str:
         """Return `Operation.functions`. Middleware, decorators and `save` are the same for many operations."""
-        stack = [frame.f_code for frame, _ in traceback.walk_stack(sys._getframe())]
+        stack = [frame.f_code for frame, _ in running_lines()]
         own = [code for code in stack if code not in self._outer_code and is_own_code(code.co_filename)]
         telling = [code for code in own if code.co_name not in ("__call__", "save") and "<" not in code.co_qualname]
         names = dict.fromkeys(code.co_qualname.rpartition("<locals>.")[2] for code in telling or own[:1])
@@ -219,8 +220,8 @@ class Recorder(Listener):
 
     def _is_importing(self) -> bool:
         """The first request imports the views. The search does that once, ahead of its runs."""
-        stack = (frame.f_code for frame, _ in traceback.walk_stack(sys._getframe()))
-        return any(code.co_filename == _IMPORTER and code not in self._outer_code for code in stack)
+        specs = [getattr(module, "__spec__", None) for module in list(sys.modules.values())[self._module_count :]]
+        return any(getattr(spec, "_initializing", False) for spec in specs)
 
     def _on_audit(self, event: str, _args: object) -> None:
         """A plain socket does not count, because it may lead to Quorate or Redis."""
@@ -294,8 +295,8 @@ class Recorder(Listener):
         def executed(connection: Any, cursor: Any, sql: str, parameters: Any, _context: object, is_many: bool) -> None:  # noqa: FBT001
             url = connection.engine.url
             if step := self._statement(cursor, url, sql, parameters, is_many=is_many):
-                self._set_obstacle(why_not_copied(connection.dialect, url.database))
-                if not why_not_copied(connection.dialect, url.database):
+                self._set_obstacle(obstacle := why_not_copied(connection.dialect, url.database, self._databases))
+                if not obstacle:
                     self._note_schema(url, connection.connection.dbapi_connection)
                 if not getattr(connection.connection.dbapi_connection, "autocommit", False):
                     step.transaction = (id(connection), self._ended_counts[url], self._session_end_count)

@@ -41,6 +41,7 @@ class Replays:
         retry_conflicts: bool = True,
         ignore: Sequence[str] = (),
         redis: Sequence[str] = (),
+        allow_database: str | Sequence[str] = (),
     ) -> Card:
         """Race a request, call or command of a test, or of one of its fixtures, against itself or against another one.
 
@@ -59,7 +60,8 @@ class Replays:
                 target.borrowed = Borrowed(msgspec.convert(other_request, Message))
             except msgspec.ValidationError as cause:
                 raise UsageError(f"other_request is not a request: {cause}") from None
-        return self._card(target, _plan(target, switches, ignore, redis)._replace(retries_conflicts=retry_conflicts))
+        plan = _plan(target, switches, ignore, redis, allow_database)
+        return self._card(target, plan._replace(retries_conflicts=retry_conflicts))
 
     def crash(
         self,
@@ -70,10 +72,11 @@ class Replays:
         fixture: str = "",
         ignore: Sequence[str] = (),
         redis: Sequence[str] = (),
+        allow_database: str | Sequence[str] = (),
     ) -> Card:
         """Crash a request or call at each statement."""
         target = Target("crash", test, _position(request, call, 0, fixture))
-        return self._card(target, _plan(target, 0, ignore, redis))
+        return self._card(target, _plan(target, 0, ignore, redis, allow_database))
 
     def _card(self, target: Target, plan: SearchPlan) -> Card:
         results: list[SearchResult] = []
@@ -95,6 +98,10 @@ def _position(request: int, call: int, command: int, fixture: str) -> Position:
     return given[0]
 
 
-def _plan(target: Target, switches: int, ignore: Sequence[str], redis: Sequence[str]) -> SearchPlan:
+def _plan(
+    target: Target, switches: int, ignore: Sequence[str], redis: Sequence[str], databases: str | Sequence[str]
+) -> SearchPlan:
     target.candidates.add("the replay")
-    return SearchPlan(Agenda([], [target]), [target.test], [], switches, redis, ignore=ignore, needs_one_failure=True)
+    names = [databases] if isinstance(databases, str) else databases
+    plan = SearchPlan(Agenda([], [target]), [target.test], [], switches, redis, names)
+    return plan._replace(ignore=ignore, needs_one_failure=True)

@@ -222,6 +222,8 @@ def pytest_replay(shown: Shown, options: Options) -> list[str]:
         arguments.append(f"ignore={ignored!r}")
     if options.redis:
         arguments.append(f"redis={options.redis!r}")
+    if options.databases:
+        arguments.append(f"allow_database={options.databases!r}")
     words = re.findall(r"[a-z0-9]+", re.sub(r"<[^<>]*+>|\{[^{}]*+\}", "", target.title.lower()))
     # A route may have several findings, whose tests need different names.
     digest = zlib.crc32(repr((target.test, arguments)).encode()) % 0x10000

@@ -22,11 +22,12 @@ from quorate.races.finder.actions import JOBS, Action, Listener, Position, Send
 from quorate.races.finder.clients import run_async, watch_clients
 from quorate.races.finder.databases import SeparateDatabases
 from quorate.races.finder.messages import Message
+from quorate.races.finder.needs import Usage
 from quorate.races.finder.plans import Ending, SearchResult, SharedAgenda, read_plan
 from quorate.races.finder.prediction import SESSIONS, Target
 from quorate.races.finder.survey import Extent, SurveyCard, real_time_s, survey
 from quorate.races.finder.tasks import job_of, watch_tasks
-from quorate.races.finder.usage import Usage, usage_log
+from quorate.races.finder.usage import usage_log
 from quorate.races.finder.views import DirectViews
 from quorate.races.forks import NoVerdict
 from quorate.races.points import has_django
@@ -49,7 +50,7 @@ class Searcher(Listener):
         self._has_flushed = False
         self._skip = skip
         self._parent = os.getppid()
-        self._databases = SeparateDatabases()
+        self._databases = SeparateDatabases(self.plan.databases)
         self._views = DirectViews(self)
         # The present target with its number, until it has a result.
         self._pending: tuple[int, Target] | None = None
@@ -98,6 +99,11 @@ class Searcher(Listener):
     def close(self) -> None:
         """Remove the copies of databases."""
         self._databases.close()
+
+    def on_view(self, view: object) -> None:
+        """See `Listener`."""
+        if self.usage_log is not None:
+            self.usage_log.note_view(view)
 
     @contextlib.contextmanager
     def watch(self, position: Position, action: Action) -> Iterator[None]:
@@ -155,7 +161,10 @@ class Searcher(Listener):
         _import_all(card.modules)
         compile_templates(card.templates)
         # A pair that runs after its earlier action may have nothing left to do.
-        if card.has_no_effect and target.writes and (target.earlier is None or target.rewound):
+        must_write = target.writes and (target.earlier is None or target.rewound)
+        # A recording also has the writes that are never committed, such as a flush in a view that only reads.
+        is_undone = card.undone_status == target.status != 0
+        if card.has_no_effect and must_write and not is_undone:
             self._end(Ending.UNKNOWN, f"run alone, {card.obstacle}")
         else:
             self._end(_ending_of(card), card.obstacle, card)

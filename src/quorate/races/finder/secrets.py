@@ -1,7 +1,9 @@
 """Tells a token that works twice from two deletes that both succeed, where the token is used up by its deletion.
 
-Both run the same statements, and leave the right rows. `single_use` excepts both, and this guess takes the exception
-back for some. So it can only add findings.
+Where the answer signs a user in or has a credential, that tells them apart; see `single_use`. Otherwise no behaviour
+can: a view that finds a row, deletes it and answers 200 becomes one that uses up a token by a mere renaming. Then the
+difference has a line in the report. Version 0.5.0 has made it a finding if it has the signs below, and so it stays one.
+This guess can only add findings.
 """
 
 import re

@@ -6,9 +6,9 @@ from pathlib import Path
 from typing import Final
 
 from quorate.races.finder.accepted import add_accepted, read_accepted
-from quorate.races.finder.agenda import Agenda, add_limits
+from quorate.races.finder.agenda import Agenda, add_limits, surplus_witnesses
 from quorate.races.finder.borrowing import pairs_among
-from quorate.races.finder.coverage import BEYOND_BUDGET, TEST_FAILED, coverage_of, untried_pairs
+from quorate.races.finder.coverage import BEYOND_BUDGET, TEST_FAILED, TOO_MANY_VALUES, coverage_of, untried_pairs
 from quorate.races.finder.databases import close_idle_connections
 from quorate.races.finder.findings import Finding, Sighting, merged, sightings_of
 from quorate.races.finder.memory import Memory
@@ -72,7 +72,10 @@ class Session:
         add_limits(tests)
         passed = [test for test in tests if test.test not in self.failed_tests]
         borrowed, blocked = pairs_among(passed)
-        targets = [*(target for test in passed for target in test.targets), *borrowed]
+        own = [target for test in passed for target in test.targets]
+        surplus = surplus_witnesses(own, self._options.witness_count_max)
+        targets = [*(target for target in own if target.witness not in surplus), *borrowed]
+        blocked += [(target, TOO_MANY_VALUES) for target in own if target.is_pair and target.witness in surplus]
         for test in tests:
             blocked += test.blocked
             if test.test in self.failed_tests:
@@ -88,7 +91,7 @@ class Session:
             rest = _INTERRUPTED
         failure_to_save = self._memory.save() if targets else ""
         errors += [result.reason for result in self._results if result.ending is Ending.ERROR][:1]
-        coverage = {kind: coverage_of(kind, tests, self.failed_tests, self._results, rest) for kind in KINDS}
+        coverage = {kind: coverage_of(kind, tests, self.failed_tests, self._results, rest, surplus) for kind in KINDS}
         coverage["race"].untried_pairs = untried_pairs(targets, blocked, self._results, rest)
         report = Report(self._options, self._replay, self._results, coverage, closing_lines=[*errors])
         report.changes = self._memory.changes
@@ -135,8 +138,8 @@ class Session:
             _learn(agenda, result)
             self._results.append(result)
         files = {test.test: test.file for test in tests}
-        plan = SearchPlan(agenda, test_ids, modules, options.switch_count_max, options.redis, files=files)
-        plan = plan._replace(uncut=self._memory.cut_numbers)
+        plan = SearchPlan(agenda, test_ids, modules, options.switch_count_max, options.redis, options.databases)
+        plan = plan._replace(files=files, uncut=self._memory.cut_numbers)
         if orm := sys.modules.get("sqlalchemy.orm"):
             orm.close_all_sessions()
         close_idle_connections()

@@ -4,17 +4,23 @@ The rows may then be right: a ticket that two passengers have used is used. Two 
 do no harm, so they are excepted.
 """
 
+import itertools
+import re
 from collections.abc import Sequence
 from typing import Final
 
 from quorate.races.cures import RacingPair
 from quorate.races.finder.prediction import SESSIONS
 from quorate.races.interleaving import Trace
-from quorate.races.outcomes import CLIENT_ERROR_MIN, Record, result_of, status_of
+from quorate.races.outcomes import CLIENT_ERROR_MIN, Outcome, Record, result_of, status_of
 from quorate.races.points import Point
 from quorate.races.refusals import outline_of
 
 _REQUESTS: Final = ("1", "2")
+# Random letters and digits, as `repr` writes them. A UUID is rather the id of the request.
+_KEY: Final = re.compile(r"'(?![\da-f]{8}-[\da-f]{4}-)(?=.*\d|.*[a-z][A-Z].*[a-z][A-Z])[\w+/=-]{20,}'", re.ASCII)
+# An outcome has the content of a JSON web token. Source: RFC 7519, section 4.1.4.
+_EXPIRY_CLAIM: Final = ".exp"
 
 
 def succeeds_twice(race: Trace, serial_runs: Sequence[Trace]) -> bool:
@@ -63,6 +69,18 @@ def are_two_deletes(race: Trace, names: Sequence[str], cause: RacingPair | None)
     )
     tables = {table for table, _ in first & second} - {SESSIONS}
     return bool(tables if cause is None else tables & cause.first.point.subjects)
+
+
+def issues_credential(race: Trace, before: Outcome) -> bool:
+    """Return whether both answers have a new key or a JSON web token. A delete has no reason to hand those out."""
+    known = {value for record in before for _, value in record.fields}
+
+    def is_credential(path: str, value: str) -> bool:
+        is_key = value not in known and _KEY.fullmatch(value) is not None
+        return path.startswith(".body.") and (is_key or path.endswith(_EXPIRY_CLAIM))
+
+    answers = [result_of(race.outcome, request) for request in _REQUESTS]
+    return all(answer and any(itertools.starmap(is_credential, answer.fields)) for answer in answers)
 
 
 def _points_of(run: Trace, request: str) -> list[Point]:

@@ -21,7 +21,7 @@ from quorate.races.finder.harmless import (
 )
 from quorate.races.finder.prediction import SESSIONS
 from quorate.races.finder.secrets import UNAUTHENTICATED, is_about_secret
-from quorate.races.finder.single_use import are_two_deletes, succeeds_twice
+from quorate.races.finder.single_use import are_two_deletes, issues_credential, succeeds_twice
 from quorate.races.forks import NoVerdict
 from quorate.races.interleaving import Plan, Trace
 from quorate.races.orders import Order, Sleepers
@@ -58,6 +58,8 @@ class SurveyCard(Card):
     failures: dict[str, Failure] = field(default_factory=dict)
     is_out_of_time: bool = False
     has_no_effect: bool = False
+    # If its last request has written and then rolled back: its status.
+    undone_status: int = 0
     # Whether the rival from another test does nothing to the rows of this one.
     is_refused: bool = False
     # What its first run had to import and compile.
@@ -133,6 +135,7 @@ class _Survey(_Proof):
         trace = super()._run(plan)
         if not self._has_effect and not trace.errors:
             self._whole.has_no_effect = True
+            self._whole.undone_status = _undone_status(trace, str(len(self._names)))
             raise NoVerdict(f"the request writes nothing; {self._ending}")
         self._calm = self._calm or trace
         return trace
@@ -223,7 +226,11 @@ class _Survey(_Proof):
         statuses = {status_of(result) for result in _results(expected)}
         if renews_login(before, trace.outcome):  # both delete the old session, and the later one only has its key
             statuses.discard(UNAUTHENTICATED)
-        elif not are_two_deletes(trace, names, pair) or signs_in(before, trace.outcome):
+        elif (
+            not are_two_deletes(trace, names, pair)
+            or signs_in(before, trace.outcome)
+            or issues_credential(trace, before)
+        ):
             return True
         read, write = (pair.first.point, pair.second.point) if pair is not None else (None, None)
         return is_about_secret(" ".join(names), read, statuses, write)
@@ -263,6 +270,13 @@ def _without_effects_of_exhausted_mocks(trace: Trace, differences: Mapping[str, 
     """A test gives a mock answers for one request. A call too many is a finding, but the error that it gets is not."""
     exhausted = {point.exhausted_mock for point in trace.points}
     return {name: text for name, text in differences.items() if name in exhausted} or dict(differences)
+
+
+def _undone_status(trace: Trace, request: str) -> int:
+    points = [event.point for event in trace.events if event.actor.partition(".")[0] == request]
+    has_written = any(point.verb in ("insert", "update", "delete") and not point.error for point in points)
+    result = result_of(trace.outcome, request)
+    return status_of(result) if result is not None and has_written else 0
 
 
 def _cause_of(points: Sequence[Point]) -> tuple[str, ...]:

@@ -1,16 +1,8 @@
-"""Notes which code and files of the project each search has used, in all of its runs.
+"""Notes which code and files of the project each search has used, in all of its runs; see `needs`.
 
 A branch that only a race reaches, such as the handler of an `IntegrityError`, is in no recording of the suite. So the
 second process itself notes the functions: it compiles each module of the project with a marker at the start of each
 function. A profiler would slow down the libraries too. The markers append to a file, which the forked runs share.
-
-A verdict depends on:
-
-- each function that has run for its test or its search, and each function that those call by name;
-- each function that has run during an import or a fixture of the session, since those leave state behind;
-- the rest of each module of the project that is loaded, and the names of the modules beside it;
-- the whole of each module without markers, such as a conftest; of each other file that was read; and of the file of its
-  test, with the files of tests that this imports. Of the other files of tests only `Outline.effects` counts.
 """
 
 import ast
@@ -20,54 +12,23 @@ import importlib.machinery
 import os
 import sys
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from pathlib import Path
-from typing import Any, Final, Literal, NamedTuple, TypeAlias
-
-import msgspec
+from typing import Any, Final
 
 from quorate.races.finder.clients import wrap
-from quorate.races.finder.outlines import MARKER, Function, Outline, add_markers, digest_of, outline_of
+from quorate.races.finder.needs import Collector, Needs, Usage
+from quorate.races.finder.outlines import MARKER, add_markers
+from quorate.races.finder.sources import Sources
+from quorate.races.patching import when_imported
 from quorate.sim.own_code import is_own_code
 
 # The process notes its usage if the folder of its plan has this file.
 USAGE_FILE: Final = "usage"
 _NOT_DATA: Final = (".py", ".pyc", ".log")
 _CACHE_FOLDERS: Final = (".git", ".pytest_cache", ".hypothesis", "__pycache__")
-
-
-class Need(msgspec.Struct, omit_defaults=True):
-    """What a verdict depends on in one file or folder."""
-
-    # See `content_digest`. If it is the same, nothing else must be compared.
-    digest: str
-    # The field of its `Outline` that must be the same, with its value; or "whole".
-    part: Literal["whole", "skeleton", "effects"] = "whole"
-    part_digest: str = ""
-    functions: dict[str, Function] = {}
-
-
-# By the path from the working directory.
-Needs: TypeAlias = dict[str, Need]
-
-
-class Usage(NamedTuple):
-    """What one verdict depends on. Many verdicts have the same first part."""
-
-    common: Needs
-    own: Needs
-
-
-def content_digest(path: str) -> str:
-    """Return the digest of a file, or of the names of the modules in a folder, without tests; "" if there is none."""
-    try:
-        if not os.path.isdir(path):
-            return digest_of(Path(path).read_bytes())
-        names = [name for name in os.listdir(path) if not name.startswith("test") and not name.endswith("_test.py")]
-    except OSError:
-        return ""
-    modules = [name for name in names if name.endswith(".py") or os.path.exists(f"{path}/{name}/__init__.py")]
-    return digest_of(" ".join(sorted(modules)))
+# The kinds of lines that count only for the present test, unless they come from an import or a fixture of the session.
+_OF_TEST: Final = ("function", "view", "template")
 
 
 class UsageLog:
@@ -78,30 +39,36 @@ class UsageLog:
         self._reader = path.open("rb")
         self._noted: set[str] = set()
         self._note = _appender(path, self._noted)
-        self._outlines: dict[str, Outline] = {}
-        self._digests: dict[str, str] = {}
-        # By the kind of line: the absolute paths of the modules with markers, and of the files read and written.
+        self._sources = Sources(Path(self._root), [])
+        # By the kind of line: the modules with markers, the templates, and the files read and written.
         self._paths: defaultdict[str, set[str]] = defaultdict(set)
-        # Each function is its path and its name.
-        self._common: set[tuple[str, str]] = set()
-        self._own: set[tuple[str, str]] = set()
+        # The lines of `_OF_TEST`, each as its kind, its path and its name.
+        self._common: set[tuple[str, str, str]] = set()
+        self._own: set[tuple[str, str, str]] = set()
         # How many imports and fixtures of the session are running. The start of the process counts as one.
         self._depth = 1
+        # The latest result of `_common_needs`, and what it was made of.
+        self._latest: tuple[object, Needs] = None, Needs()
         setattr(builtins, MARKER, self._note)
         wrap(importlib.machinery.SourceFileLoader, "get_code", self._compile)
         wrap(importlib.machinery.SourceFileLoader, "exec_module", self._execute)
         sys.addaudithook(self._on_audit)
+        when_imported("django.template.loader_tags", self._watch_django_templates)
+        when_imported("jinja2.environment", self._watch_jinja)
 
     # -- in any process --------
+
+    def _relative(self, path: str) -> str:
+        return os.path.relpath(path, self._root)
 
     def _compile(self, real: Any, loader: Any, name: str) -> Any:
         if not is_own_code(loader.path):
             return real(loader, name)
-        path = os.path.abspath(loader.path)
-        source = loader.get_data(path)
+        path = self._relative(loader.path)
+        source = loader.get_data(loader.path)
         tree = ast.parse(source, loader.path)
-        self._digests[path], self._outlines[path] = digest_of(source), outline_of(source, tree)
-        self._note(f"module\t{path}")
+        self._sources.add(path, source, tree)
+        self._note(f"module\t{path}\t")
         add_markers(tree, f"function\t{path}\t")
         return compile(tree, loader.path, "exec", dont_inherit=True)
 
@@ -110,10 +77,49 @@ class UsageLog:
             real(loader, module)
 
     def _on_audit(self, event: str, args: tuple[Any, ...]) -> None:
-        if event == "open" and isinstance(args[0], str | os.PathLike) and isinstance(name := os.fspath(args[0]), str):
-            path = os.path.abspath(name)
-            if path.startswith(f"{self._root}{os.sep}") and not path.endswith(_NOT_DATA) and "\n" not in path:
-                self._note(f"{'written' if args[2] & os.O_ACCMODE else 'read'}\t{path}")
+        if event == "open" and isinstance(args[0], str | os.PathLike):
+            self._note_file("written" if args[2] & os.O_ACCMODE else "read", os.fspath(args[0]))
+
+    def _note_file(self, kind: str, name: object) -> None:
+        if not isinstance(name, str) or name.endswith(_NOT_DATA) or not name.isprintable():
+            return
+        if (path := os.path.abspath(name)).startswith(f"{self._root}{os.sep}"):
+            self._note(f"{kind}\t{self._relative(path)}\t")
+
+    def _watch_django_templates(self, module: Any) -> None:
+        """A template is read only once, but each test renders it again."""
+
+        def render(real: Any, template: Any, *args: object, **options: object) -> Any:
+            self._note_file("template", template.origin.name)
+            return real(template, *args, **options)
+
+        def get_parent(real: Any, *args: object) -> Any:
+            parent = real(*args)
+            self._note_file("template", parent.origin.name)
+            return parent
+
+        wrap(sys.modules["django.template.base"].Template, "render", render)
+        wrap(module.ExtendsNode, "get_parent", get_parent)
+
+    def _watch_jinja(self, module: Any) -> None:
+        def new_context(real: Any, template: Any, *args: object, **options: object) -> Any:
+            self._note_file("template", template.filename)
+            return real(template, *args, **options)
+
+        def load(real: Any, *args: object, **options: object) -> Any:
+            template = real(*args, **options)
+            self._note_file("template", template.filename)
+            return template
+
+        wrap(module.Template, "new_context", new_context)
+        wrap(module.Environment, "_load_template", load)
+
+    def note_view(self, view: object) -> None:
+        """Note the view of a request. A decorator or a dependency may refuse it before its marker."""
+        view = getattr(view, "view_class", view)
+        path = getattr(sys.modules.get(getattr(view, "__module__", "")), "__file__", None)
+        if path and is_own_code(path):
+            self._note(f"view\t{self._relative(path)}\t{getattr(view, '__name__', '')}")
 
     @contextlib.contextmanager
     def for_all_tests(self) -> Iterator[None]:
@@ -139,84 +145,76 @@ class UsageLog:
 
     def _read_lines(self) -> None:
         for line in self._reader.read().decode(errors="surrogateescape").splitlines():
-            kind, _, rest = line.partition("\t")
-            if kind == "function":
-                path, _, name = rest.rpartition("\t")
-                (self._common if self._depth > 0 else self._own).add((path, name))
-            elif kind == "enter":
+            if line == "enter":
                 self._depth += 1
-            elif kind == "leave":
+            elif line == "leave":
                 self._depth -= 1
             else:
-                self._paths[kind].add(rest)
+                kind, path, name = line.split("\t")
+                self._paths[kind].add(path)
+                if kind in _OF_TEST:
+                    (self._common if self._depth > 0 else self._own).add((kind, path, name))
 
     def usage(self, own_files: Collection[str], test_files: Collection[str]) -> Usage:
         """Return what the present test and its search have used. Both arguments are absolute paths of tests."""
         self._read_lines()
-        marked = self._paths["module"]
-        loaded = marked | set(_own_modules())
-        common: Needs = {path: self._need(path, "skeleton") for path in marked.difference(test_files)}
-        common |= {path: self._need(path, "effects") for path in loaded.intersection(test_files)}
-        whole = loaded - marked - set(test_files)
-        data = {path for path in self._paths["read"] - self._paths["written"] if self._is_data(path)}
-        folders = {str(folder) for path in loaded for folder in Path(path).parents if folder.is_relative_to(self._root)}
-        folders |= {os.path.dirname(path) for path in loaded}
-        common |= {path: self._need(path) for path in whole | data | folders}
-        self._add_functions(common, self._common)
+        self._sources.roots = self._sources.roots or self._roots()
+        loaded = self._paths["module"].union(map(self._relative, _own_modules()))
+        tests = loaded.intersection(map(self._relative, test_files))
+        whole = loaded - self._paths["module"] - tests
+        read = self._paths["read"] - self._paths["written"] - self._paths["template"]
+        if self._latest[0] != (state := (loaded, read, len(self._common))):
+            self._latest = state, self._common_needs(loaded, tests, read)
+        own = Collector(self._sources)
         # A module of tests may also have helpers for a conftest or for other tests.
-        own = {path: self._need(path) for path in self._with_imported({*own_files, *whole}, loaded & {*test_files})}
-        self._add_functions(own, self._own)
-        return Usage(self._relative(common), self._relative({path: own[path] for path in own.keys() - whole}))
+        for path in self._with_imported({*map(self._relative, own_files), *whole}, tests) - whole:
+            own.add_code(path)
+        return Usage(self._latest[1], self._with_lines(own, self._own))
+
+    def _roots(self) -> list[str]:
+        """Return the folders from which the project is imported. An editable package need not be on `sys.path`."""
+        folders = [os.path.abspath(folder) for folder in sys.path]
+        for name, module in list(sys.modules.items()):
+            if "." not in name and str(path := getattr(module, "__dict__", {}).get("__file__")).endswith("__init__.py"):
+                folders.append(os.path.dirname(os.path.dirname(str(path))))
+        return [self._relative(folder) for folder in dict.fromkeys(folders) if is_own_code(f"{folder}/__init__.py")]
+
+    def _common_needs(self, loaded: set[str], tests: set[str], read: set[str]) -> Needs:
+        common = Collector(self._sources)
+        for path in loaded:
+            if path in tests:
+                common.add_file(path, "effects")
+            elif path in self._paths["module"]:
+                common.add_file(path, "skeleton")
+            else:
+                common.add_code(path)
+        for path in filter(self._is_data, read):
+            common.add_file(path, "whole")
+        inner = [path for path in loaded if not path.startswith(os.pardir)]
+        for folder in {Path(path).parent for path in loaded}.union(*(Path(path).parents for path in inner)):
+            common.add_file(str(folder), "folder")
+        return self._with_lines(common, self._common)
+
+    def _with_lines(self, collector: Collector, lines: Iterable[tuple[str, str, str]]) -> Needs:
+        for kind, path, name in lines:
+            if kind == "function":
+                collector.add_function(path, name)
+            elif kind == "view":
+                collector.add_name(path, name)
+            elif self._is_data(path) and path not in self._paths["written"]:
+                collector.add_file(path, "whole")
+        return collector.needs()
 
     def _is_data(self, path: str) -> bool:
-        return bool(is_own_code(path)) and set(_CACHE_FOLDERS).isdisjoint(Path(path).parts)
+        return bool(is_own_code(f"{self._root}/{path}")) and set(_CACHE_FOLDERS).isdisjoint(Path(path).parts)
 
     def _with_imported(self, paths: set[str], test_files: set[str]) -> set[str]:
         waiting = list(paths)
+        stems = {path: Path(path).stem for path in test_files}
         for path in waiting:
-            imported = self._outline(path).imported
-            waiting += [other for other in test_files.difference(waiting) if Path(other).stem in imported]
+            imported = self._sources.outline(path).imported
+            waiting += [other for other in test_files.difference(waiting) if stems[other] in imported]
         return set(waiting)
-
-    def _add_functions(self, needs: Needs, functions: set[tuple[str, str]]) -> None:
-        """A function may keep the result of another one, which then runs only for the first test."""
-        places = defaultdict(list)
-        for path in self._paths["module"]:
-            for name in self._outline(path).functions:
-                places[name].append((path, name))
-        waiting, seen = list(functions), set(functions)
-        for path, name in waiting:
-            outline = self._outline(path)
-            need = needs.setdefault(path, self._need(path, "effects"))
-            if name in outline.functions:
-                need.functions[name] = outline.functions[name]
-            else:  # the file has changed since a run has imported it
-                need.digest, need.part = "outdated", "whole"
-            called = {place for mention in outline.mentions.get(name, ()) for place in places.get(mention, ())}
-            waiting += called - seen
-            seen |= called
-
-    def _need(self, path: str, part: Literal["whole", "skeleton", "effects"] = "whole") -> Need:
-        if path not in self._digests:
-            self._digests[path] = content_digest(path)
-        return Need(self._digests[path], part, "" if part == "whole" else getattr(self._outline(path), part))
-
-    def _outline(self, path: str) -> Outline:
-        if path not in self._outlines:
-            self._outlines[path] = read_outline(path) or Outline()
-        return self._outlines[path]
-
-    def _relative(self, needs: Needs) -> Needs:
-        return {os.path.relpath(path, self._root): needs[path] for path in sorted(needs)}
-
-
-def read_outline(path: str) -> Outline | None:
-    """Return the outline of a file, or None if it is missing or is not valid Python."""
-    try:
-        source = Path(path).read_bytes()
-        return outline_of(source, ast.parse(source))
-    except (OSError, SyntaxError, ValueError):
-        return None
 
 
 def _appender(path: Path, noted: set[str]) -> Callable[[str], None]:

@@ -66,3 +66,17 @@ def test_starlette():
     app.include_router(router, prefix="/bank")
     with TestClient(app) as client:
         assert client.post("/bank/1", json={"amount": 5}).json() == {"balance": 5}
+
+
+def test_a_write_that_is_never_committed():
+    import flask
+
+    def show():
+        with engine.connect() as connection:
+            balance = connection.scalar(text("SELECT balance FROM account WHERE id = 1"))
+            connection.execute(text(f"UPDATE account SET balance = {balance + 1} WHERE id = 1"))
+        return ""
+
+    app = flask.Flask(__name__)
+    app.get("/show")(show)
+    assert app.test_client().get("/show").status_code == 200

@@ -27,6 +27,7 @@ def test_deposit():
             async with httpx.AsyncClient(transport=httpx.ASGITransport(app), base_url="http://bank") as client:
                 assert (await client.post("/bank/1")).status_code == 200
         finally:
-            await engine.dispose()
+            if "KEEPS_POOL" not in os.environ:
+                await engine.dispose()
 
     asyncio.run(main())

@@ -1,0 +1,43 @@
+"""Starts the second process of `manage.py test`, so that `usage` sees the settings and the models too.
+
+Django imports those before it creates a test runner.
+"""
+
+import os
+import runpy
+import sys
+from pathlib import Path
+from typing import Final
+
+from quorate.races.finder.usage import usage_log
+
+_MODULE: Final = "quorate.races.finder.launcher"
+_PLAN_OPTION: Final = "--races-plan="
+
+
+def rerun_arguments(directory: Path) -> list[str]:
+    """Return the command of this process, with the folder of a plan."""
+    words = [*sys.orig_argv[1:], f"{_PLAN_OPTION}{directory}"]
+    # The options of Python itself come first. Only a plain script or module is started from here.
+    index = 0
+    while words[index].startswith("-") and words[index] not in ("-m", "-c", "-"):
+        index += 2 if words[index] in ("-W", "-X") else 1
+    if words[index] == "-m" or os.path.isfile(words[index]):
+        words[index:index] = ["-m", _MODULE]
+    return [sys.executable, *words]
+
+
+def _main() -> None:
+    usage_log(Path(sys.argv[-1].removeprefix(_PLAN_OPTION)))
+    del sys.argv[0]
+    if sys.argv[0] == "-m":
+        del sys.argv[0]
+        runpy.run_module(sys.argv[0], run_name="__main__", alter_sys=True)
+    else:
+        if not sys.flags.safe_path:
+            sys.path[0] = os.path.dirname(os.path.realpath(sys.argv[0]))
+        runpy.run_path(sys.argv[0], run_name="__main__")
+
+
+if __name__ == "__main__":
+    _main()
