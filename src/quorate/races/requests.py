@@ -142,6 +142,7 @@ def prove_requests(
     *,
     is_empty: bool = False,
     make_proof: "Callable[..., _Proof] | None" = None,
+    likely_login: Login | None = None,
 ) -> Card:
     """Return the card of the kind "race" or "crash". The cluster begins empty, or with the fixtures of the test."""
     is_race = scenario.kind == "race"
@@ -160,6 +161,8 @@ def prove_requests(
     with RealAccess(redis=scenario.redis, allow_database=scenario.allow_database) as access:
         access.open_redis()
         access.open_default()
+        if likely_login is not None:
+            access.open_ahead(likely_login)
         try:
             while True:
                 if fixtures.needs_node:

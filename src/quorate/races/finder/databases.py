@@ -20,6 +20,7 @@ from quorate.races.fixtures import instances
 from quorate.races.forks import NoVerdict
 from quorate.races.patching import when_imported
 from quorate.races.points import has_django
+from quorate.races.real.access import Login
 from quorate.races.real.footprints import Footprint
 from quorate.races.real.keeper import Keeper
 from quorate.races.real.kept_rows import Control, KeptRows
@@ -103,12 +104,15 @@ def _separate_name(name: str) -> str:
 
 
 def _control(driver: str, parameters: dict[str, Any], name: str) -> Control:
-    """Connect as a framework does, but to a chosen database, and without the arguments that are not for libpq."""
+    """Connect as a framework does, but to a chosen database."""
     module = sys.modules[driver]
     make_dsn = module.conninfo.make_conninfo if driver == "psycopg" else module.extensions.make_dsn
-    others = ("database", "dbname", "prepare_threshold", "autocommit")
-    kept = {key: value for key, value in parameters.items() if isinstance(value, str | int) and key not in others}
-    return Control(driver, make_dsn(**kept, dbname=name))
+    return Control(driver, make_dsn(**_of_libpq(parameters) | {"dbname": name}))
+
+
+def _of_libpq(parameters: dict[str, Any]) -> dict[str, Any]:
+    others = ("database", "prepare_threshold", "autocommit")
+    return {key: value for key, value in parameters.items() if isinstance(value, str | int) and key not in others}
 
 
 def replace_asyncpg() -> None:
@@ -135,6 +139,8 @@ class SeparateDatabases(contextlib.ExitStack):
         self._allowed = allowed
         # The databases in PostgreSQL that only this process uses.
         self.names: list[str] = []
+        # That of the latest connection of SQLAlchemy to one of them.
+        self.login: Login | None = None
         self._pid = os.getpid()
         # The keepers that remove the committed fixtures of the present test, and their databases in Django.
         self._fixtures = contextlib.ExitStack()
@@ -175,6 +181,7 @@ class SeparateDatabases(contextlib.ExitStack):
         if name.startswith(ENGINE_PREFIX):  # this process has created it, perhaps for only one test
             self._engine_connectors[ENGINE_PREFIX] = functools.partial(_control, dialect.driver, dict(parameters), name)
             self._alchemy.connectors[name] = self._engine_connectors[ENGINE_PREFIX]
+            self.login = Login.of(dialect.driver, "", _of_libpq(parameters))
             return
         copy = _separate_name(name)
         if copy not in self.names:
@@ -189,6 +196,7 @@ class SeparateDatabases(contextlib.ExitStack):
             self._engine_connectors[copy] = functools.partial(_control, dialect.driver, dict(parameters), copy)
             self._alchemy.connectors[copy] = self._engine_connectors[copy]
         parameters["dbname"] = copy
+        self.login = Login.of(dialect.driver, "", _of_libpq(parameters))
 
     def commit_fixtures(self) -> None:
         """Commit what the test has written to PostgreSQL, until `put_back`. A proof copies our own tables."""

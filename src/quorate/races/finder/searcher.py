@@ -157,7 +157,7 @@ class Searcher(Listener):
             extent = extent._replace(first_table=target.borrowed.table)
         members = [(functools.partial(shared_sessions.as_request, send, run_async), name) for send, name in members]
         with shared_sessions.lent():
-            card = survey(members, self._scenario(target), extent)
+            card = survey(members, self._scenario(target), extent, self._databases.login)
         _import_all(card.modules)
         compile_templates(card.templates)
         # A pair that runs after its earlier action may have nothing left to do.

@@ -55,7 +55,10 @@ def settings_digest() -> str:
         alias: {name: value for name, value in database.items() if name not in _PLACE_OF_DATABASE}
         for alias, database in values["DATABASES"].items()
     }
-    return digest_of(_without_temporary_paths(_text_of(values, _DEPTH_MAX)))
+    # This runs for each request, and the defaults are most of the work. They belong to the package.
+    defaults = vars(sys.modules["django.conf.global_settings"])
+    own = {name: value for name, value in values.items() if name not in defaults or value is not defaults[name]}
+    return digest_of(_without_temporary_paths(_text_of(own, _DEPTH_MAX)))
 
 
 def _text_of(value: object, depth: int) -> str:

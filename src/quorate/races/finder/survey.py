@@ -27,6 +27,7 @@ from quorate.races.interleaving import Plan, Trace
 from quorate.races.orders import Order, Sleepers
 from quorate.races.outcomes import SERVER_ERROR, Outcome, Record, result_of, status_of
 from quorate.races.points import Point
+from quorate.races.real.access import Login
 from quorate.races.requests import Request, _Proof, prove_requests
 from quorate.races.source import Scenario
 from quorate.races.wording import crash_sentences
@@ -85,12 +86,19 @@ def real_time_s() -> float:
     return os.times().elapsed
 
 
-def survey(members: Sequence[tuple[Request, str]], scenario: Scenario, extent: Extent) -> SurveyCard:
-    """Race or crash some requests, which have names. Raise NoVerdict or UsageError."""
+def survey(
+    members: Sequence[tuple[Request, str]], scenario: Scenario, extent: Extent, login: Login | None
+) -> SurveyCard:
+    """Race or crash some requests, which have names. They will probably use `login`.
+
+    Raises:
+        NoVerdict, UsageError: they cannot be searched.
+    """
     names = [name for _, name in members]
     title = f"{names[0]}, twice" if extent.are_equal and len(names) > 1 else " and ".join(names)
     make_proof = functools.partial(_Survey, extent, names)
-    card = prove_requests(title, [request for request, _ in members], scenario, None, make_proof=make_proof)
+    requests = [request for request, _ in members]
+    card = prove_requests(title, requests, scenario, None, make_proof=make_proof, likely_login=login)
     if not isinstance(card, SurveyCard):
         raise NoVerdict(card.obstacle)
     return card

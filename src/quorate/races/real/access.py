@@ -90,6 +90,11 @@ class RealAccess(contextlib.ExitStack):
             with contextlib.suppress(NoVerdict, UsageError, wrapper.Database.Error):
                 self.open_database(Login.of(wrapper.Database.__name__, "", wrapper.get_connection_params()))
 
+    def open_ahead(self, login: Login) -> None:
+        """Do the same for another database that the code is likely to use."""
+        with contextlib.suppress(NoVerdict, UsageError, sys.modules[login.driver].Error):
+            self.open_database(login)
+
     def open_database(self, login: Login) -> None:
         """Open a PostgreSQL database. Raise UsageError unless it is one for tests, and its fixtures are committed."""
         if login.name:
