@@ -54,7 +54,8 @@ def surplus_witnesses(targets: Sequence[Target], count_max: int) -> set[str]:
     groups: defaultdict[frozenset[str], dict[str, set[str]]] = defaultdict(dict)
     for target in [target for target in targets if target.witness]:
         groups[frozenset(target.candidates)][target.witness] = set(target.traits)
-    surplus, chosen = set(), set()
+    surplus: set[str] = set()
+    chosen: set[str] = set()
     for left in groups.values():
         unseen = set().union(*left.values())
         extremes = _extremes(unseen)
