@@ -73,9 +73,12 @@ class Standby:
         client = record.client
         has_requests = self._needs.has_requests(client.number)
         await self._signal(key)
-        if has_requests and client.relay is not None:
+        if has_requests and (relay := client.relay) is not None:
             await self._needs.wait_for_requests(client.number)
-            await client.relay.answers_in_time()  # then it has written the request
+            # The first answer may be to an earlier question. After the second, the relay has written the request.
+            answer_count = relay.answer_count + 2
+            while relay.answer_count < answer_count and not relay.has_ended.is_set():
+                await relay.wait_for_answer()
             await self._signal(key)
         return True
 
