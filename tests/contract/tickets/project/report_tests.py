@@ -2,8 +2,8 @@
 
 import contextlib
 
-from django.contrib.auth.models import Group
-from django.db import transaction
+from django.contrib.auth.models import Group, Permission
+from django.db import InternalError, transaction
 from django.test import TestCase, TransactionTestCase
 
 
@@ -27,6 +27,15 @@ class Cases:
             assert reported() == ["a"]
 
     test_and_not_those_of_another_test = test_a_report_sees_the_rows_of_its_test
+
+    def test_a_write_fails_as_in_production_and_the_test_goes_on(self):
+        Group.objects.create(name="a").permissions.add(Permission.objects.first())  # with a deferred constraint
+        group = Group.objects.using("reports").get()
+        group.name = "b"
+        with self.assertRaisesRegex(InternalError, "read-only.*using='default'"), transaction.atomic("reports"):
+            group.save()
+        group.save(using="default")
+        assert reported() == ["b"]
 
     def test_a_block_of_reports_undoes_no_write(self):
         with transaction.atomic("reports"), contextlib.suppress(KeyError), transaction.atomic("reports"):
