@@ -5,7 +5,6 @@ database that it may connect to. So the login gets grants and default privileges
 """
 
 import secrets
-from collections.abc import Iterator
 from typing import Annotated, Final
 
 import typer
@@ -23,7 +22,7 @@ from quorate.cli.postgresql_access import (
 from quorate.client.standby_check import newest_info
 from quorate.kernel.errors import Refused
 from quorate.postgresql.scram import stored_password
-from quorate.postgresql.session import OWN_ROLE, Session, quoted_name, quoted_text
+from quorate.postgresql.session import OWN_ROLE, Session, SqlFailed, quoted_name, quoted_text
 
 _SUFFIX: Final = "_reader"
 _NAME_LENGTH_MAX: Final = 63
@@ -38,6 +37,18 @@ SELECT rolname FROM pg_roles AS role WHERE rolname !~ '^pg_' AND rolname NOT IN 
   OR EXISTS (SELECT FROM schemas WHERE has_schema_privilege(role.oid, schemas.oid, 'CREATE'))
     AND (NOT rolcanlogin OR has_database_privilege(role.oid, current_database(), 'CONNECT'))
 ) ORDER BY 1"""
+# The names of what the login cannot read yet, for one short transaction.
+_CLOSED_SCHEMAS: Final = f"""SELECT quote_ident(nspname) FROM ({_SCHEMAS}) AS schemas
+WHERE NOT has_schema_privilege({{reader}}, oid, 'USAGE') ORDER BY oid LIMIT 200"""
+_CLOSED_TABLES: Final = f"""SELECT format('%I.%I', nspname, relname)
+FROM pg_class AS class JOIN ({_SCHEMAS}) AS schemas ON schemas.oid = relnamespace
+WHERE relkind IN ('r', 'p', 'v', 'm', 'f', 'S') AND NOT has_table_privilege({{reader}}, class.oid, 'SELECT')
+ORDER BY class.oid LIMIT 200"""
+# A grant that waits for one migration makes others wait, for the tables that it has changed already.
+_LOCK_TIMEOUT: Final = "1s"
+_ATTEMPT_COUNT_MAX: Final = 30
+# The row in the catalog was changed or locked meanwhile, or the table or the schema was dropped.
+_CONFLICTS: Final = ("XX000", "55P03", "40P01", "42P01", "3F000")
 
 
 @for_new_database
@@ -63,8 +74,7 @@ def reader(
         if is_new:  # it can log in only once it is complete, and its password is printed
             role = quoted_name(name)
             session.rows(f"CREATE ROLE {role}; COMMENT ON ROLE {role} IS {quoted_text(_COMMENT)}")
-        for statements in _grants(session, database, name):
-            session.rows(statements)
+        _grant_all(session, database, name)
         if not session.rows(f"SELECT 1 FROM pg_authid WHERE rolname = {quoted_text(name)} AND rolpassword IS NOT NULL"):
             password = secrets.token_hex(16)
             session.rows(f"ALTER ROLE {quoted_name(name)} LOGIN PASSWORD '{stored_password(password)}'")
@@ -81,16 +91,31 @@ def _is_reader(session: Session, name: str) -> bool:
     return bool(found)
 
 
-def _grants(session: Session, database: str, name: str) -> Iterator[str]:
-    """Yield short transactions. The defaults come first, so that they cover a table that is created meanwhile."""
+def _grant_all(session: Session, database: str, name: str) -> None:
+    """The defaults come first, so that they cover a table that is created meanwhile."""
     role = quoted_name(name)
-    yield f"ALTER ROLE {role} SET default_transaction_read_only = on"
-    yield f"GRANT CONNECT ON DATABASE {quoted_name(database)} TO {role}"
+    session.rows(f"ALTER ROLE {role} SET default_transaction_read_only = on")
+    session.rows(f"GRANT CONNECT ON DATABASE {quoted_name(database)} TO {role}")
     for (creator,) in session.rows(_CREATORS.format(reader=quoted_text(name))):
-        defaults = f"ALTER DEFAULT PRIVILEGES FOR ROLE {quoted_name(creator)} GRANT"
-        yield "; ".join(
-            f"{defaults} {right} TO {role}" for right in ("USAGE ON SCHEMAS", "SELECT ON TABLES", "SELECT ON SEQUENCES")
-        )
-    for _oid, schema in session.rows(_SCHEMAS):
-        place = f"SCHEMA {quoted_name(schema)} TO {role}"
-        yield f"GRANT USAGE ON {place}; GRANT SELECT ON ALL TABLES IN {place}; GRANT SELECT ON ALL SEQUENCES IN {place}"
+        for right in ("USAGE ON SCHEMAS", "SELECT ON TABLES", "SELECT ON SEQUENCES"):
+            session.rows(f"ALTER DEFAULT PRIVILEGES FOR ROLE {quoted_name(creator)} GRANT {right} TO {role}")
+    _grant_in_batches(session, _CLOSED_SCHEMAS, "USAGE ON SCHEMA", name)
+    _grant_in_batches(session, _CLOSED_TABLES, "SELECT ON TABLE", name)
+
+
+def _grant_in_batches(session: Session, query: str, right: str, name: str) -> None:
+    failure_count = 0
+    while rows := session.rows(query.format(reader=quoted_text(name))):
+        grant = f"GRANT {right} {', '.join(found for (found,) in rows)} TO {quoted_name(name)}"
+        try:
+            session.rows(f"SET LOCAL lock_timeout = '{_LOCK_TIMEOUT}'; {grant}")
+        except SqlFailed as cause:
+            if cause.state not in _CONFLICTS:
+                raise
+            if (failure_count := failure_count + 1) == _ATTEMPT_COUNT_MAX:
+                raise Refused(
+                    f"the login {name} is not complete, because another session keeps changing the tables ({cause}); "
+                    "run the command again after that migration"
+                ) from cause
+        else:
+            failure_count = 0
