@@ -430,6 +430,20 @@ def postgresql(
 
 
 @app.command()
+def port(
+    only: Annotated[str, typer.Argument(help="Only the kinds of work whose names have this text.")] = "",
+    relays: Annotated[int, typer.Option(min=1, help="The relays of each port.")] = 4,
+    rounds: Annotated[int, typer.Option(min=1, help="How often each time is measured.")] = 3,
+    size: Annotated[float, typer.Option(min=0.1, help="A factor for the number of transactions.")] = 1.0,
+) -> None:
+    """Measure the processor time of the port of the nodes' PostgreSQL, and its processes' shares, beside PgBouncer."""
+    from benchmarks.postgresql.port_cost import measure_port_cost
+
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are stopped
+    measure_port_cost(typer.echo, only=only, relay_count=relays, round_count=rounds, size=size)
+
+
+@app.command()
 def backups(
     size_mb: Annotated[int, typer.Option(min=1, help="The size of the database.")] = 2_000,
     delay_ms: Annotated[int, typer.Option(min=0, help="The round trip to the bucket.")] = 50,

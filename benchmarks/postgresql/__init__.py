@@ -1,7 +1,8 @@
 """`python -m benchmarks postgresql`: the real PostgreSQL that three nodes run.
 
-pauses   the time without commits when the primary fails or changes
-servers  a cluster from `quorate init`, and a plain PostgreSQL to compare it with
-repairs  a clone and a rewind of a large copy under writes
-rates    the transactions of Django and pgbench on both
+pauses     the time without commits when the primary fails or changes
+servers    a cluster from `quorate init`, and a plain PostgreSQL to compare it with
+repairs    a clone and a rewind of a large copy under writes
+rates      the transactions of Django and pgbench on both
+port_cost  the processor time of the port, beside that of PgBouncer
 """

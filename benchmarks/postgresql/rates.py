@@ -43,8 +43,11 @@ def _django_workload(routes: list[Route], account_count: int) -> _Workload:
         route.name: {"ENGINE": "django.db.backends.postgresql", "NAME": "app", "OPTIONS": route.login}
         for route in routes
     }
-    settings.configure(DATABASES={"default": {}, **databases})
+    settings.configure(DATABASES={"default": {}, **databases}, INSTALLED_APPS=["quorate.django"])
     django.setup()
+    for route in routes:  # the first connection of a process learns where the primary is
+        with contextlib.closing(connections[route.name]):
+            connections[route.name].ensure_connection()
 
     class Account(models.Model):
         aid = models.IntegerField(primary_key=True)
@@ -100,12 +103,13 @@ def measure_rates(echo: Callable[[str], None], *, round_count: int, span_s: int,
         routes = [plain, *cluster.routes()]
         for route in routes[:2]:  # the others lead to the same database as the second
             _pgbench(programs, route, "--initialize", f"--scale={scale}")
+        django_routes = [*routes, cluster.all_ports()]
         workloads = {
-            "Django": _django_workload(routes, scale * _ACCOUNTS_PER_SCALE),
-            "pgbench": _pgbench_workload(programs),
+            "Django": (_django_workload(django_routes, scale * _ACCOUNTS_PER_SCALE), django_routes),
+            "pgbench": (_pgbench_workload(programs), routes),
         }
         echo(f"| work | route, with PostgreSQL {version} | per s | ratio | range of the ratio |\n|---|---|--:|--:|--:|")
-        for name, workload in workloads.items():
-            echo("\n".join(_rows(name, workload, routes, round_count=round_count, span_s=span_s)))
+        for name, (workload, ways) in workloads.items():
+            echo("\n".join(_rows(name, workload, ways, round_count=round_count, span_s=span_s)))
         if cluster.routes()[0] != routes[1]:
             raise errors.Unreachable("the primary has changed during the measurement, so the rates are not valid")

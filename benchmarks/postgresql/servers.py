@@ -43,15 +43,20 @@ class Route(NamedTuple):
     port: int
     password: str
     authority: Path
+    # A driver that is given several hosts tries these after the first.
+    further_ports: tuple[int, ...] = ()
 
     @property
     def login(self) -> dict[str, str]:
         """The parameters of libpq."""
         tls = {"sslmode": "verify-full", "sslrootcert": str(self.authority)}
-        return {"host": HOST, "port": str(self.port), "user": "app", "password": self.password, "dbname": "app", **tls}
+        ports = (self.port, *self.further_ports)
+        hosts = {"host": ",".join([HOST] * len(ports)), "port": ",".join(map(str, ports))}
+        return {**hosts, "user": "app", "password": self.password, "dbname": "app", **tls}
 
 
-def _wait_for(find: Callable[[], T | None], what: str, timeout_s: float = _START_S_MAX) -> T:
+def wait_for(find: Callable[[], T | None], what: str, timeout_s: float = _START_S_MAX) -> T:
+    """Return the first result that is true. `what` names the program whose start it shows."""
     deadline_s = time.monotonic() + timeout_s
     while not (found := find()):
         if time.monotonic() > deadline_s:
@@ -71,8 +76,14 @@ class Cluster:
 
     nodes = _NODES
 
-    def __init__(self, directory: Path, stack: contextlib.ExitStack, settings: Mapping[str, str] | None = None) -> None:
-        first_port = _wait_for(_free_first_port, "the cluster")
+    def __init__(
+        self,
+        directory: Path,
+        stack: contextlib.ExitStack,
+        settings: Mapping[str, str] | None = None,
+        relay_count: int = 0,
+    ) -> None:
+        first_port = wait_for(_free_first_port, "the cluster")
         provisioning.write_cluster(directory, [HOST] * len(_NODES), first_port)
         provisioning.add_postgresql(directory, first_port + _POSTGRESQL_OFFSET)
         directory.chmod(0o711)
@@ -81,6 +92,10 @@ class Cluster:
         self._paths = {node: directory / f"node-{node}.toml" for node in _NODES}
         stack.callback(self._close)
         for node, path in self._paths.items():
+            if relay_count:
+                header = "[postgresql]\n"
+                text = path.read_text(encoding="utf-8").replace(header, f"{header}relay_count = {relay_count}\n")
+                path.write_text(text, encoding="utf-8")
             if settings:
                 lines = "".join(f'{name} = "{value}"\n' for name, value in settings.items())
                 path.write_text(f"{path.read_text(encoding='utf-8')}\n[postgresql.settings]\n{lines}", encoding="utf-8")
@@ -124,7 +139,7 @@ class Cluster:
 
     def serving(self) -> PostgresqlInfo:
         """Wait for a primary with a standby, and return its answer."""
-        return _wait_for(lambda: self._maybe_primary(1), "a primary")
+        return wait_for(lambda: self._maybe_primary(1), "a primary")
 
     def whole(self, timeout_s: float = _START_S_MAX) -> PostgresqlInfo:
         """Wait for a primary with both standbys, and return its answer."""
@@ -134,7 +149,7 @@ class Cluster:
                 raise errors.Unreachable(trouble)
             return self._maybe_primary(len(_NODES) - 1)
 
-        return _wait_for(find, "the cluster", timeout_s)
+        return wait_for(find, "the cluster", timeout_s)
 
     def connect(self) -> psycopg.Connection[tuple[Any, ...]]:
         """Return a connection of the application through any port."""
@@ -163,10 +178,17 @@ class Cluster:
         password, authority = self._read("postgresql-password"), self.directory / "ca.pem"
         return [Route(name, parse_address(text, name).port, password, authority) for name, text in addresses.items()]
 
+    def all_ports(self) -> Route:
+        """Return the way of the printed settings, in the case that their first host is a standby."""
+        info, first = self.whole(), self.routes()[-1]
+        ports = (parse_address(text, "port").port for text in info.ports.values())
+        further_ports = tuple(port for port in ports if port != first.port)
+        return first._replace(name="all ports, a standby's first", further_ports=further_ports)
+
 
 @contextlib.contextmanager
 def plain_pair(directory: Path, programs: Programs, certificates: Path) -> Iterator[Route]:
-    """Run a primary and one synchronous standby, with PostgreSQL's defaults and the certificate of a cluster."""
+    """Run a primary and one synchronous standby, with the certificate and the libraries of a cluster."""
     directory.mkdir()
     for name in ("postgresql.pem", "postgresql.key", "ca.pem"):
         shutil.copy(certificates / name, directory)
@@ -179,6 +201,7 @@ ssl = on
 ssl_cert_file = '{directory}/postgresql.pem'
 ssl_key_file = '{directory}/postgresql.key'
 synchronous_standby_names = '*'
+shared_preload_libraries = 'pg_stat_statements'
 """
     programs.create_throwaway(primary.data, settings)
     port = free_address().port
