@@ -64,7 +64,10 @@ def reader(
     info = newest_info(infos.values())
     ports = {node: infos[node].read_port for node in info.ports if node in infos and infos[node].read_port}
     if not ports:
-        raise Refused("no node has a read port; add --postgresql-read-port to `quorate up` or `quorate init`")
+        raise Refused(
+            "no node has a read port. For a local cluster, run `quorate down`, and add --postgresql-read-port 5442 to "
+            "`quorate up`. Otherwise run `quorate init DIRECTORY --postgresql-read-port 5433`, and deploy it again"
+        )
     with superuser_session(access, info, "postgres") as session:
         if not session.rows(f"SELECT 1 FROM pg_database WHERE datname = {quoted_text(database)} AND datallowconn"):
             raise Refused(f"there is no database {database}; create it with `quorate postgresql create {database}`")

@@ -107,12 +107,12 @@ class PostgresClient:
         await self.query(_APPEND, key, element)
 
     async def elements(self, key: str) -> list[int]:
-        """Return a list."""
+        """Return a list. For an array, asyncpg would first look up its type, which takes several round trips."""
         try:
-            rows = await self.query("SELECT v FROM lists WHERE k = $1", key)
+            rows = await self.query("SELECT unnest(v) FROM lists WHERE k = $1", key)
         except errors.IndefiniteError as cause:
             raise errors.Refused(f"read: {cause}") from cause
-        return list(rows[0][0]) if rows else []
+        return [element for (element,) in rows]
 
     async def transact(self, steps: Sequence[_Step]) -> list[_Step]:
         """Run steps on the table `lists` in a serializable transaction; return them with the lists that were read."""
