@@ -33,6 +33,7 @@ def test_transactions_stay_strictly_serializable_while_the_proxies_cut_off_the_p
     assert (tmp_path / "logs" / "node-1-postgresql.log").exists()
     expect_in_time(len({seen.node for _at_ns, seen in result.leaders} - {None}) > 1, "a failover")
 
+
 # A login at the read port takes six barriers, which are slow on a busy machine.
 _TIMEOUT_S = 5
 
