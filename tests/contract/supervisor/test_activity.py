@@ -93,7 +93,7 @@ def test_an_index_that_only_a_standby_scans_is_not_called_unused(rig, primary):
         return [index["name"] for index in facts(primary, b"TABLES", b"app")["unused_indexes"]]
 
     with rig.connect() as sql:
-        sql.execute("SET synchronous_commit = remote_apply; CREATE TABLE sales (day int); CREATE INDEX ON sales (day)")
+        sql.execute("CREATE TABLE sales AS SELECT generate_series(1, 5000) AS day; CREATE INDEX ON sales (day)")
     assert wait_until(unused) == ["public.sales_day_idx"]
 
     with rig.others(primary)[0].superuser() as sql:

@@ -246,6 +246,19 @@ def test_a_missing_index_is_named_until_it_exists_and_is_then_unused(site):
     assert [(index.name, index.unused_s) for index in found.unused_indexes] == [("public.orders_number_idx", 60)]
 
 
+def test_a_comparison_without_case_gets_a_hint_and_no_empty_or_own_index_is_called_unused(site):
+    site.sql.execute(f"{ORDERS}; CREATE INDEX quorate_tickets_due ON orders (number)")
+    site.sql.execute("CREATE TABLE empty (n int); CREATE INDEX ON empty (n)")
+    site.sql.execute("""SELECT FROM "orders" WHERE UPPER("orders"."buyer"::text) = UPPER('Buyer 7')""")
+
+    found = site.tables()
+
+    [hint] = found.missing_indexes
+    assert (hint.suggestion, found.unused_indexes) == ("CREATE INDEX CONCURRENTLY ON public.orders (upper(buyer))", [])
+    site.sql.execute(hint.suggestion)
+    assert site.tables().missing_indexes == []
+
+
 def test_a_partition_gets_the_hint_for_a_statement_that_names_its_parent(site):
     site.sql.execute("""CREATE TABLE "Events" (day int, "Kind" int) PARTITION BY LIST (day);
         CREATE TABLE events_1 PARTITION OF "Events" DEFAULT;

@@ -118,12 +118,18 @@ def test_a_failover_is_marked_once_although_the_old_primary_goes_on():
 # -- hints --------
 
 
-def hints(text, *, indexes=(("id",),), pages=500, rows=1):
+def hints(text, *, indexes=(("id",),), in_expressions=(), pages=500, rows=1):
     counts = dict.fromkeys(("size_bytes", "index_bytes", "dead_row_count", "scan_count", "scanned_row_count"), 1)
     table = Table(database="shop", name="public.orders", row_count=50_000, vacuumed_s_ago=None, **counts)
     columns = {name: name for name in ("id", "buyer_id", "number", "placed_at", "state")}
     scanned = ScannedTable(
-        table=table, page_count=500, is_scanned=True, names=["orders"], columns=columns, indexes=[*map(list, indexes)]
+        table=table,
+        page_count=500,
+        is_scanned=True,
+        names=["orders"],
+        columns=columns,
+        indexes=[*map(list, indexes)],
+        in_expressions=[*in_expressions],
     )
     costs = {"call_count": 1, "total_ms": 9.0, "row_count": rows, "page_count": pages, "recent_pages_per_call": pages}
     statement = Statement(database="shop", user="app", text=text, **costs)
@@ -140,7 +146,9 @@ def hints(text, *, indexes=(("id",),), pages=500, rows=1):
         ("SELECT FROM buyers b JOIN orders AS o ON b.id = o.buyer_id WHERE b.state = $1", ["buyer_id"]),
         ("SELECT FROM buyers b JOIN orders o ON b.id = o.buyer_id WHERE o.state = $1", ["state"]),
         ("SELECT sum(number) FROM orders WHERE placed_at > $1", None),
-        ("SELECT FROM orders WHERE lower(state) = $1 OR state LIKE $2 OR number <> $3", None),
+        ('SELECT FROM "orders" WHERE UPPER("orders"."state"::text) = UPPER($1)', ["upper(state)"]),
+        ("SELECT FROM orders WHERE (lower(state) = $1 AND number = $2)", ["lower(state)", "number"]),
+        ("SELECT FROM orders WHERE md5(state) = $1 OR state LIKE $2 OR number <> $3", None),
         ("SELECT FROM orders WHERE id = $1", None),
         ("SELECT FROM invoices WHERE number = $1", None),
         ("SELECT FROM orders WHERE number", None),
@@ -155,6 +163,7 @@ def test_a_statement_that_reads_little_returns_much_or_can_use_an_index_gets_no_
 
     assert hints(text, pages=4) == hints(text, rows=20_000) == hints(text, indexes=[("number", "buyer_id")]) == []
     assert hints(text, indexes=[("buyer_id", "state", "number")]) == [["number"]]
+    assert hints("SELECT FROM orders WHERE upper(state) = $1", in_expressions=["state"]) == []
 
 
 def test_any_beginning_of_a_statement_can_be_read():

@@ -100,6 +100,7 @@ class MissingIndex(_Facts, frozen=True, kw_only=True):
 
     table: Table
     statement: Statement
+    # As in SQL, such as `number` or `upper(email)`.
     columns: list[str]
     # The SQL that would create it.
     suggestion: str

@@ -24,6 +24,7 @@ _BEFORE_TABLE: Final = frozenset(("from", "join", "update", "only"))
 _BEFORE_CONDITION: Final = frozenset(("where", "on"))
 _AFTER_CONDITION: Final = frozenset(("select", "from", "join", "set", "group", "order", "limit", "returning", "having"))
 _AGGREGATES: Final = frozenset(("count", "sum", "avg", "min", "max", "group", "distinct"))
+_CASE_FUNCTIONS: Final = frozenset(("lower", "upper"))
 _EQUALITIES: Final = frozenset(("=", "in"))
 _RANGES: Final = frozenset(("<", "<=", ">", ">=", "between"))
 
@@ -40,6 +41,8 @@ class ScannedTable(msgspec.Struct, frozen=True, kw_only=True):
     columns: dict[str, str]
     # The keys of each index. An expression is empty.
     indexes: list[list[str]]
+    # The columns that those expressions use.
+    in_expressions: list[str]
 
 
 class _Comparison(NamedTuple):
@@ -49,6 +52,8 @@ class _Comparison(NamedTuple):
     is_equality: bool
     # Whether the other side is a column too.
     is_join: bool
+    # One of `_CASE_FUNCTIONS` around the column, as for Django's `iexact`; empty if there is none.
+    function: str = ""
 
 
 class _Outline(NamedTuple):
@@ -73,8 +78,7 @@ def missing_indexes(tables: Sequence[ScannedTable], statements: Sequence[Stateme
         outline = _outline(statement.text if suspects else "")
         for scanned in suspects:
             if columns := _unindexed_columns(outline, scanned):
-                listed = ", ".join(scanned.columns[column] for column in columns)
-                suggestion = f"CREATE INDEX CONCURRENTLY ON {scanned.table.name} ({listed})"
+                suggestion = f"CREATE INDEX CONCURRENTLY ON {scanned.table.name} ({', '.join(columns)})"
                 hint = MissingIndex(table=scanned.table, statement=statement, columns=columns, suggestion=suggestion)
                 hints.setdefault((statement.database, suggestion), hint)
     return list(hints.values())
@@ -89,7 +93,7 @@ def _may_scan(statement: Statement, scanned: ScannedTable) -> bool:
 
 
 def _unindexed_columns(outline: _Outline, scanned: ScannedTable) -> list[str]:
-    """Return the columns for an index: first those that must equal a value, and then one with a range."""
+    """Return the keys for an index, as in SQL: first those that must equal a value, and then one with a range."""
     qualifiers = {alias for alias, name in outline.tables.items() if name in scanned.names}
     if not qualifiers:
         return []
@@ -100,11 +104,14 @@ def _unindexed_columns(outline: _Outline, scanned: ScannedTable) -> list[str]:
     ]
     # Without a condition of its own, the table is searched for the rows of another one.
     own = [comparison for comparison in own if not comparison.is_join] or own
-    compared = {comparison.column for comparison in own}
+    compared = {comparison.column for comparison in own if not comparison.function}
     indexed = {column for keys in scanned.indexes for column in takewhile(compared.__contains__, keys)}
-    lacking = [comparison for comparison in own if comparison.column not in indexed]
-    equal = [comparison.column for comparison in lacking if comparison.is_equality]
-    ranged = [comparison.column for comparison in lacking if not comparison.is_equality]
+    equal, ranged = list[str](), list[str]()
+    for comparison in own:
+        if comparison.column not in (scanned.in_expressions if comparison.function else indexed):
+            column = scanned.columns[comparison.column]
+            key = f"{comparison.function}({column})" if comparison.function else column
+            (equal if comparison.is_equality else ranged).append(key)
     if outline.has_aggregate and not equal:  # a report, whose range may cover most of the table
         return []
     return list(dict.fromkeys([*equal, *ranged[:1]]))[:_COLUMN_COUNT_MAX]
@@ -134,6 +141,12 @@ def _table_at(words: list[str], index: int) -> dict[str, str]:
 
 
 def _comparisons_at(words: list[str], index: int) -> Iterator[_Comparison]:
+    match words[max(0, index - 9) : index]:
+        case [*before, column, ":", ":", "text", ")"] | [*before, column, ")"]:
+            qualifier, before = (before[-2], before[:-2]) if before[-1:] == ["."] and before[1:] else ("", before)
+            if before[-1:] == ["("] and _CASE_FUNCTIONS.intersection(before[-2:]):
+                is_equality = words[index] in _EQUALITIES
+                yield _Comparison(_name(qualifier), _name(column), is_equality, is_join=False, function=before[-2])
     left = (_name(words[index - 3]) if words[index - 2] == "." else "", _name(words[index - 1]))
     right = ("", "" if words[index + 2] == "(" else _name(words[index + 1]))
     if words[index + 2] == ".":

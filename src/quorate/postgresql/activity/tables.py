@@ -30,13 +30,15 @@ _NAME_COUNT_MAX: Final = 1_000
 # The server scans a smaller table faster than an index.
 _SCANNED_PAGE_COUNT_MIN: Final = 20
 _SCANNED_COUNT_MAX: Final = 50
+# Such an index costs nothing, and its table may need it later. Those of tickets and receipts are not listed either.
+_EMPTY_INDEX_PAGE_COUNT: Final = 2
 
 # The cluster's own sessions make `postgres` look busy.
 _DATABASES: Final = """SELECT coalesce(json_agg(datname
   ORDER BY datname = 'postgres', pg_stat_get_db_tuples_returned(oid) DESC, datname), '[]')
 FROM pg_database WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2"""
 _RELATIONS: Final = f"""WITH own AS MATERIALIZED (
-  SELECT oid, relkind, relpages::int8, reltuples, reltoastrelid FROM pg_class
+  SELECT oid, relname, relkind, relpages::int8, reltuples, reltoastrelid FROM pg_class
   WHERE oid >= 16384 AND relpersistence <> 't' AND relkind IN ('r', 'm', 't', 'i')
 ), indexes AS (
   SELECT indrelid AS oid, sum(relpages) AS pages FROM pg_index JOIN own ON own.oid = indexrelid GROUP BY 1
@@ -57,6 +59,7 @@ _RELATIONS: Final = f"""WITH own AS MATERIALIZED (
 ), unused AS (
   SELECT indexrelid, indrelid, relpages FROM pg_index JOIN own ON own.oid = indexrelid
   WHERE NOT (indisunique OR indisexclusion) AND indisvalid AND pg_stat_get_numscans(indexrelid) = 0
+    AND relpages > {_EMPTY_INDEX_PAGE_COUNT} AND NOT starts_with(relname, 'quorate_')
   ORDER BY relpages DESC LIMIT {ROW_COUNT_MAX}
 ), page AS (SELECT current_setting('block_size')::int8 AS bytes)
 SELECT json_build_object('tables', (SELECT coalesce(json_agg(json_build_object(
@@ -69,6 +72,8 @@ SELECT json_build_object('tables', (SELECT coalesce(json_agg(json_build_object(
   'names', ARRAY(SELECT relname FROM pg_class WHERE oid IN (n.oid, pg_partition_root(n.oid))),
   'columns', (SELECT coalesce(json_object_agg(attname, quote_ident(attname)), '{{{{}}}}') FROM pg_attribute
     WHERE is_scanned AND attrelid = n.oid AND attnum > 0 AND NOT attisdropped),
+  'in_expressions', ARRAY(SELECT attname FROM pg_index JOIN pg_attribute ON attrelid = indrelid
+    WHERE is_scanned AND indrelid = n.oid AND indisvalid AND strpos(indexprs::text, ':varattno ' || attnum || ' ') > 0),
   'indexes', ARRAY(SELECT (
     SELECT json_agg(coalesce(attname, '') ORDER BY place) FROM unnest(indkey) WITH ORDINALITY AS key (number, place)
       LEFT JOIN pg_attribute ON attrelid = indrelid AND attnum = number WHERE place <= indnkeyatts

@@ -215,6 +215,7 @@ async function postgresqlView({ database }, get) {
   if (sessions.error?.status === 403) return ["PostgreSQL", warning(ADMINISTRATORS_ONLY, ""), !history.error && plotsCard(history)].filter(Boolean);
   const order = blockingOrder(sessions.sessions ?? []), isWaiting = ({ blocked_by, state_s }) => blocked_by.length > 0 && state_s >= 1;
   const isCalm = !sessions.error && !sessions.sessions.some(isWaiting) && tables.notes?.length === 0 && statements.statements?.length > 0;
-  return ["PostgreSQL", findingsCard(order, tables, isCalm), plotsCard(history), sessionsCard(sessions, order), statementsCard(statements),
+  const failure = sessions.error ?? tables.error;
+  return ["PostgreSQL", failure && warning(`The findings are incomplete now: ${failure.message}`), findingsCard(order, tables, isCalm), plotsCard(history), sessionsCard(sessions, order), statementsCard(statements),
     ...tableCards(tables)].filter(Boolean);
 }
