@@ -59,6 +59,10 @@ def of_postgresql(
                 "port_refusal": info.port_refusal or None,
                 "replay_lag_bytes": lags.get(node),
                 "session_count": info.session_count if node in infos else None,
+                "relays": [
+                    {"pid": relay.pid, "session_count": relay.session_count, "processor_s": relay.processor_s}
+                    for relay in info.relays
+                ],
                 "free_bytes": info.free_bytes or None,
                 "read_port": _read_port(info, newest.load.standby_xmin_age.get(node) if newest.load else None),
             }

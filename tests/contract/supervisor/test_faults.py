@@ -1,6 +1,7 @@
 """No fault loses an acknowledged commit, shows a row that vanishes, or gives a stale read. All under heavy writing."""
 
 import contextlib
+import json
 import select
 import shutil
 import signal
@@ -158,7 +159,8 @@ def test_a_frozen_port_is_replaced_without_a_failover(rig, primary):
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGSTOP], ids=["dead", "frozen"])
 def test_a_relay_is_replaced_without_its_port_and_status_shows_that(rig, primary, number):
     def relays():
-        return {relay.pid for relay in primary.info().relays}
+        nodes = json.loads(rig.cli("quorate postgresql status --json"))["nodes"]
+        return {relay["pid"] for node in nodes if node["node"] == primary.node for relay in node["relays"]}
 
     owner, lost, *others = primary.processes("postgresql.port")
     assert relays() == {relay.pid for relay in (lost, *others)}
@@ -304,8 +306,10 @@ def test_no_node_serves_while_the_last_commits_may_be_only_on_a_dead_one(rig, pr
 def test_a_switchover_needs_no_repair(rig, primary):
     wanted, counts = rig.others(primary)[-1], [primary.count_in_log(word) for word in ("rewinding", "cloning")]
     with checked_load(rig):
-        assert rig.cli(f"quorate postgresql switchover {wanted.node}") == f"node {wanted.node} is now the primary\n"
+        *notes, outcome = rig.cli(f"quorate postgresql switchover {wanted.node}").splitlines()
 
+    assert outcome == f"node {wanted.node} is now the primary"
+    assert all(note.startswith("the drain ") for note in notes)  # the load is never silent, and has no health checks
     assert [primary.count_in_log(word) for word in ("rewinding", "cloning")] == counts
 
 
