@@ -25,6 +25,11 @@ def sessions(access: Access, as_json: AsJson = False) -> None:
     print_table(_TITLES, map(_cells, found.sessions))
     if found.session_count > len(found.sessions):
         echo(f"These are the first {len(found.sessions):,} of {found.session_count:,} sessions.")
+    for node in sorted({backend.node for backend in found.on_standbys}):
+        echo(f"\nOn the standby of node {node}:")
+        print_table(_TITLES, [_cells(backend) for backend in found.on_standbys if backend.node == node])
+    for note in found.notes:
+        echo(one_line(note))
 
 
 @for_admin

@@ -188,7 +188,7 @@ class Report(_Message, frozen=True, kw_only=True):
     load: str = ""
     # Why the port refuses connections; empty while it serves or holds them. See also `is_listening`.
     port_refusal: str = ""
-    # On a primary: the machine of each session, by the process id of its backend.
+    # The machine of each session of this node's server, by the process id of its backend.
     client_hosts: dict[int, str] = {}
     # As in `PostgresqlInfo`.
     read_route: str = ""

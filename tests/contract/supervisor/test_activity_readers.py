@@ -63,7 +63,7 @@ class Site:
         return tables.read_tables(self.login, [], database, self.read().statements, 60)
 
     def sessions(self):
-        return read_sessions(self.own, {self.sql.info.backend_pid: "192.0.2.7"}).sessions
+        return read_sessions(self.own, 1, {self.sql.info.backend_pid: "192.0.2.7"}).sessions
 
     def wait_in_queue(self, statement):
         waiter = self.connect()
@@ -315,7 +315,7 @@ def test_the_cost_does_not_grow_with_10_000_tables_or_many_databases(site, monke
     site.sql.execute("ANALYZE pg_class, pg_index, pg_attribute")
     site.own = site.stack.enter_context(Counted(site.login, WAIT_S))
     measured("statements, with texts", site.read)
-    assert len(answers) == 3
+    assert len(answers) == 4  # a new session also declares the functions
     measured("statements", site.read)
     assert [row_count for _database, row_count, _size_bytes in answers] == [1, 1]
     site.sql.execute("SELECT FROM orders WHERE number = 1")

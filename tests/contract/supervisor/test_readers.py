@@ -228,3 +228,31 @@ def test_the_machine_of_the_primary_spends_under_a_tenth_of_the_processor_time_o
                     f"{of_primary:.2f} s on the primary ({of_primary / of_report:.1%}); with its idle load {total[0]:.2f} s"
                 )
                 expect_in_time(of_primary < of_report / 10, f"{work.__name__}: a tenth on the primary")
+
+
+def test_a_report_on_a_standby_is_listed_with_its_machine_and_can_be_cancelled_or_ended(rig, primary, threads):
+    def listed(state):
+        found = json.loads(rig.access(primary).ask(b"POSTGRESQL", b"ACTIVITY", b"SESSIONS"))["on_standbys"]
+        own = [session for session in found if (session["node"], session["pid"]) == (standby.node, pid)]
+        return own and own[0]["machine"] and own[0]["state"] == state and own[0]
+
+    standby = rig.others(primary)[0]
+    with reader(standby) as sql:
+        pid = sql.info.backend_pid
+        sql.execute("BEGIN")
+        earlier = wait_until(lambda: listed("idle in transaction"))["id"]
+        report = threads.submit(sql.execute, "SELECT pg_sleep(300)")
+        running = wait_until(lambda: (session := listed("active")) and "Sleep" in session["waits_for"] and session)
+
+        assert running["id"] in rig.cli("quorate postgresql sessions").partition(f"standby of node {standby.node}:")[2]
+        assert "nothing was done" in rig.cli(f"quorate postgresql cancel {earlier}", status=1)
+        assert not report.done()
+        rig.cli(f"quorate postgresql cancel {running['id']}")
+        assert isinstance(report.exception(60), psycopg.errors.QueryCanceled)
+
+        rig.cli(
+            f"quorate postgresql cancel --end-session {wait_until(lambda: listed('idle in transaction (aborted)'))['id']}"
+        )
+        wait_until(lambda: not listed("idle in transaction (aborted)"))
+        with pytest.raises(psycopg.OperationalError):
+            sql.execute("ROLLBACK")

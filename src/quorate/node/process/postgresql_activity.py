@@ -1,11 +1,11 @@
 """QUORATE.POSTGRESQL ACTIVITY, on a node that runs PostgreSQL. The replies are the JSON of `activity/facts.py`.
 
     STATEMENTS, HISTORY     from the memory of this node, so they need neither a primary nor a majority
-    SESSIONS                from the primary's node
-    TABLES [database]       the same
+    SESSIONS                from the primary's node, and from those of the standbys
+    TABLES [database]       from the primary's node
     LOG node count          the last lines of the server of a node; 0 names the primary, or without one this node
     LOG node AFTER cursor   the next lines, for which it waits a few seconds
-    CANCEL id, END id       has the primary's port cancel a statement, or end its session; the reply is a sentence
+    CANCEL id, END id       cancels a statement or ends its session, on the primary through its port; replies in words
 
 The server is asked only on request, in a thread. One request of each kind runs at a time, and its answer is reused for
 a while. So the cost does not grow with the number of consoles.
@@ -25,13 +25,13 @@ import msgspec
 from quorate.base.common.backend import PostgresqlLoad
 from quorate.base.env import Address, parse_address
 from quorate.kernel import SECOND, NodeId
-from quorate.kernel.errors import Refused, TimedOut, Unreachable
+from quorate.kernel.errors import QuorateError, Refused, TimedOut, Unreachable
 from quorate.node.process.postgresql_recorder import ActivityRelay, Recorder
 from quorate.node.server import Node
 from quorate.postgresql.activity import server_log
-from quorate.postgresql.activity.facts import LogPart
+from quorate.postgresql.activity.facts import Backend, LogPart, Sessions
 from quorate.postgresql.activity.queries import SILENCE_S
-from quorate.postgresql.activity.sessions import pid_in, read_sessions
+from quorate.postgresql.activity.sessions import interrupt_on_standby, pid_in, read_sessions
 from quorate.postgresql.activity.tables import read_tables
 from quorate.postgresql.channel import Interrupt, Interrupted
 from quorate.postgresql.record import Record
@@ -40,6 +40,7 @@ from quorate.postgresql.session import OWN_ROLE, Login, Session, SqlFailed, pass
 # The recorder, the sessions, the tables and the log.
 _THREAD_COUNT: Final = 4
 _RELAY_TIMEOUT_S: Final = 20.0
+_STANDBY_TIMEOUT_S: Final = 2.0
 _INTERRUPT_TIMEOUT_S: Final = 8.0
 # An answer is reused for this many times as long as it has taken, within the least and the most time of its kind. An
 # overloaded server is slow to answer, but that is when an administrator needs current facts.
@@ -110,13 +111,17 @@ class Activity:
                 return await self._last_hour.get("statements", partial(self._statements, record))
             case [b"HISTORY"]:
                 return await self._last_hour.get("history", self._history)
-            case [b"SESSIONS"] | [b"TABLES"] | [b"TABLES", _]:
+            case [b"SESSIONS"]:
+                return await self._all_sessions(record)
+            case [b"TABLES"] | [b"TABLES", _]:
                 return await self._ask(_serving_primary(record), args)
             case [b"CANCEL" | b"END", session_id]:
                 pid_in(session_id.decode(errors="replace"))
-                primary = _serving_primary(record)
+                target = int(session_id.partition(b"@")[2] or _serving_primary(record))
+                if target not in record.nodes:
+                    raise Refused(f"node {target} runs no PostgreSQL; nothing was done")
                 try:
-                    return await self._ask(primary, args)
+                    return await self._ask(target, args)
                 except Unreachable as cause:
                     raise TimedOut(f"{cause}; it may have been done, so look at the sessions again") from cause
             case [b"LOG", node, *rest] if node.isdigit():
@@ -135,15 +140,31 @@ class Activity:
             found = msgspec.structs.replace(found, notes=[f"No statements are collected now: {obstacle}."])
         return msgspec.json.encode(found)
 
+    async def _all_sessions(self, record: Record) -> bytes:
+        async def of_standby(node: int) -> list[Backend]:
+            try:
+                reply = await self._ask(node, [b"SESSIONS"], _STANDBY_TIMEOUT_S)
+            except QuorateError as cause:
+                notes.append(f"The sessions of node {node} are missing: {cause}.")
+                return []
+            backends = msgspec.json.decode(reply, type=Sessions).sessions
+            return [msgspec.structs.replace(backend, id=f"{backend.id}@{node}") for backend in backends]
+
+        notes = list[str]()
+        found = msgspec.json.decode(await self._ask(_serving_primary(record), [b"SESSIONS"]), type=Sessions)
+        parts = await asyncio.gather(*(of_standby(node) for node in record.members if node != record.primary))
+        on_standbys = [backend for part in parts for backend in part]
+        return msgspec.json.encode(msgspec.structs.replace(found, on_standbys=on_standbys, notes=sorted(notes)))
+
     def _why_too_old(self, node: int) -> str:
         if 0 < self._node.links.version_of(NodeId(node)) < ActivityRelay.FORMAT:
             return f"node {node} runs an earlier version of Quorate, which cannot show this; upgrade that node"
         return ""
 
-    async def _ask(self, node: int, args: list[bytes]) -> bytes:
+    async def _ask(self, node: int, args: list[bytes], timeout_s: float = _RELAY_TIMEOUT_S) -> bytes:
         if obstacle := self._why_too_old(node):
             raise Refused(obstacle)
-        reply: bytes = await self._relay.ask(node, args, _RELAY_TIMEOUT_S)
+        reply: bytes = await self._relay.ask(node, args, timeout_s)
         return reply
 
     async def _answer_here(self, args: list[bytes]) -> bytes:
@@ -151,13 +172,15 @@ class Activity:
             case [b"ITEMS"]:
                 return self._recorder.all_items()
             case [b"SESSIONS"]:
-                record = self._own_epoch()
+                record = self._stored.last_known() or Record(secret="")
                 return await self._sessions.get(record.epoch, partial(self._read_sessions, record))
             case [b"TABLES", *names]:
                 record, name = self._own_epoch(), b"".join(names).decode(errors="replace")
                 return await self._tables.get((record.epoch, name), partial(self._read_tables, record, name))
             case [b"CANCEL" | b"END" as kind, session_id]:
-                return await self._interrupt(session_id.decode(), ends_session=kind == b"END")
+                own_id, _, standby = session_id.decode().partition("@")
+                interrupt = self._interrupt_on_standby if standby else self._interrupt
+                return await interrupt(own_id, ends_session=kind == b"END")
             case [b"LOG", count] if count.isdigit():
                 return msgspec.json.encode(await self._read_log(partial(server_log.last_lines, line_count=int(count))))
             case [b"LOG", b"AFTER", cursor]:
@@ -185,16 +208,26 @@ class Activity:
             raise Refused(waiting.result().text)
         return waiting.result().text.encode()
 
+    async def _interrupt_on_standby(self, session_id: str, *, ends_session: bool) -> bytes:
+        def signal() -> str:
+            with Session(login, SILENCE_S) as session:
+                return interrupt_on_standby(session, session_id, ends_session=ends_session)
+
+        login = self._own_login(self._stored.last_known() or Record(secret=""))
+        outcome = msgspec.json.decode(await self._in_thread(signal), type=str)
+        self._sessions.forget()
+        return outcome.encode()
+
     async def _in_thread(self, read: Callable[[], object]) -> bytes:
         try:
             return await asyncio.wrap_future(self._threads.submit(lambda: msgspec.json.encode(read())))
         except SqlFailed as cause:
-            raise Unreachable(f"the primary does not answer: {cause}") from cause
+            raise Unreachable(f"the server of node {self._node.config.node} does not answer: {cause}") from cause
 
     async def _read_sessions(self, record: Record) -> bytes:
         def read() -> object:
             with Session(login, SILENCE_S) as session:
-                return read_sessions(session, machines)
+                return read_sessions(session, self._node.config.node, machines)
 
         login, machines = self._own_login(record), self._stored.report.client_hosts if self._stored.report else {}
         return await self._in_thread(read)

@@ -39,6 +39,8 @@ class Statements(_Facts, frozen=True, kw_only=True):
 class Backend(_Facts, frozen=True, kw_only=True):
     """A session, or another process of the server that blocks one."""
 
+    # That of its server.
+    node: int = 0
     pid: int
     # Names the process together with its present transaction and statement; see `sessions.py`.
     id: str
@@ -65,6 +67,10 @@ class Sessions(_Facts, frozen=True, kw_only=True):
     sessions: list[Backend]
     # Also those that are not listed.
     session_count: int
+    # The same for each standby, such as the reports of the read port.
+    on_standbys: list[Backend] = []
+    # Why a standby is missing.
+    notes: list[str] = []
 
 
 class Table(_Facts, frozen=True, kw_only=True):

@@ -3,7 +3,7 @@
 An administrator looks at a session, and cancels it some seconds later. By then it may run another statement, or another
 session may have its process id. So a session is named by an id such as `4711-0c2f1a-9be410`: the process, and the
 lowest 24 bits of the microseconds at which its transaction and its statement began. Outside a transaction, the
-beginning of its last statement or of the session takes that place.
+beginning of its last statement or of the session takes that place. On a standby, the id ends with its node, as in `@2`.
 """
 
 import re
@@ -22,7 +22,7 @@ SESSION_COUNT_MAX: Final = 1_000
 # `pg_blocking_pids` briefly stops all locking, so it is called only for this many of the sessions that wait.
 _WAITER_COUNT_MAX: Final = 200
 _TEXT_BYTES_MAX: Final = 2_000
-_ID: Final = re.compile(r"[1-9][0-9]{0,8}-[0-9a-f]{6}-[0-9a-f]{6}")
+_ID: Final = re.compile(r"[1-9][0-9]{0,8}-[0-9a-f]{6}-[0-9a-f]{6}(@[1-9][0-9]{0,8})?")
 
 
 def _stamp(*columns: str) -> str:
@@ -64,19 +64,40 @@ SELECT json_build_object('session_count', (SELECT count(*) FROM activity WHERE i
   ) ORDER BY place), '[]'))
 FROM ranked WHERE place <= {SESSION_COUNT_MAX}"""
 
+# One statement compares and signals. A reader's next request waits far longer than that, for the primary's answer.
+_SIGNAL: Final = f"""SELECT {{function}}(pid) FROM pg_stat_activity WHERE pg_is_in_recovery()
+AND backend_type = 'client backend' AND usename <> '{OWN_ROLE}' AND {{condition}}"""
 
-def read_sessions(session: Session, machines: Mapping[int, str]) -> Sessions:
-    """Return the sessions, given their machines by their process ids. Raise SqlFailed."""
+
+def read_sessions(session: Session, node: int, machines: Mapping[int, str]) -> Sessions:
+    """Return the sessions of a node's server, given their machines by their process ids. Raise SqlFailed."""
     found = read_json(session, _SESSIONS, Sessions)
     backends = [
         replace(
             backend,
+            node=node,
             machine=machines.get(backend.pid, ""),
             statement=without_secrets(bytes.fromhex(backend.statement).decode(errors="replace")),
         )
         for backend in found.sessions
     ]
     return replace(found, sessions=backends)
+
+
+def interrupt_on_standby(session: Session, session_id: str, *, ends_session: bool) -> str:
+    """Cancel a statement or end a session, and return a sentence. Raise Refused or SqlFailed.
+
+    A standby has no commit whose wait a signal could end, so this needs no gate.
+    """
+    pid = pid_in(session_id)
+    function, condition = "pg_cancel_backend", f"{STATEMENT_ID} = '{session_id}' AND state = 'active'"
+    outcome, obstacle = "the statement is cancelled, unless it has just ended", "does not run that statement"
+    if ends_session:
+        function, condition = "pg_terminate_backend", f"{TRANSACTION_ID} = '{session_id.rpartition('-')[0]}'"
+        outcome, obstacle = "the session is closed", "has ended that statement or transaction meanwhile"
+    if session.value(_SIGNAL.format(function=function, condition=condition)) != "t":
+        raise Refused(f"process {pid} of that standby {obstacle}; nothing was done")
+    return f"Process {pid}: {outcome}."
 
 
 def pid_in(session_id: str) -> int:

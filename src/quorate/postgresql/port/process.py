@@ -211,7 +211,7 @@ class _Port:
             session_count=session_count,
             problem=problem and f"the port {problem}",
             refusal=self._refusal,
-            client_hosts=self._target.sessions.client_hosts() if isinstance(self._target, Primary) else {},
+            client_hosts=(self._target.sessions if isinstance(self._target, Primary) else self._reads).client_hosts(),
             read_route=self._reads.leads_to,
             read_session_count=self._reads.session_count,
             relays=self._relays.loads(),

@@ -107,7 +107,7 @@ const originOf = ({ user, database, machine, application }) =>
 // A cancel frees the locks of a statement. Those of an idle transaction are freed only by the end of its session.
 function sessionActions(session, hasBoth = true) {
   const { id, pid, state, machine, waits_for } = session, isRunning = state === "active";
-  if (!machine || waits_for === "IPC: SyncRep") return []; // the port would refuse
+  if ((!machine && !id.includes("@")) || waits_for === "IPC: SyncRep") return []; // the port would refuse
   const offer = (label, path, title, text) => action(label, `postgresql/${path}`, () => ({ id }), {
     title, text, isDestructive: true, inputs: () => [note(originOf(session)), make("pre", {}, session.statement)],
   });
@@ -136,7 +136,10 @@ function sessionsCard(found, order) {
   const total = found.session_count > order.length ? `the first ${count(order.length)} of ${count(found.session_count)}` : count(found.session_count);
   return withId("sessions", card(titled("Sessions", `${total}; first those that block others`),
     briefGrid("busy", heads, order.filter(one => !isIdle(one)).map(sessionRow), "No session has a statement or a transaction in progress."),
-    idle.length > 0 && foldable("idle", "Show the idle sessions", isWhole => isWhole ? grid(heads, idle.map(sessionRow)) : note(summary))));
+    idle.length > 0 && foldable("idle", "Show the idle sessions", isWhole => isWhole ? grid(heads, idle.map(sessionRow)) : note(summary)),
+    [...new Set(found.on_standbys.map(session => session.node))].flatMap(node => [make("h2", {}, `On the standby of node ${node}`),
+      briefGrid(`standby ${node}`, heads, blockingOrder(found.on_standbys.filter(session => session.node === node)).map(sessionRow))]),
+    found.notes.map(text => note(text))));
 }
 
 // -- statements and tables --------

@@ -28,7 +28,7 @@ def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlI
     entries = {node: entry for node, entry in sorted(record.nodes.items()) if node not in removed}
     own_entry = entries.get(config.node)
     load = msgspec.json.decode(report.load, type=PostgresqlLoad) if report.load else None
-    named_pids = (load.oldest_transaction_pid, load.blocker_pid) if load else ()
+    named_pids = (load.oldest_transaction_pid, load.blocker_pid) if load and report.activity != "standby" else ()
     is_port_down = config.postgresql.listen and not report.is_listening
     info = PostgresqlInfo(
         version=record.version,

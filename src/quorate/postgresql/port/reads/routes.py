@@ -65,6 +65,10 @@ class ReadRoutes:
         """The readers on the standby of this node."""
         return 0 if self._standby is None else self._standby.sessions.count
 
+    def client_hosts(self) -> dict[int, str]:
+        """Return the machine of each of those readers, by the process id of its backend."""
+        return {} if self._standby is None else self._standby.sessions.client_hosts()
+
     @property
     def leads_to(self) -> str:
         """Where a new reader would go, in words; empty if nowhere."""
