@@ -292,14 +292,13 @@ def test_a_statement_costs_two_barriers_and_a_large_result_few_more(pair, make_p
         count, took_s = barrier_count(lambda: [sql.execute(READ, prepare=False) for _ in range(50)])
         assert 100 <= count <= 102 + 6 * took_s
         count, took_s = barrier_count(lambda: sql.execute("SELECT repeat('x', 1000) FROM generate_series(1, 40000)"))
-        assert count <= 15 + 16 * took_s
+        assert count <= 15 + 8 * took_s
         with sql.cursor("as_django_iterates", withhold=True) as cursor:
             cursor.execute("SELECT g, md5(g::text) FROM generate_series(1, 100000) g")
             chunks = []
             count, took_s = barrier_count(lambda: chunks.extend(iter(lambda: cursor.fetchmany(2_000), [])))
             assert [number for chunk in chunks for number, _text in chunk] == list(range(1, 100_001))
-            assert count <= 3 * 51 + 16 * took_s
-            print(f"100,000 rows through a cursor WITH HOLD: {took_s:.1f} s, {count} barriers")
+            assert count <= 3 * 51 + 8 * took_s
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 import asyncio
 import math
+import re
 from collections import deque
 from collections.abc import Callable
 from typing import Final
@@ -18,8 +19,10 @@ from quorate.postgresql.port.shared_gate import RelayGate
 # The server sends less than this only if it has no more to say for now.
 _SERVER_BUFFER_BYTES: Final = 8 << 10
 # Each barrier costs the primary a commit. So the middle of a large result waits this long for more.
-_GATHER_S: Final = 0.1
-_READY_HEADER: Final = messages.message(messages.READY_FOR_QUERY, b"I")[:-1]
+_GATHER_S: Final = 0.5
+# ReadyForQuery, or in a pipeline CommandComplete or PortalSuspended. A row that looks like one only costs a barrier.
+_END_OF_RESULT: Final = re.compile(rb"(?:Z\x00{3}\x05.|C\x00{3}.[A-Z0-9 ]+\x00|s\x00{3}\x04)\Z", re.DOTALL)
+_END_BYTES_MAX: Final = 48
 
 
 class _Queue:
@@ -106,7 +109,7 @@ class ReaderConnection(Connection):
     def reply(self, data: bytes) -> None:
         """Hold bytes of the server. Ask for their barrier at once, unless more will probably follow."""
         super().reply(data)
-        is_last = self._held_bytes < _SERVER_BUFFER_BYTES or data[:-1].endswith(_READY_HEADER)
+        is_last = self._held_bytes < _SERVER_BUFFER_BYTES or _END_OF_RESULT.search(data[-_END_BYTES_MAX:])
         if is_last or self._held_bytes >= self._held_bytes_max:
             self._queues.replies.hasten()
 
