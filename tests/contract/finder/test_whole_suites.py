@@ -111,6 +111,9 @@ def test_logs_and_questions_do_not_fail_and_do_not_hide_a_token_that_works_twice
     assert entries(harmless) == {
         "race POST /reopen/<int:pk> -> shop_change",
         "race POST /reopen/<int:pk> -> mock bank.get_rate",
+        "race POST /reopen/<int:pk> + POST /settle/<int:pk> -> mock bank.get_receipt",
+        "race POST /sign_in/<key> -> shop_change",
+        "race POST /sign_in/<key> -> mock bank.verify",
         "race POST /withdraw/<int:pk> -> mail",
         "race POST /withdraw/<int:pk> -> response",
     }
