@@ -70,7 +70,7 @@ def postgresql(*, entry=None, record=None, lags=None, **load):
         removed=tuple,
         report=Report(activity="primary", session_count_max=200, load=load),
     )
-    config = SimpleNamespace(node=1, postgresql=SimpleNamespace(listen="db:5432"))
+    config = SimpleNamespace(node=1, postgresql=SimpleNamespace(listen="db:5432", read_listen=""))
     return status(postgresql=describe_postgresql(stored, config))
 
 
