@@ -116,21 +116,22 @@ def history(access: Access, as_json: AsJson = False) -> None:
     if as_json:
         echo_json(found)
         return
-    plots: list[tuple[str, list[Series], Callable[[float], str]]] = [
-        ("transactions/s", found.transactions_per_s, "{:,.1f}".format),
-        ("WAL/s", found.wal_bytes_per_s, size_text),
-        ("lag", found.lag_bytes, size_text),
-        ("free disk space", found.free_bytes, size_text),
-        ("busiest relay", found.relay_load, lambda load: f"{100 * load:.0f} %"),
+    # Each ends with the least value that gets a full bar, so that an idle cluster does not look busy.
+    plots: list[tuple[str, list[Series], Callable[[float], str], float]] = [
+        ("transactions/s", found.transactions_per_s, "{:,.1f}".format, 1),
+        ("WAL/s", found.wal_bytes_per_s, size_text, 1 << 10),
+        ("lag", found.lag_bytes, size_text, 1 << 20),
+        ("free disk space", found.free_bytes, size_text, 1),
+        ("busiest relay", found.relay_load, lambda load: f"{100 * load:.0f} %", 1),
     ]
-    first_times_s = [series.points[0][0] for _title, lines, _show in plots for series in lines]
+    first_times_s = [series.points[0][0] for _title, lines, *_rest in plots for series in lines]
     start_s = min([found.time_s - _HISTORY_S_MIN, *first_times_s])
     rows = []
-    for title, lines, show in plots:
+    for title, lines, show, full in plots:
         for series in lines:
             values = [value for _time_s, value in series.points]
             figures = map(show, (values[-1], min(values), max(values)))
-            rows.append((title, str(series.node or "primary"), *figures, _bars(series, start_s, found.time_s)))
+            rows.append((title, str(series.node or "primary"), *figures, _bars(series, full, start_s, found.time_s)))
     print_table(("", "node", "last>", "least>", "most>", f"since {_clock(start_s)}"), rows, "No samples yet.")
     for failover in found.failovers:
         change = f"node {failover.primary} became the primary after node {failover.former_primary}"
@@ -141,11 +142,11 @@ def _clock(time_s: int) -> str:
     return time.strftime("%H:%M:%S UTC", time.gmtime(time_s))
 
 
-def _bars(series: Series, start_s: int, end_s: int) -> str:
+def _bars(series: Series, full: float, start_s: int, end_s: int) -> str:
     """Each bar has the highest value of its time. A dot stands for a time without samples."""
     highest: dict[int, float] = {}
     for time_s, value in series.points:
         place = (time_s - start_s) * _BAR_COUNT // (end_s - start_s + 1)
         highest[place] = max(value, highest.get(place, value))
-    scale = (len(_BARS) - 1) / (max(highest.values()) or 1)
+    scale = (len(_BARS) - 1) / max(full, *highest.values())
     return "".join(_BARS[round(scale * highest[place])] if place in highest else "·" for place in range(_BAR_COUNT))
