@@ -3,7 +3,7 @@
 from quorate.base.common.key_positions import operation_name
 from quorate.base.common.range_indexes import Catalog, Indexer, Term, entry_of, entry_span
 from quorate.base.common.range_messages import MoveStatus
-from quorate.client import key_observers, signatures
+from quorate.client import signatures
 from quorate.client.audit import AuditLog
 from quorate.client.binding import abandon, fork_count
 from quorate.client.combiner import COMBINED_COUNT_MAX, Combination
@@ -25,7 +25,7 @@ from quorate.client.ranges.transaction import ISOLATIONS, Isolation, RangeTransa
 from quorate.client.remote import RemoteExecutor, SessionForgotten
 from quorate.client.rollout import Rollout
 from quorate.client.tracing import is_tracing, program_span, to_span_context
-from quorate.client.transaction import SqlConnection, Transaction, add_command
+from quorate.client.transaction import SqlConnection, Transaction, add_command, key_observers
 from quorate.client.values import Key, Value, encode_value, to_bytes, value_reader
 from quorate.client.watch import Watch
 from quorate.client.wire import NO_REPLY, Connection, encode_request, new_reader

@@ -14,14 +14,13 @@ from quorate.client.combiner import Combiner
 from quorate.client.contention import CONFLICT_COUNT_MAX, Contender, Turns
 from quorate.client.executor import Consistency, Executor
 from quorate.client.items import Item, Versioned, items_in, to_bounds
-from quorate.client.key_observers import observe
 from quorate.client.keyspace import Keyspace, to_ttl_ms
 from quorate.client.locks import Held, Keeper, Lock, check_held
 from quorate.client.origins import Origins
 from quorate.client.ranges.inner import InnerTransaction
 from quorate.client.ranges.keyspace import RangeKeyspace
 from quorate.client.ranges.transaction import RangeTransaction
-from quorate.client.transaction import Transaction, read_each, to_command
+from quorate.client.transaction import Transaction, observe, read_each, to_command
 from quorate.client.values import Key, Value, check_limit, to_bytes, to_names
 from quorate.client.watch import Watch
 from quorate.kernel import TimeSpan, parse_span

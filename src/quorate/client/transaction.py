@@ -16,7 +16,6 @@ from quorate.client import signatures
 from quorate.client.direct import to_loop
 from quorate.client.executor import Consistency, Executor
 from quorate.client.items import items_in, to_bounds
-from quorate.client.key_observers import observe
 from quorate.client.keyspace import to_ttl_ms
 from quorate.client.locks import Held, check_held
 from quorate.client.origins import Origins
@@ -34,6 +33,16 @@ _READS_AT_ONCE_COUNT = 256
 
 current_work = ContextVar("quorate_work", default="")
 """The queue, stream or workflow whose handler the calling code belongs to. Its SQL transactions report that."""
+
+key_observers: list[Callable[[str, list[bytes]], None]] = []
+"""Functions of frameworks. Each gets the URL of a project's cluster and a write of its client, in any thread."""
+
+
+def observe(cluster: str, args: list[bytes]) -> None:
+    """Show a command to `key_observers`. `cluster` is empty for a client that no project owns."""
+    if cluster:
+        for observer in key_observers:
+            observer(cluster, args)
 
 
 def to_command(args: tuple[Key | float, ...]) -> list[bytes]:

@@ -274,7 +274,7 @@ def _note_keys_of_tests(cluster: str, args: list[bytes]) -> None:
 
 
 scopes.finders.append(_scope_of_tests)
-key_observers.observers.append(_note_keys_of_tests)
+key_observers.append(_note_keys_of_tests)
 
 
 def _addresses_in(cluster: str) -> set[str]:
