@@ -25,7 +25,7 @@ from quorate.client.ranges.transaction import ISOLATIONS, Isolation, RangeTransa
 from quorate.client.remote import RemoteExecutor, SessionForgotten
 from quorate.client.rollout import Rollout
 from quorate.client.tracing import is_tracing, program_span, to_span_context
-from quorate.client.transaction import SqlConnection, Transaction, add_command, key_observers
+from quorate.client.transaction import SqlConnection, Transaction, add_command
 from quorate.client.values import Key, Value, encode_value, to_bytes, value_reader
 from quorate.client.watch import Watch
 from quorate.client.wire import NO_REPLY, Connection, encode_request, new_reader
@@ -87,7 +87,6 @@ __all__ = [
     "fork_count",
     "format_time",
     "is_tracing",
-    "key_observers",
     "move_keys",
     "new_reader",
     "operation_name",

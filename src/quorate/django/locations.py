@@ -23,7 +23,8 @@ from django.db.utils import load_backend
 from quorate.api import CONNECTION_OPTIONS, SyncDatabase, parse_url, shared_client
 from quorate.api.url_parts import url_of_parts, with_client_options
 from quorate.base.common.slots import place_of
-from quorate.client import Database, key_observers
+from quorate.client import Database
+from quorate.client.transaction import key_observers
 from quorate.django import internals, real_keys, reports
 from quorate.django.leftovers import remove_work
 from quorate.django.shared_store import address_of

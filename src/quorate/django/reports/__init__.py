@@ -2,6 +2,8 @@
 
 from typing import Final
 
+__all__: list[str] = []
+
 ENGINE: Final = "quorate.django.reports"
 
 
