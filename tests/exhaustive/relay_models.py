@@ -14,10 +14,10 @@ from quorate.check.explore import System, always
 from quorate.postgresql.channel import LEASE_S
 from quorate.postgresql.port.dialogue import Dialogue, Finding
 from quorate.postgresql.port.drain import Action, Drain, Phase, Share
-from quorate.postgresql.port.gate import Backend, Sight
+from quorate.postgresql.port.gate import Backend, Gate, Sight
 from quorate.postgresql.port.limits import Limits
 from quorate.postgresql.port.messages import message
-from quorate.postgresql.port.relay_messages import IsShut, Need, Pass, ShareReport, Shut
+from quorate.postgresql.port.relay_messages import IsShut, Need, Pass, ShareReport, Shut, StreamNeed, StreamPass
 from quorate.postgresql.port.shared_gate import RelayGate, SharedGate
 
 PID = 7
@@ -76,13 +76,15 @@ class Relay:
         self.gate, self.inbox, self.outbox = gate, [], []
         # The route of its sessions, and the replies that it has read from the server and given to its clients.
         self.route = self.read_count = self.delivered_count = 0
+        # For a stream: the replies that the running barrier covers, and those that an acknowledged one has covered.
+        self.told_count = self.due_count = 0
         self.is_dead = False
 
 
 class GateWorld:
     """It begins with a lease that every relay has. `budget` says how often each event may happen."""
 
-    def __init__(self, relay_count, *, shared=SharedGate, relay_gate=RelayGate, **budget):
+    def __init__(self, relay_count, *, shared=SharedGate, gate=Gate, relay_gate=RelayGate, **budget):
         self.finding, self.budget = "", Counter(budget)
         self.now, self.standby_lost_at = 0.0, math.inf
         # Positions in the WAL.
@@ -94,6 +96,7 @@ class GateWorld:
         # When the cancel or the cut began to wait for the relays.
         self.waits_since = {}
         self.shared, self.relay_gate, self.relays = shared(), relay_gate, []
+        self.shared.gate = gate()
         for _ in range(relay_count):
             self.start_relay()
         self.send(self.shared.pass_on(self.gate.acknowledge(self.gate.begin_barrier(0.0), {}, 0.0), 0.0))
@@ -281,6 +284,66 @@ class GateWorld:
     def lose_standby(self):
         self.budget["lose_standby"] -= 1
         self.standby_lost_at = self.now
+
+
+class StreamWorld(GateWorld):
+    """Each relay also has a stream, which shows commits that still wait for the standbys."""
+
+    def __init__(self, relay_count, *, stream_gate=RelayGate, **options):
+        self.stream_gate, self.streams, self.flushed = stream_gate, [], 0
+        super().__init__(relay_count, **options)
+
+    def start_relay(self):
+        self.streams.append(Relay(self.stream_gate()))
+        super().start_relay()
+
+    def choices(self):
+        yield from super().choices()
+        if self.budget["decode"]:
+            yield from (("decode", number) for number, relay in enumerate(self.relays) if not relay.is_dead)
+
+    def decode(self, number):
+        self.budget["decode"] -= 1
+        relay, stream = self.relays[number], self.streams[number]
+        self.flushed, stream.read_count = max(self.flushed, self.visible) + 1, stream.read_count + 1
+        shown = LOST if relay.route < self.route else self.flushed
+        stream.route, cut = relay.route, self.cut == "paused" and 1 + self.budget["begin_cut"]
+        stream.gate.hold((stream.read_count, relay.route, shown, self.now, cut), 1)
+        relay.outbox.append(StreamNeed(stream.gate.need().count))
+
+    def take_message(self, number, place):
+        relay, stream = self.relays[number], self.streams[number]
+        if isinstance(relay.inbox[place], StreamPass):
+            for reply in stream.gate.on_pass(Pass(relay.inbox.pop(place).count, -math.inf), self.now):
+                self.deliver(stream, reply)
+            return
+        super().take_message(number, place)
+        if stream.route != relay.route:
+            stream.gate.on_new_route()
+            stream.route, stream.delivered_count = relay.route, stream.read_count
+
+    def hear(self, number):
+        if isinstance(self.relays[number].outbox[0], StreamNeed):
+            self.shared.on_stream_need(number, self.relays[number].outbox.pop(0), self.now)
+        else:
+            super().hear(number)
+
+    def begin_barrier(self):
+        super().begin_barrier()
+        self.barrier = self.barrier[0], max(self.flushed, self.visible)
+        for relay, stream in zip(self.relays, self.streams, strict=True):
+            stream.told_count = 0 if relay.outbox else stream.read_count
+
+    def acknowledge(self):
+        super().acknowledge()
+        for stream in self.streams if self.cut != "paused" else ():
+            stream.due_count = max(stream.due_count, stream.told_count)
+
+    def check(self):
+        super().check()
+        for relay, stream in zip(self.relays, self.streams, strict=True):
+            if not (relay.is_dead or relay.inbox):
+                assert stream.delivered_count >= stream.due_count, "a stream waits for a second barrier"
 
 
 class DrainWorld:

@@ -8,9 +8,10 @@ import pytest
 from quorate.check.explore import explore, walk
 from quorate.postgresql.channel import LEASE_S
 from quorate.postgresql.port.drain import Drain, Phase, Share, Step
+from quorate.postgresql.port.gate import Gate
 from quorate.postgresql.port.relay_messages import NewRoute, Pass, Shut
 from quorate.postgresql.port.shared_gate import RelayGate, SharedGate
-from tests.exhaustive.relay_models import DrainWorld, GateWorld, Worlds
+from tests.exhaustive.relay_models import DrainWorld, GateWorld, StreamWorld, Worlds
 from tests.searches import sized
 
 pytestmark = pytest.mark.slow
@@ -185,6 +186,72 @@ def test_the_explorer_finds_a_planted_bug(bug, scope, finding):
         world = GateWorld(1, **{"shared" if issubclass(bug, SharedGate) else "relay_gate": bug}, **SCOPES[scope])
 
     assert finding_of(world) == finding
+
+
+STREAM_SCOPES = {
+    "lease": {"decode": 2, "read": 1, "grant": 1, "begin_barrier": 1, "lose_standby": 1},
+    "cancel": {"decode": 1, "begin_cancel": 1, "begin_barrier": 1, "look": 1},
+    "cut": {"decode": 1, "begin_cut": 1, "begin_barrier": 2},
+    "route": {"decode": 2, "change_route": 1, "begin_barrier": 2},
+}
+
+
+@pytest.mark.parametrize("scope", STREAM_SCOPES)
+def test_a_stream_shows_only_what_a_majority_has_in_all_orders(scope):
+    assert finding_of(StreamWorld(1, **STREAM_SCOPES[scope])) == ""
+
+
+def test_random_runs_with_streams_in_three_relays_hold():
+    budget = {"decode": 10, "read": 4, "tick": 3, "grant": 3, "begin_barrier": 8, "look": 3, "die": 1}
+    worlds = Worlds(StreamWorld(3, begin_cancel=1, begin_cut=2, change_route=2, **budget))
+    count = sized(quick=30, soak=5_000)
+
+    result = walk(worlds, worlds.properties, random.Random(1), walk_count=count, step_count_max=120)
+
+    assert worlds.finding_of(result) == ""
+
+
+class LeaseReleasesStreams(Gate):
+    def renew(self, begun_at, now):
+        released = super().renew(begun_at, now)
+        return released + self._release_streamed(len(self._streamed) if now < self.open_until else 0)
+
+
+class RunningBarrierReleasesStreams(Gate):
+    def acknowledge(self, barrier, backends, now):
+        return super().acknowledge(barrier._replace(streamed_count=1_000), backends, now)
+
+
+class LookReleasesStreams(Gate):
+    def finish_look(self, look, sight, now):
+        return super().finish_look(look, sight, now) + self._release_streamed(len(self._streamed))
+
+
+class StreamsIgnoreCuts(Gate):
+    def acknowledge(self, barrier, backends, now):
+        released = super().acknowledge(barrier, backends, now)
+        return released + self._release_streamed(max(0, barrier.streamed_count - self._former_streamed_count))
+
+
+class BarrierForgetsFormerStreams(Gate):
+    def begin_barrier(self, now):
+        return super().begin_barrier(now)._replace(streamed_count=len(self._streamed))
+
+
+@pytest.mark.parametrize(
+    ("bug", "scope", "finding"),
+    [
+        ({"gate": LeaseReleasesStreams}, "lease", REMOVED),
+        ({"gate": RunningBarrierReleasesStreams}, "lease", REMOVED),
+        ({"gate": LookReleasesStreams}, "cancel", REMOVED),
+        ({"gate": StreamsIgnoreCuts}, "cut", ESCAPED),
+        ({"gate": BarrierForgetsFormerStreams}, "route", "a stream waits for a second barrier"),
+        ({"stream_gate": AnyPassReleasesAll}, "lease", REMOVED),
+        ({"stream_gate": WakesWithOldReplies}, "route", REMOVED),
+    ],
+)
+def test_the_explorer_finds_a_planted_bug_of_a_stream(bug, scope, finding):
+    assert finding_of(StreamWorld(1, **bug, **STREAM_SCOPES[scope])) == finding
 
 
 @pytest.mark.long

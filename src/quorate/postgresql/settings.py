@@ -197,10 +197,10 @@ def login_rules(*, has_tls: bool) -> str:
     """Return the content of pg_hba.conf. Applications come through the port, and no rule trusts a login."""
     remote = "hostssl" if has_tls else "host"
     rules = [
-        "host all all 127.0.0.0/8",
-        "host all all ::1/128",
+        "host all,replication all 127.0.0.0/8",
+        "host all,replication all ::1/128",
         f"{remote} all {OWN_ROLE},{OPERATOR_ROLE} all",
         f"{remote} replication {OWN_ROLE} all",
-        "host all all samehost",
+        "host all,replication all samehost",
     ]
     return "".join(f"{rule} scram-sha-256\n" for rule in rules)

@@ -44,7 +44,9 @@ fsync = off
 shared_buffers = 32MB
 max_connections = 60
 autovacuum = off
+wal_level = logical
 """
+HBA = "host all all all scram-sha-256\nhost replication consumer all scram-sha-256\nhost replication all all trust\n"
 ROLES = f"""
 ALTER ROLE postgres PASSWORD '{PASSWORD}';
 CREATE ROLE quorate LOGIN SUPERUSER PASSWORD '{PASSWORD}';
@@ -103,7 +105,7 @@ class Pair:
             data, f"{SETTINGS}ssl = on\nssl_cert_file = '{self.certificate}'\nssl_key_file = '{self.key}'\n"
         )
         programs.run("postgres", "--single", "-D", data, "postgres", given=ROLES.encode())
-        (data / "pg_hba.conf").write_text("host all all all scram-sha-256\nhost replication all all trust\n")
+        (data / "pg_hba.conf").write_text(HBA)
         subprocess.run(["cp", "-Rp", data, self.home / "standby"], check=True)
         (self.home / "standby/standby.signal").touch()
         with (data / "postgresql.conf").open("a") as file:  # not an argument, so that a test can change it

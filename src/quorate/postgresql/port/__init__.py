@@ -26,6 +26,7 @@ In a relay:
 relay             obeys the owner
 relay_client      follows the orders for one client
 connection        one session with the server of this node
+streams           such a session for replication; `barrier_queue` holds its bytes, and those of readers
 dialogue          follows the messages of a session, with `frames` (no I/O)
 shares            runs its shares of the drains
 clients           ends the connections of machines that have vanished

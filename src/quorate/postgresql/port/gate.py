@@ -18,6 +18,9 @@ cancel is *harmless* as long as its backend was never among them. While all canc
 replies before it what a barrier would do, if the lease lasts. It also ends a harmless cancel as a barrier would.
 
 During a pause, which a backup needs for a cut, no reply passes. The lease goes on, so its end opens the gate again.
+
+A WAL sender also shows commits that still wait for the standbys (`streams`). So its replies have a queue of their own,
+which neither a lease nor a look releases, but only a later barrier that is acknowledged outside a pause.
 """
 
 import math
@@ -81,6 +84,8 @@ class Barrier(NamedTuple):
     held_count: int
     cancels: tuple[Cancel, ...]
     signalled: frozenset[Cancel]
+    # The replies of streams that it has ever held.
+    streamed_count: int
 
 
 class Gate(Generic[Reply]):
@@ -95,6 +100,9 @@ class Gate(Generic[Reply]):
         self._held: list[Reply] = []
         # The replies that were held before those.
         self._former_count = 0
+        # The same two for the replies of streams.
+        self._streamed: list[Reply] = []
+        self._former_streamed_count = 0
         self._cancels: dict[int, Cancel] = {}
         self._pause_count = 0
 
@@ -122,6 +130,10 @@ class Gate(Generic[Reply]):
         """Keep a reply until `acknowledge`, `finish_look`, `renew` or `resume` returns it."""
         self._held.append(reply)
 
+    def hold_streamed(self, reply: Reply) -> None:
+        """Keep a reply of a WAL sender until `acknowledge` returns it, also while the gate is open."""
+        self._streamed.append(reply)
+
     def shut(self) -> None:
         """Give up the lease until the next barrier."""
         self.open_until = self._lease_until = -math.inf
@@ -146,6 +158,7 @@ class Gate(Generic[Reply]):
         """Give up the lease, the replies and the running barrier. Cancels stay, since backends outlive sessions."""
         self.shut()
         self._release(len(self._held))
+        self._release_streamed(len(self._streamed))
 
     def begin_cancel(self, pid: int, now: float) -> Cancel | None:
         """Shut the gate for a cancel request. Return None if one for that backend is still being sent."""
@@ -168,14 +181,17 @@ class Gate(Generic[Reply]):
         """Return what a barrier that begins now will cover."""
         cancels = tuple(self._cancels.values())
         signalled = frozenset(cancel for cancel in cancels if cancel.is_signalled)
-        return Barrier(now, self._former_count + len(self._held), cancels, signalled)
+        streamed_count = self._former_streamed_count + len(self._streamed)
+        return Barrier(now, self._former_count + len(self._held), cancels, signalled, streamed_count)
 
     def acknowledge(self, barrier: Barrier, backends: Mapping[int, Backend], now: float) -> list[Reply]:
         """Handle the commit of a barrier, given the backends as they were before it. Return the replies that pass."""
         for cancel in barrier.cancels:
             cancel.at_barrier = self._follow(cancel, barrier, backends, earlier=cancel.at_barrier)
         self._is_confirmed = True
-        return self._release_before(barrier) + self.renew(barrier.begun_at, now)
+        streamed_count = 0 if self._pause_count else max(0, barrier.streamed_count - self._former_streamed_count)
+        released = self._release_before(barrier) + self.renew(barrier.begun_at, now)
+        return released + self._release_streamed(streamed_count)
 
     def begin_look(self, now: float) -> Barrier:
         """Return what a look that begins now will cover."""
@@ -218,6 +234,11 @@ class Gate(Generic[Reply]):
     def _release(self, count: int) -> list[Reply]:
         released, self._held = self._held[:count], self._held[count:]
         self._former_count += len(released)
+        return released
+
+    def _release_streamed(self, count: int) -> list[Reply]:
+        released, self._streamed = self._streamed[:count], self._streamed[count:]
+        self._former_streamed_count += len(released)
         return released
 
     def check_invariants(self, now: float) -> None:

@@ -6,7 +6,7 @@ from collections.abc import AsyncIterator, Hashable, Iterable
 from typing import Protocol
 
 from quorate.postgresql.port.context import now_s
-from quorate.postgresql.port.relay_messages import Need, ToRelay
+from quorate.postgresql.port.relay_messages import Need, StreamNeed, ToRelay
 from quorate.postgresql.port.shared_gate import Held, SharedGate
 
 
@@ -41,6 +41,12 @@ class Leases:
         """Handle a relay that holds replies."""
         _send(self._shared.on_need(relay, need, now_s()))
         if self.gate.is_holding:
+            self.needs_barrier.set()
+
+    def on_stream_need(self, relay: Borrower, need: StreamNeed) -> None:
+        """Handle a relay that holds replies of WAL senders."""
+        self._shared.on_stream_need(relay, need, now_s())
+        if need.is_urgent:
             self.needs_barrier.set()
 
     def on_is_shut(self, relay: Borrower) -> None:

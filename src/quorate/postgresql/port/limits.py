@@ -44,6 +44,8 @@ class Limits(NamedTuple):
     # Connections for replication. Each takes a WAL sender before the server checks its password, and the standbys and
     # backups need the rest of `max_wal_senders`.
     sender_count_max: int = 10
+    # The bytes of one of them that wait for a barrier. At 50 MB/s, the stream goes on during a barrier of 0.25 s.
+    stream_held_bytes_max: int = 16 << 20
     # A standby that is further behind takes no new readers.
     reader_lag_s: float = 2.0
     # A reader is closed when its request has waited this long. Within a transaction, it has more to lose.

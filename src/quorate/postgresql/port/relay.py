@@ -36,11 +36,13 @@ from quorate.postgresql.port.relay_messages import (
     ReadPass,
     Shut,
     Start,
+    StreamPass,
     TakeStep,
     ToRelay,
 )
 from quorate.postgresql.port.shared_gate import RelayGate
 from quorate.postgresql.port.shares import RunningShare
+from quorate.postgresql.port.streams import stream_queue
 from quorate.postgresql.port.wire import Wire
 from quorate.version import __version__
 
@@ -55,6 +57,7 @@ class _Relay:
     def __init__(self, connection: socket.socket) -> None:
         self._wire = Wire(connection, TO_RELAY, self._on_message, lambda: os._exit(0))
         self._gate: RelayGate[Delivery] = RelayGate()
+        self._streams = stream_queue(self._wire.send)
         self._read_queues = ReadQueues(self._wire.send)
         self._clients: dict[int, RelayClient] = {}
         self._shares: dict[int, RunningShare] = {}
@@ -74,7 +77,7 @@ class _Relay:
                 self._adopt(message)
             case Ping():
                 self._wire.send(Pong(time.process_time()))
-            case Pass() | Shut() | NewRoute():
+            case Pass() | StreamPass() | Shut() | NewRoute():
                 self._follow_gate(message)
             case ReadPass():
                 self._read_queues.on_pass(message)
@@ -102,7 +105,7 @@ class _Relay:
         except OSError as cause:
             event_loop.fail(f"cannot load the certificate {start.setup.certificate} in a relay: {cause}")
         self._surroundings = Surroundings(
-            self._context, Clients(self._context), self._gate, self._read_queues, self._wire.send
+            self._context, Clients(self._context), self._gate, self._streams, self._read_queues, self._wire.send
         )
         self._has_started.set()
 
@@ -112,15 +115,18 @@ class _Relay:
         except OSError as cause:  # the files have changed since the owner has read them, so another setup follows
             self._context.log("certificate", f"keeps its old certificate in a relay: {cause}")
 
-    def _follow_gate(self, message: Pass | Shut | NewRoute) -> None:
+    def _follow_gate(self, message: Pass | StreamPass | Shut | NewRoute) -> None:
         if isinstance(message, Pass):
             for delivery in self._gate.on_pass(message, now_s()):
                 delivery()
+        elif isinstance(message, StreamPass):
+            self._streams.release(message.count)
         elif isinstance(message, Shut):
             self._gate.on_shut()
             self._wire.send(IsShut())
         else:
             self._gate.on_new_route()
+            self._streams.gate.on_new_route()
             for client in self._clients.values():
                 if client.connection is not None:
                     client.abort()

@@ -11,6 +11,7 @@ from typing import NamedTuple, assert_never
 from quorate.base.env import Address
 from quorate.postgresql.port import messages
 from quorate.postgresql.port.approach import greet
+from quorate.postgresql.port.barrier_queue import BarrierQueue
 from quorate.postgresql.port.clients import Clients
 from quorate.postgresql.port.connection import Connection, Delivery, pass_gate
 from quorate.postgresql.port.context import Context, expire
@@ -42,6 +43,7 @@ from quorate.postgresql.port.relay_messages import (
     Work,
 )
 from quorate.postgresql.port.shared_gate import RelayGate
+from quorate.postgresql.port.streams import StreamConnection
 
 
 class Surroundings(NamedTuple):
@@ -50,6 +52,7 @@ class Surroundings(NamedTuple):
     context: Context
     watch: Clients
     gate: RelayGate[Delivery]
+    streams: BarrierQueue
     read_queues: ReadQueues
     # To the owner.
     send: Callable[[ToOwner], None]
@@ -66,7 +69,7 @@ class RelayClient:
         # Its session with the server of this node.
         self.connection: Connection | None = None
         self.is_key_known = asyncio.Event()
-        self._context, self._watch, self._gate, self._read_queues, self._send = surroundings
+        self._context, self._watch, self._gate, self._streams, self._read_queues, self._send = surroundings
         self._next_order: Order | None = None
         self._has_order = asyncio.Event()
         self._order_number = 0
@@ -183,6 +186,17 @@ class RelayClient:
         if work.is_reader:
             return ReaderConnection(
                 link, server, dialogue, queues=self._read_queues, number=self.number, context=context
+            )
+        if work.is_replication:
+            return StreamConnection(
+                link,
+                server,
+                dialogue,
+                gate=self._gate,
+                hold=self._hold,
+                held_bytes_max=context.limits.stream_held_bytes_max,
+                queue=self._streams,
+                number=self.number,
             )
         bytes_max = context.limits.held_bytes_max
         return Connection(link, server, dialogue, gate=self._gate, hold=self._hold, held_bytes_max=bytes_max)

@@ -69,6 +69,20 @@ class NewRoute(_Message, frozen=True):
     """End all sessions with the server of this node, and drop their held replies."""
 
 
+class StreamNeed(_Message, frozen=True):
+    """The relay has held this many reads from WAL senders since its start."""
+
+    count: int
+    # Whether the next barrier should begin at once.
+    is_urgent: bool = False
+
+
+class StreamPass(_Message, frozen=True):
+    """Release the first `count` of them."""
+
+    count: int
+
+
 # -- readers on a standby; `reads/gate.py` has the rules --------
 
 
@@ -106,6 +120,7 @@ class LogIn(_Message, frozen=True):
     primary: str
     # Whether the server is a standby. The session is then told the read port of this node instead.
     is_reader: bool = False
+    is_replication: bool = False
 
 
 class Greet(_Message, frozen=True):
@@ -279,6 +294,7 @@ ToRelay: TypeAlias = (
     | Pass
     | Shut
     | NewRoute
+    | StreamPass
     | ReadPass
     | EndReaders
     | Adopt
@@ -288,7 +304,7 @@ ToRelay: TypeAlias = (
     | BeginShare
     | TakeStep
 )
-ToOwner: TypeAlias = LogLine | Pong | Need | ReadNeed | IsShut | Answer | Ended | ShareReport
+ToOwner: TypeAlias = LogLine | Pong | Need | StreamNeed | ReadNeed | IsShut | Answer | Ended | ShareReport
 
 TO_RELAY: Final[msgspec.msgpack.Decoder[ToRelay]] = msgspec.msgpack.Decoder(ToRelay)
 TO_OWNER: Final[msgspec.msgpack.Decoder[ToOwner]] = msgspec.msgpack.Decoder(ToOwner)

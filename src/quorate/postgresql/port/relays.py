@@ -36,6 +36,7 @@ from quorate.postgresql.port.relay_messages import (
     ReadNeed,
     ShareReport,
     Start,
+    StreamNeed,
     ToOwner,
     ToRelay,
 )
@@ -147,6 +148,8 @@ class Relay:
                 self._has_answered.set()
             case Need():
                 self._leases.on_need(self, message)
+            case StreamNeed():
+                self._leases.on_stream_need(self, message)
             case ReadNeed():
                 self._read_needs.on_need(self, message)
             case IsShut():

@@ -20,6 +20,7 @@ from quorate.postgresql.port.own_session import OwnSession
 from quorate.postgresql.port.relay_messages import CloseAfterGate, Keyed, LogIn, Unreachable
 from quorate.postgresql.port.session_record import Origin, SessionRecord
 from quorate.postgresql.port.session_settings import SessionSettings
+from quorate.postgresql.port.streams import with_usual_timeout
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE
 
 _REVIEW_INTERVAL_S: Final = 0.1
@@ -147,7 +148,9 @@ class Sessions:
                 await self._take_places(record, request)
                 setup = self._context.setup
                 address = setup.read_address if self._is_standby else setup.address
-                client.order(LogIn(request.packet, address, is_reader=self._is_standby))
+                if request.is_replication:
+                    request = with_usual_timeout(request, setup.settings)
+                client.order(LogIn(request.packet, address, self._is_standby, request.is_replication))
                 if isinstance(result := await client.result(), Unreachable):
                     self._on_unreachable()
                     role = "standby" if self._is_standby else "primary"

@@ -2,7 +2,7 @@
 
 The owner keeps the `Gate`, and lends its lease to each relay. A relay passes a reply at once during that lease, so no
 statement involves the owner. Otherwise the relay holds the reply and sends a `Need`. The gate treats a `Need` as one
-reply, and its release becomes a `Pass`.
+reply, and its release becomes a `Pass`. A `StreamNeed` and a `StreamPass` do that for streams, which use no lease.
 
 When the gate shuts, the owner *recalls* the leases. A relay is *shut* once it has confirmed that, or has died, or its
 lease has run out. The last case needs no message, because all processes of a machine have one clock, and a relay reads
@@ -19,13 +19,14 @@ replies, would see the barriers during a cut, and could wake in a later epoch wi
 import math
 from collections.abc import Hashable, Iterable
 from dataclasses import dataclass
-from typing import Generic, NamedTuple, TypeVar
+from typing import Generic, NamedTuple, TypeAlias, TypeVar
 
 from quorate.postgresql.port.gate import Gate
-from quorate.postgresql.port.relay_messages import Need, NewRoute, Pass, Shut
+from quorate.postgresql.port.relay_messages import Need, NewRoute, Pass, Shut, StreamNeed, StreamPass
 
 Relay = TypeVar("Relay", bound=Hashable)
 Reply = TypeVar("Reply")
+Release: TypeAlias = Pass | Shut | StreamPass
 
 
 class Held(NamedTuple, Generic[Relay]):
@@ -34,6 +35,7 @@ class Held(NamedTuple, Generic[Relay]):
     relay: Relay
     need: Need
     held_at: float
+    is_streamed: bool = False
 
 
 @dataclass
@@ -69,7 +71,7 @@ class SharedGate(Generic[Relay]):
         """When the last of the recalled leases runs out."""
         return max((loan.until for loan in self._loans.values() if loan.is_recalled), default=-math.inf)
 
-    def on_need(self, relay: Relay, need: Need, now: float) -> list[tuple[Relay, Pass | Shut]]:
+    def on_need(self, relay: Relay, need: Need, now: float) -> list[tuple[Relay, Release]]:
         """Handle a relay that holds replies."""
         held = Held(relay, need, now)
         if now < self.gate.open_until:
@@ -77,31 +79,38 @@ class SharedGate(Generic[Relay]):
         self.gate.hold(held)
         return []
 
-    def on_is_shut(self, relay: Relay, now: float) -> list[tuple[Relay, Pass | Shut]]:
+    def on_stream_need(self, relay: Relay, need: StreamNeed, now: float) -> None:
+        """Handle a relay that holds replies of WAL senders."""
+        self.gate.hold_streamed(Held(relay, Need(need.count), now, is_streamed=True))
+
+    def on_is_shut(self, relay: Relay, now: float) -> list[tuple[Relay, Release]]:
         """Handle the confirmation of a relay."""
         self._loans[relay] = _Loan()
         return self.pass_on([], now)
 
-    def begin_recall(self, now: float) -> list[tuple[Relay, Pass | Shut]]:
+    def begin_recall(self, now: float) -> list[tuple[Relay, Release]]:
         """Lend no lease until `end_recall`, also while the gate is open. Replies then pass one `Need` at a time."""
         self._recall_count += 1
         return self.pass_on([], now)
 
-    def end_recall(self, now: float) -> list[tuple[Relay, Pass | Shut]]:
+    def end_recall(self, now: float) -> list[tuple[Relay, Release]]:
         """End one recall."""
         self._recall_count -= 1
         return self.pass_on([], now)
 
-    def reset(self, now: float) -> list[tuple[Relay, NewRoute | Pass | Shut]]:
+    def reset(self, now: float) -> list[tuple[Relay, NewRoute | Release]]:
         """Give up the sessions, the replies and the lease of a route."""
         self.gate.reset()
         return [*((relay, NewRoute()) for relay in self._loans), *self.pass_on([], now)]
 
-    def pass_on(self, released: Iterable[Held[Relay]], now: float) -> list[tuple[Relay, Pass | Shut]]:
+    def pass_on(self, released: Iterable[Held[Relay]], now: float) -> list[tuple[Relay, Release]]:
         """Tell the relays what the gate has released, and lend or recall its lease."""
-        counts = {held.relay: held.need.count for held in released}
+        counts: dict[Relay, int] = {}
+        streamed_counts: dict[Relay, int] = {}
+        for held in released:
+            (streamed_counts if held.is_streamed else counts)[held.relay] = held.need.count
         offer = -math.inf if self._recall_count else self.gate.open_until
-        messages: list[tuple[Relay, Pass | Shut]] = []
+        messages: list[tuple[Relay, Release]] = []
         for relay, loan in self._loans.items():
             if not loan.is_recalled and max(offer, now) < loan.until:
                 loan.is_recalled = True
@@ -111,6 +120,8 @@ class SharedGate(Generic[Relay]):
                 messages.append((relay, Pass(counts.get(relay, 0), offer)))
             elif relay in counts:
                 messages.append((relay, Pass(counts[relay], -math.inf if loan.is_recalled else loan.until)))
+            if relay in streamed_counts:
+                messages.append((relay, StreamPass(streamed_counts[relay])))
         return messages
 
     def check_invariants(self, now: float) -> None:

@@ -4,11 +4,13 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Final, assert_never
 
+from quorate.postgresql.port.connection import Connection
 from quorate.postgresql.port.context import Context, now_s
 from quorate.postgresql.port.dialogue import Dialogue
 from quorate.postgresql.port.drain import Action, Share
 from quorate.postgresql.port.relay_client import RelayClient
 from quorate.postgresql.port.relay_messages import BeginShare, Remaining, ShareReport, TakeStep
+from quorate.postgresql.port.streams import StreamConnection
 
 _REVIEW_INTERVAL_S: Final = 0.01
 
@@ -44,11 +46,7 @@ class RunningShare:
 
     def _sessions(self) -> dict[RelayClient, Dialogue]:
         clients = (self._clients[number] for number in self._order.clients if number in self._clients)
-        return {
-            client: client.dialogue
-            for client in clients
-            if client.connection is None or not client.connection.is_dismissed
-        }
+        return {client: client.dialogue for client in clients if _must_leave(client.connection)}
 
     def _act(self, actions: Mapping[RelayClient, Action]) -> None:
         for client, action in actions.items():
@@ -68,6 +66,11 @@ class RunningShare:
         if report != self._report:
             self._report = report
             self._send(report)
+
+
+def _must_leave(connection: Connection | None) -> bool:
+    """A stream is never idle, and its slot keeps what it has not confirmed. So it goes on until its route ends."""
+    return connection is None or not (connection.is_dismissed or isinstance(connection, StreamConnection))
 
 
 def _take(action: Action, client: RelayClient) -> None:

@@ -67,7 +67,7 @@ class Primary:
         # The members that have not streamed in this epoch, and may still need the WAL from before it.
         self._awaited = {*record.all_members} - {self._node}
         self._needs_checkpoint = True
-        self._horizons = AbandonedHorizons(instance, record)
+        self._horizons = AbandonedHorizons(instance)
         self._analysis: Analysis | None = None
         # The name and the inode of the file of WAL at the last look.
         self._segment = ("", 0)

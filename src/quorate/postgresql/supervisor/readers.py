@@ -7,10 +7,8 @@ of a reader, the lag of the replay, whose own horizon is also reported, and the 
 
 import logging
 from collections.abc import Collection
-from dataclasses import replace
 from typing import Final
 
-from quorate.postgresql.record import Record
 from quorate.postgresql.session import SqlFailed
 from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.wal_stream import WalSession
@@ -47,8 +45,8 @@ def limit_readers(instance: Instance) -> float:
 class AbandonedHorizons:
     """The slots of one primary that have a horizon, but no standby."""
 
-    def __init__(self, instance: Instance, record: Record) -> None:
-        self._instance, self._record = instance, record
+    def __init__(self, instance: Instance) -> None:
+        self._instance = instance
         self._found_s: dict[str, float] = {}
 
     def look(self, slots: Collection[str]) -> None:
@@ -59,10 +57,8 @@ class AbandonedHorizons:
             if clock.since(self._found_s[slot]) <= _ABSENCE_S_MAX:
                 continue
             del self._found_s[slot]
-            # Replication needs TLS also on this machine.
-            login = replace(self._instance.login_at(self._record), address=self._instance.login.address)
             try:
-                with WalSession(login) as session:
+                with WalSession(self._instance.login) as session:
                     session.clear_horizon(slot)
             except SqlFailed as cause:  # its standby may just have returned
                 log.warning("the slot %s still keeps dead rows for the readers of its standby: %s", slot, cause)

@@ -8,13 +8,13 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.postgresql.port import messages
+from quorate.postgresql.port.barrier_queue import BarrierQueue
 from quorate.postgresql.port.connection import Connection, Delivery, pass_gate
-from quorate.postgresql.port.context import Context, now_s
+from quorate.postgresql.port.context import Context
 from quorate.postgresql.port.dialogue import Dialogue
 from quorate.postgresql.port.link import Link, Pause
 from quorate.postgresql.port.messages import Refusal
-from quorate.postgresql.port.relay_messages import Pass, ReadNeed, ReadPass
-from quorate.postgresql.port.shared_gate import RelayGate
+from quorate.postgresql.port.relay_messages import ReadNeed, ReadPass
 
 # The server sends less than this only if it has no more to say for now.
 _SERVER_BUFFER_BYTES: Final = 8 << 10
@@ -25,42 +25,19 @@ _END_OF_RESULT: Final = re.compile(rb"(?:Z\x00{3}\x05.|C\x00{3}.[A-Z0-9 ]+\x00|s
 _END_BYTES_MAX: Final = 48
 
 
-class _Queue:
-    """The held requests or the held replies of all readers of a relay. It never has a lease."""
-
-    def __init__(self, send: Callable[[ReadNeed], None], *, is_for_requests: bool) -> None:
-        self.gate: RelayGate[Delivery] = RelayGate()
-        self._send, self._is_for_requests = send, is_for_requests
-        self._telling: asyncio.Handle | None = None
-
-    def hold(self, delivery: Delivery, client: int) -> None:
-        """Keep bytes, and tell the owner after a while."""
-        if self.gate.hold(delivery, client):
-            self._telling = asyncio.get_running_loop().call_later(_GATHER_S, self._tell)
-
-    def hasten(self) -> None:
-        """Tell the owner at the end of this turn of the event loop."""
-        if self._telling is not None:
-            self._telling.cancel()
-            self._telling = asyncio.get_running_loop().call_soon(self._tell)
-
-    def _tell(self) -> None:
-        self._telling, need = None, self.gate.need()
-        self._send(ReadNeed(need.count, need.clients, is_for_requests=self._is_for_requests))
-
-
 class ReadQueues:
     """What the readers of one relay share. `send` leads to the owner."""
 
     def __init__(self, send: Callable[[ReadNeed], None]) -> None:
-        self.requests = _Queue(send, is_for_requests=True)
-        self.replies = _Queue(send, is_for_requests=False)
+        def queue(*, is_for_requests: bool) -> BarrierQueue:
+            return BarrierQueue(lambda need, _: send(ReadNeed(need.count, need.clients, is_for_requests)), _GATHER_S)
+
+        self.requests, self.replies = queue(is_for_requests=True), queue(is_for_requests=False)
 
     def on_pass(self, message: ReadPass) -> None:
         """Deliver the bytes that the owner has released."""
         queue = self.requests if message.is_for_requests else self.replies
-        for delivery in queue.gate.on_pass(Pass(message.count, -math.inf), now_s()):
-            delivery()
+        queue.release(message.count)
 
     def drop_all(self) -> None:
         """Forget the bytes of an epoch, whose sessions have ended."""
