@@ -1,4 +1,4 @@
-"""A Django project on Quorate. See docs/django/setup.md.
+"""A Django project on Quorate. See docs/sql/django.md.
 
     python manage.py migrate
     python manage.py runserver
