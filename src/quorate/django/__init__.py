@@ -1,4 +1,17 @@
-"""Backends for Django: this package for the database, `cache.QuorateCache` and `tasks.QuorateBackend`."""
+"""Makes the tasks of a Django project commit with its rows, and keeps its cache and uploads in the cluster.
+
+The rows stay in PostgreSQL, behind Django's own engine. As an entry of INSTALLED_APPS, this package adds the tables of
+tickets, through which Django's tasks and Celery's commit with those rows. It also adds the commands, such as
+`quorate_worker`, and the system checks. docs/django has the manual.
+
+tasks       `QuorateBackend`, for TASKS
+cache       `QuorateCache`, for CACHES
+storage     `QuorateStorage`, for STORAGES; urls serves its files
+work_admin  an app that shows jobs and workflow runs in the admin
+tickets     writes the tickets and receipts; publishing offers them to Celery
+reports     the ENGINE for reports on the standbys of the cluster's PostgreSQL
+postgresql  the ENGINE for the embedded tables; base, older and db are its predecessors
+"""
 
 import functools
 from collections.abc import Callable
