@@ -9,6 +9,7 @@ from typing import Annotated
 import typer
 
 from quorate.base.env import parse_address
+from quorate.cli import postgresql_move
 from quorate.cli.access import Access, for_admin, for_new_database
 from quorate.cli.output import echo
 from quorate.cli.postgresql_access import (
@@ -132,6 +133,7 @@ def create(
 
 app.command()(reader)
 app.command("import")(import_)
+app.add_typer(postgresql_move.app, name="move")
 app.command("repair-collations")(repair)
 app.command()(settings)
 app.command()(upgrade)

@@ -8,6 +8,7 @@ import typer
 from quorate.cli.access import Access, for_new_database
 from quorate.cli.output import echo
 from quorate.cli.postgresql_access import ask_info, authority_of, check_names, print_settings, superuser_session
+from quorate.cli.postgresql_live_import import LiveOptions, import_live
 from quorate.kernel.errors import Refused, UsageError
 from quorate.postgresql.imports.clients import choose_clients, installed_clients
 from quorate.postgresql.imports.copy import Import
@@ -31,8 +32,25 @@ def import_(
     stale_search: Annotated[
         bool, typer.Option("--stale-search", help="Accept that you must compute columns of text search again.")
     ] = False,
+    live: Annotated[bool, typer.Option("--live", help="Copy while the source is used, and then follow it.")] = False,
+    check: Annotated[bool, typer.Option("--check", help="With --live: only list the changes and obstacles.")] = False,
+    redirect: Annotated[
+        bool, typer.Option("--redirect", help="With --live: let one URL lead to the side that takes the writes.")
+    ] = False,
+    one_way: Annotated[bool, typer.Option("--one-way", help="With --live: accept that there is no way back.")] = False,
+    way_back: Annotated[
+        str, typer.Option(help='With --live: how the source reaches the cluster, as in "host=a,b,c port=5432".')
+    ] = "",
+    wal_limit: Annotated[
+        str, typer.Option(help="With --live: the most WAL that the source keeps. Default: 10 % of its size, or 2GB.")
+    ] = "",
+    without_rows: Annotated[
+        list[str] | None, typer.Option(help="With --live: a table that moves without its rows; may be repeated.")
+    ] = None,
 ) -> None:
     """Copy a database from another PostgreSQL, compare the copy, and print the settings for an application."""
+    if not live and any((check, redirect, one_way, way_back, wal_limit, without_rows)):
+        raise UsageError("--check, --redirect, --one-way, --way-back, --wal-limit and --without-rows need --live")
     source = source_at(url)
     status, info = ask_info(access)
     with superuser_session(access, info, "postgres") as session:
@@ -52,15 +70,27 @@ def import_(
     except UsageError as cause:
         raise UsageError(f"{cause}; --name gives the copy another name than the source") from None
     authority = authority_of(access, info)
-    password = Import(
+    staging = Staging(superuser, authority, database=name, owner=owner)
+    importer = Import(
         clients,
         source,
         facts,
-        Staging(superuser, authority, database=name, owner=owner),
+        staging,
         partial(echo, err=True),
         excluded_schemas=exclude_schema or (),
         excluded_extensions=exclude_extension or (),
         may_bypass_row_security=bypass_row_security,
         may_have_stale_search=stale_search,
-    ).run(status["cluster_id"])
-    print_settings(info, name, owner, password, authority)
+    )
+    if not live:
+        print_settings(info, name, owner, importer.run(status["cluster_id"]), authority)
+        return
+    options = LiveOptions(
+        only_checks=check,
+        redirects=redirect,
+        is_one_way=one_way,
+        way_back=way_back,
+        wal_limit=wal_limit,
+        empty_tables=tuple(without_rows or ()),
+    )
+    import_live(access, info, source, facts, importer, staging, options)

@@ -177,6 +177,9 @@ class Report(_Message, frozen=True, kw_only=True):
     problems: list[str] = []
     # The ways around the guarantees that the databases use.
     bypasses: list[str] = []
+    # On a primary: what `moves/watch.py` has found.
+    move_problems: tuple[str, ...] = ()
+    move_notes: tuple[str, ...] = ()
     tuned: Tuned | None = None
     # The full version of the server that was started last, such as "18.1".
     release: str = ""

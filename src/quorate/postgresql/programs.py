@@ -78,6 +78,8 @@ class Programs:
         options: dict[str, Any] = {"env": environment | backends_die_first() | {"LC_ALL": "C"}, "cwd": "/"}
         if self.account is not None:
             options.update(user=self.account.user_id, group=self.account.group_id, extra_groups=[])
+            # A subscription with TLS looks for certificates there, and fails if it may not enter root's home.
+            options["env"]["HOME"] = "/"
         return options
 
     def run(self, name: str, *arguments: str | Path, given: bytes = b"", as_caller: bool = False) -> str:

@@ -170,6 +170,8 @@ class PostgresqlInfo(msgspec.Struct, frozen=True, kw_only=True):
     # On a standby: the sessions of readers, and the age of the oldest transaction that has a snapshot.
     read_session_count: int = 0
     oldest_report_s: float = 0.0
+    # Whether its release guards the source of a move, and keeps a restored copy from continuing one.
+    watches_moves: bool = False
 
     @property
     def missing_standbys(self) -> list[int]:

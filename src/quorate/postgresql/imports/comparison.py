@@ -7,14 +7,23 @@ from typing import Final, NamedTuple
 from quorate.postgresql.imports.clients import Clients, Place
 from quorate.postgresql.session import quoted_text
 
-# The first query writes one query for each table and sequence, and `\gexec` runs them. The settings give a row the
-# same text on any server. Columns are sorted by name, because a dump may move the inherited ones. Of the tables of an
-# extension, a dump has only the rows that the extension has marked as the user's. Each generated column has a hash of
-# its own: the copy computes it again, with the lower case, the stemmers and the libraries that its own queries use.
-_SCRIPT: Final = r"""SET search_path = pg_catalog; SET row_security = off; SET statement_timeout = 0;
-SET TimeZone = 'UTC'; SET DateStyle = 'ISO, YMD'; SET IntervalStyle = 'postgres'; SET bytea_output = 'hex';
-SET lc_monetary = 'C'; SET extra_float_digits = {digit_count};
-SELECT CASE relkind
+SETTINGS: Final = (
+    "SET search_path = pg_catalog",
+    "SET row_security = off",
+    "SET statement_timeout = 0",
+    "SET TimeZone = 'UTC'",
+    "SET DateStyle = 'ISO, YMD'",
+    "SET IntervalStyle = 'postgres'",
+    "SET bytea_output = 'hex'",
+    "SET lc_monetary = 'C'",
+    "SET extra_float_digits = 3",
+)
+"""With these, a row has the same text on any server."""
+# This writes one query for each table and sequence. Columns are sorted by name, because a dump may move the inherited
+# ones. Of the tables of an extension, a dump has only the rows that the extension has marked as the user's. Each
+# generated column has a hash of its own: the copy computes it again, with the lower case, the stemmers and the
+# libraries that its own queries use.
+_QUERIES: Final = """SELECT {columns}CASE relkind
   WHEN 'S' THEN format('SELECT json_build_array(%L, ''the value '' || last_value || CASE WHEN is_called THEN '''' '
     'ELSE '' unused'' END) FROM %s', 'the sequence ' || c.oid::regclass, c.oid::regclass)
   ELSE format('SELECT json_build_array(%L, count(*) || '' rows'', '
@@ -29,9 +38,8 @@ FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
     FROM (SELECT quote_ident(attname) AS name, coalesce(to_json(a) ->> 'attgenerated', '') <> '' AS is_generated
       FROM pg_attribute a WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped) AS attributes) AS columns
 WHERE relkind IN ('r', 'S') AND nspname !~ '^pg_' AND nspname <> ALL (ARRAY[{schemas}]::name[])
-  AND (e.oid IS NULL OR c.oid = ANY (extconfig) AND extname <> ALL (ARRAY[{extensions}]::name[]))
-\gexec
-SELECT json_build_array('the large objects', count(*) || ' objects',
+  AND (e.oid IS NULL OR c.oid = ANY (extconfig) AND extname <> ALL (ARRAY[{extensions}]::name[]))"""
+_LARGE_OBJECTS: Final = """SELECT json_build_array('the large objects', count(*) || ' objects',
   sum(('x' || left((WITH RECURSIVE parts (next_offset, digest) AS (SELECT 0::bigint, o.oid::text UNION ALL
     SELECT CASE length(part) WHEN {part_bytes} THEN next_offset + {part_bytes} END, md5(digest || md5(part))
     FROM parts, lo_get(o.oid, next_offset, {part_bytes}) AS part WHERE next_offset IS NOT NULL
@@ -54,12 +62,22 @@ class Content(NamedTuple):
 
 def script_of(*, source_version: int, excluded_schemas: Sequence[str], excluded_extensions: Sequence[str]) -> str:
     """Return the script that `contents` runs on both sides."""
-    return _SCRIPT.format(
+    # Before version 12, the same float has other digits beyond those that are certain.
+    settings = [*SETTINGS] if source_version >= 12 else [*SETTINGS, "SET extra_float_digits = 0"]
+    queries = _queries("", excluded_schemas, excluded_extensions)
+    return f"{'; '.join(settings)};\n{queries}\n\\gexec\n{_LARGE_OBJECTS.format(part_bytes=_PART_BYTES)}"
+
+
+def listing_of(excluded_schemas: Sequence[str], excluded_extensions: Sequence[str]) -> str:
+    """Return a query for the schema, the name and the size of each table, and for the query of its `Content`."""
+    return _queries("nspname, relname, pg_table_size(c.oid), ", excluded_schemas, excluded_extensions)
+
+
+def _queries(columns: str, excluded_schemas: Sequence[str], excluded_extensions: Sequence[str]) -> str:
+    return _QUERIES.format(
+        columns=columns,
         hash=_HASH,
-        part_bytes=_PART_BYTES,
-        # Before version 12, the same float has other digits beyond those that are certain.
-        digit_count=3 if source_version >= 12 else 0,
-        schemas=", ".join(map(quoted_text, ["information_schema", *excluded_schemas])),
+        schemas=", ".join(map(quoted_text, ["information_schema", "quorate_move", *excluded_schemas])),
         extensions=", ".join(map(quoted_text, excluded_extensions)),
     )
 

@@ -7,7 +7,7 @@ the comparison fails if the source has changed since the dump began.
 import re
 import tempfile
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import Final
 
@@ -26,6 +26,7 @@ _WITHOUT_ROLES: Final = ("--no-owner", "--no-privileges", "--no-tablespaces", "-
 _ENTRY: Final = r"\d+; \d+ \d+ "
 # These need a superuser, or belong to the roles and the replication of the source.
 _LEFT_OUT: Final = re.compile(_ENTRY + r"(COMMENT - )?(EVENT TRIGGER|PUBLICATION|SUBSCRIPTION|USER MAPPING) ")
+_OF_A_MOVE: Final = re.compile(_ENTRY + r"TRIGGER .* quorate_fence ")
 # An operator may have frozen the source with the first. The second would get around the guarantees, and
 # the third would give every login the rights of one role.
 _SKIPPED_SETTINGS: Final = ("default_transaction_read_only", "synchronous_commit", "role")
@@ -72,15 +73,15 @@ class Import:
     def run(self, cluster_id: str) -> str:
         """Return the result of `Staging.publish`. After an error, the cluster has no such database."""
         facts, staging = self._facts, self._staging
-        self._report(f"the source is {facts.database.datname} on PostgreSQL {facts.version}, {_size(facts.size_bytes)}")
+        self.introduce()
         if facts.session_count:
             self._note(f"the source has {facts.session_count} other sessions; the import fails if one of them writes")
-        self._check_row_security()
-        self._refuse_prepared_transactions()
         try:
+            for check in self._checks():
+                check()
             self._create()
             with tempfile.TemporaryDirectory(prefix="quorate-import-") as directory:
-                self._copy(Path(directory))
+                self._copy(Path(directory), has_rows=True)
             self._compare()
             self._report("collecting statistics")
             self._clients.query(staging.place(as_owner=True), "SET client_min_messages = error; ANALYZE")
@@ -88,6 +89,40 @@ class Import:
             return staging.publish()
         finally:
             staging.close()
+
+    @property
+    def exclusions(self) -> tuple[tuple[str, ...], tuple[str, ...]]:
+        """The schemas and the extensions that are left out."""
+        return tuple(sorted(self._excluded_schemas)), tuple(sorted(self._excluded_extensions))
+
+    def introduce(self) -> None:
+        """Report what the source is."""
+        facts = self._facts
+        self._report(
+            f"the source is {facts.database.datname} on PostgreSQL {facts.version}, {size_text(facts.size_bytes)}"
+        )
+
+    def obstacles(self) -> Iterator[str]:
+        """Yield each error that `run` would raise before it creates anything."""
+        for check in self._checks():
+            try:
+                check()
+            except (Refused, UsageError) as cause:
+                yield str(cause)
+
+    def copy_schema(self, *, then: Callable[[], None]) -> None:
+        """Create the database for a move, with empty tables. It gets its name after `then`."""
+        try:
+            self._create()
+            with tempfile.TemporaryDirectory(prefix="quorate-import-") as directory:
+                self._copy(Path(directory), has_rows=False)
+            then()
+            self._staging.publish(gives_password=False)
+        finally:
+            self._staging.close()
+
+    def _checks(self) -> list[Callable[[], None]]:
+        return [self._check_row_security, self._refuse_prepared_transactions, self._check_extensions]
 
     def _note(self, text: str) -> None:
         self._report(f"note: {text}")
@@ -100,12 +135,12 @@ class Import:
         )
         if of_roles:
             self._note(
-                f"policies of {_listed(of_roles)} apply only to certain roles, so {self._staging.owner} may not see "
+                f"policies of {listed(of_roles)} apply only to certain roles, so {self._staging.owner} may not see "
                 "the rows that the application saw. An application that relies on them needs its role again"
             )
         if not tables:
             return
-        finding = f"{self._staging.owner} will own {_listed(tables)}, so it will see rows that their policies hide"
+        finding = f"{self._staging.owner} will own {listed(tables)}, so it will see rows that their policies hide"
         if not self._may_bypass_row_security:
             raise Refused(
                 f"{finding}. Nothing was imported. Repeat the command with --bypass-row-security. If the application "
@@ -132,19 +167,21 @@ class Import:
         """No dump has their rows, and their locks could stop it forever."""
         if names := self._clients.query(self._source, _PREPARED).splitlines():
             raise Refused(
-                f"the source has the prepared transactions {_listed(names)}, which the copy would lack, so nothing "
+                f"the source has the prepared transactions {listed(names)}, which the copy would lack, so nothing "
                 "was imported. End them with COMMIT PREPARED or ROLLBACK PREPARED, and run the import again"
             )
 
-    def _create(self) -> None:
-        """Do all that needs a superuser, before any SQL of the source has run."""
-        facts, staging, control = self._facts, self._staging, self._staging.control
-        available = {name for (name,) in control.rows("SELECT name FROM pg_available_extensions")}
+    def _check_extensions(self) -> None:
+        available = {name for (name,) in self._staging.control.rows("SELECT name FROM pg_available_extensions")}
         if missing := [name for name, _schema in self._extensions if name not in available]:
             raise UsageError(
                 f"the source has the extensions {', '.join(missing)}, which the cluster lacks. Install their packages "
                 "on all nodes, or give --exclude-extension for each that the application does not use"
             )
+
+    def _create(self) -> None:
+        """Do all that needs a superuser, before any SQL of the source has run."""
+        facts, staging, control = self._facts, self._staging, self._staging.control
         has_utf8_locale = bool(control.rows("SELECT FROM pg_collation WHERE collname IN ('C.utf8', 'C.UTF-8')"))
         options, note = locale_options(facts, has_utf8_locale=has_utf8_locale)
         staging.create(options)
@@ -155,9 +192,7 @@ class Import:
                 control.rows(f"CREATE ROLE {quoted_name(role)} NOLOGIN")
                 self._note(f"the role {role} was created without a login, because a policy names it")
         if facts.other_roles:
-            self._note(
-                f"{staging.owner} owns everything; the privileges of {_listed(facts.other_roles)} are not copied"
-            )
+            self._note(f"{staging.owner} owns everything; the privileges of {listed(facts.other_roles)} are not copied")
         with staging.superuser_session() as inside:
             for name, schema in self._extensions:
                 if not schema.startswith("pg_"):
@@ -168,29 +203,35 @@ class Import:
             for (grant,) in inside.rows(_OF_EXTENSIONS.format(owner=quoted_text(staging.owner))):
                 inside.rows(grant)
 
-    def _copy(self, directory: Path) -> None:
+    def _copy(self, directory: Path, *, has_rows: bool) -> None:
         clients, source, target = self._clients, self._source, self._staging.place(as_owner=True)
         archive, listing = directory / "schema", directory / "entries"
-        exclusions = [f"--exclude-schema={quoted_name(schema)}" for schema in self._excluded_schemas]
+        exclusions = [f"--exclude-schema={quoted_name(schema)}" for schema in ("quorate_move", *self._excluded_schemas)]
         for extension, table in self._facts.extension_tables:
             if extension in self._excluded_extensions:
                 exclusions.append(f"--exclude-table-data={table}")
         self._report("creating the tables")
         sections = ("--section=pre-data", "--section=post-data")
         clients.run("pg_dump", source, "--format=custom", f"--file={archive}", *sections, *exclusions)
-        listing.write_text("".join(f"{entry}\n" for entry in self._wanted(clients.contents_of(archive))), "utf-8")
+        entries = self._wanted(clients.contents_of(archive))
+        if not has_rows:  # their queries may fail on empty tables
+            entries = [entry for entry in entries if not re.match(_ENTRY + "MATERIALIZED VIEW DATA ", entry)]
+        listing.write_text("".join(f"{entry}\n" for entry in entries), "utf-8")
         restore = ["pg_restore", "--file=-", f"--use-list={listing}", *_WITHOUT_ROLES, str(archive)]
         clients.pipe([*restore, sections[0]], source, target, lambda _size_bytes: None)
         copy = read_facts(clients, target)
         self._check_search_columns(copy)
         self._copy_settings(copy)  # checks and materialized views may depend on the time zone or the language
 
-        self._report("copying the rows")
         self._reported_s = time.monotonic()
         dump = ["pg_dump", f"--dbname={source.connection}", "--section=data", *_WITHOUT_ROLES, *exclusions]
-        clients.pipe(dump, source, target, self._count)
-
-        self._report(f"copied {_size(self._copied_bytes)}; creating the indexes and constraints")
+        if has_rows:
+            self._report("copying the rows")
+            clients.pipe(dump, source, target, self._count)
+            self._report(f"copied {size_text(self._copied_bytes)}; creating the indexes and constraints")
+        elif tables := [table for name, table in self._facts.extension_tables if name not in self._excluded_extensions]:
+            self._note(f"the rows of {listed(tables)} belong to extensions, so they are copied once and not followed")
+            clients.pipe([*dump, *(f"--table={table}" for table in tables)], source, target, self._count)
         clients.pipe([*restore, sections[1]], source, target, lambda _size_bytes: None)
 
     def _wanted(self, entries: list[str]) -> list[str]:
@@ -198,14 +239,14 @@ class Import:
         created = ("EXTENSION - ", "COMMENT - EXTENSION ", *schemas)
         if kinds := sorted({match[2].lower() + "s" for match in map(_LEFT_OUT.match, entries) if match}):
             self._note(f"the {' and '.join(kinds)} of the source are not copied")
-        copied = [entry for entry in entries if not _LEFT_OUT.match(entry)]
+        copied = [entry for entry in entries if not _LEFT_OUT.match(entry) and not _OF_A_MOVE.match(entry)]
         return [entry for entry in copied if not entry.split(" ", 3)[-1].startswith(created)]
 
     def _count(self, size_bytes: int) -> None:
         self._copied_bytes += size_bytes
         if time.monotonic() - self._reported_s > _PROGRESS_S:
             self._reported_s = time.monotonic()
-            self._report(f"  {_size(self._copied_bytes)} so far")
+            self._report(f"  {size_text(self._copied_bytes)} so far")
 
     def _compare(self) -> None:
         self._report("comparing the rows and sequences")
@@ -219,7 +260,7 @@ class Import:
         of_source = comparison.contents(self._clients, self._source, script)
         if found := comparison.differences(of_source, of_copy):
             raise Refused(
-                f"the source has changed during the import, so nothing was imported: {_listed(found, '; ')}. "
+                f"the source has changed during the import, so nothing was imported: {listed(found, '; ')}. "
                 "Stop the application and its workers, and run the import again"
             )
         table_count = len([name for name in of_copy if name.startswith("the table ")])
@@ -263,10 +304,14 @@ class Import:
                 self._note(f"the setting {name} is not copied: {cause}")
 
 
-def _size(size_bytes: int) -> str:
+def size_text(size_bytes: int) -> str:
+    """Return a size for a message."""
+    if size_bytes >> 30:
+        return f"{size_bytes / (1 << 30):,.1f} GiB"
     return f"{size_bytes / (1 << 20):,.1f} MiB" if size_bytes >> 17 else f"{size_bytes:,} bytes"
 
 
-def _listed(texts: list[str], separator: str = ", ") -> str:
+def listed(texts: list[str], separator: str = ", ") -> str:
+    """Return the first few, and the number of the others."""
     more = f", and {len(texts) - _SHOWN_COUNT_MAX:,} more" if len(texts) > _SHOWN_COUNT_MAX else ""
     return separator.join(texts[:_SHOWN_COUNT_MAX]) + more

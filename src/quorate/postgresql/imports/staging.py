@@ -65,14 +65,18 @@ class Staging:
         login = replace(self._superuser, user=self.name, password=self._password, database=self.name)
         return Session(login, _STATEMENT_TIMEOUT_S)
 
-    def create(self, options: str) -> None:
-        """Create the empty database with some options. Raise Refused if a name is taken."""
-        control, owner = self.control, quoted_name(self.owner)
+    def require_free_name(self) -> None:
+        """Raise Refused if the final name is taken."""
         if self._has_database(self.database):
             raise Refused(
                 f"the database {self.database} exists already, and an import creates its own. Give another --name. "
                 f"Or, if you do not need it, run `quorate postgresql shell -c 'DROP DATABASE {self.database}'`"
             )
+
+    def create(self, options: str) -> None:
+        """Create the empty database with some options. Raise Refused if a name is taken."""
+        control, owner = self.control, quoted_name(self.owner)
+        self.require_free_name()
         if control.value(f"SELECT rolsuper FROM pg_roles WHERE rolname = {quoted_text(self.owner)}") == "t":
             raise Refused(f"the role {self.owner} is a superuser, which applications do not get; give another --owner")
         self._remove_leftover()
@@ -89,16 +93,29 @@ class Staging:
         control.rows(f"CREATE DATABASE {self.name} OWNER {owner} {options}")
         control.rows(f"REVOKE ALL ON DATABASE {self.name} FROM PUBLIC")
 
-    def publish(self) -> str:
-        """Give the database its name. Return the new password of the owner; empty if it has one already."""
+    def publish(self, *, gives_password: bool = True) -> str:
+        """Give the database its name. Return the new password of the owner; empty if it gets none."""
         self._lock()
-        lacks_password = f"rolname = {quoted_text(self.owner)} AND rolcanlogin AND rolpassword IS NULL"
-        password = secrets.token_hex(16) if self.control.rows(f"SELECT FROM pg_authid WHERE {lacks_password}") else ""
+        password = secrets.token_hex(16) if gives_password and self._lacks_password() else ""
         statements = [f"ALTER DATABASE {self.name} RENAME TO {quoted_name(self.database)}", f"DROP ROLE {self.name}"]
         if password:
-            statements.append(f"ALTER ROLE {quoted_name(self.owner)} PASSWORD '{stored_password(password)}'")
+            statements.append(self._password_statement(password))
         self.control.rows(";".join(statements))  # as one transaction
         return password
+
+    def maybe_give_password(self, password: str) -> bool:
+        """Set the owner's password, unless it has one."""
+        with self.control:
+            if lacks_password := self._lacks_password():
+                self.control.rows(self._password_statement(password))
+        return lacks_password
+
+    def _lacks_password(self) -> bool:
+        condition = f"rolname = {quoted_text(self.owner)} AND rolcanlogin AND rolpassword IS NULL"
+        return bool(self.control.rows(f"SELECT FROM pg_authid WHERE {condition}"))
+
+    def _password_statement(self, password: str) -> str:
+        return f"ALTER ROLE {quoted_name(self.owner)} PASSWORD '{stored_password(password)}'"
 
     def close(self) -> None:
         """Remove a copy that was not published. If that fails, the next import does it."""

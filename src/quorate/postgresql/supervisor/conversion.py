@@ -19,6 +19,7 @@ from typing import Final
 
 from quorate.kernel.errors import Stopped, UsageError
 from quorate.operating_system import command_lines, core_count
+from quorate.postgresql.moves.stream import INWARD
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.server import Server, run_while
 from quorate.postgresql.session import NO_TIMEOUTS, OPERATOR_ROLE
@@ -207,7 +208,9 @@ class Converter:
         return self._new.run("psql", *self._psql(database), "-c", query)
 
     def _refuse_subscriptions(self) -> None:
-        if names := self._query("postgres", _SUBSCRIPTIONS).strip():
+        if INWARD in (names := self._query("postgres", _SUBSCRIPTIONS).strip()):
+            raise UsageError("an upgrade would end the streams of a move; first run `quorate postgresql move finish`")
+        if names:
             raise UsageError(
                 f"the subscriptions {names} are enabled, so the old version would confirm changes that the new one "
                 "lacks. Run ALTER SUBSCRIPTION … DISABLE before the upgrade, and enable them afterwards"

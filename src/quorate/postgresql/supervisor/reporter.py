@@ -5,6 +5,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from quorate.postgresql.channel import Report
+from quorate.postgresql.moves.watch import MoveWatch
 from quorate.postgresql.settings import session_count_max
 from quorate.postgresql.supervisor.failures import Failures
 from quorate.postgresql.supervisor.instance import Instance
@@ -31,6 +32,7 @@ class Reporter:
     failures: Failures
     space: SpaceGuard
     meter: Meter
+    moves: MoveWatch
     # Returns what the main thread does, in words, and what belongs to its role and its epoch.
     state: Callable[[], tuple[str, Primary | None, Standby | None, Watch | None]]
 
@@ -50,6 +52,8 @@ class Reporter:
                 lag_bytes=dict(primary.lags.lag_bytes) if primary else {},
                 problems=list(self._problems(watch)),
                 bypasses=[*self.inventory.findings.bypasses, *primary.own_roles.notes] if primary else [],
+                move_problems=self.moves.problems,
+                move_notes=self.moves.notes,
                 tuned=self.instance.tuned,
                 release=self.instance.release,
                 session_count_max=session_count_max(self.instance.setup),

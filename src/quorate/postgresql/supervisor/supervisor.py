@@ -24,8 +24,12 @@ from quorate.kernel.errors import QuorateError, Stopped
 from quorate.postgresql import steps
 from quorate.postgresql.channel import LEASE_S, BeginDrain, Follow, Waiting
 from quorate.postgresql.election import REPLAY_PATIENCE_S, Election
+from quorate.postgresql.imports.clients import Clients
+from quorate.postgresql.moves.cluster import Cluster, local_cluster
+from quorate.postgresql.moves.watch import MoveWatch
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import Entry, Readiness, Record, listed
+from quorate.postgresql.session import OPERATOR_ROLE, password_of
 from quorate.postgresql.statement_library import TRACKING
 from quorate.postgresql.steps import Fault, Fenced, Following, Leading, Role, Signs, Step, Unfenced
 from quorate.postgresql.supervisor.checkpoints import shorten_stop
@@ -111,12 +115,20 @@ class Supervisor:
             failures=self._failures,
             space=self._space,
             meter=self._meter,
+            moves=MoveWatch(self._instance.login, self._own_port),
             state=lambda: (self._activity, self._primary, self._standby, self._watches.current),
         )
         threading.Thread(target=reporter.run, name="report", daemon=True).start()
         while not self._link.is_stopping and self._take_next_step():
             pass
         self._leave()
+
+    def _own_port(self) -> Cluster | None:
+        record = self._link.seen.record
+        if record is None or not record.is_serving or self._primary is None:
+            return None
+        programs, password = self._inventory.versions[record.version], password_of(OPERATOR_ROLE, self._secret)
+        return local_cluster(Clients(programs.directory, record.version), self._setup.listen, password)
 
     def _leave(self) -> None:
         was_primary = isinstance(self._role, Leading)

@@ -57,7 +57,10 @@ MAKE_DURABLE: Final = f"SELECT {_RAISE_UNLESS.format(_SERVER_SOURCES)}"
 
 # For all connections. They run without `qualify`.
 
-_IS_WRITABLE: Final = "NOT pg_is_in_recovery() AND current_setting('default_transaction_read_only') = 'off'"
+# The side of a move that follows is like a replica: it may lack the latest tickets. See `postgresql/moves/side.py`.
+_FENCE: Final = "SELECT FROM pg_proc WHERE proname = 'quorate_fence'"
+_IS_WRITABLE: Final = f"""NOT pg_is_in_recovery() AND current_setting('default_transaction_read_only') = 'off'
+    AND NOT EXISTS ({_FENCE} AND strpos(prosrc, 'RAISE') > 0)"""
 READ_WRITABLE: Final = f"SELECT {_IS_WRITABLE}"
 # The schema to which the search path leads, the number of schemas with the tables, and whether the session still has
 # the search path and the role with which it began.
@@ -171,8 +174,9 @@ RENEW: Final = f"""UPDATE quorate_tickets SET due_at = {_NOW} + interval '{HOLD_
     WHERE state IS NOT DISTINCT FROM 'new' AND id = {_FREE}"""
 DELETE_DONE: Final = f"""DELETE FROM quorate_tickets
     WHERE id = {_FREE} AND (SELECT true FROM quorate_receipts WHERE key = quorate_tickets.id) RETURNING id"""
+# In a move, two servers take turns, and neither is the rival of the other.
 READ_SERVER: Final = f"""SELECT 'started at ' || to_char(pg_postmaster_start_time() AT TIME ZONE 'UTC',
-    'YYYY-MM-DD HH24:MI:SS.US') || ' UTC' WHERE {_IS_WRITABLE}"""
+    'YYYY-MM-DD HH24:MI:SS.US') || ' UTC' WHERE {_IS_WRITABLE} AND NOT EXISTS ({_FENCE})"""
 READ_OLDEST: Final = f"SELECT id, {_AGE} FROM quorate_tickets WHERE state = 'new' ORDER BY number LIMIT 1"
 _DUE_RECEIPTS: Final = f"""ANY (ARRAY(SELECT key FROM quorate_receipts WHERE due_at <= {_NOW}
     ORDER BY due_at LIMIT {PAGE_COUNT} FOR UPDATE SKIP LOCKED))"""

@@ -24,6 +24,7 @@ from quorate.node.backups.postgresql.tickets import NO_WAIT, open_databases, reb
 from quorate.node.backups.repository import Backup, to_date
 from quorate.node.server import SYSTEM_DB, Config
 from quorate.node.store import KeyValueStore
+from quorate.postgresql.moves.restores import stop_moves_after_restore
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import MEMBER_COUNT_MAX, RECORD_KEY, Record, decode_record, encode_record
 from quorate.postgresql.server import run_while
@@ -142,6 +143,8 @@ class PostgresqlFounding:
 
             async def amend(member: Member) -> None:
                 recovery.end_attempt()
+                for line in await asyncio.to_thread(stop_moves_after_restore, login, databases):
+                    self.report(line)
                 if skipped_count:
                     moved_count = await asyncio.to_thread(skip_ids, login, databases, skipped_count)
                     self.report(f"sequences of PostgreSQL that were moved ahead: {moved_count:,}")

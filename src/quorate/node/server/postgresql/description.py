@@ -54,6 +54,7 @@ def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlI
         client_hosts={pid: report.client_hosts[pid] for pid in named_pids if pid in report.client_hosts},
         relays=tuple(RelayLoad(relay.pid, relay.session_count, relay.processor_s) for relay in report.relays),
         port_processor_s=report.port_processor_s,
+        watches_moves=True,
         read_port=_read_port(config),
         read_route=report.read_route,
         read_session_count=report.read_session_count,
@@ -68,9 +69,10 @@ def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlI
         *load_problems(info),
         *(problem("Degraded", text) for text in _of_record(record)),
         *(Problem(f"PostgreSQL: {text}", "QuoratePostgresqlDegraded") for text in own),
+        *(problem("Degraded", text) for text in report.move_problems),
         *(
             Problem(f"PostgreSQL: {text}", is_of_cluster=True, is_note=True)
-            for text in (*report.bypasses, *_of_upgrade(record))
+            for text in (*report.bypasses, *report.move_notes, *_of_upgrade(record))
         ),
     ]
     return msgspec.structs.replace(info, problems=problems)

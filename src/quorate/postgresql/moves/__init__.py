@@ -1,0 +1,23 @@
+"""Moves a database in while it is used, and keeps a way back; see docs/decisions/0067-moves.md.
+
+A move has two sides: the source, and its copy in the cluster. One of them is the writer, and the other follows through
+a publication and a subscription of PostgreSQL. A trigger on each table, the fence, refuses writes on the follower.
+
+record       what each side stores, and the rule that completes or undoes an interrupted switch
+connections  connection strings, without showing a password
+link         a lasting session through `psql`
+side         one database: its record, its fence and its tables
+stream       the changes of one side on their way to the other
+schema       whether both sides have the same definitions
+derived      what no stream carries: sequences and materialized views
+rows         whether both sides have the same rows, while one of them is written
+obstacles    what would make a move fail, or harm the source
+cluster      how a process reaches the cluster's side, and the roles of a move there
+move         both sides together
+beginning    `import --live`
+handover     `move switch` and `move back`
+ending       `move finish` and `move abandon`, and their forced forms
+restores     a restored cluster never continues a move
+health       what is wrong with a move
+watch        what the primary does while no command runs
+"""

@@ -1,0 +1,227 @@
+"""`import --live`: checks both sides, creates the copy, and makes it follow. A repeated command goes on from any step.
+
+The source is not changed before the cluster has stored how to reach it. So `move abandon` can always clean up.
+"""
+
+import contextlib
+import secrets
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+
+from msgspec.structs import replace
+
+from quorate.kernel.errors import Refused, UsageError
+from quorate.postgresql.imports.copy import Import, listed, size_text
+from quorate.postgresql.imports.staging import Staging
+from quorate.postgresql.moves import derived, obstacles, schema
+from quorate.postgresql.moves.cluster import Cluster, source_login
+from quorate.postgresql.moves.connections import place_of, title_of
+from quorate.postgresql.moves.ending import remove_way_back
+from quorate.postgresql.moves.link import Link
+from quorate.postgresql.moves.move import LOCK_S, Move, Report, is_same_move, require_not_restored
+from quorate.postgresql.moves.record import Phase, Plan, Record, Scope
+from quorate.postgresql.moves.side import FENCE, PUBLICATION, Side, in_scope
+from quorate.postgresql.moves.stream import FAILOVER_VERSION, INWARD, Stream
+
+
+@dataclass(frozen=True, kw_only=True)
+class LiveImport:
+    """One run of the command.
+
+    Args:
+        importer: copies the schema, and has the checks of an ordinary import.
+        login: that of the source, complete enough for a subscription.
+        cluster_title: what the source tells a process that writes to it after the switch.
+    """
+
+    cluster: Cluster
+    importer: Import
+    staging: Staging
+    login: Mapping[str, str] = field(repr=False)
+    cluster_title: str
+    scope: Scope
+    plan: Plan
+    redirects: bool
+    report: Report
+
+    def run(self, *, only_checks: bool) -> None:
+        """Return when the copy is equal and follows. Raise Refused with all obstacles."""
+        name = self.staging.database
+        with contextlib.ExitStack() as stack:
+            source = Side(Link(self.cluster.clients, place_of("the source", self.login)))
+            stack.callback(source.close)
+            is_new = not self.cluster.has_database(name)
+            if not is_new:
+                with contextlib.closing(self.cluster.side(name)) as side:
+                    self._require_own(side, source)
+                    if side.record.turn and is_same_move(side, source):
+                        move = Move(side, source, self.report)
+                        if move.writer is side:
+                            self.report(f"{name} has been switched already")
+                            return
+            self._check(source, is_new=is_new)
+            if only_checks:
+                return
+            if is_new:
+                self._create(source)
+            side = stack.enter_context(contextlib.closing(self.cluster.side(name)))
+            self._follow(self._join(side, source))
+
+    # -- before anything changes --------
+
+    def _require_own(self, side: Side, source: Side) -> None:
+        name = side.database
+        if not side.has_record:
+            self.staging.require_free_name()
+        require_not_restored(side)
+        plan, abandon = side.record.plan, f"`quorate postgresql move abandon {name}`"
+        is_untouched = plan is not None and not plan.is_copied and side.record.peer == title_of(self.login)
+        if plan is None or not (is_same_move(side, source) or is_untouched):
+            raise Refused(
+                f"{name} is the copy of another move, from {side.record.peer}. Give another --name, or run {abandon}"
+            )
+        if (side.record.scope, side.record.redirects) != (self.scope, self.redirects):
+            raise UsageError(
+                f"the move of {name} began with other values of --exclude-schema, --exclude-extension, --without-rows "
+                f"or --redirect. Give the same ones, or run {abandon}"
+            )
+
+    def _check(self, source: Side, *, is_new: bool) -> None:
+        link = source.link
+        tables = link.column(
+            "SELECT nspname || '.' || relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace "
+            f"WHERE relkind IN ('r', 'p') AND {in_scope(self.scope)}"
+        )
+        if unknown := sorted({*self.scope.empty_tables} - {*tables}):
+            raise UsageError(f"--without-rows names {listed(unknown)}, which the source does not have")
+        with self.cluster.link("postgres") as cluster:
+            self._announce(link, cluster, len(tables))
+            found = [*(self._obstacles_of_new(source, cluster, len(tables)) if is_new else ())]
+            found += obstacles.of_rights(link, self.scope, redirects=self.redirects)
+            found += obstacles.of_tables(link, self.scope, newest_version=cluster.version)
+            found += obstacles.of_way_in(cluster, self.login)
+            of_way_back = [*obstacles.of_way_back(link, cluster, self.plan.way_back)] if self.plan.way_back else []
+        for text in found:
+            self.report(f"obstacle: {text}")
+        for text in of_way_back:
+            self.report(f"obstacle to the way back: {text}")
+        if found or of_way_back:
+            one_way = "; with --one-way, the move goes on without a way back" if of_way_back else ""
+            raise Refused(f"nothing was changed. Remove the obstacles above, and repeat the command{one_way}")
+        self.report("no obstacles")
+
+    def _obstacles_of_new(self, source: Side, cluster: Link, table_count: int) -> Iterator[str]:
+        if source.has_record and source.record.phase is not Phase.ALONE:
+            yield (
+                f"the source is already in a move to {source.record.peer}. "
+                "End it with `quorate postgresql move finish`, "
+                "or with `force-back` if that cluster or its copy is gone"
+            )
+        if self.redirects and source.database != self.staging.database:
+            yield f"--redirect needs one name on both sides. Leave out --name, so that the copy is {source.database}"
+        yield from self.importer.obstacles()
+        yield from obstacles.of_source_server(source.link)
+        for link in (source.link, cluster):
+            yield from obstacles.of_locks(link, table_count)
+
+    def _announce(self, source: Link, cluster: Link, table_count: int) -> None:
+        self.report("the move adds this to the source, and `move finish` removes it:")
+        self.report("  the schema quorate_move, with one function and one sequence")
+        self.report(f"  the trigger {FENCE} on {table_count:,} tables, and the publication {PUBLICATION}")
+        self.report("  a replication slot, and two more while tables are copied")
+        if self.plan.way_back:
+            self.report("  a subscription, for the way back")
+        if self.redirects:
+            self.report("  default_transaction_read_only, while the cluster takes the writes")
+        self.report(f"it gives up if the source keeps more than {size_text(self.plan.wal_bytes_max)} of WAL for it")
+        for text in self._notes(source, cluster):
+            self.report(f"note: {text}")
+
+    def _notes(self, source: Link, cluster: Link) -> Iterator[str]:
+        if source.value("SELECT current_setting('max_slot_wal_keep_size')") == "-1":
+            yield (
+                "while the whole cluster is down, only the source's max_slot_wal_keep_size limits that WAL, "
+                "and it is not set"
+            )
+        if (timeout_ms := source.value("SELECT reset_val::int FROM pg_settings WHERE name = 'statement_timeout'")) > 0:
+            yield (
+                f"the login has a statement_timeout of {timeout_ms:,} ms, and the copy of each table must end within it"
+            )
+        if not self.plan.way_back:
+            yield "there is no way back: after the switch, the source gets no further rows"
+        elif cluster.version < FAILOVER_VERSION:
+            yield (
+                f"the cluster runs PostgreSQL {cluster.version}, so its first failover or switchover after the switch "
+                f"ends the way back. From version {FAILOVER_VERSION} on it survives; see `quorate postgresql upgrade`"
+            )
+
+    # -- the copy --------
+
+    def _create(self, source: Side) -> None:
+        """The database gets its name with the schema, the record and shut fences."""
+        before = schema.describe(source.link, self.scope)
+
+        def install() -> None:
+            if schema.describe(source.link, self.scope) != before:
+                raise Refused("a migration has run during the import, so nothing was imported; repeat the command")
+            with contextlib.closing(self.cluster.side(self.staging.name)) as side:
+                differences = schema.differences(before, schema.describe(side.link, self.scope))
+                plan = replace(self.plan, accepted=tuple(difference.key for difference in differences))
+                peer = title_of(self.login)
+                side.install(
+                    Record(secrets.token_hex(6), Phase.FOLLOWS, 0, peer, self.scope, self.redirects, plan=plan)
+                )
+                side.add_fences()
+
+        self.importer.copy_schema(then=install)
+
+    def _join(self, side: Side, source: Side) -> Move:
+        """Create the subscription, which stores the source's login, and then give the source its record."""
+        side.lock(LOCK_S)
+        source.lock(LOCK_S)
+        record = side.record
+        if record.is_ending:
+            raise Refused(f"the move is being removed; run `quorate postgresql move abandon {side.database}` again")
+        inward = Stream(INWARD + record.id, source, side)
+        if source_login(side) is None:
+            # Version 15 gives a subscription only to a superuser, but does not need that right afterwards.
+            role = inward.name
+            owning = (
+                f"ALTER ROLE {role} SUPERUSER",
+                f"ALTER SUBSCRIPTION {role} OWNER TO {role}",
+                f"ALTER ROLE {role} NOSUPERUSER",
+            )
+            options = ("run_as_owner = true", "password_required = false") if side.link.version >= 16 else ()
+            inward.subscribe(self.login, *options, then=(*self.cluster.applier_statements(side), *owning))
+        elif source_login(side) != self.login:
+            inward.change_login(self.login)
+        if not is_same_move(side, source):
+            if source.has_record and source.record.phase is not Phase.ALONE:
+                raise Refused(f"the source has meanwhile begun a move to {source.record.peer}")
+            if source.has_record:
+                source.uninstall()
+            source.install(replace(record, phase=Phase.WRITES, peer=self.cluster_title, plan=None))
+        return Move(side, source, self.report)
+
+    def _follow(self, move: Move) -> None:
+        move.lock()
+        move.require_running()
+        if move.writer is not move.source:
+            raise Refused(f"{move.name} has been switched meanwhile")
+        is_other_way_back = move.plan.way_back != self.plan.way_back
+        if is_other_way_back:
+            remove_way_back(move.cluster, move.source)
+        move.change_plan(way_back=self.plan.way_back, wal_bytes_max=self.plan.wal_bytes_max)
+        self.report("copying the rows; the cluster goes on with that if this command ends")
+        move.extend()
+        move.prepare_idle_stream()
+        self.report("collecting statistics")
+        move.cluster.owner.run("ANALYZE", timeout_s=float("inf"))
+        derived.copy_sequences(move.source, move.cluster)
+        derived.refresh_views(move.cluster, like=move.source)
+        if not move.is_compared:
+            move.compare()
+        move.change_plan(is_copied=True)
+        self.report(
+            f"{move.name} follows the source; `quorate postgresql move switch {move.name}` sends the writes here"
+        )

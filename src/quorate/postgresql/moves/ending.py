@@ -1,0 +1,247 @@
+"""Ends a move, on both sides or on one side alone. Each form can be repeated from any step.
+
+The side that does not take the writes stays read-only by default. Without that, a forgotten process would write to it
+unnoticed once its fence is gone.
+"""
+
+import contextlib
+from typing import Final
+
+from msgspec.structs import replace
+
+from quorate.kernel.errors import QuorateError, Refused
+from quorate.postgresql.imports.copy import listed
+from quorate.postgresql.moves import derived
+from quorate.postgresql.moves.cluster import Cluster, drop_roles_statement
+from quorate.postgresql.moves.move import (
+    LOCK_S,
+    TICKET_SCHEMAS,
+    Move,
+    Report,
+    is_same_move,
+    open_source,
+    require_not_restored,
+)
+from quorate.postgresql.moves.record import Phase, Step
+from quorate.postgresql.moves.side import PUBLICATION, Side, read_only_statement
+from quorate.postgresql.moves.stream import INWARD, OUTWARD, drop_slots, subscription_oid, unsubscribe_statements
+from quorate.postgresql.session import SqlFailed, quoted_name
+
+_NO_RIGHT: Final = "42501"
+_LAST_DRAIN_S: Final = 10.0
+_COPY_SLOTS: Final = r"""SELECT slot_name FROM pg_replication_slots
+WHERE database = current_database() AND slot_name ~ '^pg_\d+_sync_' AND NOT active"""
+_IS_STREAMING: Final = """SELECT EXISTS (SELECT FROM pg_stat_subscription
+WHERE subname = '{}' AND pid IS NOT NULL AND last_msg_receipt_time > now() - interval '10 s')"""
+
+
+def finish(cluster: Cluster, database: str, report: Report, *, drops_copy: bool) -> None:
+    """Remove the move from both sides. The writer stays the writer."""
+    with contextlib.ExitStack() as stack:
+        side = stack.enter_context(contextlib.closing(cluster.side(database)))
+        side.lock(LOCK_S)
+        if not side.has_record or side.record.plan is None:
+            report(f"the database {database} is not in a move")
+            return
+        require_not_restored(side)
+        if (source := _source_to_clean(cluster, side)) is not None:
+            stack.callback(source.close)
+        if source is not None and is_same_move(side, source):
+            move = Move(side, source, report)
+            move.lock()
+            _require_droppable(side, source, is_wanted=drops_copy)
+            _begin_ending(move)
+            _retire(move.follower, report, is_kept=not drops_copy)
+            remove_way_back(side, source)
+            _stop_inward(side, source)
+            source.uninstall()
+        else:
+            _require_droppable(side, None, is_wanted=drops_copy)
+            side.store(replace(side.record, is_ending=True))
+            if not side.record.phase.is_open:
+                _retire(side, report, is_kept=not drops_copy)
+        is_writer = side.record.phase.is_open
+        _remove_from_cluster(side, keeps_schema=drops_copy)
+    if drops_copy:
+        with cluster.link("postgres") as link:
+            link.run(f"DROP DATABASE {quoted_name(database)} WITH (FORCE)", timeout_s=600)
+    report(f"the move has ended, and {'the cluster' if is_writer else 'the source'} takes the writes")
+
+
+def _source_to_clean(cluster: Cluster, side: Side) -> Side | None:
+    try:
+        return open_source(cluster, side)
+    except SqlFailed as cause:
+        forced = f"`quorate postgresql move force-finish {side.database}`"
+        raise Refused(f"{cause}. If the source is gone, {forced} ends the move in the cluster alone") from cause
+
+
+def _require_droppable(side: Side, source: Side | None, *, is_wanted: bool) -> None:
+    if is_wanted and side.record.phase is not Phase.FOLLOWS:
+        raise Refused(f"the cluster takes the writes; first run `quorate postgresql move back {side.database}`")
+    if is_wanted and source is not None and source.record.phase is Phase.ALONE:
+        raise Refused(
+            "the source was opened by force, so the copy may have commits that it lacks. "
+            f"`quorate postgresql move finish {side.database}` keeps the copy"
+        )
+
+
+def _begin_ending(move: Move) -> None:
+    """Leave the follower as complete as its stream allows, and then forbid a switch."""
+    if not move.cluster.record.is_ending and move.plan.is_copied and move.stream.state().is_connected:
+        try:
+            if move.stream.has_drained(_LAST_DRAIN_S):
+                derived.copy_sequences(move.writer, move.follower)
+                derived.refresh_views(move.follower, like=move.writer)
+        except QuorateError as cause:
+            move.report(f"note: sequences or materialized views of {move.follower.title} are out of date: {cause}")
+    move.cluster.store(replace(move.cluster.record, is_ending=True))
+
+
+def _retire(follower: Side, report: Report, *, is_kept: bool) -> None:
+    if not is_kept and follower.record.plan is not None:
+        return
+    try:
+        follower.link.run(read_only_statement(follower.database, is_read_only=True))
+    except SqlFailed as cause:
+        if cause.state != _NO_RIGHT:
+            raise
+        report(f"warning: {follower.title} will accept writes again, because the login does not own it; shut it down")
+        return
+    undo = read_only_statement(follower.database, is_read_only=False)
+    report(f"{follower.title} stays read-only; `SET default_transaction_read_only = off; {undo}` undoes that")
+    if roles := follower.end_sessions():
+        report(f"warning: open sessions of {listed(roles)} can write to {follower.title} again; end them")
+
+
+def remove_way_back(side: Side, source: Side) -> None:
+    """Drop the source's subscription, and the cluster's slot."""
+    name = OUTWARD + side.record.id
+    oid = subscription_oid(source, name)
+    _unsubscribe(source, name)
+    drop_slots(side, name, oid)
+
+
+def _stop_inward(side: Side, source: Side) -> None:
+    """The subscription itself stays to the end, because it has the login of the source."""
+    name = INWARD + side.record.id
+    side.link.run(f"ALTER SUBSCRIPTION {name} DISABLE")
+    drop_slots(source, name, subscription_oid(side, name))
+
+
+def _unsubscribe(side: Side, name: str) -> None:
+    if subscription_oid(side, name):
+        side.link.run(*unsubscribe_statements(name))
+
+
+def _remove_from_cluster(side: Side, *, keeps_schema: bool) -> None:
+    """A copy that will be dropped keeps its record until then, which marks it as a copy."""
+    _unsubscribe(side, INWARD + side.record.id)
+    drop_slots(side, OUTWARD + side.record.id, None)
+    side.close_owner()
+    side.link.run(drop_roles_statement(side))
+    if not keeps_schema:
+        side.uninstall()
+
+
+# -- one side alone --------
+
+
+def force_back(source: Side, report: Report, *, is_confirmed: bool, skipped_count: int) -> None:
+    """Open the source without the cluster, and remove the move from it."""
+    source.lock(LOCK_S)
+    if not source.has_record:
+        report("this database is not in a move")
+        return
+    record = source.record
+    if record.plan is not None:
+        raise Refused("this is the cluster's side of a move; give the URL of the source")
+    if record.phase is Phase.PAUSED:
+        source.enter(Step(Phase.WRITES, record.turn))
+    if not source.record.phase.is_open:
+        if source.link.value(_IS_STREAMING.format(OUTWARD + record.id)):
+            raise Refused(
+                "the cluster still streams to this database, so `quorate postgresql move back` can return without a "
+                "loss. Otherwise stop the cluster, wait for 10 s, and repeat this command"
+            )
+        if not is_confirmed:
+            raise Refused(
+                f"{_missing(source)}. First make sure that no process can write to {record.peer}: stop and disable "
+                "`quorate` on all its machines, or remove their addresses from the application and restart it. Then "
+                "repeat this command with --cluster-is-stopped"
+            )
+        _unsubscribe(source, OUTWARD + record.id)
+        _open_alone(source, report, skipped_count)
+    _unsubscribe(source, OUTWARD + record.id)
+    drop_slots(source, INWARD + record.id, None)
+    if slots := source.link.column(_COPY_SLOTS):
+        report(
+            f"warning: if the slots {listed(slots)} belong to unfinished copies of this move, drop them; they keep WAL"
+        )
+    if source.record.phase is Phase.ALONE:
+        source.remove_fences()
+        source.link.run(f"DROP PUBLICATION IF EXISTS {PUBLICATION}")
+        report(
+            "the schema quorate_move stays, so that a returning cluster shuts its own side. If the cluster is gone "
+            "forever, run DROP SCHEMA quorate_move CASCADE"
+        )
+    else:
+        source.uninstall()
+    report("the source takes the writes")
+
+
+def force_finish(cluster: Cluster, database: str, report: Report, *, is_confirmed: bool, skipped_count: int) -> None:
+    """Open the cluster's side without the source, and remove the move from it."""
+    with contextlib.closing(cluster.side(database)) as side:
+        side.lock(LOCK_S)
+        if not side.has_record:
+            report(f"the database {database} is not in a move")
+            return
+        record = side.record
+        if record.phase is Phase.PAUSED:
+            side.enter(Step(Phase.WRITES, record.turn))
+        if not side.record.phase.is_open:
+            if record.plan is not None and not record.plan.is_copied:
+                _remove_from_cluster(side, keeps_schema=True)
+                raise Refused(
+                    f"the copy was never complete; remove it with `quorate postgresql move abandon {database}`"
+                )
+            if not is_confirmed:
+                raise Refused(
+                    f"{_missing(side)}. First make sure that no process can write to {record.peer}: stop it, or remove "
+                    "its address from the application and restart that. "
+                    "Then repeat this command with --source-is-stopped"
+                )
+            _unsubscribe(side, INWARD + record.id)
+            side.link.run(*cluster.applier_statements(side))  # a restore has changed its password
+            _open_alone(side, report, skipped_count)
+        _remove_from_cluster(side, keeps_schema=False)
+    report(
+        f"if {record.peer} runs again, it keeps WAL for this move until you run "
+        f"SELECT pg_drop_replication_slot('{INWARD}{record.id}') there"
+    )
+    report("the move has ended, and the cluster takes the writes")
+
+
+def _missing(side: Side) -> str:
+    if side.record.phase is Phase.RESTORED:
+        return f"this database lacks what was committed to {side.record.peer} after the moment of the restore"
+    until = derived.followed_until(side)
+    return (
+        f"this database has all commits of {side.record.peer} until {until}, and may lack any later one, with its tasks"
+    )
+
+
+def _open_alone(side: Side, report: Report, skipped_count: int) -> None:
+    missing = _missing(side)
+    report(f"sequences that were moved ahead, so that no id is used twice: {derived.skip_ids(side, skipped_count):,}")
+    side.enter(Step(Phase.ALONE, side.record.turn))
+    if side.record.redirects:
+        side.end_sessions(before=side.link.value("SELECT statement_timestamp()"))
+    report(f"warning: {missing}")
+    if side.link.rows(TICKET_SCHEMAS):
+        report("note: if tasks now use another cluster or database name, adopt their tickets with --adopt")
+    try:
+        derived.refresh_views(side, like=side)
+    except QuorateError as cause:
+        report(f"warning: materialized views are out of date: {cause}")

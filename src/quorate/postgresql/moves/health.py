@@ -1,0 +1,59 @@
+"""What is wrong with a move, for `move status` and for the primary's watch. Each problem has its remedy."""
+
+from collections.abc import Iterator
+
+from quorate.postgresql.imports.copy import listed, size_text
+from quorate.postgresql.moves.move import Move
+from quorate.postgresql.moves.obstacles import HAS_LARGE_OBJECTS
+from quorate.postgresql.moves.stream import FAILOVER_VERSION, StreamState
+
+
+def way_back_text(move: Move) -> str:
+    """Return whether the source follows after a switch, and until when."""
+    state, version = move.outward.state(), move.cluster.link.version
+    if not move.plan.way_back:
+        return "none"
+    if not (state.is_enabled and state.has_slot):
+        return "lost" if move.stream is move.outward else "not ready"
+    if version < FAILOVER_VERSION:
+        return f"ready, but a failover or switchover of the cluster ends it, because that runs PostgreSQL {version}"
+    return "ready"
+
+
+def of_schema(move: Move) -> Iterator[str]:
+    """Yield what a migration has left to do. The result changes only with `Move.stamps`."""
+    if not move.is_wanted(move.stream):
+        return
+    if differences := move.schema_differences():
+        yield move.migration_text(differences)
+    elif move.plan.is_copied and (tables := move.new_tables()):
+        names = listed([str(table) for table in tables])
+        yield f"the tables {names} are not part of the move yet; run `quorate postgresql move refresh {move.name}`"
+
+
+def of_streams(move: Move, state: StreamState, idle: StreamState) -> Iterator[str]:
+    """Yield what does not pass by itself, given the states of the writer's stream and of the follower's."""
+    if move.is_wanted(move.stream) and state.is_lost:
+        yield f"{move.stream.loss(state)}. {move.remedy_for_loss()}"
+    if move.plan.way_back and move.plan.is_copied and not (idle.is_enabled and idle.has_slot):
+        yield (
+            f"{move.writer.title} could not follow after a switch, because that stream has ended; "
+            f"`quorate postgresql move refresh {move.name}` begins it again"
+        )
+    kept_bytes = (state if move.stream is move.inward else idle).kept_bytes
+    if kept_bytes > move.plan.wal_bytes_max // 2:
+        yield (
+            f"the source keeps {size_text(kept_bytes)} of WAL, and the move gives up at "
+            f"{size_text(move.plan.wal_bytes_max)}"
+        )
+    if move.is_wanted(move.stream) and move.writer.link.value(HAS_LARGE_OBJECTS):
+        yield f"{move.writer.title} has large objects, which no stream carries, so a switch is refused"
+
+
+def of_connection(move: Move, state: StreamState) -> Iterator[str]:
+    """Yield a problem if the writer's stream is not running. It is also stopped for some seconds after a failover."""
+    if move.is_wanted(move.stream) and not state.is_lost and not state.is_connected:
+        if state.is_enabled or move.plan.is_copied:
+            yield f"{move.follower.title} is not following. {move.stream.trouble()}"
+        else:
+            yield "its copy has not begun; repeat `quorate postgresql import --live`, or abandon the move"

@@ -1,0 +1,220 @@
+"""What would make a move fail, or harm the source. Each obstacle is a sentence with its remedy.
+
+Nothing here changes the source. Hosted services grant rights in their own ways, so a right is tried, in a transaction
+that is rolled back, and not derived from the names of roles.
+"""
+
+import contextlib
+import secrets
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from quorate.postgresql.imports.copy import listed
+from quorate.postgresql.moves.connections import keywords_text
+from quorate.postgresql.moves.link import Link
+from quorate.postgresql.moves.record import Scope
+from quorate.postgresql.moves.side import Relation, in_scope, text_array
+from quorate.postgresql.moves.stream import OUTWARD
+from quorate.postgresql.scram import stored_password
+from quorate.postgresql.session import SqlFailed, quoted_name, quoted_text
+
+SOURCE_VERSION_MIN: Final = 14
+HAS_LARGE_OBJECTS: Final = "SELECT EXISTS (SELECT FROM pg_largeobject_metadata)"
+_NO_RIGHT: Final = "42501"
+_NO_EQUALITY: Final = "42883"
+# One for the stream, and two for the tables that are being copied.
+_SLOT_COUNT: Final = 3
+_RELATIONS: Final = "SELECT nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE {}"
+_HAS_GENERATED: Final = "EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> '')"
+_FREE_SLOTS: Final = """SELECT
+  current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots),
+  current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication)"""
+_LOCK_ROOM: Final = """SELECT current_setting('max_locks_per_transaction')::int, current_setting('max_connections')::int
+  + current_setting('max_wal_senders')::int + current_setting('max_worker_processes')::int"""
+_SUBSCRIPTIONS: Final = f"""SELECT subname FROM pg_subscription WHERE subenabled AND NOT subname ^@ '{OUTWARD}'
+  AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())"""
+_PROBE_ROLE: Final = "quorate_probe_"
+_LOGICAL: Final = "On RDS set rds.logical_replication to 1, and on Cloud SQL cloudsql.logical_decoding to on"
+
+
+def _names(link: Link, scope: Scope, condition: str) -> list[Relation]:
+    return [Relation(*row) for row in link.rows(_RELATIONS.format(f"{in_scope(scope)} AND {condition} ORDER BY 1, 2"))]
+
+
+def _listed(relations: list[Relation]) -> str:
+    return listed([str(relation) for relation in relations])
+
+
+def of_tables(link: Link, scope: Scope, *, newest_version: int) -> Iterator[str]:
+    """Yield those of the tables of either side. Publishing a table without a key would break its updates."""
+    streamed = f"relkind = 'r' AND nspname || '.' || relname <> ALL ({text_array(scope.empty_tables)})"
+    leave = "or leave its rows behind with --without-rows"
+    if tables := _names(link, scope, f"{streamed} AND relpersistence = 'u'"):
+        yield f"no stream carries the unlogged tables {_listed(tables)}. Run ALTER TABLE … SET LOGGED for each, {leave}"
+    keyless = "relpersistence = 'p' AND relreplident <> 'f' AND pg_get_replica_identity_index(c.oid) IS NULL"
+    if tables := _names(link, scope, f"{streamed} AND {keyless}"):
+        yield (
+            f"the tables {_listed(tables)} have no primary key, or a deferrable one, so a stream would make their "
+            f"updates fail. Give each a key, or run ALTER TABLE … REPLICA IDENTITY FULL if it is small, {leave}"
+        )
+    whole = f"{streamed} AND relreplident = 'f'"
+    if tables := [table for table in _names(link, scope, whole) if not _has_equality(link, table)]:
+        yield (
+            f"the tables {_listed(tables)} have REPLICA IDENTITY FULL and a column that cannot be compared, such as "
+            "json. Give each a primary key and REPLICA IDENTITY DEFAULT, or change the column to jsonb"
+        )
+    if newest_version >= 18 and (tables := _names(link, scope, f"{whole} AND {_HAS_GENERATED}")):
+        yield (
+            f"the tables {_listed(tables)} have REPLICA IDENTITY FULL and a generated column, so their updates would "
+            "fail on PostgreSQL 18. Give each a primary key and REPLICA IDENTITY DEFAULT"
+        )
+    fires_twice = "EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgenabled IN ('A', 'R'))"
+    if tables := _names(link, scope, fires_twice):
+        yield (
+            f"the tables {_listed(tables)} have triggers with ENABLE ALWAYS or REPLICA, which would fire again on the "
+            "side that follows. Run ALTER TABLE … ENABLE TRIGGER for each"
+        )
+    if link.value(HAS_LARGE_OBJECTS):
+        yield (
+            "no stream carries large objects. Remove unused ones with vacuumlo, and convert the others to bytea, or "
+            "use `quorate postgresql import` without --live"
+        )
+
+
+def _has_equality(link: Link, table: Relation) -> bool:
+    try:
+        link.run(f"SELECT DISTINCT * FROM ONLY {table.sql} LIMIT 0")
+    except SqlFailed as cause:
+        if cause.state not in (_NO_EQUALITY, _NO_RIGHT):
+            raise
+        return cause.state == _NO_RIGHT  # another obstacle names that
+    return True
+
+
+def of_rights(source: Link, scope: Scope, *, redirects: bool) -> Iterator[str]:
+    """Yield what the login of the source lacks, apart from the rights for streams."""
+    [[user, database, may_create, is_owner]] = source.rows(
+        "SELECT current_user, datname, has_database_privilege(oid, 'CREATE'), pg_has_role(datdba, 'USAGE') "
+        "FROM pg_database WHERE datname = current_database()"
+    )
+    if not may_create:
+        yield (
+            f"{user} may not create a publication. Run GRANT CREATE ON DATABASE {quoted_name(database)} TO "
+            f"{quoted_name(user)}"
+        )
+    if redirects and not is_owner:
+        yield f"--redirect changes a setting of the database, which {user} does not own. Grant it the owner's role"
+    if others := _names(source, scope, "relkind IN ('r', 'p', 'm', 'S') AND NOT pg_has_role(relowner, 'USAGE')"):
+        yield (
+            f"{user} does not own {_listed(others)}. Grant it the roles of their owners, or leave a schema of the "
+            "provider out with --exclude-schema"
+        )
+    if hidden := _names(source, scope, "relkind = 'r' AND row_security_active(c.oid)"):
+        yield f"policies hide rows of {_listed(hidden)} from {user}. Run ALTER ROLE {quoted_name(user)} BYPASSRLS"
+
+
+def of_source_server(source: Link) -> Iterator[str]:
+    """Yield those in the settings and the state of the source's server."""
+    if source.value("SELECT pg_is_in_recovery()"):
+        yield "the source is a standby. Give the address of its primary"
+    if (level := source.value("SELECT current_setting('wal_level')")) != "logical":
+        yield f"the source has wal_level={level}. Set it to logical, and restart the source. {_LOGICAL}"
+    [free_counts] = source.rows(_FREE_SLOTS)
+    for setting, free_count in zip(("max_replication_slots", "max_wal_senders"), free_counts, strict=True):
+        if free_count < _SLOT_COUNT:
+            yield (
+                f"the move needs {_SLOT_COUNT} of the source's {setting}, and {free_count} are free. Raise that setting"
+            )
+    if "*" in source.value("SELECT current_setting('synchronous_standby_names')"):
+        yield (
+            "the source has * in synchronous_standby_names, so it would take the cluster for one of its standbys. "
+            "Name the standbys there"
+        )
+    if names := source.column(_SUBSCRIPTIONS):
+        yield f"the subscriptions {listed(names)} write to the source, and would pass the fence. Disable them"
+
+
+def of_locks(link: Link, table_count: int) -> Iterator[str]:
+    """Yield one if a transaction cannot lock all tables, as a dump and a new subscription do, and leave room."""
+    [[per_process, process_count]] = link.rows(_LOCK_ROOM)
+    if table_count > 0.8 * per_process * process_count:
+        needed = 2 * table_count // process_count
+        yield (
+            f"{link.place.title} cannot lock {table_count:,} tables at once. "
+            f"Raise max_locks_per_transaction to {needed}"
+        )
+
+
+def of_way_in(cluster: Link, login: Mapping[str, str]) -> Iterator[str]:
+    """Yield one if the cluster's primary cannot stream from the source."""
+    if (error := _probe(cluster, login)) is None:
+        return
+    user = quoted_name(login["user"])
+    if "replication role" in str(error).lower() or "WAL sender" in str(error) or "rds_replication" in str(error):
+        yield (
+            f"{login['user']} may not replicate. Run ALTER ROLE {user} REPLICATION in the source, or on RDS "
+            f"GRANT rds_replication TO {user}"
+        )
+    else:
+        yield (
+            f"the cluster's primary cannot stream from the source ({error}). All nodes need a route to the source's "
+            "own port, not to a pooler, and any file that the URL names"
+        )
+
+
+def of_way_back(source: Link, cluster: Link, address: Mapping[str, str]) -> Iterator[str]:
+    """Yield what keeps the source from following the cluster."""
+    if cluster.value("SELECT current_setting('wal_level')") != "logical":
+        yield "the cluster has no wal_level=logical. Run `quorate postgresql settings wal_level=logical`"
+    if source.value("SELECT current_setting('max_logical_replication_workers')::int") == 0:
+        yield "the source has max_logical_replication_workers=0. Raise it, and restart the source"
+    with _probe_login(cluster) as login:
+        error = _probe(source, {**address, **login})
+    if error is not None and error.state == _NO_RIGHT:
+        user = quoted_name(source.value("SELECT current_user"))
+        remedy = (
+            f"Run GRANT pg_create_subscription TO {user} there"
+            if source.version >= 16
+            else "Before version 16 that needs a superuser, or the administrator's role of a hosted service"
+        )
+        yield f"the login may not create a subscription in the source. {remedy}"
+    elif error is not None:
+        yield (
+            f"the source cannot stream from the cluster ({error}). Open a route to the cluster's ports, or give "
+            'their address as the source sees it, with --way-back "host=… port=…"'
+        )
+
+
+@contextlib.contextmanager
+def _probe_login(cluster: Link) -> Iterator[dict[str, str]]:
+    """Only this process knows its password. A later probe drops one that a killed process has left."""
+    role, password = _PROBE_ROLE + secrets.token_hex(4), secrets.token_hex(16)
+    for expired in cluster.column(
+        f"SELECT rolname FROM pg_roles WHERE rolname ^@ '{_PROBE_ROLE}' AND rolvaliduntil < now()"
+    ):
+        cluster.run(f"DROP ROLE IF EXISTS {quoted_name(expired)}")
+    until = cluster.value("SELECT now() + interval '2 min'")
+    cluster.run(f"CREATE ROLE {role} LOGIN REPLICATION PASSWORD '{stored_password(password)}' VALID UNTIL '{until}'")
+    try:
+        yield {"user": role, "password": password, "dbname": "postgres"}
+    finally:
+        cluster.run(f"DROP ROLE IF EXISTS {role}")
+
+
+def _probe(subscriber: Link, login: Mapping[str, str]) -> SqlFailed | None:
+    """With these options the statement connects as a stream would, but creates nothing at the publisher."""
+    try:
+        subscriber.run(
+            "BEGIN",
+            f"CREATE SUBSCRIPTION quorate_probe CONNECTION {quoted_text(keywords_text(login))} PUBLICATION "
+            "quorate_probe "
+            "WITH (create_slot = false, enabled = false, copy_data = false, slot_name = NONE)",
+        )
+    except SqlFailed as cause:
+        if not cause.state:
+            raise
+        return SqlFailed(str(cause).removeprefix(f"{subscriber.place.title}: "), cause.state)
+    finally:
+        with contextlib.suppress(SqlFailed):
+            subscriber.run("ROLLBACK")
+    return None

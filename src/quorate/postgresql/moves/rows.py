@@ -1,0 +1,112 @@
+"""Whether both sides have the same rows, while one of them is written. Each server hashes its own.
+
+Most tables are not written at a given moment. So small ones are first hashed without a lock: on the writer, and after
+a drain on the follower. If the hashes differ, or the table is large, its writers wait until the stream has drained and
+both sides have a snapshot. They do not wait for the hashes.
+"""
+
+import json
+import math
+import time
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Final
+
+from quorate.postgresql.imports import comparison
+from quorate.postgresql.imports.comparison import Content
+from quorate.postgresql.moves.link import LOCK_NOT_AVAILABLE, Link, batches, together
+from quorate.postgresql.moves.side import Relation, Side, lock_statements
+from quorate.postgresql.moves.stream import Stream
+from quorate.postgresql.session import SqlFailed
+
+_SMALL_BYTES_MAX: Final = 8 << 20
+_TABLES_PER_STATEMENT: Final = 100
+# The longest time for which the writers of one table wait for the stream.
+_DRAIN_S: Final = 1.0
+_PROGRESS_S: Final = 5.0
+_SNAPSHOT: Final = ("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY", "SELECT")
+
+
+class RowComparison:
+    """One pass over all tables of a stream."""
+
+    def __init__(self, stream: Stream, report: Callable[[str], None]) -> None:
+        self._stream, self._report = stream, report
+        self._writer, self._follower = stream.publisher, stream.subscriber
+        self._queries: dict[Side, dict[Relation, str]] = {}
+        self._sizes: dict[Relation, int] = {}
+        self._reported_s = time.monotonic()
+        # What is equal, and what differs.
+        self.table_count = 0
+        self.differing: list[str] = []
+        # The generated columns that have other values.
+        self.generated: list[str] = []
+
+    def run(self) -> None:
+        """Fill in the results."""
+        scope, tables = self._writer.record.scope, self._writer.streamed_tables()
+        listing = comparison.listing_of(scope.excluded_schemas, scope.excluded_extensions)
+        for side in (self._follower, self._writer):
+            rows = side.link.rows(listing)
+            self._queries[side] = {Relation(schema, name): query for schema, name, _size_bytes, query in rows}
+            self._sizes = {Relation(schema, name): size_bytes for schema, name, size_bytes, _query in rows}
+        doubtful = [table for table in tables if self._sizes[table] > _SMALL_BYTES_MAX]
+        for batch in batches([t for t in tables if self._sizes[t] <= _SMALL_BYTES_MAX], _TABLES_PER_STATEMENT):
+            expected = self._contents(self._writer, batch)
+            self._stream.catch_up(self._report)
+            for table, of_writer, of_follower in zip(
+                batch, expected, self._contents(self._follower, batch), strict=True
+            ):
+                if of_writer == of_follower:
+                    self._note_equal(len(tables))
+                else:
+                    doubtful.append(table)
+        with Link(self._writer.link.clients, self._writer.link.place) as locker:
+            locker.run("SET idle_in_transaction_session_timeout = '3s'")  # in case this process freezes
+            for table in doubtful:
+                self._writer.with_patience(table, partial(self._take_snapshots, locker, table))
+                self._compare_snapshots(table, len(tables))
+
+    def _contents(self, side: Side, tables: Sequence[Relation]) -> list[Content]:
+        """One transaction hashes them all, so it holds a lock on each."""
+        lines = side.owner.run(*(self._queries[side][table] for table in tables), timeout_s=math.inf).split("\n")
+        return [
+            Content(description, digest, {name.replace('"', ""): value for name, value in generated.items()})
+            for _name, description, digest, generated in map(json.loads, lines)
+        ]
+
+    def _take_snapshots(self, locker: Link, table: Relation) -> None:
+        self._stream.catch_up(self._report)
+        try:
+            locker.run("BEGIN", *lock_statements(table), f"LOCK ONLY {table.sql} IN SHARE MODE")
+            if not self._stream.has_drained(_DRAIN_S):
+                raise SqlFailed("the stream is behind", LOCK_NOT_AVAILABLE)
+            for side in (self._writer, self._follower):
+                side.owner.run(*_SNAPSHOT)
+        finally:
+            locker.run("ROLLBACK")  # it fails if the lock was lost
+
+    def _compare_snapshots(self, table: Relation, total_count: int) -> None:
+        [of_writer], [of_follower] = together(
+            lambda: self._contents(self._writer, [table]), lambda: self._contents(self._follower, [table])
+        )
+        for side in (self._writer, self._follower):
+            side.owner.run("COMMIT")
+        if of_writer.description != of_follower.description:
+            self.differing.append(
+                f"{table} has {of_writer.description} in {self._writer.title}, "
+                f"and {of_follower.description} in {self._follower.title}"
+            )
+        elif of_writer.digest != of_follower.digest:
+            self.differing.append(f"{table} has other values on each side")
+        else:
+            self.generated += [
+                name for name, value in of_writer.generated.items() if of_follower.generated[name] != value
+            ]
+            self._note_equal(total_count)
+
+    def _note_equal(self, total_count: int) -> None:
+        self.table_count += 1
+        if time.monotonic() - self._reported_s > _PROGRESS_S:
+            self._reported_s = time.monotonic()
+            self._report(f"  {self.table_count:,} of {total_count:,} tables")

@@ -1,0 +1,291 @@
+"""The changes of one side on their way to the other: a publication, a slot and a subscription.
+
+Both streams of a move stay connected all the time. That of the follower carries nothing, because its publication is
+switched off, and so a switch needs no new connection.
+
+Source: "Logical Replication" in the manual of PostgreSQL.
+"""
+
+import re
+import time
+from collections.abc import Callable, Collection, Mapping
+from functools import partial
+from typing import Final, NamedTuple
+
+from quorate.kernel.errors import Refused
+from quorate.postgresql.imports.copy import listed, size_text
+from quorate.postgresql.moves.connections import keywords_text
+from quorate.postgresql.moves.link import batches
+from quorate.postgresql.moves.side import PUBLICATION, Relation, Side
+from quorate.postgresql.session import SqlFailed, quoted_text
+
+INWARD: Final = "quorate_move_"
+OUTWARD: Final = "quorate_back_"
+"""With the id of a move, the names of its subscriptions and slots."""
+FAILOVER_VERSION: Final = 17
+"""From this version on, a slot survives a failover."""
+UNLOGGED_STATEMENTS: Final = (
+    "SET log_min_error_statement = panic",
+    "SET log_statement = none",
+    "SET log_min_duration_statement = -1",
+    "SET log_min_duration_sample = -1",
+    "SET log_transaction_sample_rate = 0",
+    "SET track_activities = off",
+    "SET pg_stat_statements.track = none",
+)
+"""A superuser's session then leaves the text of no statement behind, and so no password."""
+
+# Each table of a transaction needs an entry in the server's table of locks.
+_TABLES_PER_STATEMENT: Final = 100
+_PROGRESS_S: Final = 5.0
+# A worker that has failed is started again after 5 s.
+_FAILURE_COUNT_MAX: Final = 4
+_SLOT_S: Final = 600.0
+_RELEASE_S: Final = 30.0
+_OWN: Final = "subname = '{}' AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())"
+_SUBSCRIPTION: Final = f"""SELECT s.oid::bigint, subenabled, coalesce(obj_description(s.oid, 'pg_subscription'), ''),
+  count(srrelid), count(*) FILTER (WHERE srsubstate = 'r')
+FROM pg_subscription s LEFT JOIN pg_subscription_rel ON srsubid = s.oid WHERE {_OWN} GROUP BY s.oid, subenabled"""
+_SUBSCRIBED: Final = f"""SELECT nspname, relname FROM pg_subscription s JOIN pg_subscription_rel ON srsubid = s.oid
+JOIN pg_class c ON c.oid = srrelid JOIN pg_namespace n ON n.oid = relnamespace WHERE {_OWN}"""
+_PUBLISHED: Final = f"""SELECT nspname, relname FROM pg_publication p JOIN pg_publication_rel ON prpubid = p.oid
+JOIN pg_class c ON c.oid = prrelid JOIN pg_namespace n ON n.oid = relnamespace WHERE pubname = '{PUBLICATION}'"""
+_SLOTS: Final = """SELECT slot_name, active, wal_status = 'lost' OR to_json(s) ->> 'invalidation_reason' IS NOT NULL,
+  coalesce(pg_current_wal_lsn() - restart_lsn, 0)::bigint,
+  coalesce(pg_current_wal_lsn() - confirmed_flush_lsn, 0)::bigint
+FROM pg_replication_slots s WHERE database = current_database() AND (slot_name = '{}' OR slot_name ^@ '{}')"""
+# The commit also flushes earlier asynchronous ones.
+_MARK: Final = "SELECT pg_logical_emit_message(true, 'quorate', '')"
+_HAS_ARRIVED: Final = "SELECT confirmed_flush_lsn >= '{}' FROM pg_replication_slots WHERE slot_name = '{}'"
+_END_OF_LOG: Final = """SELECT encode(pg_read_binary_file('../postgresql.log',
+  greatest(0, (pg_stat_file('../postgresql.log', true)).size - 262144), 262144, true), 'hex')"""
+
+
+class StreamState(NamedTuple):
+    """What both sides show of a stream."""
+
+    exists: bool = False
+    is_enabled: bool = False
+    # Why it was given up; empty if it was not.
+    failure: str = ""
+    table_count: int = 0
+    copied_count: int = 0
+    has_slot: bool = False
+    is_connected: bool = False
+    # The WAL that the publisher keeps for it, also for the copies of tables; the WAL that it has not applied.
+    kept_bytes: int = 0
+    lag_bytes: int = 0
+
+    @property
+    def is_lost(self) -> bool:
+        """Whether it has run, and can never go on."""
+        return bool(self.failure) or (self.is_enabled and not self.has_slot)
+
+
+class Stream:
+    """One direction. Only the stream towards the cluster has a limit of its own; the cluster limits all its slots."""
+
+    def __init__(self, name: str, publisher: Side, subscriber: Side, *, wal_bytes_max: int | None = None) -> None:
+        self.name, self.publisher, self.subscriber = name, publisher, subscriber
+        self._wal_bytes_max = wal_bytes_max
+
+    # -- looking --------
+
+    def state(self) -> StreamState:
+        """Ask both sides."""
+        oid, *values = next(iter(self.subscriber.link.rows(_SUBSCRIPTION.format(self.name))), [0])
+        state = StreamState(True, *values) if oid else StreamState()  # noqa: FBT003
+        slots = self.publisher.link.rows(_SLOTS.format(self.name, f"pg_{oid}_sync_"))
+        for name, is_active, is_invalid, kept_bytes, lag_bytes in slots:
+            state = state._replace(kept_bytes=max(state.kept_bytes, kept_bytes))
+            if name == self.name:
+                state = state._replace(has_slot=not is_invalid, is_connected=is_active, lag_bytes=max(0, lag_bytes))
+        return state
+
+    def guarded_state(self) -> StreamState:
+        """Return the state, but first give up if the publisher keeps too much WAL. This needs no lock."""
+        state = self.state()
+        if self._wal_bytes_max is None or state.kept_bytes <= self._wal_bytes_max:
+            return state
+        failure = (
+            f"it was given up, because {self.publisher.title} kept {size_text(state.kept_bytes)} of WAL for it, and "
+            f"the limit is {size_text(self._wal_bytes_max)}"
+        )
+        if state.exists:
+            self.subscriber.link.run(
+                f"ALTER SUBSCRIPTION {self.name} DISABLE",
+                f"COMMENT ON SUBSCRIPTION {self.name} IS {quoted_text(failure)}",
+            )
+        self.drop_slots()
+        return self.state()
+
+    def loss(self, state: StreamState) -> str:
+        """Return why a lost stream is lost."""
+        reason = state.failure or f"{self.publisher.title} has lost its slot {self.name}, as in a failover"
+        return f"{self.subscriber.title} no longer follows: {reason}"
+
+    def trouble(self) -> str:
+        """Return what is known about the last error of its workers, as a sentence."""
+        if not self.name.startswith(INWARD):
+            return f"The log of {self.subscriber.title} has the errors of the subscription {self.name}"
+        text = bytes.fromhex(self.subscriber.link.value(_END_OF_LOG) or "").decode(errors="replace")
+        workers = set(re.findall(rf'(?m)^.*?\[(\d+)\].*subscription "{self.name}"', text))
+        errors = [error for pid, error in re.findall(r"(?m)^.*?\[(\d+)\].*?ERROR: +(.*)", text) if pid in workers]
+        return f"The last error of the subscription was: {errors[-1]}" if errors else "See `quorate postgresql logs`"
+
+    def published(self) -> set[Relation]:
+        """Return the tables of its publication."""
+        return {Relation(*row) for row in self.publisher.link.rows(_PUBLISHED)}
+
+    def subscribed(self) -> set[Relation]:
+        """Return the tables whose changes it applies."""
+        return {Relation(*row) for row in self.subscriber.link.rows(_SUBSCRIBED.format(self.name))}
+
+    # -- waiting --------
+
+    def has_drained(self, timeout_s: float) -> bool:
+        """Return whether the subscriber has made all commits so far durable, within some time."""
+        return self.has_passed(self.mark(), timeout_s)
+
+    def mark(self) -> str:
+        """Return a position behind all commits so far."""
+        return self.publisher.link.run(_MARK)
+
+    def has_passed(self, mark: str, timeout_s: float) -> bool:
+        """Return whether the subscriber confirms a position within some time."""
+        began_s = time.monotonic()
+        while not self.publisher.link.value(_HAS_ARRIVED.format(mark, self.name)):
+            if (waited_s := time.monotonic() - began_s) > timeout_s:
+                return False
+            time.sleep(min(0.2, max(0.002, waited_s / 20)))
+        return True
+
+    def catch_up(self, report: Callable[[str], None]) -> None:
+        """Wait until all tables are copied and the stream is current. Raise Refused if it is lost, or keeps failing."""
+        reported_s, best, failure_count = time.monotonic(), -1, 0
+        silent_since_s = time.monotonic()
+        while True:
+            state = self.guarded_state()
+            if state.is_lost:
+                raise Refused(self.loss(state))
+            if not state.is_enabled:
+                raise Refused(f"the subscription {self.name} in {self.subscriber.title} is disabled or missing")
+            if state.copied_count < state.table_count:
+                time.sleep(0.2)
+            elif self.has_drained(2.0):
+                return
+            if state.copied_count > best:
+                best, failure_count = state.copied_count, self._failure_count()
+            if state.is_connected:
+                silent_since_s = time.monotonic()
+            if self._failure_count() >= failure_count + _FAILURE_COUNT_MAX or time.monotonic() - silent_since_s > 30:
+                raise Refused(
+                    f"{self.subscriber.title} does not catch up with {self.publisher.title}. {self.trouble()}"
+                )
+            if time.monotonic() - reported_s > _PROGRESS_S:
+                reported_s = time.monotonic()
+                report(f"  {progress_text(state)}")
+
+    def _failure_count(self) -> int:
+        if self.subscriber.link.version < 15:
+            return 0
+        counts = (
+            f"SELECT apply_error_count + sync_error_count FROM pg_stat_subscription_stats WHERE subname = '{self.name}'"
+        )
+        return self.subscriber.link.value(counts) or 0
+
+    # -- changing --------
+
+    def subscribe(self, login: Mapping[str, str], *options: str, then: tuple[str, ...] = ()) -> None:
+        """Create the subscription, without connecting. `then` is part of the same transaction."""
+        # Without `synchronous_commit`, it would confirm changes that a crash or a failover loses.
+        options = ("connect = false", "synchronous_commit = on", "streaming = off", *options)
+        self.subscriber.link.run(
+            f"CREATE SUBSCRIPTION {self.name} CONNECTION {quoted_text(keywords_text(login))} "
+            f"PUBLICATION {PUBLICATION} WITH ({', '.join(options)})",
+            *then,
+        )
+
+    def change_login(self, login: Mapping[str, str]) -> None:
+        """Give the subscription another address or password."""
+        self.subscriber.link.run(f"ALTER SUBSCRIPTION {self.name} CONNECTION {quoted_text(keywords_text(login))}")
+
+    def start(self, *, survives_failover: bool = False) -> None:
+        """Create the slot, and enable the subscription. It gets the changes from now on."""
+        self.drop_slots()
+        arguments = f"'{self.name}', 'pgoutput'" + (", false, false, true" if survives_failover else "")
+        # This waits for the transactions that are writing, in any database. It stops none.
+        self.publisher.link.run(
+            f"SET LOCAL lock_timeout = '{_SLOT_S:.0f}s'",
+            f"SELECT pg_create_logical_replication_slot({arguments})",
+            timeout_s=2 * _SLOT_S,
+        )
+        self.subscriber.link.run(
+            f"ALTER SUBSCRIPTION {self.name} ENABLE", f"COMMENT ON SUBSCRIPTION {self.name} IS NULL"
+        )
+
+    def publish(self, tables: Collection[Relation], action: str = "ADD") -> None:
+        """Add tables to the publication, or DROP them. Its locks stop no reader and no writer."""
+        for batch in batches(sorted(tables), _TABLES_PER_STATEMENT):
+            statement = f"ALTER PUBLICATION {PUBLICATION} {action} TABLE " + ", ".join(f"ONLY {t.sql}" for t in batch)
+            what = f"one of {listed([str(table) for table in batch])}"
+            self.publisher.with_patience(what, partial(self.publisher.link.run, statement))
+
+    def follow_publication(self, *, copies: bool) -> None:
+        """Make the subscription apply the changes of exactly the published tables, and perhaps copy the new ones."""
+        published, subscribed = self.published(), self.subscribed()
+        if published == subscribed:
+            return
+        if copies:
+            self._empty(published - subscribed)
+        refresh = f"ALTER SUBSCRIPTION {self.name} REFRESH PUBLICATION WITH (copy_data = {str(copies).lower()})"
+        self.subscriber.link.run(refresh, timeout_s=_SLOT_S)
+
+    def _empty(self, tables: Collection[Relation]) -> None:
+        link = self.subscriber.owner
+        for batch in batches(sorted(tables), _TABLES_PER_STATEMENT):
+            has_rows = link.column(" UNION ALL ".join(f"SELECT EXISTS (SELECT FROM ONLY {t.sql})" for t in batch))
+            for table in [table for table, is_filled in zip(batch, has_rows, strict=True) if is_filled]:
+                # As for the stream itself, neither the fence nor foreign keys apply then. TRUNCATE would need them.
+                is_set = link.value("SELECT current_setting('session_replication_role') = 'replica'")
+                mode = [] if is_set else ["SET LOCAL session_replication_role = replica"]
+                link.run(*mode, f"DELETE FROM ONLY {table.sql}", timeout_s=float("inf"))
+
+    def drop_slots(self) -> None:
+        """Drop its slot, and those of unfinished copies."""
+        drop_slots(self.publisher, self.name, subscription_oid(self.subscriber, self.name))
+
+
+def drop_slots(publisher: Side, name: str, oid: int | None) -> None:
+    """Drop the slots of a stream, also while they are in use. Those of copies are named by the subscription's OID."""
+    deadline, link = time.monotonic() + _RELEASE_S, publisher.link
+    while slots := link.column(_SLOTS.format(name, f"pg_{oid or 0}_sync_")):
+        try:
+            slot = quoted_text(slots[0])
+            link.run(
+                f"SELECT pg_terminate_backend(active_pid, 2000) FROM pg_replication_slots WHERE slot_name = {slot}"
+            )
+            link.run(f"SELECT pg_drop_replication_slot({slot})")
+        except SqlFailed as cause:
+            if not cause.state or time.monotonic() > deadline:
+                raise
+            time.sleep(0.1)
+
+
+def subscription_oid(subscriber: Side, name: str) -> int | None:
+    """Return None if a side does not have the subscription."""
+    oid: int | None = subscriber.link.value(f"SELECT oid::bigint FROM pg_subscription WHERE {_OWN.format(name)}")
+    return oid
+
+
+def unsubscribe_statements(name: str) -> list[str]:
+    """Return those that drop a subscription without its publisher."""
+    altered = f"ALTER SUBSCRIPTION {name}"
+    return [f"{altered} DISABLE", f"{altered} SET (slot_name = NONE)", f"DROP SUBSCRIPTION {name}"]
+
+
+def progress_text(state: StreamState) -> str:
+    """Return how far a stream is."""
+    copied = f"{state.copied_count:,} of {state.table_count:,} tables copied, "
+    lag = f"{size_text(state.lag_bytes)} behind, {size_text(state.kept_bytes)} of WAL kept"
+    return (copied if state.copied_count < state.table_count else "") + lag

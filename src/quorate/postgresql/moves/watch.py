@@ -1,0 +1,170 @@
+"""What the cluster's primary does for its moves, which last for days while no command runs.
+
+It gives up a stream for which the source keeps too much WAL, settles a switch whose command has died, and reports a
+migration. It also copies the sequences and notes how far the follower is, which a side needs if it is opened alone.
+
+It connects through the node's own port, like a command. So it acts only on what a majority has.
+"""
+
+import contextlib
+import logging
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from typing import Final
+
+from quorate.kernel.errors import QuorateError, Refused
+from quorate.postgresql.moves import derived, health
+from quorate.postgresql.moves.cluster import Cluster
+from quorate.postgresql.moves.move import Move, is_same_move, open_source
+from quorate.postgresql.moves.record import Phase, Step
+from quorate.postgresql.moves.side import Side
+from quorate.postgresql.moves.stream import INWARD
+from quorate.postgresql.session import Login, Session, SqlFailed
+
+log = logging.getLogger("quorate.postgresql")
+
+_INTERVAL_S: Final = 3.0
+# A look at 10,000 tables costs the source a tenth of a second, and some seconds after a migration.
+_REST_FACTOR: Final = 5
+_REST_S_MAX: Final = 15.0
+_SEQUENCES_S: Final = 30.0
+_DRAIN_S: Final = 1.0
+_LOCK_S: Final = 0.01
+_LOOK_S_MAX: Final = 60.0
+# A stream or a connection that has failed for this time is a problem.
+_GRACE_S: Final = 20.0
+_MOVES: Final = f"""SELECT datname FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
+WHERE subname ^@ '{INWARD}' ORDER BY 1"""
+
+
+@dataclass
+class _Memory:
+    """What the watch keeps of one move."""
+
+    stamps: object = None
+    of_schema: list[str] = field(default_factory=list)
+    sequences_at_s: float = -_SEQUENCES_S
+    # When all last worked that may fail for a moment.
+    worked_at_s: float = field(default_factory=time.monotonic)
+    problems: list[str] = field(default_factory=list)
+    note: str = ""
+
+
+class MoveWatch:
+    """Works in a thread of its own.
+
+    Args:
+        login: that of the supervisor at its own server.
+        cluster: returns the node's own port; None unless the node is the primary.
+    """
+
+    def __init__(self, login: Login, cluster: Callable[[], Cluster | None]) -> None:
+        self.problems: tuple[str, ...] = ()
+        self.notes: tuple[str, ...] = ()
+        self._login, self._cluster = login, cluster
+        self._memories: dict[str, _Memory] = {}
+        threading.Thread(target=self._run, name="moves", daemon=True).start()
+
+    def _run(self) -> None:
+        rest_s = _INTERVAL_S
+        while True:
+            time.sleep(rest_s)
+            began_s = time.monotonic()
+            try:
+                self._look_at_all()
+            except SqlFailed:  # the server is stopping, so the last findings stay
+                pass
+            except Exception:
+                log.exception("the watch of moves has failed")  # it must go on guarding the sources
+            memories = self._memories.items()
+            self.problems = tuple(
+                f"the move of {name}: {text}" for name, memory in memories for text in memory.problems
+            )
+            self.notes = tuple(memory.note for _name, memory in memories if memory.note)
+            rest_s = min(_REST_S_MAX, max(_INTERVAL_S, _REST_FACTOR * (time.monotonic() - began_s)))
+
+    def _look_at_all(self) -> None:
+        if (cluster := self._cluster()) is None:
+            self._memories = {}
+            return
+        with Session(self._login, _INTERVAL_S) as session:
+            self._memories = {name: self._memories.get(name) or _Memory() for (name,) in session.rows(_MOVES)}
+        for database, memory in self._memories.items():
+            former = memory.problems
+            try:
+                memory.problems = _look(cluster, database, memory)
+            except QuorateError as cause:
+                if time.monotonic() - memory.worked_at_s > _GRACE_S:
+                    memory.problems = [f"it cannot be watched: {cause}"]
+            if len(memory.problems) > len(former):
+                log.warning("the move of %s: %s", database, "; ".join(memory.problems))
+
+
+def _look(cluster: Cluster, database: str, memory: _Memory) -> list[str]:
+    """Return the problems of one move."""
+    with contextlib.ExitStack() as stack:
+        side = stack.enter_context(contextlib.closing(cluster.side(database)))
+        if not side.has_record:
+            return []
+        if side.record.phase is Phase.PAUSED:  # also if the source does not answer
+            _maybe_undo_pause(side)
+        if (source := open_source(cluster, side)) is None:
+            return []
+        stack.callback(source.close)
+        if not is_same_move(side, source) or side.record.is_ending:
+            if time.monotonic() - memory.worked_at_s < _GRACE_S:
+                return []
+            return [
+                f"only a part of it exists; if no command is running, run `quorate postgresql move finish {database}`"
+            ]
+        move = Move(side, source, lambda text: log.warning("the move of %s: %s", database, text))
+        move.inward.guarded_state()
+        problems = _problems_of(move, memory)
+        with contextlib.suppress(Refused):  # a command has the lock
+            _maintain(move, memory)
+        return problems
+
+
+def _maybe_undo_pause(side: Side) -> None:
+    with contextlib.suppress(Refused):
+        side.lock(_LOCK_S)
+        if side.record.phase is Phase.PAUSED:
+            side.enter(Step(Phase.WRITES, side.record.turn))
+
+
+def _problems_of(move: Move, memory: _Memory) -> list[str]:
+    memory.note = (
+        f"{move.name} is in a move, and {move.writer.title} takes its writes; see `quorate postgresql move status`"
+    )
+    try:
+        move.require_running()
+    except Refused as cause:
+        return [str(cause)]
+    if (stamps := (move.stamps(), move.plan, move.writer.title)) != memory.stamps:
+        memory.of_schema, memory.stamps = list(health.of_schema(move)), stamps
+    state = move.stream.state()
+    problems = [*memory.of_schema, *health.of_streams(move, state, move.idle_stream.state())]
+    if not (stopped := list(health.of_connection(move, state))):
+        memory.worked_at_s = time.monotonic()
+    return problems + stopped if time.monotonic() - memory.worked_at_s > _GRACE_S else problems
+
+
+def _maintain(move: Move, memory: _Memory) -> None:
+    deadline = time.monotonic() + _LOOK_S_MAX
+    with move.cluster.limited(deadline), move.source.limited(deadline):
+        phases = (move.source.record.phase, move.cluster.record.phase)
+        move.lock(_LOCK_S)
+        move.require_running()
+        if Phase.WRITES not in phases:
+            move.hand_over_clients()
+        if not (move.plan.is_copied and move.is_wanted(move.stream)):
+            return
+        began_at = time.time()
+        if move.stream.has_drained(_DRAIN_S) and not memory.of_schema:
+            derived.note_followed(move.follower, began_at)
+        if time.monotonic() - memory.sequences_at_s > _SEQUENCES_S:
+            memory.sequences_at_s = time.monotonic()
+            derived.copy_sequences(move.writer, move.follower)
+            move.rename_tickets()
