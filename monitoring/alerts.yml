@@ -336,6 +336,27 @@ groups:
         annotations:
           summary: A query in PostgreSQL has waited for a lock for over 30 seconds.
           runbook: docs/operations/runbook.md#quoratepostgresqlblocked
+      - alert: QuoratePostgresqlSlotLost
+        expr: max by (job) (quorate_postgresql_slots_lost) > 0
+        for: 0m
+        labels: {severity: page}
+        annotations:
+          summary: A replication slot is lost, so its consumer lacks changes.
+          runbook: docs/operations/runbook.md#quoratepostgresqlslotlost
+      - alert: QuoratePostgresqlSlotAtRisk
+        expr: max by (job) (quorate_postgresql_slots_at_risk) > 0
+        for: 15m
+        labels: {severity: ticket}
+        annotations:
+          summary: A failover could lose a replication slot that should survive it.
+          runbook: docs/operations/runbook.md#quoratepostgresqlslotatrisk
+      - alert: QuoratePostgresqlSlotForgotten
+        expr: max by (job) (quorate_postgresql_slots_forgotten) > 0
+        for: 1m
+        labels: {severity: ticket}
+        annotations:
+          summary: A replication slot keeps WAL that its consumer does not take.
+          runbook: docs/operations/runbook.md#quoratepostgresqlslotforgotten
       - alert: QuoratePostgresqlDegraded
         expr: max by (job) (quorate_postgresql_problems) > 0
         for: 15m

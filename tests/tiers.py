@@ -89,6 +89,7 @@ CI = Tier(
         "tests/contract/races/",
         "tests/contract/postgresql_port/test_port_gate.py",
         "tests/contract/postgresql_port/test_port_routes.py",
+        "tests/contract/postgresql_port/test_port_streams.py::test_a_commit_is_streamed_only_",
         "tests/contract/supervisor/test_commands.py",
         "tests/exhaustive/test_postgresql_scopes.py::test_random_runs_",
         "tests/releases/test_stored.py::test_all_data_of_the_fifth_release_",

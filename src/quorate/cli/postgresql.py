@@ -26,6 +26,7 @@ from quorate.cli.postgresql_logs import logs
 from quorate.cli.postgresql_reader import reader
 from quorate.cli.postgresql_sessions import cancel, sessions
 from quorate.cli.postgresql_settings import settings
+from quorate.cli.postgresql_slots import slots
 from quorate.cli.postgresql_status import status
 from quorate.cli.postgresql_switchover import switchover
 from quorate.cli.postgresql_upgrade import upgrade
@@ -45,6 +46,7 @@ app.command()(statements)
 app.command()(tables)
 app.command()(history)
 app.command()(logs)
+app.command()(slots)
 app.command()(switchover)
 
 

@@ -1,7 +1,7 @@
 """`quorate postgresql status`, and the lines on PostgreSQL in `quorate status`."""
 
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from typing import Annotated, Any, Final
 
 import typer
@@ -35,7 +35,18 @@ def summary_of(found: Mapping[int, dict[str, Any]]) -> str:
         lines.append(f"  free disk space of {'; '.join(disks)}")
     if load := _load(newest):
         lines.append(f"  {load}")
-    return "\n".join(lines)
+    return "\n".join([*lines, *(f"  {line}" for line in slot_lines(newest))])
+
+
+def slot_lines(info: PostgresqlInfo) -> Iterator[str]:
+    """Yield a line for each replication slot, given the answer of the primary."""
+    for slot in info.slots:
+        parts = [f"LOST, because {slot.loss}"] if slot.loss else []
+        if slot.exists:
+            use = "in use" if slot.is_active else "not in use"
+            parts.append(f"{'created again and ' if slot.loss else ''}{use}; keeps {_size(slot.held_bytes)} of WAL")
+            parts.append(f"might not survive a failover, because {slot.risk}" if slot.risk else "survives a failover")
+        yield f"slot {slot.name} ({slot.database or 'physical'}): {'; '.join(parts)}"
 
 
 @for_clients
@@ -84,6 +95,8 @@ def _show_nodes(newest: PostgresqlInfo, infos: Mapping[int, PostgresqlInfo]) -> 
     for node, info in sorted(infos.items()):
         if info.read_port:
             echo(f"read port of node {node}: {_readers(newest, node, info)}")
+    for line in slot_lines(newest):
+        echo(line)
     for what, (pid, host) in status_json.notable_sessions(newest, infos).items():
         echo(f"{_SESSION_TITLES[what]}: process {pid}, from {host or 'an unknown machine'}")
 

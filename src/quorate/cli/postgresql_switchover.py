@@ -10,6 +10,7 @@ import typer
 from quorate.cli.access import KNOCK_TIMEOUT_S, Access, for_admin
 from quorate.cli.output import echo
 from quorate.cli.postgresql_access import ask_info, node_accesses
+from quorate.client.standby_check import slot_warnings
 from quorate.kernel.errors import QuorateError, Refused, Unreachable
 
 # The node answers earlier unless the checkpoint of the primary still makes progress.
@@ -37,6 +38,9 @@ def switch_over(access: Access, node: int = 0, *, may_end_sessions: bool = True)
     former = node_accesses(access).get(info.primary)
     if former is None and info.is_serving and not may_end_sessions:
         raise Unreachable(f"--abandon-if-busy needs the node of the primary, but node {info.primary} does not answer")
+    with contextlib.suppress(QuorateError):  # only the node of the primary knows the slots
+        for warning in slot_warnings(ask_info(former)[1], node) if former is not None else ():
+            echo(warning, err=True)
     options = () if may_end_sessions else (b"ABANDON-IF-BUSY",)
     began_s = time.monotonic()
     primary = (former or access).ask(b"POSTGRESQL", b"SWITCHOVER", b"%d" % node, *options, timeout=_SWITCHOVER_S)

@@ -15,6 +15,7 @@ from quorate.cli.output import echo
 from quorate.cli.postgresql_access import (
     ask_all,
     ask_info,
+    current_info,
     parsed_info,
     superuser_session,
     wait_for,
@@ -121,6 +122,8 @@ def _has_upgraded(
     if result.stage is Stage.DONE:
         return True
     echo(f"The rehearsal passed in {result.duration_s:,.0f} s. The upgrade stops PostgreSQL for that and one clone.")
+    if names := [slot.name for slot in current_info(access).slots if slot.exists]:
+        echo(f"warning: the upgrade loses the replication slots {', '.join(names)}", err=True)
     if only_rehearses:
         return False
     if asks and sys.stdin and sys.stdin.isatty() and sys.stdout.isatty():

@@ -4,7 +4,7 @@ import json
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, TypeAlias
 
-from quorate.base.common.backend import PostgresqlInfo, Problem
+from quorate.base.common.backend import PostgresqlInfo, Problem, SlotInfo
 
 # The reply of a node to QUORATE.STATUS. That of an earlier release lacks some fields.
 _Status: TypeAlias = Mapping[str, Any]
@@ -72,11 +72,27 @@ def of_postgresql(
         "version": newest.version or None,
         "can_commit": newest.can_commit,
         "nodes": nodes,
+        "slots": [_slot(slot) for slot in newest.slots],
         "sessions": {
             what: {"pid": pid, "machine": host or None} for what, (pid, host) in notable_sessions(newest, infos).items()
         },
     }
     return _to_text(fields, archiver, problems)
+
+
+def _slot(slot: SlotInfo) -> dict[str, object]:
+    return {
+        "name": slot.name,
+        "database": slot.database or None,
+        "exists": slot.exists,
+        "is_active": slot.is_active,
+        "held_bytes": slot.held_bytes,
+        "is_forgotten": slot.is_forgotten,
+        "would_survive": slot.would_survive,
+        "copies": slot.copies,
+        "risk": slot.risk or None,
+        "loss": slot.loss or None,
+    }
 
 
 def _read_port(info: PostgresqlInfo, xmin_age: int | None) -> dict[str, object] | None:

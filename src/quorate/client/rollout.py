@@ -15,7 +15,7 @@ import msgspec
 from quorate.base.common.backend import NodeInfo, PostgresqlInfo
 from quorate.base.env import Address
 from quorate.client.remote import RemoteExecutor, to_address
-from quorate.client.standby_check import StandbyCheck, newest_info
+from quorate.client.standby_check import StandbyCheck, newest_info, slot_warnings
 from quorate.kernel import MILLISECOND, SECOND, Duration, Instant
 from quorate.kernel.errors import QuorateError, Refused, UsageError
 
@@ -124,6 +124,8 @@ class Rollout:
                 self._report(f"node {node}: node {primary} is now the primary of PostgreSQL")
 
         if self._postgresql().primary == node and len(postgresql.members) > 1:
+            for warning in slot_warnings(self._postgresql()):
+                self._report(f"node {node}: {warning}")
             await self._until(switch_over)
             await self._until_standbys_replay(ignored_node=node)
         return True

@@ -10,6 +10,18 @@ def newest_info(infos: Iterable[PostgresqlInfo]) -> PostgresqlInfo:
     return max(infos, key=lambda info: (info.epoch, info.is_serving, info.activity == "primary", bool(info.load)))
 
 
+def slot_warnings(info: PostgresqlInfo, successor: int = 0) -> list[str]:
+    """Return a line for each replication slot that a switchover to a node could lose. With 0, it is any standby."""
+    if successor == info.primary:
+        return []
+    return [
+        f"warning: the switchover {'may lose' if slot.copies and not successor else 'loses'} the replication slot "
+        f"{slot.name}, because {slot.risk}"
+        for slot in info.slots
+        if slot.risk and successor not in slot.copies
+    ]
+
+
 class StandbyCheck:
     """Passes once each standby has replayed WAL that the primary wrote after the first look.
 

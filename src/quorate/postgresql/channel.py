@@ -165,6 +165,21 @@ class RelayLoad(msgspec.Struct, frozen=True):
     processor_s: float
 
 
+class SlotReport(msgspec.Struct, frozen=True, kw_only=True):
+    """A replication slot of a user. `SlotInfo` in `base/common/backend.py` describes the fields."""
+
+    name: str
+    database: str = ""
+    exists: bool = True
+    has_failover: bool = False
+    is_active: bool = False
+    held_bytes: int = 0
+    is_forgotten: bool = False
+    copies: tuple[int, ...] = ()
+    risk: str = ""
+    loss: str = ""
+
+
 class Report(_Message, frozen=True, kw_only=True):
     """The state of the supervisor, twice a second."""
 
@@ -180,6 +195,8 @@ class Report(_Message, frozen=True, kw_only=True):
     # On a primary: what `moves/watch.py` has found.
     move_problems: tuple[str, ...] = ()
     move_notes: tuple[str, ...] = ()
+    # Only on a primary.
+    slots: tuple[SlotReport, ...] = ()
     tuned: Tuned | None = None
     # The full version of the server that was started last, such as "18.1".
     release: str = ""

@@ -141,6 +141,8 @@ def changeable_settings(setup: Setup, *, disk_bytes: int) -> dict[str, str]:
         "wal_receiver_timeout": "10s",
         # A statement ends when the port has closed its session. A commit keeps waiting for the standbys.
         "client_connection_check_interval": "1s",
+        # All of `max_worker_processes` but their launcher. With 4, a fourth subscription would never copy its tables.
+        "max_logical_replication_workers": "7",
     }
     if not IS_MACOS:
         # After a crash, the server would otherwise open and sync each of its files, which takes minutes for many.

@@ -84,6 +84,7 @@ def wait_until_sent(pair, stream):
     wait_until(lambda: pair.value(sent, end, stream.session.info.backend_pid))
 
 
+@pytest.mark.promise("A change stream shows only commits that a majority has")
 @pytest.mark.parametrize(("has_tls", "relay_count", "is_forwarded"), [(True, 3, True), (False, 1, False)])
 def test_a_commit_is_streamed_only_when_a_majority_has_it(pair, writer, make_port, has_tls, relay_count, is_forwarded):
     port = make_port(prelude=f"{ENDLESS_LEASE}\n{QUICK_BARRIERS}", has_tls=has_tls, relay_count=relay_count).route(1)

@@ -89,7 +89,7 @@ def test_the_commands_of_the_runbook_work(rig, primary):
 
         with primary.superuser() as sql:
             wait_until(lambda: not sql.execute("SELECT FROM pg_stat_activity WHERE pid = %s", [pid]).fetchall())
-    assert len(STEPS) == 8
+    assert len(STEPS) == 11
     assert "VACUUM" in printed
 
 

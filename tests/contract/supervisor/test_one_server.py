@@ -70,15 +70,15 @@ class Member:
         self.instance.setup = replace(self.instance.setup, cluster_settings=settings)
         self.instance.start(self.programs)
 
-    def promote(self, is_wanted=lambda: True, **settings):
+    def promote(self, is_wanted=lambda: True, members=(1,), **settings):
         position = self.position(is_only_member=True)
         self.start(**settings)
         self.record = replace(self.record, epoch=self.record.epoch + 1)
         self.primary = Primary(self.instance, self.record)
-        self.primary.promote(position, (1,), is_wanted=is_wanted, beat=lambda: None)
+        self.primary.promote(position, members, is_wanted=is_wanted, beat=lambda: None)
 
-    def look(self):
-        self.primary.look(self.record, [], is_space_tight=False)
+    def look(self, *, is_space_tight=False):
+        self.primary.look(self.record, [], is_space_tight=is_space_tight)
 
     def rows(self, statements, role=OWN_ROLE):
         with Session(Login(self.instance.login.address, role, password_of(role, SECRET)), WAIT_S) as session:

@@ -20,7 +20,7 @@ from quorate.node.server.backup_writer import FORKED
 from quorate.node.server.postgresql import describe_postgresql
 from quorate.node.server.problems import problems_of
 from quorate.node.server.queue_census import _FailedRuns
-from quorate.postgresql.channel import Report
+from quorate.postgresql.channel import Report, SlotReport
 from quorate.postgresql.record import Entry, Record
 
 ALERTS = re.findall(r"alert: Quorate(\w+)", (Path(__file__).parents[3] / "monitoring/alerts.yml").read_text())
@@ -59,16 +59,17 @@ def expiry(name, day_count):
     return status(numbers={f"{name}_expiry_time_seconds": NOW_S + day_count * DAY_S})
 
 
-def postgresql(*, entry=None, record=None, lags=None, **load):
+def postgresql(*, entry=None, record=None, lags=None, slot=None, **load):
     """Return the reply of the primary of three members."""
     entries = dict.fromkeys((1, 2, 3), Entry("", "", **entry or {})) | dict.fromkeys((2, 3), Entry("", ""))
     fields = {"primary": 1, "is_serving": True, "has_served": True, "members": (1, 2, 3)} | (record or {})
     lags = {2: 0, 3: 0} if lags is None else lags
     load = json.dumps(load | {"replay_lag_s": lags, "replay_lag_bytes": dict.fromkeys(lags, 0)})
+    slots = (SlotReport(name="feed", database="shop", **slot),) if slot else ()
     stored = SimpleNamespace(
         last_known=lambda: Record(secret="", nodes=entries, **fields),
         removed=tuple,
-        report=Report(activity="primary", session_count_max=200, load=load),
+        report=Report(activity="primary", session_count_max=200, load=load, slots=slots),
     )
     config = SimpleNamespace(node=1, postgresql=SimpleNamespace(listen="db:5432", read_listen=""))
     return status(postgresql=describe_postgresql(stored, config))
@@ -134,6 +135,10 @@ CASES = [
     ("PostgresqlConnections", "its 200 connections", [postgresql(connection_count=180)]),
     ("PostgresqlLongTransaction", "process 7", [postgresql(oldest_transaction_s=3_601, oldest_transaction_pid=7)]),
     ("PostgresqlBlocked", "behind a prepared", [postgresql(longest_block_s=31)]),
+    ("PostgresqlSlotLost", "feed is lost: why", [postgresql(slot={"loss": "why", "exists": False})]),
+    ("PostgresqlSlotLost", "feed was lost and created again", [postgresql(slot={"loss": "why"})]),
+    ("PostgresqlSlotAtRisk", "feed, because why", [postgresql(slot={"risk": "why", "has_failover": True})]),
+    ("PostgresqlSlotForgotten", "feed has not advanced", [postgresql(slot={"is_forgotten": True})]),
     ("PostgresqlDegraded", "lacks the extension", [postgresql(entry={"lacks": "the extension"})]),
     ("PostgresqlDegraded", "only the nodes [2]", [postgresql(record={"settings_of_nodes": {2: {}}})]),
     ("Drill", "isolate ends in 9 s", [status(drill="isolate", numbers={"drill_remaining_seconds": 9})]),

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from quorate.kernel.errors import Refused
 from quorate.node.server.postgresql.commands import PostgresqlCommands
 from quorate.node.server.postgresql.stored_record import PostgresqlRecord
-from quorate.postgresql.channel import Report
+from quorate.postgresql.channel import Report, SlotReport
 from quorate.postgresql.record import Entry, Record, decode_record, encode_record
 
 NODES = {node: Entry(f"db{node}:5432", f"db{node}:7280") for node in (1, 2, 3)}
@@ -49,6 +49,12 @@ def switch_over(stored, node=0):
 
 def test_the_successor_is_the_standby_with_the_least_to_replay():
     assert switch_over(StoredInMemory(lambda record: elected(record, record.preferred))) == 3
+
+
+def test_a_standby_that_has_a_copy_of_a_slot_comes_before_a_more_current_one():
+    stored = StoredInMemory(lambda record: elected(record, record.preferred))
+    stored.report = replace(stored.report, slots=(SlotReport(name="feed", copies=(2,)),))
+    assert switch_over(stored) == 2
 
 
 def test_the_answer_is_the_node_that_was_elected_and_not_the_one_that_was_asked_for():

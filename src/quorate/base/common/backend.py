@@ -124,6 +124,32 @@ class RelayLoad(msgspec.Struct, frozen=True):
     processor_s: float
 
 
+class SlotInfo(msgspec.Struct, frozen=True, kw_only=True):
+    """A replication slot that a user has made in a real PostgreSQL."""
+
+    name: str
+    # Empty for a physical slot.
+    database: str = ""
+    # False if it is gone or invalid.
+    exists: bool = True
+    has_failover: bool = False
+    is_active: bool = False
+    # The WAL that it keeps, and whether that needs attention.
+    held_bytes: int = 0
+    is_forgotten: bool = False
+    # The standbys with a copy that could take its place.
+    copies: tuple[int, ...] = ()
+    # Why a failover could lose it now; empty if it could not.
+    risk: str = ""
+    # Why it is lost. That stays until it is acknowledged, also if a new slot has its name.
+    loss: str = ""
+
+    @property
+    def would_survive(self) -> bool:
+        """Whether any standby could take over with it now."""
+        return self.exists and not self.risk
+
+
 class PostgresqlInfo(msgspec.Struct, frozen=True, kw_only=True):
     """The real PostgreSQL that the cluster runs, as one node sees it."""
 
@@ -172,6 +198,13 @@ class PostgresqlInfo(msgspec.Struct, frozen=True, kw_only=True):
     oldest_report_s: float = 0.0
     # Whether its release guards the source of a move, and keeps a restored copy from continuing one.
     watches_moves: bool = False
+    # Only on the primary, sorted by name.
+    slots: list[SlotInfo] = []
+
+    @property
+    def endangered_slots(self) -> list[SlotInfo]:
+        """The slots that ask to survive a failover, but might not."""
+        return [slot for slot in self.slots if slot.has_failover and slot.risk and len(self.members) > 1]
 
     @property
     def missing_standbys(self) -> list[int]:

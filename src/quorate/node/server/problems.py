@@ -36,6 +36,7 @@ _SEVERITIES: Final = {
     "QuoratePostgresqlDown": "page",
     "QuoratePostgresqlDiskShort": "page",
     "QuoratePostgresqlWraparound": "page",
+    "QuoratePostgresqlSlotLost": "page",
     "QuorateUpgradeNotFinalized": "info",
     "QuorateDrill": "info",
     "QuorateDeadLetters": "info",

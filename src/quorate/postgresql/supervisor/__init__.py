@@ -14,6 +14,7 @@ lags           which standbys keep up, and which could take over
 checkpoints    those before a stop; progress tells slow work from a hang
 analysis       gives autovacuum its counters back after a promotion
 subscriptions  their commits wait for the standbys too
+slots          those of users, with their ledger; slot_rules decides, and slot_copies has the part of a standby
 standby        following, and noticing that it is stuck
 repair         initdb, rewind and clone; wal_fetch gets the WAL of a member that cannot run
 wal_spool      the WAL that is written during a clone

@@ -101,6 +101,7 @@ class Instance:
         self._name = f"quorate-{setup.node}-{hashlib.sha256(bytes(home.path.resolve())).hexdigest()[:8]}"
         self._of_start: dict[str, str] = {}
         self._of_role: dict[str, str] = {}
+        self._of_streams: dict[str, str] = {}
         self._holds_wal = False
         # Whether a primary has shut down, and only its postmaster may be left.
         self._is_exiting = False
@@ -214,7 +215,7 @@ class Instance:
     def configure(self, **of_role: str) -> None:
         """Change some settings of this run, and have the server read its files again."""
         self._of_role |= of_role
-        settings = self._of_start | self._of_role
+        settings = self._of_start | self._of_streams | self._of_role
         if self._holds_wal:
             settings["wal_keep_size"] = held_wal_size(settings)
         self.home.write(self.home.path / "postgresql.conf", settings_text(settings))
@@ -248,6 +249,12 @@ class Instance:
         if is_needed != ("hot_standby_feedback" in self._of_role):
             self._of_role.pop("hot_standby_feedback", None)
             self.configure(**({"hot_standby_feedback": "off"} if is_needed else {}))
+
+    def configure_streams(self, settings: dict[str, str]) -> None:
+        """Replace the settings for copies of slots, or for subscriptions. They last until the next fence."""
+        if settings != self._of_streams:
+            self._of_streams = settings
+            self.configure()
 
     def _settings_of(self, setup: Setup, programs: Programs) -> dict[str, str]:
         home = self.home
@@ -362,7 +369,7 @@ class Instance:
         self.install_certificates()
         self.release = "".join(re.findall(r"\(PostgreSQL\) (\S+)", programs.run("postgres", "--version")))
         self.loaded, self._of_start = self.setup, self._settings_of(self.setup, programs)
-        self._of_role = {"synchronous_standby_names": NO_STANDBY}
+        self._of_role, self._of_streams = {"synchronous_standby_names": NO_STANDBY}, {}
         self._holds_wal = True
         self._log_offset = self._log_bytes()
         self.note_settings()
@@ -522,14 +529,18 @@ class Instance:
         return "is older than one that this node has had" if self.high_water.is_above(copy) else ""
 
     def _has_ended_receiver(self) -> bool:
-        """A reload is not enough: the server ends the receiver only when it has no WAL left to replay."""
+        """A reload is not enough: the server ends the receiver only when it has no WAL left to replay.
+
+        The worker that copies slots ends too, because a promotion would wait for its request to a frozen primary.
+        """
         if not self._of_role.get("primary_conninfo"):
             return True
 
         def has_none() -> bool:
-            _send(receivers := self._processes("walreceiver"), signal.SIGTERM)
+            _send(receivers := self._processes("walreceiver", "slotsync worker"), signal.SIGTERM)
             return not receivers
 
+        self._of_streams = {}
         self.configure(primary_conninfo="", primary_slot_name="")
         # It ends after its last sync. To kill the server instead would cost a recovery from its last restartpoint.
         progress = self.progress("walreceiver")

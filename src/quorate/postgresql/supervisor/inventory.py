@@ -47,7 +47,6 @@ NEEDS_RESTART: Final = "a restart for its updated library"
 
 _SPARE_CONNECTIONS: Final = "SELECT current_setting('max_connections')::int / 5"
 _DATABASES: Final = "SELECT oid, datname, datallowconn AND datconnlimit <> -2 FROM pg_database ORDER BY 2"
-_LOGICAL_SLOTS: Final = "SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' ORDER BY 1"
 _MACHINE: Final = """SELECT pg_is_in_recovery(), (SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'),
 current_setting('dynamic_library_path'), current_setting('server_version')"""
 # Each row has a kind and a name. A collation also has the statement that records this machine's version.
@@ -70,7 +69,7 @@ WHERE lower(setting) ~ '^synchronous_commit={WEAK_COMMIT}$'
 UNION ALL SELECT format('the subscription %s in the database %s', subname, datname),
   'synchronous_commit=' || subsynccommit
 FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE lower(subsynccommit) ~ '^{WEAK_COMMIT}$' ORDER BY 1"""
-_LIBRARY_OF_THE_RECEIVER: Final = "libpqwalreceiver"
+_LIBRARY_OF_THE_RECEIVER: Final = "$libdir/libpqwalreceiver"
 _CLOSED_FOR_VERSION: Final = (
     "the database {database} is closed, because its indexes were sorted by another version of the collation "
     "{collation}; run `quorate postgresql repair-collations`"
@@ -180,8 +179,6 @@ class Inventory:
             [[is_standby, library_folder, library_path, release]] = session.rows(_MACHINE)
             available = {name for (name,) in session.rows("SELECT name FROM pg_available_extensions")}
             bypasses = [f"{owner} has {setting}" for owner, setting in session.rows(_WEAK_COMMITS)]
-            if slots := [name for (name,) in session.rows(_LOGICAL_SLOTS)]:
-                bypasses.append(f"a failover loses the logical replication slots {listed(slots)}")
             databases = session.rows(_DATABASES)
             # Clients wait for a requested pass, so it can have their connections and cores. Others take one of each.
             spare_count = 1 if self.is_current else int(session.rows(_SPARE_CONNECTIONS)[0][0])

@@ -20,7 +20,12 @@ from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.lags import Lags, Sender
 from quorate.postgresql.supervisor.own_roles import OwnRoles, is_lockout
 from quorate.postgresql.supervisor.readers import AbandonedHorizons
-from quorate.postgresql.supervisor.subscriptions import make_subscriptions_synchronous
+from quorate.postgresql.supervisor.slots import Slots
+from quorate.postgresql.supervisor.subscriptions import (
+    admit_subscriptions,
+    bar_subscriptions,
+    make_subscriptions_synchronous,
+)
 from quorate.postgresql.supervisor.unlogged_sequences import BlankSequences
 from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES, has_first_page, read_history, segment_name
 
@@ -43,7 +48,7 @@ _WITHOUT_COMMIT: Final = "SELECT pg_logical_emit_message(false, 'quorate', '')"
 _NO_TRANSACTION_ID: Final = "54000"
 _STANDBYS: Final = """SELECT application_name, pid, flush_lsn, coalesce(replay_lsn, '0/0'), flush_lsn >= {}
 FROM pg_stat_replication WHERE state IN ('streaming', 'catchup') AND flush_lsn IS NOT NULL"""
-_SLOTS: Final = f"""SELECT slot_name, active, wal_status, xmin FROM pg_replication_slots
+_SLOTS: Final = f"""SELECT slot_name, active, wal_status, coalesce(xmin, catalog_xmin) FROM pg_replication_slots
 WHERE slot_name ^@ '{SLOT_PREFIX}'"""
 _HAS_DAMAGE: Final = f"""SELECT (SELECT sum(checksum_failures) > 0 FROM pg_stat_database)
   OR EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = '{DAMAGE_SLOT}')"""
@@ -57,6 +62,7 @@ class Primary:
         self._node = instance.setup.node
         self.claimed_s = instance.clock.now_s
         self.lags = Lags()
+        self.slots = Slots(instance, record.epoch)
         # Whether the standbys must take over, because this copy no longer has the last commits.
         self.has_lost_wal = False
         self.is_read_only = False
@@ -97,7 +103,10 @@ class Primary:
         """
         instance, home, epoch = self._instance, self._instance.home, self._record.epoch
         assert instance.server is not None, "it has claimed with a running server"
+        self.slots.former_epoch = position.timeline
         instance.hold_wal(is_needed=True)
+        if len(members) > 1:
+            bar_subscriptions(instance)
         instance.configure(synchronous_standby_names=self._standby_list(members))
         self._may_skip_standbys = len(members) == 1
         # A server that starts beside the empty history files would take one of them for its target, and fail.
@@ -228,6 +237,10 @@ class Primary:
         """Look at the standbys, keep a slot for each, and write a commit, by which they see that this server works."""
         self.own_roles.undo_changes()  # first, because the session does not survive an error
         self._hasten_first_checkpoint()
+        if record.is_serving:
+            admit_subscriptions(self._instance)
+        # Before any standby can stream, so that each copy of this timeline has the ledger of this epoch.
+        self.slots.look(record, self.lags.lag_bytes, is_space_tight=is_space_tight)
         self._keep_slots(standbys, is_space_tight=is_space_tight)
         self._look_at_standbys()
         self._awaited &= {*standbys} - {*self.lags.acknowledging}
@@ -274,6 +287,7 @@ class Primary:
 
     def close(self) -> None:
         """End its work in the background."""
+        self.slots.close()
         if self._analysis is not None:
             self._analysis.close()
 

@@ -1,8 +1,9 @@
 """Limits the dead rows that the primary keeps for the readers of its standbys.
 
-With a read port, a standby reports its oldest snapshot to the primary, whose vacuum then keeps the rows that this
-snapshot can see. The primary stores that *horizon* in the standby's slot. So three things need a limit: the transaction
-of a reader, the lag of the replay, whose own horizon is also reported, and the horizon of a standby that has gone.
+With a read port or copies of slots, a standby reports its oldest snapshot to the primary, whose vacuum then keeps the
+rows that this snapshot can see. The primary stores that *horizon* in the standby's slot. So three things need a limit:
+the transaction of a reader, the lag of the replay, whose own horizon is also reported, and the horizon of a standby
+that has gone.
 """
 
 import logging

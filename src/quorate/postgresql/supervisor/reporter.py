@@ -54,6 +54,7 @@ class Reporter:
                 bypasses=[*self.inventory.findings.bypasses, *primary.own_roles.notes] if primary else [],
                 move_problems=self.moves.problems,
                 move_notes=self.moves.notes,
+                slots=primary.slots.reports if primary else (),
                 tuned=self.instance.tuned,
                 release=self.instance.release,
                 session_count_max=session_count_max(self.instance.setup),

@@ -79,10 +79,10 @@ class Routine:
         self._failures.note_success()
 
     def _look_as_standby(self, standby: Standby, signs: Signs) -> None:
-        home = self._instance.home
-        if self._space.level >= Space.TIGHT:
+        home, is_space_tight = self._instance.home, self._space.level >= Space.TIGHT
+        if is_space_tight:
             self._instance.hold_wal(is_needed=False)
-        match standby.look(is_primary_up=signs.history is not None):
+        match standby.look(is_primary_up=signs.history is not None, is_space_tight=is_space_tight):
             case Condition.STREAMING:
                 home.save_note(replace(home.note(), is_standby=True))
                 self._instance.hold_wal(is_needed=False)

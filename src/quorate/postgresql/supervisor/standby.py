@@ -13,6 +13,7 @@ from quorate.postgresql.steps import Fault
 from quorate.postgresql.supervisor.home import SLOT_PREFIX
 from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.readers import limit_readers
+from quorate.postgresql.supervisor.slot_copies import SlotCopies
 from quorate.postgresql.supervisor.wal_files import has_first_page, segment_name
 
 log = logging.getLogger("quorate.postgresql")
@@ -20,10 +21,6 @@ log = logging.getLogger("quorate.postgresql")
 _STATE: Final = """SELECT pg_last_wal_replay_lsn(), (SELECT status FROM pg_stat_wal_receiver),
 pg_get_wal_replay_pause_state()"""
 _OLDEST_SEGMENT: Final = """SELECT min(substr(name, 9) COLLATE "C") FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'"""
-# A former primary's logical slots stand still, and the new primary removes the rows of the catalog that they need.
-# They would hold WAL, and after a later promotion repeat old changes or decode them wrongly.
-_DROP_LOGICAL_SLOTS: Final = """SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots
-WHERE slot_type = 'logical' AND NOT active"""
 _IDLE_S: Final = 3.0
 _STUCK_S: Final = 15.0
 
@@ -56,7 +53,7 @@ class Standby:
         self._answered_s = self._moved_s = self._asked_s = instance.clock.now_s
         self._replayed = ""
         self._recovery = instance.progress("startup", polls=True)
-        self._may_have_logical_slots = True
+        self._slots = SlotCopies(instance, record.epoch)
         self.error = ""
         self.oldest_report_s = 0.0
         # Set by the routine, after a look.
@@ -74,15 +71,14 @@ class Standby:
             self._addresses = addresses
             stream_from(self._instance, self._record, self._record.standby_name(self._instance.setup.node))
 
-    def look(self, *, is_primary_up: bool) -> Condition:
+    def look(self, *, is_primary_up: bool, is_space_tight: bool = False) -> Condition:
         """Judge by progress and not by time, so that a long recovery is never interrupted."""
         clock = self._instance.clock
         try:
             [[replayed, receiver, pause]] = self._instance.sql.rows(_STATE)
-            if self._may_have_logical_slots and receiver == "streaming":
-                self._instance.sql.rows(_DROP_LOGICAL_SLOTS)
-                self._may_have_logical_slots = False
-            if self._instance.setup.read_listen:
+            if receiver == "streaming":
+                self._slots.look(is_space_tight=is_space_tight)
+            if self._instance.setup.read_listen or self._slots.has_feedback:
                 self.oldest_report_s = limit_readers(self._instance)
         except SqlFailed as error:
             if not error.state:

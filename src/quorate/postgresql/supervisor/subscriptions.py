@@ -4,6 +4,11 @@ A subscription ignores the server's `synchronous_commit`, and its own is `off` b
 publisher once they are on this disk, and never gets them again after a failover. With `on`, its worker confirms a
 commit only after the wait for the standbys. A running worker reads the change between two transactions.
 
+A worker that starts confirms all that this copy has applied. After a promotion, a majority may lack the last of that,
+so no worker may start until the epoch serves. PostgreSQL has no setting for this that a reload changes. But each worker
+first loads the library `libpqwalreceiver` by its bare name, which nothing else on a primary does. So for that time, an
+empty file of that name comes first in `dynamic_library_path`. The worker fails, and its launcher tries again.
+
 Source: "CREATE SUBSCRIPTION" in the manual of PostgreSQL, and `maybe_reread_subscription` in its worker.c.
 """
 
@@ -13,6 +18,7 @@ from dataclasses import replace
 from typing import Final
 
 from quorate.postgresql.session import Session, SqlFailed, quoted_name
+from quorate.postgresql.supervisor.instance import Instance
 
 log = logging.getLogger("quorate.postgresql")
 
@@ -25,6 +31,25 @@ WHERE lower(subsynccommit) ~ '^{WEAK_COMMIT}$' AND datallowconn AND datconnlimit
 _CHANGE: Final = """SET synchronous_commit = local; SET lock_timeout = '100ms';
 ALTER SUBSCRIPTION {} SET (synchronous_commit = on)"""
 _TIMEOUT_S: Final = 1.0
+# The error of a worker names it.
+_BARRING_FOLDER: Final = "subscriptions-wait-for-a-majority"
+
+
+def bar_subscriptions(instance: Instance) -> None:
+    """Before a promotion, keep their workers from starting."""
+    folder, setup = instance.home.path / _BARRING_FOLDER, instance.loaded
+    if not (library := folder / "libpqwalreceiver").exists():
+        instance.home.make_folder(folder)
+        instance.home.write(library, "")
+    usual = (setup.cluster_settings | setup.settings).get("dynamic_library_path") or "$libdir"
+    if ":" not in str(folder):  # the setting has no escape for its separator
+        instance.configure_streams({"dynamic_library_path": f"{folder}:{usual}"})
+
+
+def admit_subscriptions(instance: Instance) -> None:
+    """Allow their workers to start, once a majority has the WAL from before the promotion."""
+    # With the value for standbys, a worker that keeps failing would log in at its publisher twenty times a second.
+    instance.configure_streams({"wal_retrieve_retry_interval": "500ms"})
 
 
 def make_subscriptions_synchronous(sql: Session) -> None:

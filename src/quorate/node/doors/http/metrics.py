@@ -104,6 +104,12 @@ def _put_postgresql(page: _Page, info: PostgresqlInfo) -> None:
     page.put("postgresql_disk_is_short", int(info.is_short_of_space))
     problems = [problem for problem in info.problems if problem.alert == "QuoratePostgresqlDegraded"]
     page.put("postgresql_problems", len(problems))
+    page.put("postgresql_slots_lost", len([slot for slot in info.slots if slot.loss]))
+    page.put("postgresql_slots_at_risk", len(info.endangered_slots))
+    page.put("postgresql_slots_forgotten", len([slot for slot in info.slots if slot.is_forgotten]))
+    for slot in info.slots:
+        page.put("postgresql_slot_would_survive", int(slot.would_survive), slot=slot.name)
+        page.put("postgresql_slot_held_bytes", slot.held_bytes, slot=slot.name)
     if (load := info.load) is None:
         return
     page.put("postgresql_standbys_missing", len(info.missing_standbys))

@@ -71,7 +71,7 @@ class PostgresqlCommands:
         return await self.stored.update(lambda record: record)
 
     async def _switch_over(self, wanted: int, *, may_end_sessions: bool) -> int:
-        """Return the new primary. With 0, it is the standby that has the least WAL to replay."""
+        """Return the new primary. With 0, it is the standby with the most slots, and then the least to replay."""
         before = await self._current()
         if not before.is_serving:
             raise Refused("PostgreSQL has no primary now; `quorate postgresql status` says why")
@@ -85,7 +85,7 @@ class PostgresqlCommands:
         lags = self._replay_lags()
         others = [node for node in before.members if node != before.primary and wanted in (0, node)]
         # A handover that has begun goes on, because a caller may repeat its request.
-        others.sort(key=lambda node: (node != before.preferred, lags.get(node, math.inf)))
+        others.sort(key=lambda node: (node != before.preferred, -self._copy_count(node), lags.get(node, math.inf)))
         for node in (node for node in others if before.nodes[node].may_succeed(before.nodes[before.primary])):
             drains.begin_switchover(before.epoch, may_end_sessions=may_end_sessions)
             await self.stored.update(partial(_preferring, node=node, epoch=before.epoch))
@@ -108,6 +108,11 @@ class PostgresqlCommands:
         late = [f"node {node} has {lags[node] >> 20:,} MiB to replay" for node in others if lags.get(node, 0) >> 20]
         why = ", and ".join(late) or "`quorate postgresql status` says why"
         raise Refused(f"{who}, so node {before.primary} stays the primary; {why}")
+
+    def _copy_count(self, node: int) -> int:
+        """Return the number of slots that a standby would keep, if this node has the primary."""
+        slots = self.stored.report.slots if self.stored.report else ()
+        return len([slot for slot in slots if node in slot.copies])
 
     def _replay_lags(self) -> dict[int, int]:
         """Return the bytes that each standby has not replayed, if this node measures them."""

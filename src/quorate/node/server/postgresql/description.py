@@ -4,10 +4,11 @@ from collections.abc import Iterator
 
 import msgspec
 
-from quorate.base.common.backend import PostgresqlInfo, PostgresqlLoad, Problem, RelayLoad
+from quorate.base.common.backend import PostgresqlInfo, PostgresqlLoad, Problem, RelayLoad, SlotInfo
 from quorate.kernel.errors import Corrupt
 from quorate.node.server.config import Config
 from quorate.node.server.postgresql.load_problems import load_problems, problem
+from quorate.node.server.postgresql.slot_problems import slot_problems
 from quorate.node.server.postgresql.stored_record import PostgresqlRecord
 from quorate.postgresql.channel import Report
 from quorate.postgresql.collations import OUTDATED
@@ -59,6 +60,7 @@ def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlI
         read_route=report.read_route,
         read_session_count=report.read_session_count,
         oldest_report_s=report.oldest_report_s,
+        slots=[SlotInfo(**msgspec.structs.asdict(slot)) for slot in report.slots],
     )
     own = [*report.problems, *_of_settings(report)]
     if stored.report is None and config.postgresql.listen:
@@ -67,6 +69,7 @@ def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlI
         *(problem("Down", text) for text in _of_election(record)),
         *(found for node, entry in entries.items() for found in _of_entry(node, entry)),
         *load_problems(info),
+        *slot_problems(info),
         *(problem("Degraded", text) for text in _of_record(record)),
         *(Problem(f"PostgreSQL: {text}", "QuoratePostgresqlDegraded") for text in own),
         *(problem("Degraded", text) for text in report.move_problems),
