@@ -472,6 +472,20 @@ def repairs(
 
 
 @app.command()
+def moves(
+    size_mb: Annotated[int, typer.Option(min=1, help="The size of the database.")] = 2_000,
+    tables: Annotated[int, typer.Option(min=1, help="The number of its tables, each with a sequence.")] = 200,
+    rounds: Annotated[int, typer.Option(min=1, help="How often it is switched in and back.")] = 5,
+) -> None:
+    """Move a database into the nodes' PostgreSQL and back under writes, and measure the pauses."""
+    from benchmarks.postgresql.moves import measure_moves
+
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are stopped
+    if not measure_moves(typer.echo, size_mb=size_mb, table_count=tables, round_count=rounds):
+        raise typer.Exit(1)
+
+
+@app.command()
 def shop_soak(
     output: Annotated[Path, typer.Argument(help="A new directory for the samples, the data and the logs.")],
     minutes: Annotated[float, typer.Option(min=1)] = 120,

@@ -164,6 +164,12 @@ class Cluster:
         address = Address(HOST, parse_address(load_config(self._paths[node]).postgresql.server, "server").port)
         return Session(Login(address, OPERATOR_ROLE, password_of(OPERATOR_ROLE, secret), "app"), None)
 
+    def admin_options(self) -> list[str]:
+        """Return the options with which a command of `quorate` reaches it."""
+        at = ",".join(load_config(path).listen.redis for path in self._paths.values())
+        files = {"--admin-password": f"@{self.directory}/admin-password", "--authority": f"{self.directory}/ca.pem"}
+        return ["--at", at, *(word for option in files.items() for word in option)]
+
     def _read(self, name: str) -> str:
         return (self.directory / name).read_text(encoding="utf-8")
 

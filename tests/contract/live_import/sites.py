@@ -31,11 +31,11 @@ UNION ALL SELECT subname FROM pg_subscription JOIN pg_database d ON d.oid = subd
 
 
 class Source:
-    def __init__(self, programs, directory):
-        self.directory, self.log = directory, directory / "log"
+    def __init__(self, programs, directory, host, port):
+        self.directory, self.log, self.host, self.port = directory, directory / "log", host, port
         programs.give(directory)
         settings = (
-            f"listen_addresses = '{ADDRESS}'\nunix_socket_directories = '{directory}'\nwal_level = logical\n"
+            f"listen_addresses = '{host}'\nport = {port}\nunix_socket_directories = '{directory}'\nwal_level = logical\n"
             "max_replication_slots = 40\nmax_wal_senders = 40\nmax_logical_replication_workers = 20\n"
             "max_worker_processes = 30\nmax_prepared_transactions = 2\ntimezone = 'Asia/Tokyo'\n"
         )
@@ -60,7 +60,9 @@ class Source:
         self.server.wait_until_ready(60)
 
     def superuser(self, database):
-        return psycopg.connect(host=str(self.directory), user="postgres", dbname=database, autocommit=True)
+        return psycopg.connect(
+            host=str(self.directory), port=self.port, user="postgres", dbname=database, autocommit=True
+        )
 
     @contextlib.contextmanager
     def showing_log(self):
@@ -72,9 +74,9 @@ class Source:
 
 
 @contextlib.contextmanager
-def running_source(directory):
+def running_source(directory, host=ADDRESS, port=5432):
     with tempfile.TemporaryDirectory(prefix="quorate-source-") as name:
-        source = Source(Programs(directory and Path(directory)), Path(name))
+        source = Source(Programs(directory and Path(directory)), Path(name), host, port)
         try:
             yield source
         finally:
@@ -89,7 +91,7 @@ class Site:
         self.new_url = ""
 
     def url(self, user="customer"):
-        return f"postgresql://{user}:{quote(PASSWORD, safe='')}@{ADDRESS}/{self.name}"
+        return f"postgresql://{user}:{quote(PASSWORD, safe='')}@{self.source.host}:{self.source.port}/{self.name}"
 
     def create(self, statements=SHOP, owner="customer"):
         with self.source.superuser("postgres") as sql:
@@ -111,6 +113,17 @@ class Site:
 
     def force_back(self, options="", status=0):
         return self.rig.cli(f"quorate postgresql move force-back {shlex.quote(self.url())} {options}", status)
+
+    def cut_way_back(self):
+        """Keep the source from following, as the loss of the cluster does."""
+        with self.rig.serving()[0].superuser(self.name) as sql:
+            slots = "FROM pg_replication_slots WHERE database = current_database()"
+            [(name,)] = sql.execute(f"SELECT slot_name {slots}")
+            sql.execute(f"ALTER ROLE {name} NOLOGIN")
+            sql.execute(f"SELECT pg_terminate_backend(active_pid, 5000) {slots}")
+        with self.source.superuser(self.name) as sql:
+            workers = f"SELECT FROM pg_stat_subscription WHERE subname = '{name}' AND received_lsn IS NOT NULL"
+            wait_until(lambda: not sql.execute(workers).rowcount, "the end of the worker")
 
     def old(self):
         return psycopg.connect(self.url(), autocommit=True)
@@ -148,7 +161,7 @@ class Site:
             found = sql.execute(_TRACES).fetchall()
         primary = self.rig.serving()[0]
         with primary.superuser("postgres") as sql:
-            exists = sql.execute("SELECT FROM pg_database WHERE datname = %s", [self.name]).fetchall()
+            exists = sql.execute("SELECT FROM pg_database WHERE datname = %s", [self.name]).rowcount
             unused = "rolname ~ '^quorate_(move|back|import)_' AND right(rolname, 12) NOT IN"
             found += sql.execute(
                 f"SELECT rolname FROM pg_roles WHERE {unused} (SELECT right(subname, 12) FROM pg_subscription)"

@@ -32,7 +32,7 @@ _LAST_DRAIN_S: Final = 10.0
 _COPY_SLOTS: Final = r"""SELECT slot_name FROM pg_replication_slots
 WHERE database = current_database() AND slot_name ~ '^pg_\d+_sync_' AND NOT active"""
 _IS_STREAMING: Final = """SELECT EXISTS (SELECT FROM pg_stat_subscription
-WHERE subname = '{}' AND pid IS NOT NULL AND last_msg_receipt_time > now() - interval '10 s')"""
+WHERE subname = '{}' AND received_lsn IS NOT NULL AND last_msg_receipt_time > now() - interval '10 s')"""
 
 
 def finish(cluster: Cluster, database: str, report: Report, *, drops_copy: bool) -> None:
