@@ -28,6 +28,8 @@ from quorate.postgresql.session import SqlFailed, quoted_text
 # that is 17 GB. A disk that a database fills to 70 % has four times this share free.
 _WAL_SHARE: Final = 0.1
 _WAL_BYTES_MIN: Final = 2 << 30
+# The copy also needs room for its WAL.
+_ROOM_FACTOR: Final = 1.2
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -54,7 +56,8 @@ def import_live(
     """Begin or continue a move, and print the settings for an application."""
     if facts.version < SOURCE_VERSION_MIN:
         raise Refused(f"--live needs PostgreSQL {SOURCE_VERSION_MIN} or later, and the source runs {facts.version}")
-    if old := [node for node, status in ask_all(access).items() if not parsed_info(status["postgresql"]).watches_moves]:
+    infos = {node: parsed_info(status["postgresql"]) for node, status in ask_all(access).items()}
+    if old := [node for node, of_node in infos.items() if not of_node.watches_moves]:
         raise Refused(f"the nodes {sorted(old)} run a release that cannot watch a move; upgrade them")
     clients = newest_clients()
     with Link(clients, source) as link:
@@ -74,7 +77,10 @@ def import_live(
         cluster_title=f"{staging.database} at {hosts_of(ports)['host']}",
         scope=Scope(*importer.exclusions, tuple(sorted(map(table_name, options.empty_tables)))),
         plan=Plan(wal_bytes_max, {} if options.is_one_way else way_back),
+        has_wal_limit=bool(options.wal_limit),
         redirects=options.redirects,
+        needed_bytes=round(_ROOM_FACTOR * facts.size_bytes),
+        free_bytes=min(infos[node].free_bytes for node in info.members if node in infos),
         report=partial(echo, err=True),
     ).run(only_checks=options.only_checks)
     if options.only_checks:

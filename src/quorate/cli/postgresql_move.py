@@ -10,7 +10,7 @@ from quorate.base.common.backend import PostgresqlInfo
 from quorate.base.env import parse_address
 from quorate.cli.access import Access, for_new_database
 from quorate.cli.output import echo
-from quorate.cli.postgresql_access import ask_info, authority_of, superuser_session
+from quorate.cli.postgresql_access import ask_info, authority_of, current_info, superuser_session
 from quorate.kernel.errors import UsageError
 from quorate.postgresql.imports.clients import Clients, installed_clients
 from quorate.postgresql.imports.source import read_facts, source_at
@@ -22,17 +22,21 @@ from quorate.postgresql.moves.link import CLIENT_VERSION_MIN, Link
 from quorate.postgresql.moves.move import Move, opened_move
 from quorate.postgresql.moves.record import Phase
 from quorate.postgresql.moves.side import Relation, Side
-from quorate.postgresql.moves.stream import progress_text
+from quorate.postgresql.moves.stream import StreamState, progress_text
 
 app = typer.Typer(help="Switch, take back and end the move that `import --live` has begun.", no_args_is_help=True)
 
 _PAUSE_S_MAX: Final = 5.0
+_DRAIN_S: Final = 2.0
 _SKIPPED_COUNT: Final = 1_000_000
 _report = partial(echo, err=True)
 
 Name = Annotated[str, typer.Argument(help="The database in the cluster.")]
 PauseLimit = Annotated[
     float, typer.Option(help="After this many seconds without writes, give up and open the same side again.", min=0.1)
+]
+SkipComparison = Annotated[
+    bool, typer.Option("--skip-comparison", help="Do not compare the rows again after a restart or a migration.")
 ]
 SkipIds = Annotated[int, typer.Option(help="Move each sequence this far ahead.", min=0)]
 
@@ -70,6 +74,19 @@ def _cluster(access: Access) -> Cluster:
     return cluster_of(access, ask_info(access)[1], newest_clients())
 
 
+def _way_back_text(access: Access, move: Move) -> str:
+    risks = [slot.risk for slot in current_info(access).slots if slot.name == move.outward.name and slot.exists]
+    return health.way_back_text(move, risks[0] if risks else "the primary has not seen its slot yet")
+
+
+def _is_following(move: Move, state: StreamState) -> bool:
+    """A worker that keeps failing is connected for a moment each time."""
+    if not state.is_enabled or move.stream.has_drained(_DRAIN_S):
+        return state.is_enabled
+    later = move.stream.state()
+    return later.is_connected and later.error_count == state.error_count
+
+
 @app.command()
 @for_new_database
 def status(name: Name, access: Access) -> None:
@@ -84,8 +101,10 @@ def status(name: Name, access: Access) -> None:
             echo("follows:  nothing, because the move began with --one-way")
         elif not state.is_lost:
             echo(f"follows:  {move.follower.title}, {peers[move.follower]}; {progress_text(state)}")
-        echo(f"way back: {health.way_back_text(move)}")
-        problems = [*health.of_schema(move), *health.of_streams(move, state, idle), *health.of_connection(move, state)]
+        echo(f"way back: {_way_back_text(access, move)}")
+        problems = [*health.of_schema(move), *health.of_streams(move, state, idle)]
+        if move.is_wanted(move.stream) and not state.is_lost and not _is_following(move, state):
+            problems.append(health.of_stop(move, state))
         if not move.plan.is_copied:
             echo("the copy has not been compared yet; `quorate postgresql import --live` waits for it, and does that")
     for problem in problems:
@@ -96,23 +115,27 @@ def status(name: Name, access: Access) -> None:
 
 @app.command()
 @for_new_database
-def switch(name: Name, access: Access, pause_limit: PauseLimit = _PAUSE_S_MAX) -> None:
+def switch(
+    name: Name, access: Access, pause_limit: PauseLimit = _PAUSE_S_MAX, skip_comparison: SkipComparison = False
+) -> None:
     """Send the writes to the cluster, after a short pause. From then on the source follows it."""
     with opened_move(_cluster(access), name, _report) as move:
-        _hand_over(move, move.cluster, pause_limit)
-        echo(f"way back: {health.way_back_text(move)}")
+        _hand_over(move, move.cluster, pause_limit, skips_comparison=skip_comparison)
+        echo(f"way back: {_way_back_text(access, move)}")
 
 
 @app.command()
 @for_new_database
-def back(name: Name, access: Access, pause_limit: PauseLimit = _PAUSE_S_MAX) -> None:
+def back(
+    name: Name, access: Access, pause_limit: PauseLimit = _PAUSE_S_MAX, skip_comparison: SkipComparison = False
+) -> None:
     """Send the writes to the source again, after a short pause. From then on the cluster follows it."""
     with opened_move(_cluster(access), name, _report) as move:
-        _hand_over(move, move.source, pause_limit)
+        _hand_over(move, move.source, pause_limit, skips_comparison=skip_comparison)
 
 
-def _hand_over(move: Move, target: Side, pause_s_max: float) -> None:
-    if (pause_s := hand_over(move, target, pause_s_max=pause_s_max)) is None:
+def _hand_over(move: Move, target: Side, pause_s_max: float, *, skips_comparison: bool) -> None:
+    if (pause_s := hand_over(move, target, pause_s_max=pause_s_max, skips_comparison=skips_comparison)) is None:
         echo(f"{target.title} takes the writes already")
         return
     echo(f"{target.title} now takes the writes; they were paused for {pause_s:.2f} s")

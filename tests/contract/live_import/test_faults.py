@@ -2,11 +2,16 @@
 
 import concurrent.futures
 import contextlib
+import time
 
 import pytest
 
+from quorate.postgresql.imports.clients import installed_clients
+from quorate.postgresql.imports.source import source_at
+from quorate.postgresql.moves.link import Link
+from quorate.postgresql.moves.side import Side
 from tests.contract.drill import postgresql_rig as drill
-from tests.contract.live_import.sites import Load
+from tests.contract.live_import.sites import SHOP, Load
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
@@ -17,6 +22,13 @@ def fail_over(rig):
     primary.kill()
     rig.serving(after=info.epoch)
     rig.heal()
+
+
+def wait_for_the_look_at_locks(site):
+    looks = "SELECT query_start FROM pg_stat_activity WHERE query LIKE '%FROM pg_locks%' AND pid <> pg_backend_pid()"
+    with site.source.superuser(site.name) as sql:
+        first = wait_until(lambda: sql.execute(looks).fetchall(), "a look at the locks")
+        wait_until(lambda: sql.execute(looks).fetchall() != first, "a second one")
 
 
 def test_both_streams_go_through_failovers(site):
@@ -53,9 +65,7 @@ def test_a_writer_that_stays_open_ends_the_pause(site):
         first.execute("BEGIN; UPDATE accounts SET n = 1 WHERE id = 1")
         pool = stack.enter_context(concurrent.futures.ThreadPoolExecutor())
         switch = pool.submit(site.move, "switch", "--pause-limit 1", status=1)
-        with site.source.superuser(site.name) as sql:  # it now waits for the first, and not for the second
-            waits = "SELECT FROM pg_stat_activity WHERE query LIKE '%FROM pg_locks%' AND pid <> pg_backend_pid()"
-            wait_until(lambda: sql.execute(waits).fetchall(), "the wait before the pause")
+        wait_for_the_look_at_locks(site)  # it now waits for the first, and not for the second
         second.execute("BEGIN; UPDATE accounts SET n = 2 WHERE id = 2")
         first.execute("COMMIT")
         assert f"that of the process {second.info.backend_pid}. Nothing was switched" in switch.result()
@@ -64,6 +74,57 @@ def test_a_writer_that_stays_open_ends_the_pause(site):
     site.move("switch")
     assert site.rows("SELECT sum(n) FROM accounts") == ([(6,)],) * 2
     site.move("finish")
+
+
+def test_a_writer_that_is_prepared_in_the_pause_still_counts(site):
+    site.create()
+    site.import_live()
+    with contextlib.closing(Side(Link(installed_clients()[-1], source_at(site.url())))) as side, site.old() as sql:
+        sql.execute("BEGIN; UPDATE accounts SET n = 1 WHERE id = 1")
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            waiting = pool.submit(side.wait_for_writers, time.monotonic() + 3)
+            wait_for_the_look_at_locks(site)
+            sql.execute("PREPARE TRANSACTION 'late'")
+            assert waiting.result() == [0]
+        sql.execute("COMMIT PREPARED 'late'")
+    site.move("abandon")
+
+
+def test_the_rows_are_compared_again_after_a_restart_of_the_follower(site):
+    """A restore or an asynchronous failover takes rows away that the stream has passed."""
+    site.create()
+    site.import_live()
+    site.move("switch")
+    with site.source.superuser(site.name) as sql:
+        sql.execute("SET session_replication_role = replica; DELETE FROM accounts WHERE id = 20")
+    site.source.server.stop()
+    site.source.start()
+
+    assert "public.accounts has 20 rows in the cluster, and 19 rows in the source" in site.move("back", status=1)
+    if site.source.version >= 16:
+        assert "GRANT SET ON PARAMETER" in site.move("refresh", "--copy-again accounts", status=1)
+        with site.source.superuser(site.name) as sql:
+            sql.execute("GRANT SET ON PARAMETER session_replication_role TO customer")
+    site.move("refresh", "--copy-again accounts")
+    site.move("back")
+    site.move("abandon")
+
+
+def test_a_follower_that_is_behind_commits_without_waiting(site):
+    site.create(f"{SHOP}; CREATE TABLE notes (id serial PRIMARY KEY, text text)")
+    site.import_live()
+    with site.old() as old, site.rig.serving()[0].superuser(site.name) as new:
+
+        def mode():
+            return new.execute("SELECT subsynccommit FROM pg_subscription WHERE subdbid = %s::oid", [oid]).fetchone()[0]
+
+        [(oid,)] = new.execute("SELECT oid FROM pg_database WHERE datname = current_database()")
+        with new.transaction():
+            new.execute("LOCK notes IN SHARE MODE")
+            old.execute("INSERT INTO notes (text) SELECT repeat(md5(n::text), 50) FROM generate_series(1, 25000) AS n")
+            wait_until(lambda: mode() == "off", "commits that do not wait")
+        wait_until(lambda: mode() == "on", "commits that wait again")
+    site.move("abandon")
 
 
 def test_the_source_opens_without_the_cluster(site):

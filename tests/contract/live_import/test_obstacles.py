@@ -11,7 +11,8 @@ CREATE UNLOGGED TABLE scratch (n int PRIMARY KEY); SELECT lo_from_bytea(0, 'larg
 CREATE TABLE documents (data json); ALTER TABLE documents REPLICA IDENTITY FULL;
 CREATE TABLE hidden (n int PRIMARY KEY); ALTER TABLE hidden ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
 CREATE TRIGGER twice BEFORE UPDATE ON hidden FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
-ALTER TABLE hidden ENABLE ALWAYS TRIGGER twice"""
+ALTER TABLE hidden ENABLE ALWAYS TRIGGER twice; ALTER TABLE accounts ADD CONSTRAINT few CHECK (id < 3) NOT VALID;
+CREATE TABLE computed (n int, m int GENERATED ALWAYS AS (n) STORED PRIMARY KEY)"""
 
 
 def test_all_obstacles_are_listed_before_anything_changes(site):
@@ -29,6 +30,8 @@ def test_all_obstacles_are_listed_before_anything_changes(site):
         "public.documents have REPLICA IDENTITY FULL",
         "public.hidden have triggers with ENABLE ALWAYS",
         "large objects",
+        "few of public.accounts are NOT VALID",
+        "keys of public.computed have a generated column",
         'ALTER ROLE "plain" REPLICATION',
         "obstacle to the way back: the login may not create a subscription",
     ):
@@ -83,6 +86,7 @@ def test_a_late_large_object_stops_the_switch(site):
 def test_a_stream_that_keeps_too_much_wal_is_given_up(site):
     site.create()
     site.import_live("--wal-limit 16MB")
+    assert "more than 16.0 MiB" in site.import_live()
     with Load(site.url()) as load, site.old() as sql:
         sql.execute("ALTER TABLE accounts ADD name text")  # the stream stops at the next order
         load.wait_for_more()

@@ -29,20 +29,26 @@ def test_a_restored_cluster_never_continues_a_move(programs):
             return done.stdout + done.stderr
 
         site = Site(None, source, "shop")
-        site.create()
+        site.create("SELECT")
+        original.site._replace(database=site.url()).shop("create")
+        with site.old() as old:
+            old.execute("DROP TABLE effects, relay")
+        original.site._replace(database=site.url()).shop("order", "first")
         url = re.search(r"(?m)^postgresql://\S+", command(original.site, "import", "--live", "--one-way", site.url()))[
             0
         ]
         original.archived_us()
         with original.restored() as restored, site.old() as old:
-            old.execute("INSERT INTO orders (token) VALUES (1)")
+            old.execute("INSERT INTO orders VALUES ('second')")
             with psycopg.connect(url, port=conninfo_to_dict(restored.database)["port"], autocommit=True) as copy:
                 assert copy.execute("SELECT count(*) FROM pg_subscription").fetchone() == (0,)
+                binding = "SELECT cluster FROM quorate_binding"
+                assert copy.execute(binding).fetchone() != old.execute(binding).fetchone(), "its tickets are rebound"
                 with pytest.raises(psycopg.errors.ReadOnlySqlTransaction, match="restored from the time of a move"):
                     copy.execute("DELETE FROM orders")
                 for name in ("switch", "back", "finish", "abandon"):
                     assert "never continues it" in command(restored, "move", name, "shop", status=1)
                 assert "--source-is-stopped" in command(restored, "move", "force-finish", "shop", status=1)
                 command(restored, "move", "force-finish", "shop", "--source-is-stopped")
-                assert copy.execute("INSERT INTO orders (token) VALUES (2) RETURNING id").fetchone()[0] > 1_000_000
+                assert copy.execute("INSERT INTO orders VALUES ('third') RETURNING id").fetchone()[0] > 1_000_000
         assert "equal on both sides" in command(original.site, "move", "compare", "shop")

@@ -102,7 +102,7 @@ def test_a_side_shuts_when_the_other_was_forced_or_has_a_later_turn():
 FORMAT_1 = (
     '{"id":"0123456789ab","phase":"follows","turn":2,"peer":"shop at db","scope":{"excluded_schemas":["provider"],'
     '"excluded_extensions":[],"empty_tables":["public.log"]},"redirects":true,"is_ending":false,"plan":'
-    '{"wal_bytes_max":1048576,"way_back":{"host":"a,b"},"accepted":["00ff"],"is_copied":true,"compared_schema":"ab"},'
+    '{"wal_bytes_max":1048576,"way_back":{"host":"a,b"},"accepted":["00ff"],"is_copied":true,"compared":"ab"},'
     '"format":1}'
 )
 

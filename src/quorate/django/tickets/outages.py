@@ -22,6 +22,8 @@ def connection_failure(error: BaseException) -> ConnectionFailure | None:
     cause = error if isinstance(error, OperationalError | InterfaceError | InternalError) else error.__cause__
     if not isinstance(cause, OperationalError | InterfaceError | InternalError) or tickets.is_own_timeout(error):
         return None
+    if tickets.interruptions.is_of_fence(cause):
+        return ConnectionFailure(tickets.Interruption.FENCED, tickets.source_named(DEFAULT_DB_ALIAS))
     if tickets.sqlstate_of(cause) == tickets.READ_ONLY:
         return ConnectionFailure(tickets.Interruption.READ_ONLY, tickets.source_named(DEFAULT_DB_ALIAS))
     if not tickets.is_server_gone(cause):  # such as a timeout, beside a connection that has failed earlier

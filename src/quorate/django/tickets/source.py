@@ -127,7 +127,7 @@ class DjangoSource(tickets.TicketSource):
         if time.monotonic() < self._missing_until:
             return TableState.MISSING
         run = functools.partial(run_on, wrapper)
-        [[is_writable]] = run(tickets.statements.READ_WRITABLE)
+        [[is_writable]] = run(tickets.statements.READ_PRIMARY)
         if not is_writable:  # a replica is asked each time, because it may be promoted
             return TableState.READ_ONLY
         if self.find_schema(run) is None:

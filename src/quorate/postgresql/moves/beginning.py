@@ -32,6 +32,9 @@ class LiveImport:
         importer: copies the schema, and has the checks of an ordinary import.
         login: that of the source, complete enough for a subscription.
         cluster_title: what the source tells a process that writes to it after the switch.
+        has_wal_limit: whether the user has given the plan's limit. Otherwise a move that has begun keeps its own.
+        needed_bytes: the room for the copy.
+        free_bytes: the least that a member has.
     """
 
     cluster: Cluster
@@ -41,7 +44,10 @@ class LiveImport:
     cluster_title: str
     scope: Scope
     plan: Plan
+    has_wal_limit: bool
     redirects: bool
+    needed_bytes: int
+    free_bytes: int
     report: Report
 
     def run(self, *, only_checks: bool) -> None:
@@ -50,22 +56,24 @@ class LiveImport:
         with contextlib.ExitStack() as stack:
             source = Side(Link(self.cluster.clients, place_of("the source", self.login)))
             stack.callback(source.close)
-            is_new = not self.cluster.has_database(name)
+            is_new, wal_bytes_max = not self.cluster.has_database(name), self.plan.wal_bytes_max
             if not is_new:
                 with contextlib.closing(self.cluster.side(name)) as side:
                     self._require_own(side, source)
+                    if side.record.plan is not None and not self.has_wal_limit:
+                        wal_bytes_max = side.record.plan.wal_bytes_max
                     if side.record.turn and is_same_move(side, source):
                         move = Move(side, source, self.report)
                         if move.writer is side:
                             self.report(f"{name} has been switched already")
                             return
-            self._check(source, is_new=is_new)
+            self._check(source, wal_bytes_max, is_new=is_new)
             if only_checks:
                 return
             if is_new:
                 self._create(source)
             side = stack.enter_context(contextlib.closing(self.cluster.side(name)))
-            self._follow(self._join(side, source))
+            self._follow(self._join(side, source), wal_bytes_max)
 
     # -- before anything changes --------
 
@@ -86,7 +94,7 @@ class LiveImport:
                 f"or --redirect. Give the same ones, or run {abandon}"
             )
 
-    def _check(self, source: Side, *, is_new: bool) -> None:
+    def _check(self, source: Side, wal_bytes_max: int, *, is_new: bool) -> None:
         link = source.link
         tables = link.column(
             "SELECT nspname || '.' || relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace "
@@ -95,7 +103,7 @@ class LiveImport:
         if unknown := sorted({*self.scope.empty_tables} - {*tables}):
             raise UsageError(f"--without-rows names {listed(unknown)}, which the source does not have")
         with self.cluster.link("postgres") as cluster:
-            self._announce(link, cluster, len(tables))
+            self._announce(link, cluster, len(tables), wal_bytes_max)
             found = [*(self._obstacles_of_new(source, cluster, len(tables)) if is_new else ())]
             found += obstacles.of_rights(link, self.scope, redirects=self.redirects)
             found += obstacles.of_tables(link, self.scope, newest_version=cluster.version)
@@ -121,19 +129,29 @@ class LiveImport:
             yield f"--redirect needs one name on both sides. Leave out --name, so that the copy is {source.database}"
         yield from self.importer.obstacles()
         yield from obstacles.of_source_server(source.link)
+        yield from obstacles.of_unchecked_rows(source.link, self.scope)
+        if self.needed_bytes > self.free_bytes:
+            yield (
+                f"the copy needs about {size_text(self.needed_bytes)}, "
+                f"and a node has only {size_text(self.free_bytes)} "
+                "free. Enlarge the disks"
+            )
         for link in (source.link, cluster):
+            yield from obstacles.of_release(link)
             yield from obstacles.of_locks(link, table_count)
 
-    def _announce(self, source: Link, cluster: Link, table_count: int) -> None:
+    def _announce(self, source: Link, cluster: Link, table_count: int, wal_bytes_max: int) -> None:
         self.report("the move adds this to the source, and `move finish` removes it:")
-        self.report("  the schema quorate_move, with one function and one sequence")
+        self.report("  the schema quorate_move, with one function and two sequences")
         self.report(f"  the trigger {FENCE} on {table_count:,} tables, and the publication {PUBLICATION}")
         self.report("  a replication slot, and two more while tables are copied")
         if self.plan.way_back:
             self.report("  a subscription, for the way back")
         if self.redirects:
             self.report("  default_transaction_read_only, while the cluster takes the writes")
-        self.report(f"it gives up if the source keeps more than {size_text(self.plan.wal_bytes_max)} of WAL for it")
+        if not self.scope.excluded_schemas:
+            self.report("if the cluster takes the writes in the end, `move finish` leaves the source read-only")
+        self.report(f"it gives up if the source keeps more than {size_text(wal_bytes_max)} of WAL for it")
         for text in self._notes(source, cluster):
             self.report(f"note: {text}")
 
@@ -203,7 +221,7 @@ class LiveImport:
             source.install(replace(record, phase=Phase.WRITES, peer=self.cluster_title, plan=None))
         return Move(side, source, self.report)
 
-    def _follow(self, move: Move) -> None:
+    def _follow(self, move: Move, wal_bytes_max: int) -> None:
         move.lock()
         move.require_running()
         if move.writer is not move.source:
@@ -211,7 +229,7 @@ class LiveImport:
         is_other_way_back = move.plan.way_back != self.plan.way_back
         if is_other_way_back:
             remove_way_back(move.cluster, move.source)
-        move.change_plan(way_back=self.plan.way_back, wal_bytes_max=self.plan.wal_bytes_max)
+        move.change_plan(way_back=self.plan.way_back, wal_bytes_max=wal_bytes_max)
         self.report("copying the rows; the cluster goes on with that if this command ends")
         move.extend()
         move.prepare_idle_stream()

@@ -24,15 +24,21 @@ from quorate.postgresql.moves.move import (
 )
 from quorate.postgresql.moves.record import Phase, Step
 from quorate.postgresql.moves.side import PUBLICATION, Side, read_only_statement
-from quorate.postgresql.moves.stream import INWARD, OUTWARD, drop_slots, subscription_oid, unsubscribe_statements
+from quorate.postgresql.moves.stream import (
+    INWARD,
+    OUTWARD,
+    drop_slots,
+    incomplete_tables,
+    is_streaming,
+    subscription_oid,
+    unsubscribe_statements,
+)
 from quorate.postgresql.session import SqlFailed, quoted_name
 
 _NO_RIGHT: Final = "42501"
 _LAST_DRAIN_S: Final = 10.0
 _COPY_SLOTS: Final = r"""SELECT slot_name FROM pg_replication_slots
 WHERE database = current_database() AND slot_name ~ '^pg_\d+_sync_' AND NOT active"""
-_IS_STREAMING: Final = """SELECT EXISTS (SELECT FROM pg_stat_subscription
-WHERE subname = '{}' AND received_lsn IS NOT NULL AND last_msg_receipt_time > now() - interval '10 s')"""
 
 
 def finish(cluster: Cluster, database: str, report: Report, *, drops_copy: bool) -> None:
@@ -101,6 +107,10 @@ def _begin_ending(move: Move) -> None:
 def _retire(follower: Side, report: Report, *, is_kept: bool) -> None:
     if not is_kept and follower.record.plan is not None:
         return
+    if follower.record.plan is None and follower.record.scope.excluded_schemas and not follower.record.redirects:
+        statement = read_only_statement(follower.database, is_read_only=True)
+        report(f"warning: the source will accept writes again, for its excluded schemas; `{statement}` stops that")
+        return
     try:
         follower.link.run(read_only_statement(follower.database, is_read_only=True))
     except SqlFailed as cause:
@@ -159,7 +169,7 @@ def force_back(source: Side, report: Report, *, is_confirmed: bool, skipped_coun
     if record.phase is Phase.PAUSED:
         source.enter(Step(Phase.WRITES, record.turn))
     if not source.record.phase.is_open:
-        if source.link.value(_IS_STREAMING.format(OUTWARD + record.id)):
+        if is_streaming(source, OUTWARD + record.id):
             raise Refused(
                 "the cluster still streams to this database, so `quorate postgresql move back` can return without a "
                 "loss. Otherwise stop the cluster, wait for 10 s, and repeat this command"
@@ -170,7 +180,6 @@ def force_back(source: Side, report: Report, *, is_confirmed: bool, skipped_coun
                 "`quorate` on all its machines, or remove their addresses from the application and restart it. Then "
                 "repeat this command with --cluster-is-stopped"
             )
-        _unsubscribe(source, OUTWARD + record.id)
         _open_alone(source, report, skipped_count)
     _unsubscribe(source, OUTWARD + record.id)
     drop_slots(source, INWARD + record.id, None)
@@ -198,47 +207,56 @@ def force_finish(cluster: Cluster, database: str, report: Report, *, is_confirme
             report(f"the database {database} is not in a move")
             return
         record = side.record
+        if is_streaming(side, INWARD + record.id):
+            raise Refused(
+                f"the source still streams to the cluster, so `quorate postgresql move finish {database}` can remove "
+                "the "
+                "move from both sides. Otherwise stop the source, wait for 10 s, and repeat this command"
+            )
         if record.phase is Phase.PAUSED:
             side.enter(Step(Phase.WRITES, record.turn))
+        if not (side.record.phase.is_open or is_confirmed):
+            raise Refused(
+                f"{_missing(side)}. First make sure that no process can write to {record.peer}: stop it, or remove its "
+                "address from the application and restart that. Then repeat this command with --source-is-stopped"
+            )
+        report(
+            f"unless another cluster continues this move, {record.peer} keeps WAL for it until you run "
+            f"SELECT pg_drop_replication_slot('{INWARD}{record.id}') there"
+        )
         if not side.record.phase.is_open:
-            if record.plan is not None and not record.plan.is_copied:
-                _remove_from_cluster(side, keeps_schema=True)
-                raise Refused(
-                    f"the copy was never complete; remove it with `quorate postgresql move abandon {database}`"
-                )
-            if not is_confirmed:
-                raise Refused(
-                    f"{_missing(side)}. First make sure that no process can write to {record.peer}: stop it, or remove "
-                    "its address from the application and restart that. "
-                    "Then repeat this command with --source-is-stopped"
-                )
-            _unsubscribe(side, INWARD + record.id)
             side.link.run(*cluster.applier_statements(side))  # a restore has changed its password
             _open_alone(side, report, skipped_count)
         _remove_from_cluster(side, keeps_schema=False)
-    report(
-        f"if {record.peer} runs again, it keeps WAL for this move until you run "
-        f"SELECT pg_drop_replication_slot('{INWARD}{record.id}') there"
-    )
     report("the move has ended, and the cluster takes the writes")
 
 
+def _subscription_of(side: Side) -> str:
+    return (OUTWARD if side.record.plan is None else INWARD) + side.record.id
+
+
 def _missing(side: Side) -> str:
-    if side.record.phase is Phase.RESTORED:
-        return f"this database lacks what was committed to {side.record.peer} after the moment of the restore"
-    until = derived.followed_until(side)
-    return (
-        f"this database has all commits of {side.record.peer} until {until}, and may lack any later one, with its tasks"
+    record, name = side.record, _subscription_of(side)
+    if record.plan is not None and not record.plan.is_copied:
+        return f"the copy of {record.peer} was never complete, so any of its rows may be missing"
+    if record.phase is Phase.RESTORED:
+        return f"this database lacks what was committed to {record.peer} after the moment of the restore"
+    text = (
+        f"this database has followed {record.peer} until {derived.followed_until(side)}, "
+        "and may lack any later commit, with its tasks"
     )
+    if subscription_oid(side, name) and (tables := incomplete_tables(side, name)):
+        text += f". It may also lack any row of {listed([str(table) for table in tables])}, whose copy is not complete"
+    return text
 
 
 def _open_alone(side: Side, report: Report, skipped_count: int) -> None:
-    missing = _missing(side)
+    report(f"warning: {_missing(side)}")
+    _unsubscribe(side, _subscription_of(side))
     report(f"sequences that were moved ahead, so that no id is used twice: {derived.skip_ids(side, skipped_count):,}")
     side.enter(Step(Phase.ALONE, side.record.turn))
     if side.record.redirects:
         side.end_sessions(before=side.link.value("SELECT statement_timestamp()"))
-    report(f"warning: {missing}")
     if side.link.rows(TICKET_SCHEMAS):
         report("note: if tasks now use another cluster or database name, adopt their tickets with --adopt")
     try:

@@ -24,14 +24,14 @@ _OLD_WRITERS_S: Final = 30.0
 _REOPEN_S: Final = 5.0
 
 
-def hand_over(move: Move, target: Side, *, pause_s_max: float) -> float | None:
+def hand_over(move: Move, target: Side, *, pause_s_max: float, skips_comparison: bool = False) -> float | None:
     """Make a side the writer. Return the length of the pause; None if it was the writer already."""
     move.lock()
     move.require_running()
     if move.writer is target:
         move.hand_over_clients()
         return None
-    stamps = _prepare(move)
+    stamps = _prepare(move, skips_comparison=skips_comparison)
     writer, turn = move.writer, move.writer.record.turn
     known = derived.copy_sequences(writer, target)
     if pids := writer.wait_for_writers(time.monotonic() + _OLD_WRITERS_S):
@@ -62,7 +62,7 @@ def hand_over(move: Move, target: Side, *, pause_s_max: float) -> float | None:
     return pause_s
 
 
-def _prepare(move: Move) -> tuple[str, str]:
+def _prepare(move: Move, *, skips_comparison: bool) -> tuple[str, str]:
     """Return stamps of schemas that are equal, fenced and streamed."""
     if not move.plan.is_copied:
         raise Refused("the copy is not complete; repeat `quorate postgresql import --live`")
@@ -74,13 +74,13 @@ def _prepare(move: Move) -> tuple[str, str]:
         if move.writer is move.source:
             raise Refused(f"the way back does not work, so nothing was switched: {cause}") from cause
         move.report(f"note: the cluster may not be able to follow afterwards: {cause}")
-    if not move.is_compared:
+    if not (skips_comparison or move.is_compared):
         move.compare()
     if view_count := derived.refresh_views(move.follower, like=move.writer):
         move.report(f"refreshed {view_count:,} materialized views in {move.follower.title}")
     stamps = move.stamps()
     move.require_same_schema()
-    if not move.is_compared or move.new_tables():
+    if not (skips_comparison or move.is_compared) or move.new_tables():
         raise Refused("a migration is running, so nothing was switched; repeat the command when it has ended")
     return stamps
 
@@ -99,6 +99,7 @@ def _finish_follower(
         raise Refused(f"{writer.title} now has large objects, which no stream carries")
     if not move.stream.has_passed(mark, deadline - time.monotonic()):
         raise Refused(f"{follower.title} has not caught up within the pause; --pause-limit allows a longer one")
+    move.stream.make_durable()
 
 
 def _open_writers(writer: Side, pids: list[int]) -> str:

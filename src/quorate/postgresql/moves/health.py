@@ -8,8 +8,8 @@ from quorate.postgresql.moves.obstacles import HAS_LARGE_OBJECTS
 from quorate.postgresql.moves.stream import FAILOVER_VERSION, StreamState
 
 
-def way_back_text(move: Move) -> str:
-    """Return whether the source follows after a switch, and until when."""
+def way_back_text(move: Move, slot_risk: str) -> str:
+    """Return whether the source follows after a switch, given why a failover could now lose the cluster's slot."""
     state, version = move.outward.state(), move.cluster.link.version
     if not move.plan.way_back:
         return "none"
@@ -17,7 +17,7 @@ def way_back_text(move: Move) -> str:
         return "lost" if move.stream is move.outward else "not ready"
     if version < FAILOVER_VERSION:
         return f"ready, but a failover or switchover of the cluster ends it, because that runs PostgreSQL {version}"
-    return "ready"
+    return f"ready, but a failover now could end it: {slot_risk}" if slot_risk else "ready"
 
 
 def of_schema(move: Move) -> Iterator[str]:
@@ -50,10 +50,12 @@ def of_streams(move: Move, state: StreamState, idle: StreamState) -> Iterator[st
         yield f"{move.writer.title} has large objects, which no stream carries, so a switch is refused"
 
 
-def of_connection(move: Move, state: StreamState) -> Iterator[str]:
-    """Yield a problem if the writer's stream is not running. It is also stopped for some seconds after a failover."""
-    if move.is_wanted(move.stream) and not state.is_lost and not state.is_connected:
-        if state.is_enabled or move.plan.is_copied:
-            yield f"{move.follower.title} is not following. {move.stream.trouble()}"
-        else:
-            yield "its copy has not begun; repeat `quorate postgresql import --live`, or abandon the move"
+def of_stop(move: Move, state: StreamState) -> str:
+    """Return the problem of a writer's stream that is not running, but not lost either."""
+    if not (state.is_enabled or state.table_count or move.plan.is_copied):
+        return "its copy has not begun; repeat `quorate postgresql import --live`, or abandon the move"
+    text = f"{move.follower.title} is not following. {move.stream.trouble()}"
+    if not state.is_enabled:
+        command = f"move refresh {move.name}" if move.plan.is_copied else "import --live"
+        text += f". It is disabled, as after errors or on a full disk; `quorate postgresql {command}` continues it"
+    return text

@@ -16,8 +16,8 @@ from quorate.postgresql.moves.link import Link, together
 from quorate.postgresql.moves.record import Phase, Plan, Step, repair_of
 from quorate.postgresql.moves.rows import RowComparison
 from quorate.postgresql.moves.side import Relation, Side
-from quorate.postgresql.moves.stream import FAILOVER_VERSION, INWARD, OUTWARD, Stream
-from quorate.postgresql.session import quoted_name, quoted_text
+from quorate.postgresql.moves.stream import FAILOVER_VERSION, INWARD, OUTWARD, UNLOGGED_STATEMENTS, Stream
+from quorate.postgresql.session import SqlFailed, quoted_name, quoted_text
 
 Report = Callable[[str], None]
 
@@ -34,7 +34,7 @@ class Move:
         assert cluster.record.id == source.record.id, "they are in the same move"
         self.cluster, self.source, self.report = cluster, source, report
         self.name, move_id = cluster.database, cluster.record.id
-        self.inward = Stream(INWARD + move_id, source, cluster, wal_bytes_max=self.plan.wal_bytes_max)
+        self.inward = Stream(INWARD + move_id, source, cluster, wal_bytes_max=lambda: self.plan.wal_bytes_max)
         self.outward = Stream(OUTWARD + move_id, cluster, source)
         self._descriptions: dict[Side, tuple[str, schema.Description]] = {}
 
@@ -195,10 +195,15 @@ class Move:
             raise Refused(f"in {writer.title}, {'. Also, '.join(found)}")
         self.follower.add_fences()
         writer.add_fences()
+        if copied_again:
+            stream.emptying_statements()  # before the stream forgets those tables
         if not (state.is_enabled or state.table_count or self.plan.is_copied):
+            stream.publish({*tables} - stream.published())
             stream.start()
+        elif not state.is_enabled:
+            stream.enable()
         if copied_again or {*tables} != stream.subscribed() or {*tables} != stream.published():
-            self.change_plan(compared_schema="")
+            self.change_plan(compared="")
         # The subscription must forget a table that the stream has not carried for a while, and then copy it again.
         stream.publish([table for table in stream.published() if str(table) in copied_again], "DROP")
         stream.follow_publication(copies=True)
@@ -233,6 +238,8 @@ class Move:
         """Give the source the address of the cluster and a new password, in a new subscription if it has none."""
         password, source = secrets.token_hex(16), self.source.link
         self.cluster.link.run(*follower_statements(self.cluster, password))
+        with contextlib.suppress(SqlFailed):  # it needs a superuser
+            source.run(*UNLOGGED_STATEMENTS)
         login = {**self.plan.way_back, "user": self.outward.name, "password": password, "dbname": self.name}
         if self.outward.state().exists:
             self.outward.change_login(login)
@@ -243,17 +250,22 @@ class Move:
 
     @property
     def is_compared(self) -> bool:
-        """Whether the rows were found equal since the tables last changed."""
-        return self.plan.compared_schema == schema.digest(self._describe(self.cluster))
+        """Whether the rows were found equal since the tables last changed, and since each server started."""
+        return self.plan.compared == self._occasion()
+
+    def _occasion(self) -> str:
+        """A follower that was restored or has failed over may lack changes that its stream has passed."""
+        starts = [side.link.value("SELECT pg_postmaster_start_time()") for side in (self.source, self.cluster)]
+        return " ".join([schema.digest(self._describe(self.cluster)), *starts])
 
     def compare(self) -> None:
         """Raise Refused unless both sides have the same rows."""
         self.require_same_schema()
-        digest = schema.digest(self._describe(self.cluster))
+        occasion = self._occasion()
         self.report("comparing the rows")
         comparison = RowComparison(self.stream, self.report)
         comparison.run()
-        self.change_plan(compared_schema="" if comparison.differing else digest)
+        self.change_plan(compared="" if comparison.differing else occasion)
         if comparison.differing:
             raise Refused(
                 f"the sides differ: {listed(comparison.differing, '; ')}. "

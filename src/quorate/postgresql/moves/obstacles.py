@@ -20,12 +20,14 @@ from quorate.postgresql.session import SqlFailed, quoted_name, quoted_text
 
 SOURCE_VERSION_MIN: Final = 14
 HAS_LARGE_OBJECTS: Final = "SELECT EXISTS (SELECT FROM pg_largeobject_metadata)"
+# Source: "Avoid data loss when DDL operations that don't take a strong lock …" in the release notes of these versions.
+_MINOR_VERSIONS_MIN: Final = {14: 18, 15: 13, 16: 9, 17: 5}
 _NO_RIGHT: Final = "42501"
 _NO_EQUALITY: Final = "42883"
 # One for the stream, and two for the tables that are being copied.
 _SLOT_COUNT: Final = 3
 _RELATIONS: Final = "SELECT nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE {}"
-_HAS_GENERATED: Final = "EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> '')"
+_GENERATED: Final = "SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> ''"
 _FREE_SLOTS: Final = """SELECT
   current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots),
   current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication)"""
@@ -63,7 +65,7 @@ def of_tables(link: Link, scope: Scope, *, newest_version: int) -> Iterator[str]
             f"the tables {_listed(tables)} have REPLICA IDENTITY FULL and a column that cannot be compared, such as "
             "json. Give each a primary key and REPLICA IDENTITY DEFAULT, or change the column to jsonb"
         )
-    if newest_version >= 18 and (tables := _names(link, scope, f"{whole} AND {_HAS_GENERATED}")):
+    if newest_version >= 18 and (tables := _names(link, scope, f"{whole} AND EXISTS ({_GENERATED})")):
         yield (
             f"the tables {_listed(tables)} have REPLICA IDENTITY FULL and a generated column, so their updates would "
             "fail on PostgreSQL 18. Give each a primary key and REPLICA IDENTITY DEFAULT"
@@ -74,6 +76,9 @@ def of_tables(link: Link, scope: Scope, *, newest_version: int) -> Iterator[str]
             f"the tables {_listed(tables)} have triggers with ENABLE ALWAYS or REPLICA, which would fire again on the "
             "side that follows. Run ALTER TABLE … ENABLE TRIGGER for each"
         )
+    in_key = "SELECT FROM pg_index WHERE indexrelid = pg_get_replica_identity_index(c.oid) AND attnum = ANY (indkey)"
+    if tables := _names(link, scope, f"{streamed} AND EXISTS ({_GENERATED} AND EXISTS ({in_key}))"):
+        yield f"the keys of {_listed(tables)} have a generated column, which no stream carries. Give each another key"
     if link.value(HAS_LARGE_OBJECTS):
         yield (
             "no stream carries large objects. Remove unused ones with vacuumlo, and convert the others to bytea, or "
@@ -132,6 +137,31 @@ def of_source_server(source: Link) -> Iterator[str]:
         )
     if names := source.column(_SUBSCRIPTIONS):
         yield f"the subscriptions {listed(names)} write to the source, and would pass the fence. Disable them"
+
+
+def of_release(link: Link) -> Iterator[str]:
+    """Yield one if a stream of this server can silently skip changes after its publication has changed."""
+    minor = link.value("SELECT current_setting('server_version_num')::int % 10000")
+    if minor < (needed := _MINOR_VERSIONS_MIN.get(link.version, 0)):
+        yield (
+            f"{link.place.title} runs PostgreSQL {link.version}.{minor}, whose streams can lose changes. "
+            f"Update it to {link.version}.{needed} or later"
+        )
+
+
+def of_unchecked_rows(source: Link, scope: Scope) -> Iterator[str]:
+    """Yield one for checks that old rows may violate. The copy has its constraints before its rows."""
+    names = source.column(
+        "SELECT format('%s of %s.%s', conname, nspname, coalesce(relname, typname)) FROM pg_constraint k "
+        "JOIN pg_namespace n ON n.oid = connamespace LEFT JOIN pg_class c ON c.oid = conrelid LEFT JOIN pg_type t ON "
+        f"t.oid = contypid WHERE contype IN ('c', 'n') AND NOT convalidated AND {in_scope(scope)} "
+        "AND coalesce((to_json(k) ->> 'conenforced')::bool, true) ORDER BY 1"
+    )
+    if names:
+        yield (
+            f"the constraints {listed(names)} are NOT VALID, so the copy of an old row could fail. Run "
+            "ALTER TABLE … VALIDATE CONSTRAINT for each, or drop it until the move is finished"
+        )
 
 
 def of_locks(link: Link, table_count: int) -> Iterator[str]:

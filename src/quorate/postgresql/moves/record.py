@@ -59,8 +59,8 @@ class Plan(msgspec.Struct, frozen=True):
     accepted: tuple[str, ...] = ()
     # Whether the copy was complete and equal once.
     is_copied: bool = False
-    # The digest of the schema with which the rows were last found equal; empty if they must be compared.
-    compared_schema: str = ""
+    # The schema and the runs of the servers with which the rows were last found equal; empty if they must be compared.
+    compared: str = ""
 
 
 class Record(msgspec.Struct, frozen=True):

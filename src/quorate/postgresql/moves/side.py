@@ -32,6 +32,12 @@ LOCK_PATIENCE_S: Final = 60.0
 """How long such attempts are repeated for one table."""
 
 _LOCK_KEY: Final = int.from_bytes(b"quormove")
+# Workers know a shut fence by the word RAISE, and its error by the constraint. They take the code 25006 at a receipt
+# for a handler that has declared itself read-only, and would end its job without its rows. After 40001 they repeat it.
+_REFUSE: Final = (
+    f"RAISE USING MESSAGE = {{}}, CONSTRAINT = '{FENCE}', "
+    "ERRCODE = CASE TG_TABLE_NAME WHEN 'quorate_receipts' THEN '40001' ELSE '25006' END"
+)
 _ALL_CHANGES: Final = "insert, update, delete, truncate"
 _TABLES: Final = f"""SELECT nspname, relname, relkind = 'r',
   EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgname = '{FENCE}' AND tgenabled = 'O')
@@ -74,6 +80,9 @@ class Writer(NamedTuple):
     transaction: str
 
 
+_PREPARED: Final = Writer(0, "")
+
+
 def text_array(texts: tuple[str, ...] | list[str]) -> str:
     """Return a literal of SQL."""
     return f"ARRAY[{', '.join(map(quoted_text, texts))}]::text[]"
@@ -102,8 +111,7 @@ def record_statements(record: Record) -> list[str]:
                 f"this database accepts no writes: it was restored from the time of a move, and {record.peer} may have "
                 "later rows. `quorate postgresql move force-finish` opens it"
             )
-    # Tickets take a fence for shut if its text has the word RAISE.
-    action = f"RAISE read_only_sql_transaction USING MESSAGE = {quoted_text(refusal)}" if refusal else "RETURN NULL"
+    action = _REFUSE.format(quoted_text(refusal)) if refusal else "RETURN NULL"
     body = quoted_text(f"BEGIN {action}; END")
     return [
         f"CREATE OR REPLACE FUNCTION quorate_move.{FENCE}() RETURNS trigger LANGUAGE plpgsql AS {body}",
@@ -191,9 +199,10 @@ class Side:
         self.link.run(
             "CREATE SCHEMA quorate_move",
             "CREATE SEQUENCE quorate_move.followed_until MINVALUE 0",
+            "CREATE SEQUENCE quorate_move.marks",
             # The dumps of other roles must go on working.
             "GRANT USAGE ON SCHEMA quorate_move TO PUBLIC",
-            "GRANT SELECT ON SEQUENCE quorate_move.followed_until TO PUBLIC",
+            "GRANT SELECT ON ALL SEQUENCES IN SCHEMA quorate_move TO PUBLIC",
             f"CREATE PUBLICATION {PUBLICATION}",
             *self._statements_for(record),
         )
@@ -283,7 +292,7 @@ class Side:
         writers = self._writers()
         while writers and time.monotonic() < deadline:
             time.sleep(0.005)
-            writers &= self._writers()
+            writers = (writers | {_PREPARED}) & self._writers()  # any of them may have been prepared meanwhile
         return sorted(writer.pid for writer in writers)
 
     def _writers(self) -> set[Writer]:

@@ -3,9 +3,14 @@
 Both streams of a move stay connected all the time. That of the follower carries nothing, because its publication is
 switched off, and so a switch needs no new connection.
 
+A subscription applies one transaction at a time. If each commit waits for a disk and a standby, it manages some hundred
+a second. So while it is behind, its commits do not wait. A failover of the follower can then lose changes that it has
+confirmed, which is why a switch compares the rows again after either server has restarted.
+
 Source: "Logical Replication" in the manual of PostgreSQL.
 """
 
+import math
 import re
 import time
 from collections.abc import Callable, Collection, Mapping
@@ -38,25 +43,32 @@ UNLOGGED_STATEMENTS: Final = (
 # Each table of a transaction needs an entry in the server's table of locks.
 _TABLES_PER_STATEMENT: Final = 100
 _PROGRESS_S: Final = 5.0
-# A worker that has failed is started again after 5 s.
-_FAILURE_COUNT_MAX: Final = 4
+# A stream is behind if it takes longer to drain, or lacks more WAL.
+_CURRENT_S: Final = 1.0
+_BEHIND_BYTES: Final = 32 << 20
+# A worker that has failed is started again within 5 s.
+_STALL_S: Final = 20.0
+_STALL_ERROR_COUNT: Final = 3
 _SLOT_S: Final = 600.0
 _RELEASE_S: Final = 30.0
-_OWN: Final = "subname = '{}' AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())"
+_OWN: Final = "subname = '{0}' AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())"
+# Its worker sets this when it begins to apply a message, or gets a keepalive. It has then applied all earlier commits.
+_RECEIVED: Final = "SELECT max(received_lsn) FROM pg_stat_subscription WHERE subname = '{0}' AND relid IS NULL"
 _SUBSCRIPTION: Final = f"""SELECT s.oid::bigint, subenabled, coalesce(obj_description(s.oid, 'pg_subscription'), ''),
-  count(srrelid), count(*) FILTER (WHERE srsubstate = 'r')
-FROM pg_subscription s LEFT JOIN pg_subscription_rel ON srsubid = s.oid WHERE {_OWN} GROUP BY s.oid, subenabled"""
+  count(srrelid), count(*) FILTER (WHERE srsubstate = 'r'), subsynccommit <> 'off', ({_RECEIVED}) IS NOT NULL
+FROM pg_subscription s LEFT JOIN pg_subscription_rel ON srsubid = s.oid WHERE {_OWN}
+GROUP BY s.oid, subenabled, subsynccommit"""
+_ERROR_COUNT: Final = "SELECT apply_error_count + sync_error_count FROM pg_stat_subscription_stats WHERE subname = '{}'"
 _SUBSCRIBED: Final = f"""SELECT nspname, relname FROM pg_subscription s JOIN pg_subscription_rel ON srsubid = s.oid
 JOIN pg_class c ON c.oid = srrelid JOIN pg_namespace n ON n.oid = relnamespace WHERE {_OWN}"""
 _PUBLISHED: Final = f"""SELECT nspname, relname FROM pg_publication p JOIN pg_publication_rel ON prpubid = p.oid
 JOIN pg_class c ON c.oid = prrelid JOIN pg_namespace n ON n.oid = relnamespace WHERE pubname = '{PUBLICATION}'"""
-_SLOTS: Final = """SELECT slot_name, active, wal_status = 'lost' OR to_json(s) ->> 'invalidation_reason' IS NOT NULL,
+_SLOTS: Final = """SELECT slot_name, wal_status = 'lost' OR to_json(s) ->> 'invalidation_reason' IS NOT NULL,
   coalesce(pg_current_wal_lsn() - restart_lsn, 0)::bigint,
-  coalesce(pg_current_wal_lsn() - confirmed_flush_lsn, 0)::bigint
+  coalesce(pg_current_wal_lsn() - confirmed_flush_lsn, 0)::bigint, confirmed_flush_lsn
 FROM pg_replication_slots s WHERE database = current_database() AND (slot_name = '{}' OR slot_name ^@ '{}')"""
-# The commit also flushes earlier asynchronous ones.
-_MARK: Final = "SELECT pg_logical_emit_message(true, 'quorate', '')"
-_HAS_ARRIVED: Final = "SELECT confirmed_flush_lsn >= '{}' FROM pg_replication_slots WHERE slot_name = '{}'"
+# This commit also flushes earlier asynchronous ones. Unlike a logical message, it reaches no other consumer.
+_MARK: Final = "SELECT pg_current_wal_insert_lsn() FROM setval('quorate_move.marks', 1)"
 _END_OF_LOG: Final = """SELECT encode(pg_read_binary_file('../postgresql.log',
   greatest(0, (pg_stat_file('../postgresql.log', true)).size - 262144), 262144, true), 'hex')"""
 
@@ -70,8 +82,11 @@ class StreamState(NamedTuple):
     failure: str = ""
     table_count: int = 0
     copied_count: int = 0
-    has_slot: bool = False
+    is_synchronous: bool = False
     is_connected: bool = False
+    error_count: int = 0
+    has_slot: bool = False
+    confirmed_lsn: str = ""
     # The WAL that the publisher keeps for it, also for the copies of tables; the WAL that it has not applied.
     kept_bytes: int = 0
     lag_bytes: int = 0
@@ -82,10 +97,32 @@ class StreamState(NamedTuple):
         return bool(self.failure) or (self.is_enabled and not self.has_slot)
 
 
+class Stall:
+    """Tells from successive states whether a stream is stuck. A large table is slow, but causes no errors."""
+
+    def __init__(self) -> None:
+        self._progress: object = None
+        self._since_s = 0.0
+        self._error_count = 0
+        self._connected_s = 0.0
+
+    def is_stuck(self, state: StreamState, now_s: float) -> bool:
+        """Note a state, and return whether the stream has only failed for a while."""
+        is_copying = state.copied_count < state.table_count
+        if (progress := state.copied_count if is_copying else state.confirmed_lsn) != self._progress:
+            self._progress, self._since_s, self._error_count = progress, now_s, state.error_count
+        if state.is_connected:
+            self._connected_s = now_s
+        keeps_failing = state.error_count >= self._error_count + _STALL_ERROR_COUNT
+        return now_s - self._since_s > _STALL_S and (keeps_failing or now_s - self._connected_s > _STALL_S)
+
+
 class Stream:
     """One direction. Only the stream towards the cluster has a limit of its own; the cluster limits all its slots."""
 
-    def __init__(self, name: str, publisher: Side, subscriber: Side, *, wal_bytes_max: int | None = None) -> None:
+    def __init__(
+        self, name: str, publisher: Side, subscriber: Side, *, wal_bytes_max: Callable[[], int] | None = None
+    ) -> None:
         self.name, self.publisher, self.subscriber = name, publisher, subscriber
         self._wal_bytes_max = wal_bytes_max
 
@@ -96,20 +133,24 @@ class Stream:
         oid, *values = next(iter(self.subscriber.link.rows(_SUBSCRIPTION.format(self.name))), [0])
         state = StreamState(True, *values) if oid else StreamState()  # noqa: FBT003
         slots = self.publisher.link.rows(_SLOTS.format(self.name, f"pg_{oid}_sync_"))
-        for name, is_active, is_invalid, kept_bytes, lag_bytes in slots:
+        for name, is_invalid, kept_bytes, lag_bytes, confirmed_lsn in slots:
             state = state._replace(kept_bytes=max(state.kept_bytes, kept_bytes))
             if name == self.name:
-                state = state._replace(has_slot=not is_invalid, is_connected=is_active, lag_bytes=max(0, lag_bytes))
+                state = state._replace(
+                    has_slot=not is_invalid, confirmed_lsn=confirmed_lsn, lag_bytes=max(0, lag_bytes)
+                )
+        if oid and self.subscriber.link.version >= 15:
+            state = state._replace(error_count=self.subscriber.link.value(_ERROR_COUNT.format(self.name)) or 0)
         return state
 
     def guarded_state(self) -> StreamState:
         """Return the state, but first give up if the publisher keeps too much WAL. This needs no lock."""
         state = self.state()
-        if self._wal_bytes_max is None or state.kept_bytes <= self._wal_bytes_max:
+        if self._wal_bytes_max is None or state.kept_bytes <= self._wal_bytes_max():
             return state
         failure = (
             f"it was given up, because {self.publisher.title} kept {size_text(state.kept_bytes)} of WAL for it, and "
-            f"the limit is {size_text(self._wal_bytes_max)}"
+            f"the limit is {size_text(self._wal_bytes_max())}"
         )
         if state.exists:
             self.subscriber.link.run(
@@ -144,55 +185,59 @@ class Stream:
     # -- waiting --------
 
     def has_drained(self, timeout_s: float) -> bool:
-        """Return whether the subscriber has made all commits so far durable, within some time."""
+        """Return whether the subscriber has applied all commits so far, within some time."""
         return self.has_passed(self.mark(), timeout_s)
+
+    def make_durable(self) -> None:
+        """Commit on the subscriber. All that it has applied then survives its failover."""
+        self.subscriber.link.run(_MARK)
 
     def mark(self) -> str:
         """Return a position behind all commits so far."""
         return self.publisher.link.run(_MARK)
 
     def has_passed(self, mark: str, timeout_s: float) -> bool:
-        """Return whether the subscriber confirms a position within some time."""
+        """Return whether the subscriber reaches a position within some time."""
         began_s = time.monotonic()
-        while not self.publisher.link.value(_HAS_ARRIVED.format(mark, self.name)):
+        while not self.subscriber.link.value(f"SELECT ({_RECEIVED.format(self.name)}) >= '{mark}'"):
             if (waited_s := time.monotonic() - began_s) > timeout_s:
                 return False
             time.sleep(min(0.2, max(0.002, waited_s / 20)))
         return True
 
     def catch_up(self, report: Callable[[str], None]) -> None:
-        """Wait until all tables are copied and the stream is current. Raise Refused if it is lost, or keeps failing."""
-        reported_s, best, failure_count = time.monotonic(), -1, 0
-        silent_since_s = time.monotonic()
+        """Wait until all tables are copied and the stream is current. Raise Refused if it is lost or stuck."""
+        reported_s, stall = time.monotonic(), Stall()
         while True:
             state = self.guarded_state()
             if state.is_lost:
                 raise Refused(self.loss(state))
-            if not state.is_enabled:
-                raise Refused(f"the subscription {self.name} in {self.subscriber.title} is disabled or missing")
-            if state.copied_count < state.table_count:
-                time.sleep(0.2)
-            elif self.has_drained(2.0):
-                return
-            if state.copied_count > best:
-                best, failure_count = state.copied_count, self._failure_count()
-            if state.is_connected:
-                silent_since_s = time.monotonic()
-            if self._failure_count() >= failure_count + _FAILURE_COUNT_MAX or time.monotonic() - silent_since_s > 30:
+            if not state.is_enabled or stall.is_stuck(state, time.monotonic()):
                 raise Refused(
                     f"{self.subscriber.title} does not catch up with {self.publisher.title}. {self.trouble()}"
                 )
+            if state.copied_count < state.table_count:
+                self.pace(state)
+                time.sleep(0.5)
+            elif self.has_drained(_CURRENT_S):
+                return
+            elif state.is_connected and state.is_synchronous:
+                self._set_synchronous(is_synchronous=False)
             if time.monotonic() - reported_s > _PROGRESS_S:
                 reported_s = time.monotonic()
                 report(f"  {progress_text(state)}")
 
-    def _failure_count(self) -> int:
-        if self.subscriber.link.version < 15:
-            return 0
-        counts = (
-            f"SELECT apply_error_count + sync_error_count FROM pg_stat_subscription_stats WHERE subname = '{self.name}'"
-        )
-        return self.subscriber.link.value(counts) or 0
+    def pace(self, state: StreamState) -> None:
+        """Let its commits wait for the follower's standbys, unless it is behind. The caller holds the locks."""
+        if state.is_synchronous and state.lag_bytes > _BEHIND_BYTES:
+            self._set_synchronous(is_synchronous=False)
+        elif not state.is_synchronous and state.is_connected and state.lag_bytes < _BEHIND_BYTES // 8:
+            self._set_synchronous(is_synchronous=True)
+
+    def _set_synchronous(self, *, is_synchronous: bool) -> None:
+        """Its worker reads the change between two transactions."""
+        value = "on" if is_synchronous else "off"
+        self.subscriber.link.run(f"ALTER SUBSCRIPTION {self.name} SET (synchronous_commit = {value})")
 
     # -- changing --------
 
@@ -220,9 +265,16 @@ class Stream:
             f"SELECT pg_create_logical_replication_slot({arguments})",
             timeout_s=2 * _SLOT_S,
         )
-        self.subscriber.link.run(
-            f"ALTER SUBSCRIPTION {self.name} ENABLE", f"COMMENT ON SUBSCRIPTION {self.name} IS NULL"
-        )
+        self.enable()
+
+    def enable(self) -> None:
+        """Let its workers run."""
+        altered = f"SUBSCRIPTION {self.name}"
+        self.subscriber.link.run(f"ALTER {altered} ENABLE", f"COMMENT ON {altered} IS NULL")
+
+    def disable(self) -> None:
+        """Stop its workers. The slot goes on keeping WAL."""
+        self.subscriber.link.run(f"ALTER SUBSCRIPTION {self.name} DISABLE")
 
     def publish(self, tables: Collection[Relation], action: str = "ADD") -> None:
         """Add tables to the publication, or DROP them. Its locks stop no reader and no writer."""
@@ -246,10 +298,22 @@ class Stream:
         for batch in batches(sorted(tables), _TABLES_PER_STATEMENT):
             has_rows = link.column(" UNION ALL ".join(f"SELECT EXISTS (SELECT FROM ONLY {t.sql})" for t in batch))
             for table in [table for table, is_filled in zip(batch, has_rows, strict=True) if is_filled]:
-                # As for the stream itself, neither the fence nor foreign keys apply then. TRUNCATE would need them.
-                is_set = link.value("SELECT current_setting('session_replication_role') = 'replica'")
-                mode = [] if is_set else ["SET LOCAL session_replication_role = replica"]
-                link.run(*mode, f"DELETE FROM ONLY {table.sql}", timeout_s=float("inf"))
+                link.run(*self.emptying_statements(), f"DELETE FROM ONLY {table.sql}", timeout_s=math.inf)
+
+    def emptying_statements(self) -> list[str]:
+        """Return those after which neither the fence nor foreign keys apply. Raise Refused if the login may not."""
+        link, statement = self.subscriber.owner, "SET LOCAL session_replication_role = replica"
+        if link.value("SELECT current_setting('session_replication_role') = 'replica'"):
+            return []
+        try:
+            link.run("BEGIN", statement, "ROLLBACK")
+        except SqlFailed as cause:
+            link.run("ROLLBACK")
+            raise Refused(
+                f"a table must be emptied before it is copied again ({cause}). Give the login that right, with "
+                "GRANT SET ON PARAMETER session_replication_role"
+            ) from None
+        return [statement]
 
     def drop_slots(self) -> None:
         """Drop its slot, and those of unfinished copies."""
@@ -276,6 +340,18 @@ def subscription_oid(subscriber: Side, name: str) -> int | None:
     """Return None if a side does not have the subscription."""
     oid: int | None = subscriber.link.value(f"SELECT oid::bigint FROM pg_subscription WHERE {_OWN.format(name)}")
     return oid
+
+
+def incomplete_tables(subscriber: Side, name: str) -> list[Relation]:
+    """Return those that a subscription has not copied yet."""
+    copied = {Relation(*row) for row in subscriber.link.rows(f"{_SUBSCRIBED.format(name)} AND srsubstate = 'r'")}
+    return [table for table in subscriber.streamed_tables() if table not in copied]
+
+
+def is_streaming(subscriber: Side, name: str) -> bool:
+    """Return whether the publisher has just sent something. A worker that is still connecting has no position."""
+    is_recent = "last_msg_receipt_time > now() - interval '10 s'"
+    return subscriber.link.value(f"{_RECEIVED.format(name)} AND {is_recent}") is not None
 
 
 def unsubscribe_statements(name: str) -> list[str]:

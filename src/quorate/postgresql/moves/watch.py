@@ -20,7 +20,7 @@ from quorate.postgresql.moves.cluster import Cluster
 from quorate.postgresql.moves.move import Move, is_same_move, open_source
 from quorate.postgresql.moves.record import Phase, Step
 from quorate.postgresql.moves.side import Side
-from quorate.postgresql.moves.stream import INWARD
+from quorate.postgresql.moves.stream import INWARD, Stall, StreamState
 from quorate.postgresql.session import Login, Session, SqlFailed
 
 log = logging.getLogger("quorate.postgresql")
@@ -33,7 +33,7 @@ _SEQUENCES_S: Final = 30.0
 _DRAIN_S: Final = 1.0
 _LOCK_S: Final = 0.01
 _LOOK_S_MAX: Final = 60.0
-# A stream or a connection that has failed for this time is a problem.
+# A connection that has failed for this time is a problem.
 _GRACE_S: Final = 20.0
 _MOVES: Final = f"""SELECT datname FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
 WHERE subname ^@ '{INWARD}' ORDER BY 1"""
@@ -46,7 +46,8 @@ class _Memory:
     stamps: object = None
     of_schema: list[str] = field(default_factory=list)
     sequences_at_s: float = -_SEQUENCES_S
-    # When all last worked that may fail for a moment.
+    stall: Stall = field(default_factory=Stall)
+    # When both sides last answered as parts of this move.
     worked_at_s: float = field(default_factory=time.monotonic)
     problems: list[str] = field(default_factory=list)
     note: str = ""
@@ -58,12 +59,13 @@ class MoveWatch:
     Args:
         login: that of the supervisor at its own server.
         cluster: returns the node's own port; None unless the node is the primary.
+        is_space_tight: returns whether the node's disk is nearly full.
     """
 
-    def __init__(self, login: Login, cluster: Callable[[], Cluster | None]) -> None:
+    def __init__(self, login: Login, cluster: Callable[[], Cluster | None], is_space_tight: Callable[[], bool]) -> None:
         self.problems: tuple[str, ...] = ()
         self.notes: tuple[str, ...] = ()
-        self._login, self._cluster = login, cluster
+        self._login, self._cluster, self._is_space_tight = login, cluster, is_space_tight
         self._memories: dict[str, _Memory] = {}
         threading.Thread(target=self._run, name="moves", daemon=True).start()
 
@@ -94,7 +96,7 @@ class MoveWatch:
         for database, memory in self._memories.items():
             former = memory.problems
             try:
-                memory.problems = _look(cluster, database, memory)
+                memory.problems = _look(cluster, database, memory, is_space_tight=self._is_space_tight())
             except QuorateError as cause:
                 if time.monotonic() - memory.worked_at_s > _GRACE_S:
                     memory.problems = [f"it cannot be watched: {cause}"]
@@ -102,8 +104,8 @@ class MoveWatch:
                 log.warning("the move of %s: %s", database, "; ".join(memory.problems))
 
 
-def _look(cluster: Cluster, database: str, memory: _Memory) -> list[str]:
-    """Return the problems of one move."""
+def _look(cluster: Cluster, database: str, memory: _Memory, *, is_space_tight: bool) -> list[str]:
+    """Return the problems of one move. What guards the writes and the source comes first, because the rest may fail."""
     with contextlib.ExitStack() as stack:
         side = stack.enter_context(contextlib.closing(cluster.side(database)))
         if not side.has_record:
@@ -113,18 +115,35 @@ def _look(cluster: Cluster, database: str, memory: _Memory) -> list[str]:
         if (source := open_source(cluster, side)) is None:
             return []
         stack.callback(source.close)
-        if not is_same_move(side, source) or side.record.is_ending:
-            if time.monotonic() - memory.worked_at_s < _GRACE_S:
-                return []
-            return [
-                f"only a part of it exists; if no command is running, run `quorate postgresql move finish {database}`"
-            ]
+        if not is_same_move(side, source):
+            return _of_remains(database, memory)
         move = Move(side, source, lambda text: log.warning("the move of %s: %s", database, text))
-        move.inward.guarded_state()
-        problems = _problems_of(move, memory)
+        if Phase.WRITES not in (side.record.phase, source.record.phase) or source.record.phase is Phase.ALONE:
+            _maybe_settle(move)
+        inward = move.inward.guarded_state()
+        if side.record.is_ending:
+            return _of_remains(database, memory)
+        memory.worked_at_s = time.monotonic()
+        try:
+            move.require_running()
+        except Refused as cause:
+            return [str(cause)]
+        state = inward if move.stream is move.inward else move.stream.state()
+        is_stuck = move.is_wanted(move.stream) and memory.stall.is_stuck(state, time.monotonic())
+        # Each attempt of a copy that fails leaves its rows on the disk, and no stream heeds a read-only mode.
+        is_filling = is_space_tight or (is_stuck and state.copied_count < state.table_count)
+        if is_filling and move.stream is move.inward and state.is_enabled:
+            move.inward.disable()
+        problems = _problems_of(move, memory, state, is_stuck=is_stuck)
         with contextlib.suppress(Refused):  # a command has the lock
-            _maintain(move, memory)
+            _maintain(move, memory, is_stuck=is_stuck)
         return problems
+
+
+def _of_remains(database: str, memory: _Memory) -> list[str]:
+    if time.monotonic() - memory.worked_at_s < _GRACE_S:
+        return []
+    return [f"only a part of it exists; if no command is running, run `quorate postgresql move finish {database}`"]
 
 
 def _maybe_undo_pause(side: Side) -> None:
@@ -134,37 +153,39 @@ def _maybe_undo_pause(side: Side) -> None:
             side.enter(Step(Phase.WRITES, side.record.turn))
 
 
-def _problems_of(move: Move, memory: _Memory) -> list[str]:
+def _maybe_settle(move: Move) -> None:
+    with contextlib.suppress(Refused):
+        move.lock(_LOCK_S)
+        move.require_running()
+        move.hand_over_clients()
+
+
+def _problems_of(move: Move, memory: _Memory, state: StreamState, *, is_stuck: bool) -> list[str]:
     memory.note = (
         f"{move.name} is in a move, and {move.writer.title} takes its writes; see `quorate postgresql move status`"
     )
-    try:
-        move.require_running()
-    except Refused as cause:
-        return [str(cause)]
     if (stamps := (move.stamps(), move.plan, move.writer.title)) != memory.stamps:
         memory.of_schema, memory.stamps = list(health.of_schema(move)), stamps
-    state = move.stream.state()
     problems = [*memory.of_schema, *health.of_streams(move, state, move.idle_stream.state())]
-    if not (stopped := list(health.of_connection(move, state))):
-        memory.worked_at_s = time.monotonic()
-    return problems + stopped if time.monotonic() - memory.worked_at_s > _GRACE_S else problems
+    if move.is_wanted(move.stream) and not state.is_lost and (is_stuck or (state.table_count and not state.is_enabled)):
+        problems.append(health.of_stop(move, state))
+    return problems
 
 
-def _maintain(move: Move, memory: _Memory) -> None:
+def _maintain(move: Move, memory: _Memory, *, is_stuck: bool) -> None:
+    move.lock(_LOCK_S)
+    move.require_running()
+    if not (move.is_wanted(move.stream) and (state := move.stream.state()).is_enabled):
+        return
     deadline = time.monotonic() + _LOOK_S_MAX
     with move.cluster.limited(deadline), move.source.limited(deadline):
-        phases = (move.source.record.phase, move.cluster.record.phase)
-        move.lock(_LOCK_S)
-        move.require_running()
-        if Phase.WRITES not in phases:
-            move.hand_over_clients()
-        if not (move.plan.is_copied and move.is_wanted(move.stream)):
-            return
+        move.stream.pace(state)
+        if is_stuck:  # a clone of the follower may have taken the slot, and with it some changes
+            move.change_plan(compared="")
         began_at = time.time()
         if move.stream.has_drained(_DRAIN_S) and not memory.of_schema:
             derived.note_followed(move.follower, began_at)
-        if time.monotonic() - memory.sequences_at_s > _SEQUENCES_S:
+        if move.plan.is_copied and not memory.of_schema and time.monotonic() - memory.sequences_at_s > _SEQUENCES_S:
             memory.sequences_at_s = time.monotonic()
             derived.copy_sequences(move.writer, move.follower)
             move.rename_tickets()

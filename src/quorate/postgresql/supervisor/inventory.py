@@ -28,7 +28,7 @@ from quorate.postgresql.collations import OUTDATED, VERSIONED
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import listed
 from quorate.postgresql.session import Login, Session, SqlFailed, quoted_text
-from quorate.postgresql.supervisor.subscriptions import WEAK_COMMIT
+from quorate.postgresql.supervisor.subscriptions import IS_WEAK, WEAK_COMMIT
 from quorate.postgresql.versions import find_versions
 
 _INTERVAL_S: Final = 5.0
@@ -68,7 +68,7 @@ FROM pg_db_role_setting LEFT JOIN pg_roles ON pg_roles.oid = setrole LEFT JOIN p
 WHERE lower(setting) ~ '^synchronous_commit={WEAK_COMMIT}$'
 UNION ALL SELECT format('the subscription %s in the database %s', subname, datname),
   'synchronous_commit=' || subsynccommit
-FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE lower(subsynccommit) ~ '^{WEAK_COMMIT}$' ORDER BY 1"""
+FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE {IS_WEAK} ORDER BY 1"""
 _LIBRARY_OF_THE_RECEIVER: Final = "$libdir/libpqwalreceiver"
 _CLOSED_FOR_VERSION: Final = (
     "the database {database} is closed, because its indexes were sorted by another version of the collation "

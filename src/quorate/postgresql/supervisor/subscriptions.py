@@ -17,6 +17,7 @@ import logging
 from dataclasses import replace
 from typing import Final
 
+from quorate.postgresql.moves.stream import INWARD
 from quorate.postgresql.session import Session, SqlFailed, quoted_name
 from quorate.postgresql.supervisor.instance import Instance
 
@@ -25,8 +26,11 @@ log = logging.getLogger("quorate.postgresql")
 WEAK_COMMIT: Final = "(off|false|no|0|local|remote_write)"
 """A pattern for the values of `synchronous_commit` with which a failover can lose a commit."""
 
+IS_WEAK: Final = f"lower(subsynccommit) ~ '^{WEAK_COMMIT}$' AND NOT subname ^@ '{INWARD}'"
+"""A condition on a subscription. A move chooses for its own, and compares the rows after a failover."""
+
 _WEAK_SUBSCRIPTIONS: Final = f"""SELECT datname, subname FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
-WHERE lower(subsynccommit) ~ '^{WEAK_COMMIT}$' AND datallowconn AND datconnlimit <> -2"""
+WHERE {IS_WEAK} AND datallowconn AND datconnlimit <> -2"""
 # The supervisor waits for no lock and no standby. If a failover loses this commit, the next primary repeats it.
 _CHANGE: Final = """SET synchronous_commit = local; SET lock_timeout = '100ms';
 ALTER SUBSCRIPTION {} SET (synchronous_commit = on)"""

@@ -115,7 +115,7 @@ class Supervisor:
             failures=self._failures,
             space=self._space,
             meter=self._meter,
-            moves=MoveWatch(self._instance.login, self._own_port),
+            moves=MoveWatch(self._instance.login, self._own_port, lambda: self._space.level >= Space.TIGHT),
             state=lambda: (self._activity, self._primary, self._standby, self._watches.current),
         )
         threading.Thread(target=reporter.run, name="report", daemon=True).start()

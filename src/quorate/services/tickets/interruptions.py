@@ -33,6 +33,8 @@ class Interruption(enum.Enum):
     DISCONNECTED = enum.auto()
     # A write was refused as read-only, which the handler may have chosen.
     READ_ONLY = enum.auto()
+    # A move has paused the writes, or has sent them to another server. The handler is never the cause.
+    FENCED = enum.auto()
     # Another transaction has won.
     CONFLICT = enum.auto()
 
@@ -52,6 +54,7 @@ LIMITS: Final = ExcuseLimits(
         Interruption.OUTAGE: 25,
         Interruption.DISCONNECTED: 2,
         Interruption.READ_ONLY: 0,
+        Interruption.FENCED: math.inf,
         Interruption.CONFLICT: 25,
     },
     while_down=Interruption.OUTAGE,
@@ -64,6 +67,16 @@ def sqlstate_of(error: BaseException) -> str | None:
     """Return the code of a driver's error, which Django or SQLAlchemy may have wrapped."""
     cause = error.__cause__ or error
     return getattr(cause, "sqlstate", None) or getattr(cause, "pgcode", None)
+
+
+def is_of_fence(error: BaseException) -> bool:
+    """Return whether the fence of a move has raised an error. See `postgresql/moves/side.py`."""
+    cause: BaseException | None = error
+    while cause is not None:
+        if getattr(getattr(cause, "diag", cause), "constraint_name", None) == "quorate_fence":
+            return True
+        cause = cause.__cause__
+    return False
 
 
 def is_server_gone(error: BaseException) -> bool:
@@ -84,6 +97,8 @@ def is_own_timeout(error: BaseException | None) -> bool:
 def interruption_in(error: BaseException) -> Interruption | None:
     """Return what the code of a handler's error shows."""
     state = sqlstate_of(error)
+    if is_of_fence(error):
+        return Interruption.FENCED
     if state in _CONFLICTS:
         return Interruption.CONFLICT
     if state == READ_ONLY:
@@ -116,7 +131,8 @@ class Excuses:
         if len(self._histories) > _KEY_COUNT_MAX:
             del self._histories[next(iter(self._histories))]
         history.counts[interruption] = history.counts.get(interruption, 0) + 1
-        history.awaited = source if interruption in (Interruption.UNREACHABLE, Interruption.OUTAGE) else None
+        lasting = (Interruption.UNREACHABLE, Interruption.OUTAGE, Interruption.FENCED)
+        history.awaited = source if interruption in lasting else None
         free_count = self._limits.free_counts[interruption]
         if free_count == math.inf:
             return True

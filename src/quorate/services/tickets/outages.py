@@ -28,7 +28,7 @@ async def find_cause(
         since: When the attempt began, by `time.monotonic`.
         limits: Those of the worker.
     """
-    if suspected in (Interruption.CONFLICT, Interruption.OUTAGE) or not witnesses:
+    if suspected in (Interruption.CONFLICT, Interruption.OUTAGE, Interruption.FENCED) or not witnesses:
         return suspected
     if suspected == Interruption.UNREACHABLE and source is not None:
         return suspected

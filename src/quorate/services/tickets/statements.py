@@ -57,10 +57,12 @@ MAKE_DURABLE: Final = f"SELECT {_RAISE_UNLESS.format(_SERVER_SOURCES)}"
 
 # For all connections. They run without `qualify`.
 
-# The side of a move that follows is like a replica: it may lack the latest tickets. See `postgresql/moves/side.py`.
-_FENCE: Final = "SELECT FROM pg_proc WHERE proname = 'quorate_fence'"
-_IS_WRITABLE: Final = f"""NOT pg_is_in_recovery() AND current_setting('default_transaction_read_only') = 'off'
-    AND NOT EXISTS ({_FENCE} AND strpos(prosrc, 'RAISE') > 0)"""
+_IS_PRIMARY: Final = "NOT pg_is_in_recovery() AND current_setting('default_transaction_read_only') = 'off'"
+# The side of a move that follows may lack the latest tickets, like a replica. But it can open during a transaction, so
+# a producer or a handler must try its ticket or receipt there. See `postgresql/moves/side.py`.
+_FENCE: Final = "SELECT FROM pg_proc WHERE proname = 'quorate_fence' AND pronamespace = to_regnamespace('quorate_move')"
+_IS_WRITABLE: Final = f"{_IS_PRIMARY} AND NOT EXISTS ({_FENCE} AND strpos(prosrc, 'RAISE') > 0)"
+READ_PRIMARY: Final = f"SELECT {_IS_PRIMARY}"
 READ_WRITABLE: Final = f"SELECT {_IS_WRITABLE}"
 # The schema to which the search path leads, the number of schemas with the tables, and whether the session still has
 # the search path and the role with which it began.

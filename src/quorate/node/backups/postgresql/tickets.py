@@ -63,6 +63,7 @@ def _as_owner(login: Login, tables: _Tables) -> Iterator[Callable[[str], list[li
     with Session(login, None) as superuser:
         superuser.rows(
             f"CREATE ROLE {role} LOGIN PASSWORD '{stored_password(password)}' IN ROLE {quoted_name(tables.owner)};"
+            f"ALTER ROLE {role} SET session_replication_role = replica;"  # the fence of a move may be shut
             f"GRANT CONNECT ON DATABASE {database} TO {role}"
         )
         try:
