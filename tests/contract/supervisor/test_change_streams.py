@@ -180,3 +180,23 @@ def test_a_role_with_replication_streams_the_wal_through_a_port_and_its_dropped_
     subprocess.run([*command, "--drop-slot"], check=True, timeout=WAIT_S)
 
     assert wait_until(lambda: not primary.info().slots)
+
+
+@pytest.mark.usefixtures("_with_copies")
+def test_a_dead_standby_stops_keeping_rows_of_the_catalog_and_gets_a_new_copy_at_its_return(rig, url):
+    with contextlib.closing(Receiver(rig, url, "single", "--enable-failover")) as receiver:
+        primary = wait_until_safe(rig, 1)
+        standby = rig.others(primary)[0]
+        horizon = f"SELECT catalog_xmin IS NOT NULL FROM pg_replication_slots WHERE slot_name ~ '_{standby.node}$'"
+        with primary.superuser() as sql:
+            wait_until(lambda: sql.execute(horizon).fetchone()[0], "a horizon")
+            standby.kill()
+            sql.execute("CREATE TABLE brief (n int); DROP TABLE brief")
+            wait_until(lambda: not sql.execute(horizon).fetchone()[0], "no horizon", 3 * WAIT_S)
+            sql.execute("VACUUM pg_attribute, pg_class")
+        with checked_load(rig, is_heavy=False) as load:
+            rig.heal()
+            wait_until(lambda: "invalidating obsolete" in (standby.home / "postgresql.log").read_text())
+            wait_until_safe(rig, 1)
+            rig.make_primary(standby)
+            assert differences(rig, load, [receiver]) == [(set(), set())]

@@ -140,6 +140,7 @@ def test_a_failover_repeats_no_committed_value_of_a_sequence_and_fakes_no_logica
     rig.heal()
     with primary.superuser() as sql:
         assert wait_until(lambda: not sql.execute("SELECT FROM pg_replication_slots WHERE slot_name = 'feed'").rowcount)
+    assert "acknowledged" in rig.cli("quorate postgresql slots --forget feed")
 
 
 @pytest.mark.parametrize("end", ["kill", "stop"])

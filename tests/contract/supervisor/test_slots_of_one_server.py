@@ -2,10 +2,11 @@
 
 import dataclasses
 
+import psycopg
 import pytest
 from msgspec.structs import replace
 
-from quorate.postgresql.session import Session
+from quorate.postgresql.session import Session, SqlFailed
 from quorate.postgresql.slot_ledger import Ledger, forget_lost_slot, maybe_replace_ledger, read_ledger
 from quorate.postgresql.supervisor.slot_rules import DROPPED_FOR_SPACE
 from tests.contract.supervisor.rig import WAIT_S, wait_until
@@ -102,6 +103,38 @@ def test_on_a_tight_disk_a_slot_gives_up_its_wal_if_that_is_more_than_the_server
 
     assert (slot.exists, slot.loss) == (False, DROPPED_FOR_SPACE)
     assert wait_until(lambda: int(member.rows(WAL_BYTES)[0][0]) <= 4 << 24)
+
+
+def test_a_drop_whose_answer_is_lost_still_counts_as_a_loss(member, monkeypatch):
+    def rows_without_answer(statements):
+        rows = Session.rows(member.instance.sql, statements)
+        if "pg_drop_replication_slot('feed')" in statements:
+            raise SqlFailed("timed out")
+        return rows
+
+    member.promote(wal_level="logical", max_slot_wal_keep_size="10GB", max_wal_size="32MB", min_wal_size="32MB")
+    member.rows(CREATE)
+    write_segments(member, 4)
+    monkeypatch.setattr(member.instance.sql, "rows", rows_without_answer)
+    member.look(is_space_tight=True)
+
+    assert slots_after_look(member)["feed"].loss == DROPPED_FOR_SPACE
+
+
+def test_the_command_of_the_manual_makes_an_existing_slot_ask_for_copies(member):
+    if member.home.version() < 17:
+        pytest.skip("slots have the option failover from PostgreSQL 17 on")
+    member.promote(wal_level="logical")
+    member.rows(CREATE)
+    assert slots_after_look(member)["feed"].risk == "the option failover is not set"
+    login = member.instance.login
+    place = {"host": login.address.host, "port": login.address.port, "dbname": login.database}
+    with psycopg.connect(**place, user=login.user, password=login.password, replication="database") as session:
+        session.autocommit = True
+        session.execute("ALTER_REPLICATION_SLOT feed (FAILOVER)")
+
+    assert slots_after_look(member)["feed"].risk == "there is no standby"
+    member.primary.close()
 
 
 def test_a_subscription_of_a_new_primary_confirms_nothing_before_a_majority_has_its_wal(member):

@@ -97,10 +97,15 @@ class Slots:
         """Give up those that keep more than `max_wal_size`, as the slots of absent standbys are. Return their names."""
         dropped = []
         for slot in slots:
-            if slot.wal_status in ("extended", "unreserved"):
-                with contextlib.suppress(SqlFailed):  # its consumer has connected again
-                    self._instance.sql.rows(_DROP.format(quoted_text(slot.name)))
-                    dropped.append(slot.name)
+            if slot.wal_status not in ("extended", "unreserved"):
+                continue
+            try:
+                self._instance.sql.rows(_DROP.format(quoted_text(slot.name)))
+            except SqlFailed as error:
+                # Its consumer has connected again. Without an answer, the server may still be deleting its files.
+                if error.state:
+                    continue
+            dropped.append(slot.name)
         if dropped:
             Checkpoint(self._instance)  # only that removes the WAL
         return dropped
