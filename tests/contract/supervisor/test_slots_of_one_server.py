@@ -137,6 +137,15 @@ def test_the_command_of_the_manual_makes_an_existing_slot_ask_for_copies(member)
     member.primary.close()
 
 
+@pytest.mark.parametrize(("settings", "timeout"), [({}, "1min"), ({"wal_receiver_timeout": "7s"}, "7s")])
+def test_the_workers_of_a_serving_primary_have_the_usual_times_unless_one_is_given(member, settings, timeout):
+    member.record = replace(member.record, is_serving=True)
+    member.promote(**settings)
+    member.look()
+    wait_until(lambda: member.rows("SHOW wal_retrieve_retry_interval") == [["5s"]])
+    assert member.rows("SHOW wal_receiver_timeout") == [[timeout]]
+
+
 def test_a_subscription_of_a_new_primary_confirms_nothing_before_a_majority_has_its_wal(member):
     """Its worker would begin behind a commit that only this copy has. The publisher is a database of the same server."""
     member.promote(wal_level="logical")

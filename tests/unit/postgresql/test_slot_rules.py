@@ -46,6 +46,14 @@ def test_the_ledger_keeps_its_epoch_after_the_last_drop_so_that_the_standbys_dro
     assert next_ledger(Ledger(), [], {}, 5) == Ledger()
 
 
+def test_the_slot_of_a_move_gets_copies_but_its_loss_is_left_to_the_move():
+    slot = FEED._replace(name="quorate_back_1a2b")
+    ledger = next_ledger(Ledger(), [slot], {}, 4)
+    assert ledger.slots[slot.name].has_failover
+    assert promoted(ledger, [], former_epoch=4) == Ledger(5)
+    assert next_ledger(ledger, [slot._replace(wal_status="lost")], {}, 4) == Ledger(4)
+
+
 def test_the_ledger_keeps_only_the_newest_losses():
     ledger = Ledger()
     for epoch in range(1, 101):

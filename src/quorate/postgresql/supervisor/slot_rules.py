@@ -10,6 +10,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
+from quorate.postgresql.moves.stream import OUTWARD
 from quorate.postgresql.slot_ledger import Ledger, LedgerEntry
 
 FIRST_VERSION_WITH_COPIES: Final = 17
@@ -72,6 +73,8 @@ def next_ledger(former: Ledger, slots: Iterable[Slot], losses: Mapping[str, str]
         if slot.wal_status == "lost":
             loss = loss or _INVALID
         entries[slot.name] = LedgerEntry(slot.database, slot.has_failover, loss)
+    # A move knows its slot, so it reports a loss itself, and knows when a new slot is enough.
+    entries = {name: entry for name, entry in entries.items() if not (entry.loss and name.startswith(OUTWARD))}
     return Ledger(epoch, entries) if entries or former.epoch else former
 
 

@@ -145,7 +145,7 @@ class Slots:
                 is_forgotten=is_forgotten(slot, idle_s=now_s - since_s),
                 copies=tuple(node for node, copies in standbys.items() if copies and copies.get(slot.name)),
                 risk=risk_of(slot, self._instance.home.version(), standbys),
-                loss=ledger.slots[slot.name].loss,
+                loss=reports[slot.name].loss if slot.name in reports else "",
             )
         return tuple(report for _name, report in sorted(reports.items()))
 

@@ -35,6 +35,10 @@ WHERE {IS_WEAK} AND datallowconn AND datconnlimit <> -2"""
 _CHANGE: Final = """SET synchronous_commit = local; SET lock_timeout = '100ms';
 ALTER SUBSCRIPTION {} SET (synchronous_commit = on)"""
 _TIMEOUT_S: Final = 1.0
+# PostgreSQL's own values; ours are short for the sake of the standbys. With those, a worker that keeps failing would
+# log in twenty times a second. And a worker would never pass a large transaction of which its publisher sends nothing,
+# because a publisher is then silent for up to 30 s.
+_WORKER_TIMES: Final = {"wal_retrieve_retry_interval": "5s", "wal_receiver_timeout": "60s"}
 # The error of a worker names it.
 _BARRING_FOLDER: Final = "subscriptions-wait-for-a-majority"
 
@@ -52,8 +56,8 @@ def bar_subscriptions(instance: Instance) -> None:
 
 def admit_subscriptions(instance: Instance) -> None:
     """Allow their workers to start, once a majority has the WAL from before the promotion."""
-    # With the value for standbys, a worker that keeps failing would log in at its publisher twenty times a second.
-    instance.configure_streams({"wal_retrieve_retry_interval": "500ms"})
+    given = instance.loaded.cluster_settings | instance.loaded.settings
+    instance.configure_streams({name: value for name, value in _WORKER_TIMES.items() if name not in given})
 
 
 def make_subscriptions_synchronous(sql: Session) -> None:
