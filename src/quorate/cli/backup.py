@@ -18,7 +18,7 @@ from quorate.cli import data
 from quorate.cli.access import Access, for_admin, for_clients
 from quorate.cli.arguments import check_paths
 from quorate.cli.backup_copy import copy
-from quorate.cli.backup_old_nodes import steps_against_old_nodes
+from quorate.cli.backup_old_nodes import check_stop_old_nodes, deal_with_old_nodes
 from quorate.cli.backup_options import (
     TIME,
     BackupKey,
@@ -51,6 +51,7 @@ _KEEP: Final = "Remove what is not needed to restore this much of the past, such
 _GENTLY: Final = "Take only a share of the disk, link, cores and memory, because production runs on this machine."
 _KEEP_FREE: Final = "The storage.free_bytes_min of a node that shares the disk of TMPDIR. The test stays well above it."
 _NEEDS: Final = "The bytes that the copy needs, if the estimate is too low."
+_STOP_OLD: Final = "With --config: the new cluster replaces the old one, whose nodes stop. Never give this for a copy."
 _NICENESS: Final = 5
 _SEARCH_LAG_S_MAX: Final = 20
 # An idle cluster has a moment every ten minutes.
@@ -200,6 +201,7 @@ def restore(
     backup_key: BackupKey = "",
     postgresql_programs: PostgresqlPrograms = "",
     base: EarlierBase = None,
+    stop_old_nodes: Annotated[bool, typer.Option("--stop-old-nodes", help=_STOP_OLD)] = False,
 ) -> None:
     """Create the directories of a new cluster; by default with the latest state."""
     from quorate.node import backups
@@ -209,6 +211,8 @@ def restore(
         raise UsageError("give --dir or --config, and at most one of --before, --before-index and --backup")
     if embedded and config:
         raise UsageError("--embedded needs --dir, and no --config")
+    if stop_old_nodes:
+        check_stop_old_nodes(location, has_configs=bool(config))
     timeline = open_timeline(location, backup_key)
     if (before_us := parse_time(before)) is not None:
         point = timeline.before(before_us)
@@ -239,14 +243,16 @@ def restore(
     nodes = [load_config(path) for path in config or ()]
     if directory:
         nodes = [msgspec.structs.replace(one, data=str(directory / f"node-{one.node}")) for one in nodes]
-    run(nodes)
+    successor = backups.Successor(point.backup, is_declared=stop_old_nodes)
+    run(nodes, successor=successor)
+    _report_new_nodes(nodes)
+    deal_with_old_nodes(successor, point, nodes, location, backup_key)
+
+
+def _report_new_nodes(nodes: "list[Config]") -> None:
     echo("\n".join(f"the data directory of node {one.node} is {one.data}" for one in nodes))
     echo("users and their passwords are those of the restored time: repeat later removals and changes")
     echo("this is a new cluster: point your backups and restore tests to a new repository")
-    old = point.backup.cluster
-    addresses = {node.node: node.redis.get(node.node, "") for node in nodes}
-    for line in steps_against_old_nodes(old.members, addresses, has_postgresql=point.moment is not None):
-        echo(line)
 
 
 def _with_postgresql(timeline: "backups.Timeline", wanted: "backups.Point") -> "backups.Point":
@@ -268,7 +274,13 @@ def _with_postgresql(timeline: "backups.Timeline", wanted: "backups.Point") -> "
 
 
 def _restore(
-    timeline: "backups.Timeline", point: "backups.Point", nodes: "list[Config]", *, skipped_count: int, programs: str
+    timeline: "backups.Timeline",
+    point: "backups.Point",
+    nodes: "list[Config]",
+    *,
+    skipped_count: int,
+    programs: str,
+    successor: "backups.Successor | None" = None,
 ) -> None:
     from quorate.node import backups
     from quorate.node.backups.founding import has_attempt
@@ -281,7 +293,16 @@ def _restore(
     _stop_at_signals()
     try:
         asyncio.run(
-            backups.restore(timeline, point, nodes, echo, amend=amend, programs=programs, skipped_count=skipped_count)
+            backups.restore(
+                timeline,
+                point,
+                nodes,
+                echo,
+                amend=amend,
+                programs=programs,
+                skipped_count=skipped_count,
+                successor=successor,
+            )
         )
     except BaseException:
         for node in filter(lambda node: has_attempt(Path(node.data)), nodes):

@@ -150,6 +150,7 @@ def _print_steps_for_restore(directory: Path, ids: list[str], repository: str | 
         "The previous files end in .old. Give `cluster` a new name in each node-ID.toml, so that old nodes are refused."
     )
     echo(f"Then run:\n  . {shown}/env\n  {command}")
+    echo("If the new cluster replaces the old one, and is not a copy for a test, add --stop-old-nodes.")
     if not is_local:
         echo(f"Copy out/node-ID to the empty data directory of each host, and run `quorate deploy {shown}`.")
 

@@ -23,6 +23,8 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 # Two other nodes try their login every two hours, with two requests.
 OF_OTHER_NODES = 2 * 12 * 2
+# Each of three nodes looks for a notice of a restore every hour.
+FOR_NOTICES = 3 * 24
 
 
 class Counted:
@@ -99,7 +101,7 @@ def test_an_idle_cluster_makes_at_most_3000_requests_a_day(programs, monkeypatch
         objects.counts.clear()
         asyncio.run(backups.rehearse(backups.Timeline(repository), print, programs=str(programs.directory)))
     # The test of a real day also reads the WAL of up to six hours.
-    total = 4 * counts.total() + objects.counts.total() + counts["create", "wal"] + OF_OTHER_NODES
+    total = 4 * counts.total() + objects.counts.total() + counts["create", "wal"] + OF_OTHER_NODES + FOR_NOTICES
     print(f"{total} requests a day; in six hours: {dict(counts)}")
     assert counts["create", "moments"] >= 6 * 3_600 // QUIET_S_MAX
     assert total <= 3_000

@@ -20,5 +20,6 @@ from quorate.node.backups.repository import Repository
 from quorate.node.backups.restore import embedded_config, local_configs, restore, serving
 from quorate.node.backups.source import Source
 from quorate.node.backups.stopped import back_up_stopped
+from quorate.node.backups.successor import Successor
 from quorate.node.backups.table_search import TableSearch
 from quorate.node.backups.timeline import Point, Timeline

@@ -67,6 +67,8 @@ class Contents(NamedTuple):
     amend: Amendment | None = None
     # Adds the PostgreSQL of a tested cluster to the directories. Its block runs the nodes, and its value amends them.
     postgresql: Callable[[Sequence[Config]], AbstractContextManager[Amendment]] | None = None
+    # Returns the `successions` of `founding_mark` for the old state of the first group.
+    successions: Callable[[KeyValueStore], bytes] | None = None
 
 
 async def found_cluster(
@@ -88,7 +90,7 @@ async def found_cluster(
         for config in staged:
             _clear(Path(config.data), keeps_attempt=contents.postgresql is not None)
         for number, load in enumerate(contents.groups, 1):
-            await _found_group(number, load, staged, floor, contents.progress)
+            await _found_group(number, load, staged, floor, contents)
         for config in staged:
             lock_directory(Path(config.data), node=config.node_id, cluster=config.cluster).close()
             await _found_keyspaces(config, dict.fromkeys(contents.leaderless, ()))
@@ -244,16 +246,19 @@ def _open_group(config: Config, number: int) -> LMDBBase:
     return LMDBBase(Path(config.data, "state", f"group-{number}"), worker("restore"))
 
 
-async def _found_group(number: int, load: LoadGroup, configs: list[Config], floor: int, progress: Progress) -> None:
+async def _found_group(number: int, load: LoadGroup, configs: list[Config], floor: int, contents: Contents) -> None:
     first = next(config for config in configs if not is_witness(config))
     with closing(_open_group(first, number)) as base:
+        state, has_genesis = await load(base), first.design.machine.HAS_GENESIS
+        successions = contents.successions(state) if contents.successions and number == 1 else b""
         # The members come from the new configurations, not from the old cluster.
-        await founding_mark(await load(base), first.node_ids, floor=floor, has_genesis=first.design.machine.HAS_GENESIS)
+        await founding_mark(state, first.node_ids, floor=floor, has_genesis=has_genesis, successions=successions)
+        del state  # its cache is not needed for the copies
         for config in (one for one in configs if one is not first):
             with closing(_open_group(config, number)) as copy, closing(base.snapshot()) as source:
                 if not is_witness(config):
                     step = f"copying group.{number} to node {config.node}"
-                    await restore_chunks(copy, progress.each(step, source.chunks(CHUNK_BYTES), 0, "MiB"))
+                    await restore_chunks(copy, contents.progress.each(step, source.chunks(CHUNK_BYTES), 0, "MiB"))
 
 
 def _group_digest(base: Base, progress: Progress | None = None) -> Digest:

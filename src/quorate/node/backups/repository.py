@@ -335,6 +335,10 @@ class Repository:
                 "and backups of stopped nodes need their own"
             )
 
+    def newest_key(self) -> str:
+        """Return the id of the key with which runs must encrypt; empty if they need none."""
+        return max(self._numbered("keys"), default=(0, ""))[1].partition("-")[2]
+
     def _require_newest_key(self, names: list[str]) -> None:
         number, newest = max(_numbers_in(names), default=(0, ""))
         if key_id := newest.partition("-")[2]:

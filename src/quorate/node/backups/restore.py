@@ -29,6 +29,7 @@ from quorate.node.backups.founding import (
 from quorate.node.backups.postgresql.founding import PostgresqlFounding, find_programs, has_served
 from quorate.node.backups.repository import Image, Pair, is_group
 from quorate.node.backups.scratch import DiskMap
+from quorate.node.backups.successor import Successor
 from quorate.node.backups.thawing import naming_cold_objects
 from quorate.node.backups.timeline import Point, Timeline
 from quorate.node.process.config_file import load_config
@@ -70,6 +71,7 @@ async def restore(
     skipped_count: int = 0,
     allowance: Allowance | None = None,
     is_test: bool = False,
+    successor: Successor | None = None,
 ) -> None:
     """Fill the empty data directories of all nodes of a new cluster; see `found_cluster` for errors.
 
@@ -77,6 +79,7 @@ async def restore(
     A point with a moment also restores PostgreSQL, whose `programs` may be in another folder than those of the nodes.
     Its sequences move `skipped_count` values ahead.
     A test checks the contents of that PostgreSQL, and gives it to a node that has no [postgresql].
+    Without `successor`, no old node takes the new cluster for its replacement.
     """
     backup, layout, floor = point.backup, point.backup.cluster.layout, time.time_ns() // 1_000
     _check_layout(layout, configs)
@@ -112,6 +115,7 @@ async def restore(
         timeline.repository.progress,
         amend,
         partial(postgresql.beside, skipped_count=skipped_count) if postgresql else None,
+        successor.take_over if successor else None,
     )
     with naming_cold_objects(timeline, point):
         counts = await found_cluster(
@@ -119,15 +123,19 @@ async def restore(
         )
     for name, image in ranges.items():
         report(f"{image.part}: {counts[name]:,} keys as of {timeline.date_of(point, image)}")
-    for name, one in contents.leaderless.items():
-        count = len(one.cells) - one.tombstone_count
-        report(f"keyspace.{name}: {count:,} keys as of backup {backup.number}, because it has no ordered log")
+    _report_leaderless(contents, backup.number, report)
     if timeline.repository.keys and timeline.repository.plain_count:
         report("warning: some of this data was not encrypted, so the key does not prove that it is unaltered")
     if only is None:
         report(
             f"the nodes started and their digests match; locks are released, and new fencing tokens are above {floor}"
         )
+
+
+def _report_leaderless(contents: Contents, backup_number: int, report: Report) -> None:
+    for name, joined in contents.leaderless.items():
+        count = len(joined.cells) - joined.tombstone_count
+        report(f"keyspace.{name}: {count:,} keys as of backup {backup_number}, because it has no ordered log")
 
 
 def _postgresql_of(

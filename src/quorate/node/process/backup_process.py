@@ -77,7 +77,8 @@ async def take_backups(node: Node, duty: BackupDuty) -> None:
             await duty.run(partial(_run_child, node, duty))
 
 
-def _environment(settings: Backups) -> dict[str, str]:
+def child_environment(settings: Backups) -> dict[str, str]:
+    """Return the variables of a process that uses the repository."""
     return os.environ | settings.environment | {"PYTHONPATH": os.pathsep.join(sys.path)}
 
 
@@ -115,7 +116,7 @@ class _Readiness:
             try:
                 self._result = subprocess.run(
                     [sys.executable, "-P", "-m", f"{_PACKAGE}.probe", settings.repository, str(self._node)],
-                    env=_environment(settings),
+                    env=child_environment(settings),
                     stdin=subprocess.DEVNULL,
                     capture_output=True,
                     text=True,
@@ -206,7 +207,7 @@ async def _run_child(node: Node, duty: BackupDuty, settings: Backups) -> None:
             child = await asyncio.create_subprocess_exec(
                 *(sys.executable, "-P", "-m", f"{_PACKAGE}.keeper"),
                 stdin=other.fileno(),
-                env=_environment(settings) | variables,
+                env=child_environment(settings) | variables,
                 start_new_session=True,
             )
         node.on_look.append(hurry)

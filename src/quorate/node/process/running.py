@@ -64,6 +64,7 @@ from quorate.node.process.mount import require_mount
 from quorate.node.process.postgresql_port import maybe_open_port
 from quorate.node.process.postgresql_supervisor import SupervisorProcess, check_machine
 from quorate.node.process.resources import allow_all_clients, fit_clients, fit_process, share_process
+from quorate.node.process.successor_watch import SuccessorWatch
 from quorate.node.process.tracing import open_tracer
 from quorate.node.server import AUDIT_GROUP, Config, Node, Server, is_in_ranges, is_leaderless
 from quorate.node.storage import FilterBudget, LMDBBase, note_state, require_states, state_paths
@@ -192,6 +193,8 @@ async def _start(config: Config, certificates: Certificates | None, why_not_new:
         node.watches_splits = bool(config.listen.peer)
         _keep_formats(node, directory)
         node.on_look.append(partial(_require_files, node))
+        if not config.audit:  # its nodes do not trust each other
+            SuccessorWatch(node, directory, tls.get("dial"))
         server = Server(node, tls=tls.get)
         server.tls_numbers = certificates.numbers if certificates else {}
         server.on_stopped = held.close

@@ -10,10 +10,12 @@ from quorate.node.replication.frames import FRAME_BYTES_MAX, PROTOCOL_VERSION, F
 from quorate.node.replication.greeting import (
     HELLOS,
     NOT_YET,
+    SUCCESSOR_HELLOS,
     Admission,
     Condition,
     Hello,
     Origin,
+    Succession,
     Versions,
     last_admission,
 )

@@ -1,7 +1,7 @@
 """The greeting that both ends of a connection between nodes send first."""
 
-from collections.abc import Mapping
-from typing import Final, NamedTuple
+from collections.abc import Mapping, Sequence
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 
@@ -83,6 +83,24 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     is_reminder: bool = False
 
 
+class Succession(msgspec.Struct, frozen=True, array_like=True):
+    """A restore by which a cluster may have taken the place of another; see `node/process/successor_watch.py`."""
+
+    # When the restore began, which also identifies it.
+    time_us: Annotated[int, msgspec.Meta(ge=0)]
+    # The numbers of some data directories of the old cluster.
+    directories: tuple[int, ...]
+    # Whether the operator has said that the old nodes must stop.
+    is_declared: bool
+
+
+class SuccessorHello(Hello, frozen=True, array_like=True):
+    """The greeting of a restored cluster. Its field has the place after those of `Hello`, so add further ones here."""
+
+    successions: Sequence[Succession] = ()
+
+
 HELLOS: Final[Codec[Hello]] = Codec(Hello)
+SUCCESSOR_HELLOS: Final[Codec[SuccessorHello]] = Codec(SuccessorHello)
 NOT_YET: Final = "neither node belongs to a cluster yet"
 """A reason for a refusal that is expected, and therefore neither logged nor counted."""

@@ -14,7 +14,7 @@ import asyncio
 import logging
 import ssl
 import struct
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import cast
 
@@ -31,7 +31,17 @@ from quorate.node.replication.frames import (
     frame,
     header_of,
 )
-from quorate.node.replication.greeting import HELLOS, NOT_YET, Admission, Condition, Hello, Origin, Versions
+from quorate.node.replication.greeting import (
+    HELLOS,
+    NOT_YET,
+    Admission,
+    Condition,
+    Hello,
+    Origin,
+    Succession,
+    SuccessorHello,
+    Versions,
+)
 from quorate.node.replication.links_config import LinksConfig
 from quorate.node.replication.turn import Turn
 
@@ -110,6 +120,9 @@ class Links:
         self.origin: Callable[[], Origin] = Origin
         self.check_origin: Callable[[Hello], str | None] = lambda _hello: None
         self.on_accepted: Callable[[Hello], None] = lambda _hello: None
+        # The clusters that this one has succeeded; and a call with each greeting from the address of a member.
+        self.successions: Callable[[], Sequence[Succession]] = tuple
+        self.on_answer: Callable[[Address, bytes], None] = lambda _address, _payload: None
         # The admissions that this node has stored, and the last reported condition of each node, also of this one.
         self.admissions: dict[NodeId, Admission] = {}
         self.conditions = {env.node: Condition()}
@@ -337,7 +350,8 @@ class Links:
     def hello(self, *, is_reminder: bool = False) -> bytes:
         """Return the greeting of this node as a frame."""
         details = self.directory, self.versions(), self.settings(), self.origin(), self.conditions[self.env.node]
-        hello = Hello(PROTOCOL_VERSION, self.cluster, self.env.node, *details, is_reminder)
+        fields = PROTOCOL_VERSION, self.cluster, self.env.node, *details, is_reminder
+        hello = SuccessorHello(*fields, successions) if (successions := self.successions()) else Hello(*fields)
         return frame(Kind.HELLO, HELLOS.encode(hello))
 
     def greet_again(self) -> None:
@@ -352,6 +366,8 @@ class Links:
     def greet(self, connection: "_Connection", payload: bytes) -> str | None:
         """Check a greeting; return the reason for a refusal, or None after registering the connection."""
         hello = HELLOS.decode(payload)
+        if connection.expected in self._addresses:
+            self.on_answer(self._addresses[connection.expected], payload)
         if hello.version != PROTOCOL_VERSION:
             return f"protocol version {hello.version} is not {PROTOCOL_VERSION}"
         if hello.cluster != self.cluster:

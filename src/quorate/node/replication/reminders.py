@@ -21,7 +21,7 @@ from quorate.node.replication.links import Links
 
 async def remind(links: Links, address: Address, tls: ssl.SSLContext | None, is_stray: Callable[[Hello], bool]) -> None:
     """Send this node's greeting to the node at an address, if its own shows that it has left the cluster."""
-    reminder = _Reminder(links, is_stray)
+    reminder = _Reminder(links, address, is_stray)
     attempt = ConnectionAttempt(links.env.streams, LONGEST_TIMEOUTS_S)
     with contextlib.suppress(OSError), contextlib.closing(reminder):
         async with attempt.limited():
@@ -30,9 +30,10 @@ async def remind(links: Links, address: Address, tls: ssl.SSLContext | None, is_
 
 
 class _Reminder(asyncio.Protocol):
-    def __init__(self, links: Links, is_stray: Callable[[Hello], bool]) -> None:
+    def __init__(self, links: Links, address: Address, is_stray: Callable[[Hello], bool]) -> None:
         self.ended = asyncio.Event()
         self._links = links
+        self._address = address
         self._is_stray = is_stray
         self._reader = FrameReader()
         self._transport: asyncio.Transport | None = None
@@ -46,9 +47,11 @@ class _Reminder(asyncio.Protocol):
             match self._reader.feed(data):
                 case [] if self._reader.waiting_bytes <= self._links.config.greeting_bytes_max:
                     return
-                case [(Kind.HELLO, payload)] if self._is_stray(HELLOS.decode(payload)):
-                    self._transport.write(self._links.hello(is_reminder=True))
-                    return  # the other node refuses it, and closes the connection
+                case [(Kind.HELLO, payload)]:
+                    self._links.on_answer(self._address, payload)
+                    if self._is_stray(HELLOS.decode(payload)):
+                        self._transport.write(self._links.hello(is_reminder=True))
+                        return  # the other node refuses it, and closes the connection
         self.close()
 
     def connection_lost(self, exc: Exception | None) -> None:

@@ -9,7 +9,7 @@ import asyncio
 import contextlib
 import logging
 import ssl
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING, Final
@@ -82,6 +82,8 @@ class Node:
     has_restarted = False
     # Holds the requests of a node that belongs to no cluster yet.
     early: EarlyRequests | None = None
+    # Awaited when it knows its cluster, and has no link and no port yet. An error ends the start.
+    before_joining: Callable[[], Awaitable[None]] | None = None
 
     def __init__(
         self,
@@ -232,6 +234,8 @@ class Node:
         founding.doubts_founders = self.watches_splits
         healer = self.healer = Healer(self.context, self.members, founding, self.handover, self._parts_in_use)
         self._administration.replacements, self.actions[b"PROBE"] = healer.replacements, healer.probe
+        if self.before_joining is not None:
+            await self.before_joining()
         if self.config.listen.peer:  # an embedded store has no peers
             self.peer_address = await self.links.start(parse_address(self.config.listen.peer, "listen.peer"))
             self.on_look.append(founding.look)

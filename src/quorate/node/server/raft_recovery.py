@@ -29,9 +29,11 @@ SYSTEM_DB: Final = DATABASE_COUNT
 """The database with the cluster's own settings, such as its members; clients cannot select it."""
 BACKUP_TIMES: Final = (b"backup:backup", b"backup:backup_log", b"backup:restore_test")
 """Its keys with the times of the last successes, in ms since 1970."""
+SUCCESSIONS_KEY: Final = b"successions"
+"""See `successions.py`."""
 _OF_OLD_CLUSTER: Final = (
     *(b"members", b"etcd:member:", b"directories", b"keyspace:", b"ranges:", b"backup:", b"postgresql:"),
-    *(decisions.RECORD_PREFIX, decisions.CLOCK_PREFIX),
+    *(decisions.RECORD_PREFIX, decisions.CLOCK_PREFIX, SUCCESSIONS_KEY),
 )
 """A restore removes the keys of that database that have these prefixes."""
 _JUMP: Final = 1 << 40
@@ -103,7 +105,12 @@ def open_state(
 
 
 async def founding_mark(
-    state: KeyValueStore, founders: tuple[NodeId, ...], *, floor: int = 0, has_genesis: bool = False
+    state: KeyValueStore,
+    founders: tuple[NodeId, ...],
+    *,
+    floor: int = 0,
+    has_genesis: bool = False,
+    successions: bytes = b"",
 ) -> None:
     """Turn a stored state into the initial state of a new cluster, with only these members and without locks.
 
@@ -125,6 +132,8 @@ async def founding_mark(
     commands = [[b"QUORATE.RELEASE", name, holder.name] for name, holder in all_tenures(system)]
     commands += [[b"DEL", key] for name in _OF_OLD_CLUSTER for key in keys_in_order(system, name, prefix_end(name))]
     commands.append([b"SET", LAST_EPOCH, b"%d" % raised(int(system.value(LAST_EPOCH, bytes) or 0))])
+    if successions:
+        commands.append([b"SET", SUCCESSIONS_KEY, successions])
     commands += state.moves.interruptions()
     if system.find(ETCD_STATE):
         from quorate.node.store import etcd
