@@ -5,6 +5,7 @@ import concurrent.futures
 import errno
 import os
 import time
+from collections.abc import Collection
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -102,6 +103,8 @@ class RealDisk:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
+        # The folders at its top in which other programs write, and which those programs sync themselves.
+        self.foreign_folders: Collection[str] = ()
         self._syncer: concurrent.futures.Executor | None = None
         # For each directory, the time of the last change that is known to be durable.
         self._synced_changes: dict[str, int] = {}
@@ -177,7 +180,9 @@ class RealDisk:
 
     def sync_names(self) -> None:
         """Sync the directory and those below it that may have changed, also through other means than this object."""
-        for path, _directories, _files in os.walk(self.directory):
+        for path, folders, _files in os.walk(top := str(self.directory)):
+            if path == top:
+                folders[:] = [folder for folder in folders if folder not in self.foreign_folders]
             try:
                 descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
                 try:

@@ -153,6 +153,8 @@ async def _start(config: Config, certificates: Certificates | None, why_not_new:
     config = fit_process(config)
     directory = Path(config.data).absolute()  # noqa: ASYNC240  (an application may change its working directory)
     env = real_env(config.node_id, directory)
+    assert isinstance(env.disk, RealDisk), "the environment is real"
+    env.disk.foreign_folders = ("postgresql", "backup-test")  # each may have 100,000 files
     lock = lock_directory(directory, node=config.node_id, cluster=config.cluster, is_joining=config.join)
     held = contextlib.ExitStack()
     held.callback(lock.close)

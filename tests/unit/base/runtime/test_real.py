@@ -123,6 +123,19 @@ def test_only_directories_that_may_have_changed_are_synced(tmp_path: Path, monke
     assert "log" in synced()
 
 
+def test_the_folders_of_other_programs_are_neither_listed_nor_synced(tmp_path, monkeypatch):
+    """A node syncs its names on its event loop, and the list of a large PostgreSQL takes a tenth of a second."""
+    for name in ("postgresql/data", "state/postgresql"):
+        (tmp_path / name).mkdir(parents=True)
+    disk, inodes = RealDisk(tmp_path), set()
+    disk.foreign_folders = ("postgresql",)
+    monkeypatch.setattr(os, "fsync", lambda descriptor: inodes.add(os.fstat(descriptor).st_ino))
+
+    disk.sync_names()
+
+    assert inodes == {(tmp_path / name).stat().st_ino for name in (".", "state", "state/postgresql")}
+
+
 def test_a_directory_has_one_owner_and_is_never_anothers(tmp_path: Path) -> None:
     directory = tmp_path / "new" / "data"
     lock = lock_directory(directory, node=NodeId(1), cluster="c")
