@@ -11,6 +11,7 @@ import time
 import psycopg
 import pytest
 
+from quorate.kernel.errors import QuorateError
 from tests.contract.supervisor.load import checked_load
 from tests.contract.supervisor.mistakes import kill_at_once
 from tests.contract.supervisor.network import NOWHERE, host_of
@@ -76,6 +77,21 @@ def test_the_server_freezes_while_its_supervisor_lives(rig, primary, count):
 def test_the_disk_of_the_primary_hangs(rig, primary):
     with checked_load(rig) as load:
         assert fail_over(rig, load, primary.hanging.touch, rig.others(primary))
+
+
+def test_a_node_whose_disk_hangs_still_answers_and_reports_it(rig, primary):
+    """A sync on the event loop would freeze the node, with its probes and the record that its supervisor needs."""
+    standby = rig.others(primary)[0]
+    for _ in range(50):  # after quick syncs, the log syncs inline
+        rig.access(primary).run(lambda db: db.put("order", 1))
+    standby.hanging.touch()
+    rig.access(primary).run(lambda db: db.put("order", 2))
+
+    def is_reported():
+        with contextlib.suppress(QuorateError):
+            return json.loads(rig.access(standby).ask(b"STATUS", timeout=2.5))["counters"]["disk_is_slow"]
+
+    assert wait_until(is_reported, "the report of the node", timeout_s=30)
 
 
 def test_the_primary_is_cut_off_and_is_rewound_afterwards(rig, primary):

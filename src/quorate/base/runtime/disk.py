@@ -40,6 +40,9 @@ class RealFile:
         self._descriptor = descriptor
         self._syncer = syncer
         self._known = _Known(status := os.fstat(descriptor), status.st_size)
+        self._wait_s_max: float | None = None
+        # The sync for which `sync_if_quick` has stopped waiting. Linux reports a failure only to that call.
+        self._abandoned: concurrent.futures.Future[None] | None = None
 
     def size_bytes(self) -> int:
         """Return the current length."""
@@ -84,8 +87,27 @@ class RealFile:
         """Make content and length durable, in the sync thread."""
         await asyncio.get_running_loop().run_in_executor(self._syncer, self.sync_now)
 
+    def sync_if_quick(self) -> bool:
+        """Like `sync_now`, but return False after `RealDisk.sync_wait_s_max`. The caller must then use `sync`."""
+        if self._wait_s_max is None:
+            self.sync_now()
+            return True
+        sync = self._syncer.submit(self._sync)
+        try:
+            sync.result(self._wait_s_max)
+        except TimeoutError:
+            self._abandoned = sync
+            return False
+        return True
+
     def sync_now(self) -> None:
         """Make content and length durable, blocking."""
+        if self._abandoned is not None:
+            self._abandoned.result()
+            self._abandoned = None
+        self._sync()
+
+    def _sync(self) -> None:
         try:
             sync_data(self._descriptor)
         except OSError as cause:
@@ -105,6 +127,8 @@ class RealDisk:
         self.directory = directory
         # The folders at its top in which other programs write, and which those programs sync themselves.
         self.foreign_folders: Collection[str] = ()
+        # The longest time for which `sync_if_quick` blocks. A limit costs two thread switches for each sync.
+        self.sync_wait_s_max: float | None = None
         self._syncer: concurrent.futures.Executor | None = None
         # For each directory, the time of the last change that is known to be durable.
         self._synced_changes: dict[str, int] = {}
@@ -133,6 +157,7 @@ class RealDisk:
             raise _translate(cause, str(path)) from cause
         file = RealFile(str(path), descriptor, self._syncer)
         file._known = self._known.setdefault(name, file._known)
+        file._wait_s_max = self.sync_wait_s_max
         return file
 
     def lost_files(self, prefix: str) -> list[Path]:

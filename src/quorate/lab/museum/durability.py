@@ -38,8 +38,9 @@ Everything is fast, but whole clusters lose data when the power fails.""",
 class NoFsync(WriteAheadLog):
     """Reports written data as stable."""
 
-    def _sync_inline(self) -> None:
+    def _sync_inline(self) -> bool:
         self._become_stable(self._written_ordinal)
+        return True
 
     async def _sync_in_background(self, ordinal: int) -> None:
         await asyncio.sleep(0)
@@ -61,8 +62,9 @@ A power cut in between loses acknowledged data.""",
 class AckBeforeSync(WriteAheadLog):
     """Reports success before the sync."""
 
-    def _sync_inline(self) -> None:
+    def _sync_inline(self) -> bool:
         self._task = asyncio.get_running_loop().create_task(self._sync_in_background(self._written_ordinal))
+        return True
 
     async def _sync_in_background(self, ordinal: int) -> None:
         self._become_stable(ordinal)
@@ -89,12 +91,13 @@ stored. The next power cut shows that they were not.""",
 class SyncErrorIgnored(WriteAheadLog):
     """Treats a failed sync as a successful one."""
 
-    def _sync_inline(self) -> None:
+    def _sync_inline(self) -> bool:
         try:
             self._open_file().sync_now()
         except StorageError:
             self.recovery = self.recovery
         self._become_stable(self._written_ordinal)
+        return True
 
     async def _sync_in_background(self, ordinal: int) -> None:
         try:

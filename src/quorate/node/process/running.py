@@ -15,7 +15,7 @@ import time
 from functools import partial
 from pathlib import Path
 from types import FrameType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
@@ -74,6 +74,9 @@ if TYPE_CHECKING:
     from rich.console import Console
 
 log = logging.getLogger("quorate.process")
+
+# Far below the timeouts of links and elections.
+_SYNC_WAIT_S_MAX: Final = 0.05
 
 
 def _check_group_count(directory: Path, config: Config) -> None:
@@ -155,6 +158,8 @@ async def _start(config: Config, certificates: Certificates | None, why_not_new:
     env = real_env(config.node_id, directory)
     assert isinstance(env.disk, RealDisk), "the environment is real"
     env.disk.foreign_folders = ("postgresql", "backup-test")  # each may have 100,000 files
+    if config.postgresql.listen:
+        env.disk.sync_wait_s_max = _SYNC_WAIT_S_MAX
     lock = lock_directory(directory, node=config.node_id, cluster=config.cluster, is_joining=config.join)
     held = contextlib.ExitStack()
     held.callback(lock.close)

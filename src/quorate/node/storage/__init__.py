@@ -2,7 +2,8 @@
 
 A stalled device blocks the loop once: that node answers nothing until the sync returns, and the others elect a leader
 as after a crash. A thread would not prevent this, because `write` and reads of the state file wait for the same device.
-While syncs are slow, blocks are synced, and segments begun and removed, in the background.
+While syncs are slow, blocks are synced, and segments begun and removed, in the background. Beside PostgreSQL, whose
+checkpoints delay syncs but not writes, the loop waits only briefly for a block's sync (`RealDisk.sync_wait_s_max`).
 
 Values above 96 bytes are appended to a second LMDB table, so that scattered new keys share the pages that they rewrite.
 Reading such a value from disk takes a second lookup.

@@ -9,6 +9,14 @@ Syncs: TypeAlias = Iterator[File | None]
 """Does the work, and yields each file that must be durable before it continues; None stands for the names of files."""
 
 
+def sync_if_quick(file: File) -> bool:
+    """Sync a file, blocking the loop. Return False if the file has given up waiting; `sync` then completes it."""
+    if limited := getattr(file, "sync_if_quick", None):  # only a real one has it
+        return bool(limited())
+    file.sync_now()
+    return True
+
+
 def run_inline(disk: Disk, work: Syncs) -> None:
     """Do the work, blocking the loop."""
     for file in work:

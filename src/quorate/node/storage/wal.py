@@ -55,7 +55,7 @@ from quorate.node.storage.blocks import (
 )
 from quorate.node.storage.extent import ExtentFile
 from quorate.node.storage.scan import Log, Segment, segment_name
-from quorate.node.storage.syncs import Syncs, run_in_background, run_inline
+from quorate.node.storage.syncs import Syncs, run_in_background, run_inline, sync_if_quick
 
 log = logging.getLogger("quorate.wal")
 
@@ -282,9 +282,7 @@ class WriteAheadLog:
             self._fail(cause)
             return
         self._is_full = False
-        if is_light and not self.sync_delay_s:
-            self._sync_inline()
-        else:
+        if not is_light or self.sync_delay_s or not self._sync_inline():
             work = self._sync_in_background(self._written_ordinal)
             self._task = self.background.spawn(work, "wal sync", is_vital=True)
 
@@ -339,17 +337,19 @@ class WriteAheadLog:
         self._reserved_offset = self.segments[-1].end_offset
         file.truncate(self._reserved_offset)
 
-    def _sync_inline(self) -> None:
-        loop = asyncio.get_running_loop()
-        begin = loop.time()
+    def _sync_inline(self) -> bool:
+        """Return False if the sync must go on in the background."""
+        begin = (loop := asyncio.get_running_loop()).time()
         try:
-            self._open_file().sync_now()
+            if not sync_if_quick(self._open_file()):
+                return False
         except StorageError as cause:
             self._fail(cause)
-            return
+            return True
         self.inline_count += 1
         self._note_sync_time(loop.time() - begin)
         self._become_stable(self._written_ordinal)
+        return True
 
     async def _sync_in_background(self, ordinal: int) -> None:
         loop = asyncio.get_running_loop()

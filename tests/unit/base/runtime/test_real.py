@@ -5,6 +5,7 @@ import errno
 import os
 import signal
 import ssl
+import threading
 import time
 from pathlib import Path
 from random import Random
@@ -134,6 +135,28 @@ def test_the_folders_of_other_programs_are_neither_listed_nor_synced(tmp_path, m
     disk.sync_names()
 
     assert inodes == {(tmp_path / name).stat().st_ino for name in (".", "state", "state/postgresql")}
+
+
+def test_the_failure_of_a_sync_that_took_too_long_is_not_lost(tmp_path, monkeypatch):
+    """Linux reports a failed write to one sync only, so a second one would succeed without the data."""
+
+    def fail_once(_descriptor):
+        if not may_end.is_set():
+            may_end.wait()
+            raise OSError(errno.EIO, "Input/output error")
+
+    may_end, disk = threading.Event(), RealDisk(tmp_path)
+    disk.sync_wait_s_max = 0.01
+    monkeypatch.setattr("quorate.base.runtime.disk.sync_data", fail_once)
+    file = disk.open("log", create=True)
+
+    assert not file.sync_if_quick()
+
+    threading.Timer(0.05, may_end.set).start()
+    with pytest.raises(SyncFailed):
+        asyncio.run(file.sync())
+    file.close()
+    disk.close()
 
 
 def test_a_directory_has_one_owner_and_is_never_anothers(tmp_path: Path) -> None:
