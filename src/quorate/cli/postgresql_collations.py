@@ -70,7 +70,7 @@ def _has_repaired(access: Access, info: PostgresqlInfo, database: str, job_count
         login, [*outdated], job_count=job_count, report=lambda text: echo(f"{database}: {text}")
     )
     if failures:
-        raise Refused(f"it stays closed, because some indexes cannot be rebuilt ({'; '.join(failures)})")
+        raise Refused(f"it stays closed, because some indexes or partitions are not repaired ({'; '.join(failures)})")
     echo(f"{database}: repaired")
     return True
 

@@ -5,7 +5,7 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import groupby
 from typing import Final
 
-from quorate.postgresql.session import Login, Session, SqlFailed
+from quorate.postgresql.session import Login, Session, SqlFailed, quoted_text
 
 OUTDATED: Final = "the version of the collation"
 """How a node names one of them among the things that it lacks."""
@@ -42,6 +42,15 @@ _RECORD: Final = f"""UPDATE pg_collation SET collversion = {{of_collation}}
 WHERE oid = ANY ('{{{{{{oids}}}}}}') AND oid <> {_DEFAULT_OID};
 UPDATE pg_database SET datcollversion = {{of_database}}
 WHERE datname = current_database() AND {_DEFAULT_OID} = ANY ('{{{{{{oids}}}}}}'::oid[])"""
+# A query looks for a row only in the partition whose range has its key, so it would miss one that is elsewhere.
+_PARTITIONS: Final = """SELECT oid::regclass, pg_get_partition_constraintdef(oid) FROM pg_class c
+WHERE relispartition AND relkind = 'r' AND relpersistence <> 't' AND pg_get_partition_constraintdef(oid) IS NOT NULL
+  AND EXISTS (SELECT FROM pg_partition_ancestors(c.oid) JOIN pg_partitioned_table ON partrelid = relid
+    WHERE partstrat = 'r' AND partcollation::oid[] && '{{{oids}}}') ORDER BY 1"""
+# This fails at the first row outside of the range. A query would run the functions of the table's owner as superuser.
+_PARTITION_CHECK: Final = """BEGIN; SET LOCAL search_path = public;
+CREATE INDEX ON {partition} ((1 / ({condition})::int)) WHERE NOT ({condition})"""
+_DIVISION_BY_ZERO: Final = "22012"
 _BEING_REBUILT: Final = "'being rebuilt'"
 
 
@@ -57,7 +66,8 @@ def repair_collations(login: Login, oids: list[str], *, job_count: int, report: 
     some have the old order and some the new one, and a repetition finds the same work.
 
     Returns:
-        A sentence for each index that cannot be rebuilt. With any, the collations stay outdated.
+        A sentence for each index that cannot be rebuilt, and for each partition with rows that are no longer in its
+        range. With any, the collations stay outdated.
     """
     listed = ",".join(oids)
     with Session(login, None) as session:
@@ -72,6 +82,7 @@ def repair_collations(login: Login, oids: list[str], *, job_count: int, report: 
             ]
         finally:
             threads.shutdown(wait=False, cancel_futures=True)
+        failures += _misplaced_rows(session, listed)
         # The first session is still open. So no failover has come between, to a server with other libraries.
         if not failures:
             actual = {
@@ -79,6 +90,23 @@ def repair_collations(login: Login, oids: list[str], *, job_count: int, report: 
                 "of_database": "pg_database_collation_actual_version(oid)",
             }
             session.rows(_RECORD.format(oids=listed, **actual))
+    return failures
+
+
+def _misplaced_rows(session: Session, oids: str) -> list[str]:
+    failures = []
+    for partition, condition in session.rows(_PARTITIONS.format(oids=oids)):
+        try:
+            session.rows(_PARTITION_CHECK.format(partition=partition, condition=condition))
+        except SqlFailed as cause:
+            if cause.is_passing:
+                raise
+            misplaced = (
+                "some of its rows now belong to another partition; to move them, run "
+                f"UPDATE PARENT SET KEY = KEY WHERE tableoid = {quoted_text(partition)}::regclass"
+            )
+            failures.append(f"{partition}: {misplaced if cause.state == _DIVISION_BY_ZERO else cause}")
+        session.rows("ROLLBACK")
     return failures
 
 
