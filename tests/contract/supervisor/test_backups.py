@@ -238,6 +238,21 @@ def test_a_recovery_has_room_for_the_origins_of_as_many_subscriptions_as_a_node(
     assert "the restore test passed" in original.backup("test")
 
 
+def test_a_restored_cluster_takes_no_changes_from_the_publisher_of_the_original(original):
+    """The publisher has one slot for both, and never sends a change again."""
+    with original.superuser() as sql:
+        publisher = f"CONNECTION 'host={original.directory}/absent' PUBLICATION news"
+        sql.rows(f"CREATE SUBSCRIPTION feed {publisher} WITH (connect = false)")
+        sql.rows("ALTER SUBSCRIPTION feed ENABLE")
+        try:
+            original.archived_us()
+            with original.restored() as site, psycopg.connect(site.database) as copy:
+                assert copy.execute("SELECT subname, subenabled FROM pg_subscription").fetchall() == [("feed", False)]
+        finally:
+            sql.rows("ALTER SUBSCRIPTION feed DISABLE; ALTER SUBSCRIPTION feed SET (slot_name = NONE)")
+            sql.rows("DROP SUBSCRIPTION feed")
+
+
 def test_a_backup_says_that_no_slot_is_free(original):
     free = "generate_series(1, current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots))"
     with original.superuser() as sql:

@@ -19,7 +19,12 @@ from quorate.node.backups.postgresql.archive import Archive
 from quorate.node.backups.postgresql.copies import Original
 from quorate.node.backups.postgresql.folders import admit_server
 from quorate.node.backups.postgresql.formats import Moment
-from quorate.node.backups.postgresql.recovery import Recovery, prepared_transactions, roll_back_prepared
+from quorate.node.backups.postgresql.recovery import (
+    Recovery,
+    disable_subscriptions,
+    prepared_transactions,
+    roll_back_prepared,
+)
 from quorate.node.backups.postgresql.tickets import NO_WAIT, open_databases, rebind_tickets, unbind_tickets
 from quorate.node.backups.repository import Backup, to_date
 from quorate.node.server import SYSTEM_DB, Config
@@ -145,6 +150,12 @@ class PostgresqlFounding:
                 recovery.end_attempt()
                 for line in await asyncio.to_thread(stop_moves_after_restore, login, databases):
                     self.report(line)
+                for name in await asyncio.to_thread(disable_subscriptions, login):
+                    self.report(
+                        f"warning: the subscription {name} is disabled, because its publisher does not send again what "
+                        "the old cluster has received since that time. Copy its tables again, and enable it only in "
+                        "the cluster that replaces the old one"
+                    )
                 if skipped_count:
                     moved_count = await asyncio.to_thread(skip_ids, login, databases, skipped_count)
                     self.report(f"sequences of PostgreSQL that were moved ahead: {moved_count:,}")

@@ -100,6 +100,17 @@ def prepared_transactions(login: Login) -> list[list[str]]:
         return session.rows("SELECT gid, database FROM pg_prepared_xacts ORDER BY 1")
 
 
+def disable_subscriptions(login: Login) -> list[str]:
+    """Disable the logical subscriptions of all databases, and return the names of those that were enabled.
+
+    The publisher has one slot for the original and for each copy. So a copy for a test would take changes that the
+    original then never gets. And the publisher does not send again what the original has confirmed since the moment.
+    """
+    with Session(login, None) as session:  # ALTER SUBSCRIPTION would need a login to each database
+        rows = session.rows("UPDATE pg_subscription SET subenabled = false WHERE subenabled RETURNING subname")
+    return sorted(name for (name,) in rows)
+
+
 def roll_back_prepared(login: Login, databases: Sequence[str]) -> None:
     """Release the locks of prepared transactions, in a copy that will be thrown away."""
     for name, database in prepared_transactions(login):
