@@ -124,8 +124,7 @@ async def restore(
     for name, image in ranges.items():
         report(f"{image.part}: {counts[name]:,} keys as of {timeline.date_of(point, image)}")
     _report_leaderless(contents, backup.number, report)
-    if timeline.repository.keys and timeline.repository.plain_count:
-        report("warning: some of this data was not encrypted, so the key does not prove that it is unaltered")
+    _warn_of_plain_data(timeline, report)
     if only is None:
         report(
             f"the nodes started and their digests match; locks are released, and new fencing tokens are above {floor}"
@@ -136,6 +135,11 @@ def _report_leaderless(contents: Contents, backup_number: int, report: Report) -
     for name, joined in contents.leaderless.items():
         count = len(joined.cells) - joined.tombstone_count
         report(f"keyspace.{name}: {count:,} keys as of backup {backup_number}, because it has no ordered log")
+
+
+def _warn_of_plain_data(timeline: Timeline, report: Report) -> None:
+    if timeline.repository.keys and timeline.repository.plain_count:
+        report("warning: some of this data was not encrypted, so the key does not prove that it is unaltered")
 
 
 def _postgresql_of(

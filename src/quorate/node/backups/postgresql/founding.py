@@ -45,6 +45,10 @@ _SKIPS: Final = """SELECT format(
   format('%I.%I', schemaname, sequencename), max_value, min_value, increment_by::numeric * {count})
 FROM pg_sequences WHERE NOT cycle"""
 _LOCKED: Final = "55P03"
+_DISABLED: Final = (
+    "warning: the subscription {} is disabled, because its publisher does not send again what the old cluster has "
+    "received since that time. Copy its tables again, and enable it only in the cluster that replaces the old one"
+)
 
 
 def find_programs(folder: str, moment: Moment) -> Programs:
@@ -151,11 +155,7 @@ class PostgresqlFounding:
                 for line in await asyncio.to_thread(stop_moves_after_restore, login, databases):
                     self.report(line)
                 for name in await asyncio.to_thread(disable_subscriptions, login):
-                    self.report(
-                        f"warning: the subscription {name} is disabled, because its publisher does not send again what "
-                        "the old cluster has received since that time. Copy its tables again, and enable it only in "
-                        "the cluster that replaces the old one"
-                    )
+                    self.report(_DISABLED.format(name))
                 if skipped_count:
                     moved_count = await asyncio.to_thread(skip_ids, login, databases, skipped_count)
                     self.report(f"sequences of PostgreSQL that were moved ahead: {moved_count:,}")
