@@ -18,7 +18,14 @@ from quorate.postgresql.imports.copy import Import
 from quorate.postgresql.imports.source import Facts
 from quorate.postgresql.imports.staging import Staging
 from quorate.postgresql.moves.beginning import LiveImport
-from quorate.postgresql.moves.connections import NOTICES_SILENCE, completed, parse_connection, parse_keywords
+from quorate.postgresql.moves.connections import (
+    NOTICES_SILENCE,
+    addresses_of,
+    completed,
+    parse_connection,
+    parse_keywords,
+    title_of,
+)
 from quorate.postgresql.moves.link import Link
 from quorate.postgresql.moves.obstacles import SOURCE_VERSION_MIN
 from quorate.postgresql.moves.record import Plan, Scope
@@ -74,7 +81,7 @@ def import_live(
         importer=importer,
         staging=staging,
         login=login,
-        cluster_title=f"{staging.database} at {hosts_of(ports)['host']}",
+        cluster_title=title_of({"dbname": staging.database, **hosts_of(ports)}),
         scope=Scope(*importer.exclusions, tuple(sorted(map(table_name, options.empty_tables)))),
         plan=Plan(wal_bytes_max, {} if options.is_one_way else way_back),
         has_wal_limit=bool(options.wal_limit),
@@ -88,15 +95,12 @@ def import_live(
     shares_login = options.redirects and staging.owner == login["user"] and "password" in login
     password = login["password"] if shares_login else secrets.token_hex(16)
     is_new = staging.maybe_give_password(password)
-    print_settings(
-        info,
-        staging.database,
-        staging.owner,
-        "" if shares_login or not is_new else password,
-        authority_of(access, info),
-    )
+    if shares_login and is_new:
+        echo(f"The role {staging.owner} has got its password from the source, so replace PASSWORD by that.", err=True)
+        password = "PASSWORD"
+    print_settings(info, staging.database, staging.owner, password if is_new else "", authority_of(access, info))
     if options.redirects:
-        _print_redirect(login, ports, staging, has_same_password=shares_login and is_new)
+        _print_redirect(login, info, staging)
 
 
 def _wal_bytes_max(source: Link, text: str, facts: Facts) -> int:
@@ -113,19 +117,20 @@ def _wal_bytes_max(source: Link, text: str, facts: Facts) -> int:
     return size_bytes
 
 
-def _print_redirect(login: dict[str, str], ports: list[str], staging: Staging, *, has_same_password: bool) -> None:
-    hosts, numbers = login["host"].split(","), login["port"].split(",")
-    hosts = [f"[{host}]" if ":" in host else quote(host, safe="") for host in hosts]
-    old = [f"{host}:{numbers[place % len(numbers)] or 5432}" for place, host in enumerate(hosts)]
+def _print_redirect(login: dict[str, str], info: PostgresqlInfo, staging: Staging) -> None:
+    """One URL has one login and one set of options for TLS."""
     options = {"target_session_attrs": "read-write", **NOTICES_SILENCE}
     if "sslmode" in login:
         options["sslmode"] = login["sslmode"]
-    if login.get("sslmode", "").startswith("verify"):
-        options["sslrootcert"] = "FILE_WITH_BOTH_AUTHORITIES"
     echo(
-        "\n# Until the move is finished: this URL leads to the side that takes the writes. Deploy it before the switch."
+        "\n# Until the move is finished, this URL leads to the side that takes the writes. Deploy it before the switch."
     )
-    if not has_same_password:
-        echo(f"# It needs the role {staging.owner} with one password on both sides.")
-    url = urls.libpq_url(f"{staging.owner}:PASSWORD", [*old, *ports], staging.database, options)
+    echo(f"# The role {staging.owner} needs one password on both sides.")
+    if login.get("sslmode", "").startswith("verify"):
+        options["sslrootcert"] = "FILE_WITH_THE_AUTHORITIES_OF_BOTH_SIDES"
+    elif info.has_tls:
+        echo("# Like the source's URL, it checks no certificate. If the source has one, add sslmode=verify-full, and")
+        echo("# as sslrootcert a file with the authorities of both sides.")
+    addresses = [*(quote(address, safe=":[]") for address in addresses_of(login)), *info.ports.values()]
+    url = urls.libpq_url(f"{staging.owner}:PASSWORD", addresses, staging.database, options)
     echo(f'MOVING_DATABASE_URL="{url}"')

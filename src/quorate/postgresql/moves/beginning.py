@@ -152,6 +152,8 @@ class LiveImport:
         if not self.scope.excluded_schemas:
             self.report("if the cluster takes the writes in the end, `move finish` leaves the source read-only")
         self.report(f"it gives up if the source keeps more than {size_text(wal_bytes_max)} of WAL for it")
+        if not table_count:
+            self.report("note: the source has no tables; is this the right database?")
         for text in self._notes(source, cluster):
             self.report(f"note: {text}")
 

@@ -94,8 +94,13 @@ def source_login(side: Side) -> dict[str, str] | None:
     return None if text is None else parse_keywords(text)
 
 
+def owner_of(side: Side) -> str:
+    """Return the role that owns a database."""
+    return str(side.link.value(_OWNER))
+
+
 def _role_statements(side: Side, role: str, password: str) -> list[str]:
-    owner, secret = quoted_name(side.link.value(_OWNER)), quoted_text(stored_password(password))
+    owner, secret = quoted_name(owner_of(side)), quoted_text(stored_password(password))
     if side.link.rows(f"SELECT FROM pg_roles WHERE rolname = '{role}'"):
         return [f"ALTER ROLE {role} LOGIN PASSWORD {secret}"]
     return [

@@ -110,4 +110,11 @@ def place_of(title: str, values: Mapping[str, str]) -> Place:
 
 def title_of(values: Mapping[str, str]) -> str:
     """Return a database with its hosts, for messages."""
-    return f"{values['dbname']} at {values['host']}"
+    return f"{values['dbname']} at {','.join(address.removesuffix(':5432') for address in addresses_of(values))}"
+
+
+def addresses_of(values: Mapping[str, str]) -> list[str]:
+    """Return each host as HOST:PORT. One port applies to all."""
+    hosts, ports = values["host"].split(","), values["port"].split(",")
+    hosts = [f"[{host}]" if ":" in host else host for host in hosts]
+    return [f"{host}:{ports[place % len(ports)] or 5432}" for place, host in enumerate(hosts)]

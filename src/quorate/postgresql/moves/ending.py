@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from quorate.kernel.errors import QuorateError, Refused
 from quorate.postgresql.imports.copy import listed
 from quorate.postgresql.moves import derived
-from quorate.postgresql.moves.cluster import Cluster, drop_roles_statement
+from quorate.postgresql.moves.cluster import Cluster, drop_roles_statement, owner_of
 from quorate.postgresql.moves.move import (
     LOCK_S,
     TICKET_SCHEMAS,
@@ -66,11 +66,12 @@ def finish(cluster: Cluster, database: str, report: Report, *, drops_copy: bool)
             side.store(replace(side.record, is_ending=True))
             if not side.record.phase.is_open:
                 _retire(side, report, is_kept=not drops_copy)
-        is_writer = side.record.phase.is_open
+        is_writer, owner = side.record.phase.is_open, owner_of(side)
         _remove_from_cluster(side, keeps_schema=drops_copy)
     if drops_copy:
         with cluster.link("postgres") as link:
             link.run(f"DROP DATABASE {quoted_name(database)} WITH (FORCE)", timeout_s=600)
+        report(f"the cluster's copy is dropped; its owner, the role {owner}, stays")
     report(f"the move has ended, and {'the cluster' if is_writer else 'the source'} takes the writes")
 
 
