@@ -5,7 +5,7 @@ The imports take most of the processor time of a short-lived node, and tests sta
 and exit statuses work as usual.
 
 A command gets a fresh interpreter if it has other options or `PYTHON*` variables for the interpreter, if a child
-process starts it (as `quorate up` does), and on systems other than Linux.
+process starts it (as `quorate up` does), in a test's own network, and on systems other than Linux.
 """
 
 import atexit
@@ -75,7 +75,11 @@ def _read_at_start(environment: Mapping[str, str]) -> dict[str, str]:
     return {name: value for name, value in environment.items() if name.startswith(prefixes) and value}
 
 
-_OWN_PID, _OWN_VARIABLES = os.getpid(), _read_at_start(os.environ)
+def _network() -> str:
+    return os.readlink("/proc/thread-self/ns/net") if sys.platform == "linux" else ""
+
+
+_OWN_PID, _OWN_VARIABLES, _OWN_NETWORK = os.getpid(), _read_at_start(os.environ), _network()
 
 
 def _execute_child(process: "subprocess.Popen[Any]", *arguments: Any) -> None:
@@ -85,6 +89,7 @@ def _execute_child(process: "subprocess.Popen[Any]", *arguments: Any) -> None:
     if (
         words[:3] != [sys.executable, "-m", "quorate"]
         or os.getpid() != _OWN_PID
+        or _network() != _OWN_NETWORK
         or any(given[name] != value for name, value in _UNSUPPORTED.items())
         or given["preexec_fn"] not in (None, die_with_parent)
         or given["process_group"] != -1

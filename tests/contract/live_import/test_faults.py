@@ -121,6 +121,7 @@ def test_a_follower_that_is_behind_commits_without_waiting(site):
         [(oid,)] = new.execute("SELECT oid FROM pg_database WHERE datname = current_database()")
         with new.transaction():
             new.execute("LOCK notes IN SHARE MODE")
+            old.execute("INSERT INTO notes (text) VALUES ('the stream waits here')")
             old.execute("INSERT INTO notes (text) SELECT repeat(md5(n::text), 50) FROM generate_series(1, 25000) AS n")
             wait_until(lambda: mode() == "off", "commits that do not wait")
         wait_until(lambda: mode() == "on", "commits that wait again")
@@ -140,7 +141,7 @@ def test_the_source_opens_without_the_cluster(site):
     for machine in site.rig.machines.values():
         machine.kill()
 
-    assert "may lack any later one" in site.force_back(status=1)
+    assert "may lack any later commit" in site.force_back(status=1)
     site.force_back("--cluster-is-stopped --skip-ids 1000")
 
     with site.old() as sql:
