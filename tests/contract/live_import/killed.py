@@ -13,7 +13,7 @@ from quorate.postgresql.session import Session
 
 CHANGE = re.compile(
     r"(?m)(^|; )(CREATE|ALTER|DROP|COMMENT|DELETE|UPDATE|GRANT|REVOKE|REFRESH|LOCK|ANALYZE)\b"
-    r"|setval|pg_\w+_replication_slot\(|pg_terminate_backend"
+    r"|setval|pg_\w+_replication_slot\(|pg_terminate_backend|CREATE_REPLICATION_SLOT"
 )
 numbers, last_number = itertools.count(1), int(sys.argv.pop(1))
 

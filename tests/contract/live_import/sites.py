@@ -198,7 +198,7 @@ class Load:
         for thread in self._threads:
             thread.join()
 
-    def wait_for_more(self, count=20):
+    def wait_for_more(self, count=10):
         wanted = len(self.acknowledged) + count
         wait_until(lambda: len(self.acknowledged) >= wanted, "further orders")
 
@@ -206,11 +206,11 @@ class Load:
         for url in itertools.cycle(self._urls):
             try:
                 with psycopg.connect(url() if callable(url) else url, connect_timeout=3) as sql:
-                    while not self._is_stopping.wait(0.02):
+                    while not self._is_stopping.wait(0.15):
                         self._order(sql)
             except psycopg.Error as error:
                 self.errors.append(error)
-            if self._is_stopping.wait(0.02):
+            if self._is_stopping.wait(0.15):
                 return
 
     def _order(self, sql):

@@ -7,10 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.contract.live_import.sites import Load
+from tests.contract.live_import.sites import SHOP, Load
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
+
+# It has many pages and few rows.
+LARGE_TABLE = """CREATE TABLE large (n int PRIMARY KEY, text text) WITH (fillfactor = 10);
+INSERT INTO large SELECT n, repeat('x', 700) FROM generate_series(1, 1100) AS n"""
 
 
 def is_killed(site, command, number):
@@ -24,7 +28,7 @@ def is_killed(site, command, number):
 @pytest.mark.parametrize("then", ["repeat", "abandon"])
 def test_an_import(site, then):
     site.name += f"_{then}"
-    site.create()
+    site.create(f"{SHOP}; {LARGE_TABLE}")
     with Load(site.url()) as load:
         for number in itertools.count(1):
             was_killed = is_killed(site, site.import_command(), number)

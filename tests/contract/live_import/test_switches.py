@@ -11,6 +11,7 @@ from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
+LARGE = "INSERT INTO accounts SELECT n, 0, repeat(md5(n::text), 50) FROM generate_series(21, 6000) AS n"
 VARIED = r"""CREATE TYPE mood AS ENUM ('good', 'bad'); CREATE DOMAIN code AS varchar(5) CHECK (VALUE IN ('a', 'b'));
 CREATE EXTENSION pg_trgm; CREATE SCHEMA "Odd schema";
 CREATE TABLE notes (id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, note text, price float8, at timestamptz,
@@ -53,7 +54,8 @@ QUERIES = (
 
 
 def test_a_shop_moves_in_and_back_under_load(site):
-    site.create()
+    """One of its tables is large, so the subscription copies it."""
+    site.create(f"{SHOP}; ALTER TABLE accounts ADD note text; {LARGE}")
     with Load(site.url(), lambda: site.new_url or site.url()) as load:
         printed = site.import_live()
         assert printed.index("the trigger quorate_fence on 2 tables") < printed.index("creating the tables")

@@ -14,7 +14,7 @@ rows         whether both sides have the same rows, while one of them is written
 obstacles    what would make a move fail, or harm the source
 cluster      how a process reaches the cluster's side, and the roles of a move there
 move         both sides together
-beginning    `import --live`
+beginning    `import --live`; small_tables copies most tables at once
 handover     `move switch` and `move back`
 ending       `move finish` and `move abandon`, and their forced forms
 restores     a restored cluster never continues a move

@@ -21,7 +21,8 @@ from quorate.postgresql.moves.link import Link
 from quorate.postgresql.moves.move import LOCK_S, Move, Report, is_same_move, require_not_restored
 from quorate.postgresql.moves.record import Phase, Plan, Record, Scope
 from quorate.postgresql.moves.side import FENCE, PUBLICATION, Side, in_scope
-from quorate.postgresql.moves.stream import FAILOVER_VERSION, INWARD, Stream
+from quorate.postgresql.moves.small_tables import copy_small_tables
+from quorate.postgresql.moves.stream import FAILOVER_VERSION, INWARD, Stream, unsubscribe_statements
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -204,15 +205,7 @@ class LiveImport:
             raise Refused(f"the move is being removed; run `quorate postgresql move abandon {side.database}` again")
         inward = Stream(INWARD + record.id, source, side)
         if source_login(side) is None:
-            # Version 15 gives a subscription only to a superuser, but does not need that right afterwards.
-            role = inward.name
-            owning = (
-                f"ALTER ROLE {role} SUPERUSER",
-                f"ALTER SUBSCRIPTION {role} OWNER TO {role}",
-                f"ALTER ROLE {role} NOSUPERUSER",
-            )
-            options = ("run_as_owner = true", "password_required = false") if side.link.version >= 16 else ()
-            inward.subscribe(self.login, *options, then=(*self.cluster.applier_statements(side), *owning))
+            side.link.run(*self.cluster.applier_statements(side), *self._subscribing(inward, "connect = false"))
         elif source_login(side) != self.login:
             inward.change_login(self.login)
         if not is_same_move(side, source):
@@ -223,6 +216,26 @@ class LiveImport:
             source.install(replace(record, phase=Phase.WRITES, peer=self.cluster_title, plan=None))
         return Move(side, source, self.report)
 
+    def _subscribing(self, inward: Stream, *options: str) -> list[str]:
+        """Version 15 gives a subscription only to a superuser, but does not need that right afterwards."""
+        if inward.subscriber.link.version >= 16:
+            options = (*options, "run_as_owner = true", "password_required = false")
+        return [
+            inward.subscription_statement(self.login, *options),
+            f"ALTER ROLE {inward.name} SUPERUSER",
+            f"ALTER SUBSCRIPTION {inward.name} OWNER TO {inward.name}",
+            f"ALTER ROLE {inward.name} NOSUPERUSER",
+        ]
+
+    def _begin_stream(self, move: Move) -> None:
+        """A new subscription takes the published tables for copied. A refresh would skip their first changes."""
+        self.report("adding the triggers")
+        move.add_fences()
+        self.report("copying the small tables")
+        copy_small_tables(move.inward)
+        subscribing = self._subscribing(move.inward, "create_slot = false", "copy_data = false")
+        move.cluster.link.run(*unsubscribe_statements(move.inward.name), *subscribing)
+
     def _follow(self, move: Move, wal_bytes_max: int) -> None:
         move.lock()
         move.require_running()
@@ -232,7 +245,9 @@ class LiveImport:
         if is_other_way_back:
             remove_way_back(move.cluster, move.source)
         move.change_plan(way_back=self.plan.way_back, wal_bytes_max=wal_bytes_max)
-        self.report("copying the rows; the cluster goes on with that if this command ends")
+        if not (move.inward.state().has_begun or move.plan.is_copied):
+            self._begin_stream(move)
+        self.report("copying the large tables; the cluster goes on with that if this command ends")
         move.extend()
         move.prepare_idle_stream()
         self.report("collecting statistics")

@@ -60,6 +60,7 @@ class Cluster:
         return [
             *_role_statements(side, role, self._password_of(role)),
             f"ALTER ROLE {role} SET session_replication_role = replica",
+            f"ALTER ROLE {role} SET default_transaction_read_only = off",
         ]
 
     def _password_of(self, role: str) -> str:

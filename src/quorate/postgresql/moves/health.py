@@ -52,7 +52,7 @@ def of_streams(move: Move, state: StreamState, idle: StreamState) -> Iterator[st
 
 def of_stop(move: Move, state: StreamState) -> str:
     """Return the problem of a writer's stream that is not running, but not lost either."""
-    if not (state.is_enabled or state.table_count or move.plan.is_copied):
+    if not (state.has_begun or move.plan.is_copied):
         return "its copy has not begun; repeat `quorate postgresql import --live`, or abandon the move"
     text = f"{move.follower.title} is not following. {move.stream.trouble()}"
     if not state.is_enabled:

@@ -180,27 +180,28 @@ class Move:
 
     # -- keeping the follower equal --------
 
-    def extend(self, copied_again: Sequence[str] = ()) -> None:
-        """Give each table its fences and the writer's stream, and wait until the follower has all rows."""
-        writer, stream = self.writer, self.stream
+    def add_fences(self) -> None:
+        """Give each table its fences, unless the schemas differ or a stream would break a table."""
+        writer, newest_version = self.writer, max(self.source.link.version, self.cluster.link.version)
         self.require_same_schema()
-        tables = writer.streamed_tables()
-        if unknown := sorted({*copied_again} - {str(table) for table in tables}):
-            raise UsageError(f"the move has no table {listed(unknown)}; give each as schema.name")
-        state = stream.guarded_state()
-        if state.is_lost:
-            raise Refused(f"{stream.loss(state)}. {self.remedy_for_loss()}")
-        newest_version = max(self.source.link.version, self.cluster.link.version)
+        if (state := self.stream.guarded_state()).is_lost:
+            raise Refused(f"{self.stream.loss(state)}. {self.remedy_for_loss()}")
         if found := list(obstacles.of_tables(writer.owner, writer.record.scope, newest_version=newest_version)):
             raise Refused(f"in {writer.title}, {'. Also, '.join(found)}")
         self.follower.add_fences()
         writer.add_fences()
+
+    def extend(self, copied_again: Sequence[str] = ()) -> None:
+        """Give each table its fences and the writer's stream, and wait until the follower has all rows."""
+        stream, tables = self.stream, self.writer.streamed_tables()
+        if unknown := sorted({*copied_again} - {str(table) for table in tables}):
+            raise UsageError(f"the move has no table {listed(unknown)}; give each as schema.name")
+        self.add_fences()
+        if not ((state := stream.state()).has_begun or self.plan.is_copied):
+            raise Refused("the copy has not begun; repeat `quorate postgresql import --live`")
         if copied_again:
             stream.emptying_statements()  # before the stream forgets those tables
-        if not (state.is_enabled or state.table_count or self.plan.is_copied):
-            stream.publish({*tables} - stream.published())
-            stream.start()
-        elif not state.is_enabled:
+        if not state.is_enabled:
             stream.enable()
         if copied_again or {*tables} != stream.subscribed() or {*tables} != stream.published():
             self.change_plan(compared="")
@@ -243,10 +244,10 @@ class Move:
         login = {**self.plan.way_back, "user": self.outward.name, "password": password, "dbname": self.name}
         if self.outward.state().exists:
             self.outward.change_login(login)
-        elif source.version >= 16 and source.value(_FORCES_POLICIES):
-            self.outward.subscribe(login, "run_as_owner = true")  # a table's owner may not pass forced policies
-        else:
-            self.outward.subscribe(login)
+            return
+        # The owner of a table, as whom the worker would otherwise act, may not pass forced policies.
+        options = ["run_as_owner = true"] if source.version >= 16 and source.value(_FORCES_POLICIES) else []
+        source.run(self.outward.subscription_statement(login, "connect = false", *options))
 
     @property
     def is_compared(self) -> bool:

@@ -265,7 +265,9 @@ class Side:
         self._record = None
 
     def _change_table(self, table: Relation, statement: str) -> None:
-        self.with_patience(table, lambda: self.link.run(*lock_statements(table), statement))
+        """The next commit that waits for the standbys also makes this one durable."""
+        statements = ("SET LOCAL synchronous_commit = off", *lock_statements(table), statement)
+        self.with_patience(table, lambda: self.link.run(*statements))
 
     def with_patience(self, what: object, attempt: Callable[[], object]) -> None:
         """Repeat an attempt that gives up its wait for a lock. The application has the time between two attempts."""

@@ -29,6 +29,8 @@ OUTWARD: Final = "quorate_back_"
 """With the id of a move, the names of its subscriptions and slots."""
 FAILOVER_VERSION: Final = 17
 """From this version on, a slot survives a failover."""
+SLOT_S: Final = 600.0
+"""How long a new slot waits for the transactions that are open."""
 UNLOGGED_STATEMENTS: Final = (
     "SET log_min_error_statement = panic",
     "SET log_statement = none",
@@ -49,7 +51,6 @@ _BEHIND_BYTES: Final = 32 << 20
 # A worker that has failed is started again within 5 s.
 _STALL_S: Final = 20.0
 _STALL_ERROR_COUNT: Final = 3
-_SLOT_S: Final = 600.0
 _RELEASE_S: Final = 30.0
 _OWN: Final = "subname = '{0}' AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())"
 # Its worker sets this when it begins to apply a message, or gets a keepalive. It has then applied all earlier commits.
@@ -90,6 +91,11 @@ class StreamState(NamedTuple):
     # The WAL that the publisher keeps for it, also for the copies of tables; the WAL that it has not applied.
     kept_bytes: int = 0
     lag_bytes: int = 0
+
+    @property
+    def has_begun(self) -> bool:
+        """Whether it has ever been more than a place for the publisher's login."""
+        return self.is_enabled or self.table_count > 0
 
     @property
     def is_lost(self) -> bool:
@@ -241,14 +247,12 @@ class Stream:
 
     # -- changing --------
 
-    def subscribe(self, login: Mapping[str, str], *options: str, then: tuple[str, ...] = ()) -> None:
-        """Create the subscription, without connecting. `then` is part of the same transaction."""
-        # Without `synchronous_commit`, it would confirm changes that a crash or a failover loses.
-        options = ("connect = false", "synchronous_commit = on", "streaming = off", *options)
-        self.subscriber.link.run(
+    def subscription_statement(self, login: Mapping[str, str], *options: str) -> str:
+        """Return the one that creates the subscription."""
+        options = ("synchronous_commit = on", "streaming = off", *options)
+        return (
             f"CREATE SUBSCRIPTION {self.name} CONNECTION {quoted_text(keywords_text(login))} "
-            f"PUBLICATION {PUBLICATION} WITH ({', '.join(options)})",
-            *then,
+            f"PUBLICATION {PUBLICATION} WITH ({', '.join(options)})"
         )
 
     def change_login(self, login: Mapping[str, str]) -> None:
@@ -261,9 +265,9 @@ class Stream:
         arguments = f"'{self.name}', 'pgoutput'" + (", false, false, true" if survives_failover else "")
         # This waits for the transactions that are writing, in any database. It stops none.
         self.publisher.link.run(
-            f"SET LOCAL lock_timeout = '{_SLOT_S:.0f}s'",
+            f"SET LOCAL lock_timeout = '{SLOT_S:.0f}s'",
             f"SELECT pg_create_logical_replication_slot({arguments})",
-            timeout_s=2 * _SLOT_S,
+            timeout_s=2 * SLOT_S,
         )
         self.enable()
 
@@ -289,11 +293,12 @@ class Stream:
         if published == subscribed:
             return
         if copies:
-            self._empty(published - subscribed)
+            self.empty(published - subscribed)
         refresh = f"ALTER SUBSCRIPTION {self.name} REFRESH PUBLICATION WITH (copy_data = {str(copies).lower()})"
-        self.subscriber.link.run(refresh, timeout_s=_SLOT_S)
+        self.subscriber.link.run(refresh, timeout_s=SLOT_S)
 
-    def _empty(self, tables: Collection[Relation]) -> None:
+    def empty(self, tables: Collection[Relation]) -> None:
+        """Delete the subscriber's rows."""
         link = self.subscriber.owner
         for batch in batches(sorted(tables), _TABLES_PER_STATEMENT):
             has_rows = link.column(" UNION ALL ".join(f"SELECT EXISTS (SELECT FROM ONLY {t.sql})" for t in batch))

@@ -137,6 +137,8 @@ def _look(cluster: Cluster, database: str, memory: _Memory, *, is_space_tight: b
         problems = _problems_of(move, memory, state, is_stuck=is_stuck)
         with contextlib.suppress(Refused):  # a command has the lock
             _maintain(move, memory, is_stuck=is_stuck)
+            if move.stream is move.inward and not (state.has_begun or state.is_lost):
+                problems.append(health.of_stop(move, state))
         return problems
 
 
@@ -167,7 +169,7 @@ def _problems_of(move: Move, memory: _Memory, state: StreamState, *, is_stuck: b
     if (stamps := (move.stamps(), move.plan, move.writer.title)) != memory.stamps:
         memory.of_schema, memory.stamps = list(health.of_schema(move)), stamps
     problems = [*memory.of_schema, *health.of_streams(move, state, move.idle_stream.state())]
-    if move.is_wanted(move.stream) and not state.is_lost and (is_stuck or (state.table_count and not state.is_enabled)):
+    if move.is_wanted(move.stream) and state.has_begun and not state.is_lost and (is_stuck or not state.is_enabled):
         problems.append(health.of_stop(move, state))
     return problems
 
