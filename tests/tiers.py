@@ -121,6 +121,7 @@ CI = Tier(
         "tests/sim/services/test_key_copies.py",
         "tests/sim/services/test_restored_runs.py",
         "tests/unit/node/storage/test_key_filter.py",
+        "tests/contract/live_import/test_switches.py::test_a_shop_moves_in_and_back_under_load",
     ),
     fast=("tests/releases/", "tests/unit/"),
     too_slow=(
@@ -161,6 +162,7 @@ STEPS = Tier(
         "tests/contract/availability/",
         "tests/contract/drill/test_postgresql_",
         "tests/contract/postgresql_port/",
+        "tests/contract/live_import/",
         "tests/contract/supervisor/",
         "tests/contract/test_backup_buckets.py",
         "tests/contract/test_bucket_troubles.py",

@@ -1,5 +1,6 @@
 """A move never harms its source."""
 
+import psycopg
 import pytest
 
 from tests.contract.live_import.sites import ADDRESS, PASSWORD, SHOP, Load
@@ -8,7 +9,7 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 UNFIT = """CREATE TABLE keyless (n int); CREATE TABLE deferred (n int PRIMARY KEY DEFERRABLE);
 CREATE UNLOGGED TABLE scratch (n int PRIMARY KEY); SELECT lo_from_bytea(0, 'large');
-CREATE TABLE documents (data json); ALTER TABLE documents REPLICA IDENTITY FULL;
+CREATE TABLE documents (n int, data json); ALTER TABLE documents REPLICA IDENTITY FULL;
 CREATE TABLE hidden (n int PRIMARY KEY); ALTER TABLE hidden ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;
 CREATE TRIGGER twice BEFORE UPDATE ON hidden FOR EACH ROW EXECUTE FUNCTION suppress_redundant_updates_trigger();
 ALTER TABLE hidden ENABLE ALWAYS TRIGGER twice; ALTER TABLE accounts ADD CONSTRAINT few CHECK (id < 3) NOT VALID;
@@ -24,10 +25,10 @@ def test_all_obstacles_are_listed_before_anything_changes(site):
 
     for words in (
         "plain does not own public.of_provider",
-        "policies hide rows of public.hidden",
+        "policies hide rows of public.hidden from plain. Make a login for the move alone",
         "unlogged tables public.scratch",
         "public.deferred, public.keyless have no primary key",
-        "public.documents have REPLICA IDENTITY FULL",
+        "the columns public.documents.data cannot be compared",
         "public.hidden have triggers with ENABLE ALWAYS",
         "large objects",
         "few of public.accounts are NOT VALID",
@@ -58,6 +59,28 @@ def test_a_login_without_the_right_to_subscribe_moves_one_way(site):
     assert "--one-way" in site.move("back", status=1)
     assert "problem" not in site.move("status")
     site.move("finish")
+    assert site.traces() == []
+
+
+def test_a_login_for_the_move_alone_passes_forced_policies(site):
+    site.create(
+        f"{SHOP}; ALTER TABLE accounts ENABLE ROW LEVEL SECURITY, FORCE ROW LEVEL SECURITY;"
+        "CREATE POLICY few ON accounts USING (id < 3) WITH CHECK (true)",
+        owner="plain",
+    )
+    with site.source.superuser("postgres") as sql:
+        right = ", pg_create_subscription" if site.source.version >= 16 else " SUPERUSER"
+        secret = psycopg.sql.quote(PASSWORD)
+        sql.execute(f"CREATE ROLE mover LOGIN REPLICATION BYPASSRLS PASSWORD {secret} IN ROLE plain{right}")
+    site.import_live(user="mover")
+    site.move("switch")
+    with site.new() as sql:
+        sql.execute("INSERT INTO accounts VALUES (21)")
+        assert sql.execute("SELECT count(*) FROM accounts").fetchone() == (2,)
+    site.move("back")
+    with site.source.superuser(site.name) as sql:
+        assert sql.execute("SELECT count(*) FROM accounts").fetchone() == (21,)
+    site.move("abandon")
     assert site.traces() == []
 
 

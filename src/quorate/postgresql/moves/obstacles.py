@@ -60,10 +60,10 @@ def of_tables(link: Link, scope: Scope, *, newest_version: int) -> Iterator[str]
             f"updates fail. Give each a key, or run ALTER TABLE … REPLICA IDENTITY FULL if it is small, {leave}"
         )
     whole = f"{streamed} AND relreplident = 'f'"
-    if tables := [table for table in _names(link, scope, whole) if not _has_equality(link, table)]:
+    if columns := [column for table in _names(link, scope, whole) for column in _incomparable_columns(link, table)]:
         yield (
-            f"the tables {_listed(tables)} have REPLICA IDENTITY FULL and a column that cannot be compared, such as "
-            "json. Give each a primary key and REPLICA IDENTITY DEFAULT, or change the column to jsonb"
+            f"the columns {listed(columns)} cannot be compared, as REPLICA IDENTITY FULL needs. Give their tables a "
+            "primary key and REPLICA IDENTITY DEFAULT"
         )
     if newest_version >= 18 and (tables := _names(link, scope, f"{whole} AND EXISTS ({_GENERATED})")):
         yield (
@@ -86,9 +86,17 @@ def of_tables(link: Link, scope: Scope, *, newest_version: int) -> Iterator[str]
         )
 
 
-def _has_equality(link: Link, table: Relation) -> bool:
+def _incomparable_columns(link: Link, table: Relation) -> list[str]:
+    if _has_equality(link, table, "*"):
+        return []
+    attributes = f"attrelid = {quoted_text(table.sql)}::regclass AND attnum > 0 AND NOT attisdropped"
+    names = link.column(f"SELECT attname FROM pg_attribute WHERE {attributes} ORDER BY attnum")
+    return [f"{table}.{name}" for name in names if not _has_equality(link, table, quoted_name(name))]
+
+
+def _has_equality(link: Link, table: Relation, columns: str) -> bool:
     try:
-        link.run(f"SELECT DISTINCT * FROM ONLY {table.sql} LIMIT 0")
+        link.run(f"SELECT DISTINCT {columns} FROM ONLY {table.sql} LIMIT 0")
     except SqlFailed as cause:
         if cause.state not in (_NO_EQUALITY, _NO_RIGHT):
             raise
@@ -115,7 +123,11 @@ def of_rights(source: Link, scope: Scope, *, redirects: bool) -> Iterator[str]:
             "provider out with --exclude-schema"
         )
     if hidden := _names(source, scope, "relkind = 'r' AND row_security_active(c.oid)"):
-        yield f"policies hide rows of {_listed(hidden)} from {user}. Run ALTER ROLE {quoted_name(user)} BYPASSRLS"
+        yield (
+            f"policies hide rows of {_listed(hidden)} from {user}. Make a login for the move alone, with CREATE ROLE "
+            f"mover LOGIN REPLICATION BYPASSRLS PASSWORD '…' IN ROLE {quoted_name(user)}. Never give BYPASSRLS to the "
+            "role of an application, because it would then see all rows"
+        )
 
 
 def of_source_server(source: Link) -> Iterator[str]:
