@@ -67,14 +67,20 @@ def test_a_slot_that_is_made_again_on_a_primary_of_the_last_release_is_not_taken
     with new_rig(3, newer) as rig:
         for machine in rig.machines.values():
             machine.configure(LOGICAL)
+            machine.environment = environment_of(source_tree(SIXTH))  # the cluster keeps the format of its founders
+        rig.heal()
+        for machine in rig.machines.values():
+            machine.kill()
+            machine.environment = {}
         rig.heal()
         with contextlib.closing(Receiver(rig, prepare(rig), "feed", "--enable-failover")):
             first = wait_until_safe(rig, 1)
         old, other = rig.others(first)
         old.stop()
+        clone_count = old.count_in_log("cloning")
         old.environment = environment_of(source_tree(SIXTH))
         old.start()
-        wait_until(lambda: old.count_in_log("cloning") > 1, "it cannot drop its copy of the slot")
+        wait_until(lambda: old.count_in_log("cloning") > clone_count, "it cannot drop its copy of the slot")
         rig.heal()
         assert wait_until(lambda: f"node {old.node} has no copy" in first.problems())
         assert "the switchover loses" in rig.cli(f"quorate postgresql switchover {old.node}")
