@@ -95,7 +95,7 @@ class Move:
                     side.enter(step)
 
     def open(self, side: Side, step: Step) -> None:
-        """Let the former follower accept writes."""
+        """Open the former follower for writes."""
         side.enter(step)
         if side.record.redirects:  # its earlier sessions are read-only
             side.end_sessions(before=side.link.value("SELECT statement_timestamp()"))

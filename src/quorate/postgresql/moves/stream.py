@@ -234,7 +234,7 @@ class Stream:
                 report(f"  {progress_text(state)}")
 
     def pace(self, state: StreamState) -> None:
-        """Let its commits wait for the follower's standbys, unless it is behind. The caller holds the locks."""
+        """Make its commits wait for the follower's standbys, unless it is behind. The caller holds the locks."""
         if state.is_synchronous and state.lag_bytes > _BEHIND_BYTES:
             self._set_synchronous(is_synchronous=False)
         elif not state.is_synchronous and state.is_connected and state.lag_bytes < _BEHIND_BYTES // 8:
@@ -272,7 +272,7 @@ class Stream:
         self.enable()
 
     def enable(self) -> None:
-        """Let its workers run."""
+        """Start its workers."""
         altered = f"SUBSCRIPTION {self.name}"
         self.subscriber.link.run(f"ALTER {altered} ENABLE", f"COMMENT ON {altered} IS NULL")
 
