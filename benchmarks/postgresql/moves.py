@@ -21,7 +21,9 @@ from quorate.postgresql.programs import Programs
 from quorate.postgresql.server import Server
 
 _WRITER_COUNT = 4
-_GAP_S = 0.01
+# Between two requests of a writer. During the import it is longer, so that two cores suffice.
+_GAP_S = 0.02
+_IMPORT_GAP_S = 0.2
 _ROW_BYTES = 1_000
 _PASSWORD = "benchmark"
 _SETTINGS = {"wal_level": "logical", "max_locks_per_transaction": "256"}
@@ -31,7 +33,7 @@ class _Writers:
     """Each is like a process of a site: it checks its connection before a request, and repeats no request."""
 
     def __init__(self, url: str, table_count: int) -> None:
-        self.url = url
+        self.url, self.gap_s = url, _IMPORT_GAP_S
         self.acknowledged: dict[int, float] = {}
         self.failed: dict[int, float] = {}
         self._table_count = table_count
@@ -46,9 +48,13 @@ class _Writers:
         for thread in self._threads:
             thread.join()
 
+    def wait_for_more(self) -> None:
+        count = len(self.acknowledged)
+        wait_for(lambda: len(self.acknowledged) > count + 200, "the writers")
+
     def _write(self) -> None:
         connection, url = None, self.url
-        while not self._is_stopping.wait(_GAP_S):
+        while not self._is_stopping.wait(self.gap_s):
             token = next(self._tokens)
             try:
                 if connection is None or url != self.url or not _is_usable(connection):
@@ -134,13 +140,14 @@ def measure_moves(echo: Callable[[str], None], *, size_mb: int, table_count: int
         gap_s, failed_count = writers.seen_since(began_s)
         echo(f"import: {time.monotonic() - began_s:.0f} s; longest gap {gap_s:.2f} s, {failed_count} requests failed")
         writers.url = _found('MOVING_DATABASE_URL="(.*)"', printed).replace("PASSWORD", _PASSWORD)
+        writers.gap_s = _GAP_S
 
         results: dict[str, list[tuple[float, float, float, int]]] = {"switch": [], "back": []}
         for command in ["switch", "back"] * round_count:
             began_s = time.monotonic()
             pause_s = float(_found(r"paused for ([\d.]+) s", _run(cluster, "move", command, "shop")))
-            command_s, count = time.monotonic() - began_s, len(writers.acknowledged)
-            wait_for(lambda count=count: len(writers.acknowledged) > count + 200, "the writers")  # type: ignore[misc]
+            command_s = time.monotonic() - began_s
+            writers.wait_for_more()
             results[command].append((command_s, pause_s, *writers.seen_since(began_s)))
         writers.stop()
         echo("command  its time, s  pause, s  longest gap between commits, s  failed requests   (median, highest)")

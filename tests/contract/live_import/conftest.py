@@ -10,10 +10,15 @@ if newer := PROGRAMS.get("newer"):
     VERSIONS |= {"newer": (newer, newer), "upgrade": (None, newer)}
 
 
+@pytest.fixture(scope="module")
+def node_count():
+    return 3
+
+
 @pytest.fixture(scope="module", params=VERSIONS)
-def servers(request):
+def servers(request, node_count):
     of_source, of_cluster = VERSIONS[request.param]
-    with new_rig(3, of_cluster) as rig, running_source(of_source) as source:
+    with new_rig(node_count, of_cluster) as rig, running_source(of_source) as source:
         for machine in rig.machines.values():
             machine.configure({"wal_level": "logical"})
         yield rig, source

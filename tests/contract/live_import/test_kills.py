@@ -17,6 +17,12 @@ LARGE_TABLE = """CREATE TABLE large (n int PRIMARY KEY, text text) WITH (fillfac
 INSERT INTO large SELECT n, repeat('x', 700) FROM generate_series(1, 1100) AS n"""
 
 
+@pytest.fixture(scope="module")
+def node_count():
+    """The commands see only a port, and one node makes their hundreds of runs faster."""
+    return 1
+
+
 def is_killed(site, command, number):
     """Return False if the command has fewer changes, and has ended well."""
     killed = command.replace("quorate", f"{sys.executable} {Path(__file__).with_name('killed.py')} {number}", 1)
