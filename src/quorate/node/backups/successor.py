@@ -8,8 +8,8 @@ from quorate.base.runtime.encryption import KeyRing
 from quorate.node.backups.objects import open_objects
 from quorate.node.backups.repository import Backup, Repository
 from quorate.node.process.succession_notices import notice_of
+from quorate.node.process.successions import directories_in, successions_with
 from quorate.node.replication import Succession
-from quorate.node.server.successions import directories_in, successions_with
 from quorate.node.store import KeyValueStore
 
 

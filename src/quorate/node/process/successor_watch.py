@@ -40,11 +40,11 @@ from quorate.base.runtime import replace_file
 from quorate.kernel import NodeId
 from quorate.kernel.errors import ForeignData, StorageError, UsageError
 from quorate.node.process.succession_notices import read_notices
+from quorate.node.process.successions import stored_successions
 from quorate.node.replication import SUCCESSOR_HELLOS, Hello, Succession, remind
 from quorate.node.server import BackupDuty, Backups, Node
-from quorate.node.server.majorities import has_majority
-from quorate.node.server.successions import stored_successions
 from quorate.node.store import NodeInfo
+from quorate.postgresql.record import is_majority
 
 log = logging.getLogger("quorate.founding")
 
@@ -90,12 +90,12 @@ class SuccessorWatch:
     async def _ask_before_joining(self) -> None:
         """Raise ForeignData if there is a successor."""
         node = self._node
-        node.links.successions = partial(stored_successions, node.members)  # only now is the state open
+        node.links.successions = partial(stored_successions, node)  # only now is the state open
         if node.links.origin().cluster_id is None:  # an empty directory has nothing old to serve
             return
         running = await self._running_peers()
         # A majority that runs has read the repository itself, and serves whatever this node does.
-        if not node.failed.done() and not has_majority(node.first.configuration.voters, running):
+        if not node.failed.done() and not is_majority(running, node.first.configuration.voters):
             deadline = time.monotonic() + _REPOSITORY_S_MAX
             self._follow_repository()
             while self._reading is not None and time.monotonic() < deadline:
@@ -128,7 +128,7 @@ class SuccessorWatch:
     def _look(self) -> None:
         node, now = self._node, time.monotonic()
         voters = node.first.configuration.voters
-        if has_majority(voters, [node.config.node_id, *filter(node.links.is_up, voters)]):
+        if is_majority([node.config.node_id, *filter(node.links.is_up, voters)], voters):
             self._has_majority_since = min(self._has_majority_since, now)
         else:
             self._has_majority_since = math.inf

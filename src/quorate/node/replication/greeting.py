@@ -100,6 +100,8 @@ class SuccessorHello(Hello, frozen=True, array_like=True):
     successions: Sequence[Succession] = ()
 
 
+SUCCESSIONS_KEY: Final = b"successions"
+"""Where the system database keeps them; see `node/process/successions.py`."""
 HELLOS: Final[Codec[Hello]] = Codec(Hello)
 SUCCESSOR_HELLOS: Final[Codec[SuccessorHello]] = Codec(SuccessorHello)
 NOT_YET: Final = "neither node belongs to a cluster yet"

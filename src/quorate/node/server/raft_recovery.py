@@ -8,6 +8,7 @@ import msgspec
 from quorate.base.common import limits
 from quorate.kernel import FORMAT, GroupId, LogIndex, NodeId
 from quorate.kernel.errors import Corrupt
+from quorate.node.replication import SUCCESSIONS_KEY
 from quorate.node.server.config import DATABASE_COUNT
 from quorate.node.storage import REMEDY, Base
 from quorate.node.store import (
@@ -29,8 +30,6 @@ SYSTEM_DB: Final = DATABASE_COUNT
 """The database with the cluster's own settings, such as its members; clients cannot select it."""
 BACKUP_TIMES: Final = (b"backup:backup", b"backup:backup_log", b"backup:restore_test")
 """Its keys with the times of the last successes, in ms since 1970."""
-SUCCESSIONS_KEY: Final = b"successions"
-"""See `successions.py`."""
 _OF_OLD_CLUSTER: Final = (
     *(b"members", b"etcd:member:", b"directories", b"keyspace:", b"ranges:", b"backup:", b"postgresql:"),
     *(decisions.RECORD_PREFIX, decisions.CLOCK_PREFIX, SUCCESSIONS_KEY),

@@ -1,4 +1,4 @@
-"""Which clusters a restored cluster has succeeded; see `node/process/successor_watch.py`.
+"""Which clusters a restored cluster has succeeded; see `successor_watch.py`.
 
 A restore stores that in the system database, so nodes that join or are rebuilt later know it too, and so does a restore
 of the restored cluster. Earlier releases keep the key and ignore it.
@@ -8,9 +8,8 @@ from collections.abc import Sequence
 from typing import Final, cast
 
 from quorate.kernel import Codec
-from quorate.node.replication import Succession
-from quorate.node.server.members import Members
-from quorate.node.server.raft_recovery import SUCCESSIONS_KEY, SYSTEM_DB
+from quorate.node.replication import SUCCESSIONS_KEY, Succession
+from quorate.node.server import SYSTEM_DB, Node
 from quorate.node.store import Command, KeyValueStore
 
 _SUCCESSIONS: Final[Codec[tuple[Succession, ...]]] = Codec(tuple[Succession, ...])
@@ -33,9 +32,9 @@ def successions_with(state: KeyValueStore, newest: Succession) -> bytes:
     return _SUCCESSIONS.encode((*earlier, newest)[-_SUCCESSION_COUNT_MAX:])
 
 
-def stored_successions(members: Members) -> Sequence[Succession]:
+def stored_successions(node: Node) -> Sequence[Succession]:
     """Return those of the cluster of a running node."""
-    return _decoded(members.query([b"GET", SUCCESSIONS_KEY]))
+    return _decoded(node.members.query([b"GET", SUCCESSIONS_KEY]))
 
 
 def _decoded(value: object) -> Sequence[Succession]:
