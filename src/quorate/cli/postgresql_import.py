@@ -1,7 +1,7 @@
 """`quorate postgresql import`: copies a database from another PostgreSQL."""
 
 from functools import partial
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
@@ -10,10 +10,17 @@ from quorate.cli.output import echo
 from quorate.cli.postgresql_access import ask_info, authority_of, check_names, print_settings, superuser_session
 from quorate.cli.postgresql_live_import import LiveOptions, import_live
 from quorate.kernel.errors import Refused, UsageError
-from quorate.postgresql.imports.clients import choose_clients, installed_clients
+from quorate.postgresql.imports.clients import Clients, Place, choose_clients, installed_clients
 from quorate.postgresql.imports.copy import Import
-from quorate.postgresql.imports.source import read_facts, source_at
+from quorate.postgresql.imports.source import Facts, read_facts, source_at
 from quorate.postgresql.imports.staging import Staging
+
+_CHECK: Final = "With --live: only list the changes and obstacles."
+_REDIRECT: Final = "With --live: make one URL lead to the side that takes the writes."
+_ONE_WAY: Final = "With --live: accept that there is no way back."
+_WAY_BACK: Final = 'With --live: how the source reaches the cluster, as in "host=a,b,c port=5432".'
+_WAL_LIMIT: Final = "With --live: the most WAL that the source keeps. Default: 10 % of its size, and at least 2GB."
+_WITHOUT_ROWS: Final = "With --live: a table that moves without its rows; may be repeated."
 
 
 @for_new_database
@@ -33,20 +40,12 @@ def import_(
         bool, typer.Option("--stale-search", help="Accept that you must compute columns of text search again.")
     ] = False,
     live: Annotated[bool, typer.Option("--live", help="Copy while the source is used, and then follow it.")] = False,
-    check: Annotated[bool, typer.Option("--check", help="With --live: only list the changes and obstacles.")] = False,
-    redirect: Annotated[
-        bool, typer.Option("--redirect", help="With --live: let one URL lead to the side that takes the writes.")
-    ] = False,
-    one_way: Annotated[bool, typer.Option("--one-way", help="With --live: accept that there is no way back.")] = False,
-    way_back: Annotated[
-        str, typer.Option(help='With --live: how the source reaches the cluster, as in "host=a,b,c port=5432".')
-    ] = "",
-    wal_limit: Annotated[
-        str, typer.Option(help="With --live: the most WAL that the source keeps. Default: 10 % of its size, or 2GB.")
-    ] = "",
-    without_rows: Annotated[
-        list[str] | None, typer.Option(help="With --live: a table that moves without its rows; may be repeated.")
-    ] = None,
+    check: Annotated[bool, typer.Option("--check", help=_CHECK)] = False,
+    redirect: Annotated[bool, typer.Option("--redirect", help=_REDIRECT)] = False,
+    one_way: Annotated[bool, typer.Option("--one-way", help=_ONE_WAY)] = False,
+    way_back: Annotated[str, typer.Option(help=_WAY_BACK)] = "",
+    wal_limit: Annotated[str, typer.Option(help=_WAL_LIMIT)] = "",
+    without_rows: Annotated[list[str] | None, typer.Option(help=_WITHOUT_ROWS)] = None,
 ) -> None:
     """Copy a database from another PostgreSQL, compare the copy, and print the settings for an application."""
     if not live and any((check, redirect, one_way, way_back, wal_limit, without_rows)):
@@ -55,14 +54,7 @@ def import_(
     status, info = ask_info(access)
     with superuser_session(access, info, "postgres") as session:
         superuser = session.login
-    installed = installed_clients()
-    facts = read_facts(installed[-1], source)
-    if facts.version > info.version:
-        raise Refused(
-            f"the source runs PostgreSQL {facts.version}, and the cluster only {info.version}; "
-            f"first run `quorate postgresql upgrade {facts.version}`"
-        )
-    clients = choose_clients(installed, source_version=facts.version, target_version=info.version)
+    facts, clients = _examine(source, info.version)
     name = name or facts.database.datname
     owner = owner or name
     try:
@@ -94,3 +86,15 @@ def import_(
         empty_tables=tuple(without_rows or ()),
     )
     import_live(access, info, source, facts, importer, staging, options)
+
+
+def _examine(source: Place, version: int) -> tuple[Facts, Clients]:
+    """Return what the source is, and the programs that copy it to a cluster with a version."""
+    installed = installed_clients()
+    facts = read_facts(installed[-1], source)
+    if facts.version > version:
+        raise Refused(
+            f"the source runs PostgreSQL {facts.version}, and the cluster only {version}; "
+            f"first run `quorate postgresql upgrade {facts.version}`"
+        )
+    return facts, choose_clients(installed, source_version=facts.version, target_version=version)

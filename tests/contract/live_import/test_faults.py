@@ -125,6 +125,7 @@ def test_a_follower_that_is_behind_commits_without_waiting(site):
             old.execute("INSERT INTO notes (text) SELECT repeat(md5(n::text), 50) FROM generate_series(1, 25000) AS n")
             wait_until(lambda: mode() == "off", "commits that do not wait")
         wait_until(lambda: mode() == "on", "commits that wait again")
+    assert "equal on both sides" in site.move("compare")
     site.move("abandon")
 
 
