@@ -156,9 +156,9 @@ def test_a_migration_is_reported_and_then_joins(site, is_switched):
     assert "the table public.tags is only in" in site.move(command, status=1)
     with follower() as sql:
         sql.execute(migration)
+    wait_until(lambda: len(site.open_sides("DELETE FROM tags WHERE false")[0]) == 1, "a fence on the new table")
     assert "public.tags are not part of the move yet" in site.move("status", status=1)
     assert "equal on both sides: 3 tables" in site.move("refresh")
-    assert len(site.open_sides("DELETE FROM tags WHERE false")[0]) == 1
     site.move(command)
     with follower() as sql:
         sql.execute("INSERT INTO tags (name) VALUES ('b')")

@@ -182,6 +182,8 @@ def _maintain(move: Move, memory: _Memory, *, is_stuck: bool) -> None:
     deadline = time.monotonic() + _LOOK_S_MAX
     with move.cluster.limited(deadline), move.source.limited(deadline):
         move.stream.pace(state)
+        if memory.of_schema:  # a migration may have added tables
+            move.follower.add_fences()
         if is_stuck:  # a clone of the follower may have taken the slot, and with it some changes
             move.change_plan(compared="")
         began_at = time.time()
