@@ -5,7 +5,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from quorate.postgresql.moves.link import batches
-from quorate.postgresql.moves.side import Relation, Side, in_scope
+from quorate.postgresql.moves.side import Relation, Side, in_scope, text_array
 from quorate.postgresql.session import quoted_name, quoted_text
 
 # Each sequence of a transaction needs an entry in the server's table of locks.
@@ -45,15 +45,18 @@ def sequences_of(side: Side) -> list[Relation]:
 
 
 def read_sequences(side: Side, sequences: Sequence[Relation]) -> dict[Relation, SequenceValue]:
-    """Return their values. `pg_sequences` has none for a sequence that was restarted, so each is read itself."""
+    """Return their values. The fast function has none for a sequence that is new or was restarted."""
     values = {}
     for batch in batches(sequences, _SEQUENCES_PER_STATEMENT):
-        reads = (f"SELECT {place}, last_value, is_called FROM {sequence.sql}" for place, sequence in enumerate(batch))
-        # One statement for each is faster than a UNION, whose planning is quadratic.
-        for line in side.owner.run(*reads).splitlines():
-            place, last_value, is_called = line.split("|")
-            values[batch[int(place)]] = SequenceValue(int(last_value), is_called == "t")
-    assert len(values) == len(sequences), "psql has shown the result of each statement"
+        names = text_array([sequence.sql for sequence in batch])
+        used = side.owner.column(f"SELECT pg_sequence_last_value(name::regclass) FROM unnest({names}) AS name")
+        pairs = list(zip(batch, used, strict=True))
+        values |= {sequence: SequenceValue(value, is_called=True) for sequence, value in pairs if value is not None}
+        if unused := [sequence for sequence, value in pairs if value is None]:
+            lines = side.owner.run(*(f"SELECT last_value, is_called FROM {sequence.sql}" for sequence in unused))
+            for sequence, line in zip(unused, lines.splitlines(), strict=True):
+                last_value, is_called = line.split("|")
+                values[sequence] = SequenceValue(int(last_value), is_called == "t")
     return values
 
 

@@ -111,7 +111,7 @@ class Difference(NamedTuple):
 
 
 def describe(link: Link, scope: Scope) -> Description:
-    """Return the objects of a database. This takes about two seconds for 10,000 tables."""
+    """Return the objects of a database. This takes some seconds for 10,000 tables."""
     query = _DESCRIPTION.format(
         of_relations=in_scope(scope),
         of_functions=in_scope(scope, "pg_proc", "p.oid"),

@@ -26,7 +26,7 @@ from quorate.postgresql.session import Login, Session, SqlFailed
 log = logging.getLogger("quorate.postgresql")
 
 _INTERVAL_S: Final = 3.0
-# A look at 10,000 tables costs the source a tenth of a second, and some seconds after a migration.
+# A look at 10,000 tables costs the source some tenths of a second, and some seconds after a migration.
 _REST_FACTOR: Final = 5
 _REST_S_MAX: Final = 6.0
 _SEQUENCES_S: Final = 30.0
