@@ -113,6 +113,7 @@ def test_a_stream_that_keeps_too_much_wal_is_given_up(site):
     with Load(site.url()) as load, site.old() as sql:
         sql.execute("ALTER TABLE accounts ADD name text")  # the stream stops at the next order
         load.wait_for_more()
+        assert 'is missing replicated column: "name"' in site.move("status", status=1)
         sql.execute("CREATE TABLE filler AS SELECT md5(n::text) FROM generate_series(1, 300000) AS n")
         assert "and the limit is 16.0 MiB" in site.wait_for_problem("no longer follows")
         assert sql.execute("SELECT FROM pg_replication_slots WHERE database = current_database()").fetchall() == []

@@ -53,6 +53,7 @@ QUERIES = (
 )
 
 
+@pytest.mark.promise("In a move, at most one side accepts writes")
 def test_a_shop_moves_in_and_back_under_load(site):
     """One of its tables is large, so the subscription copies it."""
     site.create(f"{SHOP}; ALTER TABLE accounts ADD note text; {LARGE}")

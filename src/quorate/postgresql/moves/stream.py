@@ -11,7 +11,6 @@ Source: "Logical Replication" in the manual of PostgreSQL.
 """
 
 import math
-import re
 import time
 from collections.abc import Callable, Collection, Mapping
 from functools import partial
@@ -176,8 +175,10 @@ class Stream:
         if not self.name.startswith(INWARD):
             return f"The log of {self.subscriber.title} has the errors of the subscription {self.name}"
         text = bytes.fromhex(self.subscriber.link.value(_END_OF_LOG) or "").decode(errors="replace")
-        workers = set(re.findall(rf'(?m)^.*?\[(\d+)\].*subscription "{self.name}"', text))
-        errors = [error for pid, error in re.findall(r"(?m)^.*?\[(\d+)\].*?ERROR: +(.*)", text) if pid in workers]
+        # By default, a line begins with the time and the process id in brackets.
+        lines = [(line.partition("[")[2].partition("]")[0], line) for line in text.splitlines()]
+        workers = {pid for pid, line in lines if f'subscription "{self.name}"' in line}
+        errors = [line.partition("ERROR:")[2].strip() for pid, line in lines if pid in workers and "ERROR:" in line]
         return f"The last error of the subscription was: {errors[-1]}" if errors else "See `quorate postgresql logs`"
 
     def published(self) -> set[Relation]:
