@@ -46,7 +46,7 @@ def sequences_of(side: Side) -> list[Relation]:
 
 def read_sequences(side: Side, sequences: Sequence[Relation]) -> dict[Relation, SequenceValue]:
     """Return their values. The fast function has none for a sequence that is new or was restarted."""
-    values = {}
+    values: dict[Relation, SequenceValue] = {}
     for batch in batches(sequences, _SEQUENCES_PER_STATEMENT):
         names = text_array([sequence.sql for sequence in batch])
         used = side.owner.column(f"SELECT pg_sequence_last_value(name::regclass) FROM unnest({names}) AS name")
