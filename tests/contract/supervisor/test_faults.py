@@ -369,10 +369,11 @@ def test_a_rewind_needs_neither_a_session_nor_wal_that_a_slot_has_kept(rig, prim
 
 
 def test_a_node_that_stops_hands_over_first(rig, primary):
+    traceback_count = primary.count_in_log("Traceback")  # an earlier test may have killed its supervisor
     with checked_load(rig) as load:
         assert fail_over(rig, load, primary.stop) is not primary
 
-    assert primary.count_in_log("Traceback") == 0
+    assert primary.count_in_log("Traceback") == traceback_count
 
 
 def test_a_cancelled_commit_on_a_primary_that_is_cut_off_is_no_success(rig, primary):
