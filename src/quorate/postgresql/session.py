@@ -27,6 +27,8 @@ NO_TIMEOUTS: Final = (
     "-c statement_timeout=0 -c lock_timeout=0 -c idle_session_timeout=0 -c idle_in_transaction_session_timeout=0"
 )
 """The `options` of the cluster's own connections. The timeouts for applications would also end those that replicate."""
+NO_LIBRARIES: Final = "-c session_preload_libraries= -c local_preload_libraries="
+"""Further `options` of the own role. Otherwise a missing library would fail its logins, and so each promotion."""
 
 _PROTOCOL: Final = 3 << 16
 _TLS_REQUEST: Final = struct.pack("!ii", 8, 80877103)
@@ -163,7 +165,8 @@ class Session:
         if login.is_replication:
             parameters |= {"replication": "true", "options": NO_TIMEOUTS}
         else:
-            parameters |= {"options": _OPTIONS, "role": login.role}
+            options = f"{_OPTIONS} {NO_LIBRARIES}" if login.user == OWN_ROLE else _OPTIONS  # only a superuser may
+            parameters |= {"options": options, "role": login.role}
         text = "".join(f"{name}\0{value}\0" for name, value in parameters.items())
         self._send(b"", struct.pack("!i", _PROTOCOL) + text.encode() + b"\0")
         self._log_in()

@@ -1,5 +1,6 @@
 """What operators and machines do to a cluster. The direct tests and the campaign share these steps."""
 
+import contextlib
 import shutil
 import signal
 import subprocess
@@ -127,3 +128,14 @@ def drop_fillers(rig):
 def delete_shared_memory(machine):
     for path in machine.home.glob("data/pg_dynshmem/*"):
         path.unlink()
+
+
+@contextlib.contextmanager
+def unreadable_catalog(machine):
+    """Yield a function that takes the rights to a file that each login reads, and no open session."""
+    path = machine.home / "data/global/pg_filenode.map"
+    try:
+        yield lambda: path.chmod(0)
+    finally:
+        with contextlib.suppress(FileNotFoundError):  # a clone may be replacing it
+            path.chmod(0o600)

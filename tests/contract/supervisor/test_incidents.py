@@ -186,6 +186,46 @@ def test_a_primary_whose_shared_memory_is_deleted_is_restarted(rig, primary):
     mistakes.drop_fillers(rig)
 
 
+def test_a_primary_that_cannot_read_its_files_is_replaced(rig, primary):
+    """Its open sessions still write WAL."""
+    with checked_load(rig, is_heavy=False) as load, mistakes.unreadable_catalog(primary) as hide:
+        fail_over(rig, load, hide)
+
+
+def test_logins_that_fail_on_all_servers_are_reported_and_end_no_session(rig, primary):
+    epoch = primary.info().epoch
+    with rig.connect() as sql, contextlib.ExitStack() as stack:
+        for machine in rig.running():
+            stack.enter_context(mistakes.unreadable_catalog(machine))()
+
+        wait_until(lambda: all("new sessions of its server fail" in machine.problems() for machine in rig.running()))
+
+        assert sql.execute("SELECT 1").fetchone() == (1,)
+    wait_until(lambda: not any("new sessions" in machine.problems() for machine in rig.running()))
+    assert primary.info().epoch == epoch
+
+
+def test_a_missing_library_of_all_logins_is_reported_and_stops_no_failover(rig, primary):
+    epoch, lack = primary.info().epoch, "lacks the library absent of session_preload_libraries"
+    rig.cli("quorate postgresql shell -c 'ALTER ROLE ALL SET session_preload_libraries = auto_explain, absent'")
+    wait_until(lambda: lack in primary.problems())
+    assert "auto_explain" not in primary.problems()
+
+    primary.kill()
+
+    successor, _info = rig.serving(after=epoch)
+    primary.start()
+    rig.cli(
+        "env PGOPTIONS='-c session_preload_libraries=' "
+        "quorate postgresql shell -c 'ALTER ROLE ALL RESET session_preload_libraries'"
+    )
+    wait_until(lambda: lack not in successor.problems())
+    rig.cli("quorate postgresql settings session_preload_libraries=absent")
+    wait_until(lambda: lack in successor.problems())
+    rig.cli("quorate postgresql settings --reset session_preload_libraries")
+    wait_until(lambda: lack not in successor.problems())
+
+
 def test_a_timeout_for_idle_sessions_spares_the_connections_that_replicate(rig, primary):
     """Each is idle between two commands, and a base backup also at its end, while a slow reader takes the rest."""
     standby = rig.others(primary)[0]

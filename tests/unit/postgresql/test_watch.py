@@ -115,8 +115,8 @@ OF_THREE = replace(RECORD, epoch=1, members=(1, 2, 3), nodes={3: Entry(port="", 
 
 @pytest.fixture
 def firewall(member, monkeypatch):
-    """The member's first session with the primary goes on. Any other gets no answer that `stops` names."""
-    firewall = SimpleNamespace(stops=lambda _address, _statement: False, sessions=[], round_count=0)
+    """The member's first session with the primary goes on. Any other meets `refusals` and `stops`."""
+    firewall = SimpleNamespace(stops=lambda _address, _statement: False, refusals={}, sessions=[], round_count=0)
     positions = itertools.count()
 
     def rows(session, statement):
@@ -124,6 +124,8 @@ def firewall(member, monkeypatch):
         firewall.round_count += session.login.address == THIRD
         if session is firewall.sessions[0]:
             member.clock.now_s += 0.05
+        elif state := firewall.refusals.get(session.login.address):
+            raise SqlFailed("refused", state)
         elif firewall.stops(session.login.address, statement):
             raise SqlFailed("timed out") from TimeoutError()
         return [["", ""]] if "HISTORY" in statement else [["7", "1", f"0/{next(positions)}", ""]]
@@ -152,3 +154,23 @@ def test_a_primary_is_suspected_if_only_its_new_connections_fail(member, firewal
     wait_until(member.watches.suspects_primary)
 
     assert member.watches.current.suspicion() == "accepts no connection"
+
+
+NO_RIGHT, CROWDED = "42501", "53300"
+
+
+def test_a_primary_is_suspected_if_it_alone_refuses_logins(member, firewall):
+    firewall.refusals = {PRIMARY: NO_RIGHT}
+
+    wait_until(member.watches.suspects_primary)
+
+    assert member.watches.current.suspicion() == "accepts no connection"
+
+
+@pytest.mark.parametrize("refusals", [{PRIMARY: CROWDED}, {PRIMARY: NO_RIGHT, OWN: NO_RIGHT}], ids=["crowded", "all"])
+def test_a_refusal_that_an_election_would_not_end_counts_as_an_answer(member, firewall, refusals):
+    firewall.refusals, began_s = refusals, member.clock.now_s
+
+    wait_until(lambda: member.watches.current._accepted_s > began_s + 0.2, timeout_s=10)
+
+    assert not member.watches.suspects_primary()

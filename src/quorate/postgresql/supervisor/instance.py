@@ -27,6 +27,7 @@ from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import Copy, Readiness, Record
 from quorate.postgresql.server import Server
 from quorate.postgresql.session import (
+    NO_LIBRARIES,
     NO_TIMEOUTS,
     OPERATOR_ROLE,
     OWN_ROLE,
@@ -354,7 +355,7 @@ class Instance:
             "user": OWN_ROLE,
             "passfile": passfile,
             "dbname": "postgres",
-            "options": NO_TIMEOUTS,
+            "options": f"{NO_TIMEOUTS} {NO_LIBRARIES}",
         }
         if hosts := current_addresses(address.host):  # libpq would ask the name server for each connection
             words |= {"host": ",".join(address.host for _ in hosts), "hostaddr": ",".join(hosts)}

@@ -68,6 +68,12 @@ WHERE lower(setting) ~ '^synchronous_commit={WEAK_COMMIT}$'
 UNION ALL SELECT format('the subscription %s in the database %s', subname, datname),
   'synchronous_commit=' || subsynccommit
 FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE {IS_WEAK} ORDER BY 1"""
+# The own role overrides this setting, so `current_setting` does not have it.
+_LIBRARIES_OF_LOGINS: Final = """SELECT DISTINCT btrim(name, ' "') FROM (
+  SELECT setting FROM pg_file_settings WHERE name = 'session_preload_libraries' AND applied
+  UNION ALL SELECT split_part(setting, '=', 2) FROM pg_db_role_setting, unnest(setconfig) AS setting
+  WHERE setting ^@ 'session_preload_libraries=') AS lists, unnest(string_to_array(setting, ',')) AS name
+WHERE btrim(name, ' "') <> '' ORDER BY 1"""
 _LIBRARY_OF_THE_RECEIVER: Final = "$libdir/libpqwalreceiver"
 _CLOSED_FOR_VERSION: Final = (
     "the database {database} is closed, because its indexes were sorted by another version of the collation "
@@ -125,6 +131,8 @@ class Inventory:
         self.findings = Findings()
         # Whether a pass has found that new sessions fail until the server is restarted. The supervisor resets it.
         self.has_lost_shared_memory = False
+        # Why the running server has refused the last two passes; empty if it has not. A single error may be a cancel.
+        self.refusal = ""
         self._login, self._configured, self._on_change = login, configured, on_change
         self._run_of_server = run
         self._request_count = 0
@@ -154,7 +162,7 @@ class Inventory:
         return self.findings.request_count == self._request_count
 
     def _run(self) -> None:
-        rest_s = _INTERVAL_S
+        rest_s, was_refused = _INTERVAL_S, False
         while True:
             if not self._is_requested.wait(rest_s) and rest_s >= _INTERVAL_S:
                 self.versions = find_versions(self._configured)
@@ -165,8 +173,11 @@ class Inventory:
             except SqlFailed as error:  # the server is down or starting, so the last findings stay
                 if _is_about_shared_memory(error):
                     self.has_lost_shared_memory = True
+                self.refusal = str(error) if was_refused and not error.is_passing else ""
+                was_refused = not error.is_passing
                 rest_s = _INTERVAL_S if self.is_current else _RETRY_S
                 continue
+            self.refusal, was_refused = "", False
             interval_s = _INTERVAL_S if self._is_standby or self.findings.lacks else _PRIMARY_INTERVAL_S
             self._pass_s = time.monotonic() - began_s
             rest_s = max(interval_s, _REST_FACTOR * self._pass_s)
@@ -178,11 +189,14 @@ class Inventory:
             [[is_standby, library_folder, library_path, release]] = session.rows(_MACHINE)
             available = {name for (name,) in session.rows("SELECT name FROM pg_available_extensions")}
             bypasses = [f"{owner} has {setting}" for owner, setting in session.rows(_WEAK_COMMITS)]
+            of_logins = [name for (name,) in session.rows(_LIBRARIES_OF_LOGINS)]
             databases = session.rows(_DATABASES)
             # Clients wait for a requested pass, so it can have their connections and cores. Others take one of each.
             spare_count = 1 if self.is_current else int(session.rows(_SPARE_CONNECTIONS)[0][0])
         self._is_standby = is_standby == "t"
-        lacks, unlogged, closed, libraries = [], [], {}, {_LIBRARY_OF_THE_RECEIVER}
+        missing = [name for name in of_logins if not _has_library(name, library_folder, library_path)]
+        lacks = [f"the library {name} of session_preload_libraries" for name in missing]
+        unlogged, closed, libraries = [], {}, {_LIBRARY_OF_THE_RECEIVER}
         uses = self._uses_by_oid(databases, max(1, min(spare_count, os.cpu_count() or 1, _THREAD_COUNT_MAX)))
         for oid, database, _is_open in databases:
             if uses[oid] is None and database in self.findings.closed:

@@ -85,6 +85,8 @@ class Reporter:
             yield why_missing(self.link.setup.programs, record.version)
         if self.failures.problem:
             yield self.failures.problem
+        if self.inventory.refusal:
+            yield f"new sessions of its server fail: {self.inventory.refusal}"
         if self.space.level is Space.FULL:
             yield "the disk is nearly full, so PostgreSQL is stopped; it starts again when there is room"
         if watch is not None and (suspicion := watch.suspicion()):

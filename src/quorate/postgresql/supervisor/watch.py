@@ -10,6 +10,9 @@ the primary only if its node has lost the link to the primary's node as well.
 A firewall may also stop new connections between all servers, while the open ones still replicate. An election would end
 those, and no standby could connect to its winner. So a primary that only refuses new connections is suspected only by a
 member that can connect to a third one, or after the primary's own node has failed to connect too.
+
+A refused login counts as a failed connection only if the member's own server accepts that login. Otherwise its cause is
+in the data or the settings of all copies, and an election would only end the sessions that still work.
 """
 
 import errno
@@ -152,6 +155,8 @@ class Watch:
                         if self._is_excused(error):
                             self._accepted_s = self._clock.now_s
                         continue
+                    if not error.is_passing and self._accepts_connection(self._own_login.address):
+                        continue
             # An answer on this connection also counts, because the other one may hang after a partition.
             self._accepted_s = self._answered_s = self._clock.now_s
             self.own_trouble = ""
@@ -173,7 +178,7 @@ class Watch:
             try:
                 session.rows(_LARGE_ANSWER)
             except SqlFailed as error:
-                return bool(error.state)
+                return bool(error.state) and error.is_passing
         return True
 
     def _is_excused(self, error: SqlFailed) -> bool:
