@@ -236,6 +236,7 @@ def test_our_connection_ignores_the_defaults_of_its_role_and_leaves_a_silent_ser
 
     async def main():
         link = links.LimitedLink(*tickets.registry.sources)
+        await link.fetch("SELECT 1")  # otherwise the limit may end the login
         monkeypatch.setattr(links, "_LIMIT_S", 0.05)
         with pytest.raises(tickets.SourceError, match="has not answered"):
             await link.fetch("SELECT pg_sleep(600)")

@@ -23,6 +23,8 @@ from quorate.celery.broker import Outgoing
 from quorate.kernel.errors import UsageError
 
 WAIT_S = 40
+# The result backends of earlier versions fail for an id that is not a text.
+TAKES_UUIDS = celery.VERSION >= (5, 7)
 
 
 def queue(name="celery"):
@@ -94,7 +96,8 @@ class Publishing(unittest.TestCase):
 
     def test_a_wait_inside_the_transaction_is_an_error(self):
         shapes = [echo.s(1), echo.s(1) | echo.s(), celery.group(echo.s(1)), celery.chord([echo.s(1)], echo.s())]
-        shapes.append(echo.s(1).set(task_id=uuid.UUID(int=7)))
+        if TAKES_UUIDS:
+            shapes.append(echo.s(1).set(task_id=uuid.UUID(int=7)))
         for shape in shapes:
             with transaction.atomic():
                 result = shape.delay()
@@ -126,7 +129,7 @@ class Publishing(unittest.TestCase):
 
     def test_any_kind_of_retry_survives_the_rollback_of_its_block(self):
         for number, task in enumerate((shop.poll_plainly, shop.poll_once)):
-            for way in ("uncounted", "by a signature", "with a UUID"):
+            for way in ["uncounted", "by a signature"] + ["with a UUID"] * TAKES_UUIDS:
                 text = f"{task.name} {way}"
                 result = task.apply_async([text, way], task_id=uuid.UUID(int=number) if way == "with a UUID" else None)
                 self.assertEqual((result.get(WAIT_S), calls.count(text)), (text, 2))
