@@ -185,9 +185,11 @@ class Site:
             self._reader.note_failed_test(self.node.time_us)
 
     async def _peaks(self):
-        """They do not fill the link, so they excuse nothing."""
+        """They do not fill the link, so they excuse nothing. But format 4 stores the WAL twice during a copy."""
         while True:
             await asyncio.sleep(self.plan.week_s / 7 - self.plan.peak_s)
+            if self.node.format < 6 and self.server.holds:
+                self._excuse(self.plan.peak_s)
             self.server.set_rate(self.plan.peak_rate)
             await asyncio.sleep(self.plan.peak_s)
             self.server.set_rate(self.plan.wal_rate)
