@@ -37,7 +37,8 @@ FORMAT_4 = replace(LONG_COPIES, slot_bytes=64 << 30, finalized_s=math.inf)
 def require_cheap(outcome, plan):
     """The bases cost about as much as the WAL, and no call lists more than the time from one base to the next."""
     assert outcome.uploaded_bytes < 2.2 * outcome.wal_bytes + plan.base_bytes, "too much was uploaded"
-    assert outcome.weeks[-1].listed_names < outcome.object_count, "a listing has the whole archive"
+    # The count also has blocks, moments and the log, so all WAL is only about nine tenths of it.
+    assert outcome.weeks[-1].listed_names < 0.7 * outcome.object_count, "a listing has the whole archive"
 
 
 def require_steady(outcome, earlier, later, limit=1.1):
