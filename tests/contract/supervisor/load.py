@@ -25,6 +25,7 @@ class Load:
         self.acknowledged = defaultdict(list)
         # When a read began, and the highest number of each writer that it saw.
         self.reads = []
+        self._excused = []
         self._is_over = threading.Event()
         self._threads = []
         with rig.connect() as sql:
@@ -80,6 +81,13 @@ class Load:
     def stop(self):
         self._is_over.set()
 
+    def excuse(self, began, ended):
+        """Leave the commits and reads between two times out of the check, because a stated limit covers them."""
+        self._excused.append((began, ended))
+
+    def _counts(self, moment):
+        return not any(began <= moment <= ended for began, ended in self._excused)
+
     def longest_pause_s(self):
         times = sorted(moment for rows in self.acknowledged.values() for moment, _number in rows)
         return max(later - earlier for earlier, later in itertools.pairwise(times))
@@ -87,8 +95,11 @@ class Load:
     def anomalies(self):
         """Stop, and return the acknowledged rows that are lost, the rows that were read and are gone, and stale reads."""
         self.stop()
-        acknowledged = {writer: list(rows) for writer, rows in self.acknowledged.items()}
-        reads = list(self.reads)
+        acknowledged = {
+            writer: [(moment, number) for moment, number in list(rows) if self._counts(moment)]
+            for writer, rows in self.acknowledged.items()
+        }
+        reads = [(began, newest) for began, newest in list(self.reads) if self._counts(began)]
         with self.rig.connect() as sql:
             stored = set(sql.execute("SELECT writer, n FROM numbers WHERE writer = ANY(%s)", [list(acknowledged)]))
         for thread in self._threads:

@@ -3,8 +3,8 @@
 A round begins with three whole copies, and has one incident. An ordinary fault may take a standby away before it, and
 another one may follow it. Then the nodes that are away return one by one.
 
-So a round stays within the guarantees. Only its incident costs a copy. Nor does it depose a primary before that, whose
-copy would have no vote during its rewind.
+So a round stays within the guarantees, except for `may_lose_commits`. Only its incident costs a copy. Nor does it depose
+a primary before that, whose copy would have no vote during its rewind.
 """
 
 import itertools
@@ -105,6 +105,12 @@ class Round(NamedTuple):
     @property
     def steps(self):
         return [*self.faults, *self.returns]
+
+    @property
+    def may_lose_commits(self):
+        """Whether the primary fails before the standbys have its deleted WAL again. The manual states that limit."""
+        is_interrupted = self.incident.pause_s is not None and self.after is not None and PRIMARY in self.after.roles
+        return is_interrupted and self.incident.kind in ("delete-wal-of-primary", "delete-wal-and-connect")
 
 
 class Plan(NamedTuple):

@@ -101,6 +101,8 @@ def play(rig, judge, planned, say):
                 for step in planned.steps:
                     if step is planned.incident:
                         scene.follow_primary()
+                        if planned.may_lose_commits:
+                            judge.excuse_until_failover(load, *scene.victims(step))
                     say(f"  {step.describe()} (nodes {[machine.node for machine in scene.victims(step)]})")
                     scene.take(step)
             judge.check_whole()
