@@ -66,7 +66,7 @@ def delete_wal(machine):
 
 def change_superusers_unnoticed(primary, statements):
     """The supervisor stays paused, so that it cannot undo the change before a crash."""
-    with primary.superuser() as sql:
+    with primary.superuser("postgres") as sql:
         pause_supervisor(primary)
         sql.execute(statements)
 

@@ -277,7 +277,7 @@ ACTIONS = {
     ),
     "superuser-nologin": partial(change_superusers, "ALTER ROLE quorate NOLOGIN; ALTER ROLE postgres NOLOGIN"),
     "superuser-demoted": partial(change_superusers, "ALTER ROLE quorate NOSUPERUSER"),
-    "superuser-dropped": partial(change_superusers, "DROP ROLE quorate"),
+    "superuser-dropped": partial(change_superusers, "DROP OWNED BY quorate; DROP ROLE quorate"),
     "subscription-and-cut": partial(subscribe_and, cut),
     "subscription-and-kill": partial(subscribe_and, kill_machines),
 }
