@@ -92,6 +92,8 @@ class Login:
     is_replication: bool = False
     # As for SET ROLE. The default overrides a role that is set for a database.
     role: str = "none"
+    # Whether the own role loads the libraries of logins, as all other roles do; see `NO_LIBRARIES`.
+    loads_libraries: bool = False
 
 
 class Session:
@@ -165,8 +167,9 @@ class Session:
         if login.is_replication:
             parameters |= {"replication": "true", "options": NO_TIMEOUTS}
         else:
-            options = f"{_OPTIONS} {NO_LIBRARIES}" if login.user == OWN_ROLE else _OPTIONS  # only a superuser may
-            parameters |= {"options": options, "role": login.role}
+            parameters |= {"options": _OPTIONS, "role": login.role}
+            if login.user == OWN_ROLE and not login.loads_libraries:  # only a superuser may leave them out
+                parameters["options"] += f" {NO_LIBRARIES}"
         text = "".join(f"{name}\0{value}\0" for name, value in parameters.items())
         self._send(b"", struct.pack("!i", _PROTOCOL) + text.encode() + b"\0")
         self._log_in()

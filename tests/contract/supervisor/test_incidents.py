@@ -215,15 +215,16 @@ def test_a_missing_library_of_all_logins_is_reported_and_stops_no_failover(rig, 
 
     successor, _info = rig.serving(after=epoch)
     primary.start()
+    # Logins fail already, so the command cannot tell that this is wrong too.
+    rig.cli("quorate postgresql settings session_preload_libraries=other")
     rig.cli(
         "env PGOPTIONS='-c session_preload_libraries=' "
         "quorate postgresql shell -c 'ALTER ROLE ALL RESET session_preload_libraries'"
     )
     wait_until(lambda: lack not in successor.problems())
-    rig.cli("quorate postgresql settings session_preload_libraries=absent")
-    wait_until(lambda: lack in successor.problems())
+    wait_until(lambda: "lacks the library other" in successor.problems())
     rig.cli("quorate postgresql settings --reset session_preload_libraries")
-    wait_until(lambda: lack not in successor.problems())
+    wait_until(lambda: "lacks the library" not in successor.problems())
 
 
 def test_a_timeout_for_idle_sessions_spares_the_connections_that_replicate(rig, primary):

@@ -30,6 +30,7 @@ from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.inventory import NEEDS_RESTART, Inventory
 from quorate.postgresql.supervisor.primary import Primary
 from quorate.postgresql.supervisor.repair import create
+from quorate.postgresql.supervisor.tuning import follow_settings
 from quorate.postgresql.supervisor.wal_files import read_history, segment_name
 from quorate.postgresql.versions import find_versions
 from tests.contract.supervisor.rig import SETTINGS, WAIT_S, send, wait_until
@@ -129,6 +130,31 @@ def test_a_standby_aims_at_the_next_timeline_before_it_gets_a_source(member, mon
     member.instance.aim_at(history)
 
     assert f"new target timeline is {history.timeline}" in (member.home.path / "postgresql.log").read_text()
+
+
+def refusal_of(member, **settings):
+    member.instance.setup = replace(member.instance.setup, cluster_settings=settings)
+    follow_settings(member.instance)
+    assert member.instance.tuned.cluster == settings
+    return member.instance.tuned.refusal
+
+
+@pytest.mark.parametrize("name", ["session_preload_libraries", "local_preload_libraries"])
+def test_a_setting_is_refused_if_it_fails_only_the_logins_of_applications(member, name):
+    assert "absent" in refusal_of(member, **{name: "absent"})
+    assert not refusal_of(member, session_preload_libraries="auto_explain")
+    assert "auto_explain" in refusal_of(member, session_preload_libraries="auto_explain", dynamic_library_path="/none")
+
+
+def test_a_library_that_has_vanished_stops_neither_a_change_of_settings_nor_single_user_mode(member):
+    member.instance.stop(WAIT_S)
+    member.promote(session_preload_libraries="absent")
+
+    assert not refusal_of(member, session_preload_libraries="absent", work_mem="5MB")
+    member.instance.run_single_user(b"CREATE ROLE repaired\n")
+
+    member.promote()
+    assert member.rows("SELECT to_regrole('repaired')") == [["repaired"]]
 
 
 def test_the_epoch_can_end_while_the_postmaster_of_a_stopped_primary_frees_its_buffers(member, monkeypatch):

@@ -405,6 +405,7 @@ class Instance:
         programs = self.server.programs
         self.stop(_KILL_S)
         options = [*self._options(), "-c", "synchronous_commit=local", "-c", "default_transaction_read_only=off"]
+        options += NO_LIBRARIES.split()
         programs.run("postgres", "--single", "-D", self.home.data, *options, "postgres", given=script)
 
     def why_ended(self) -> tuple[str, bool]:

@@ -4,6 +4,7 @@ A setting may be valid and still make every login fail. So the server keeps new 
 with them. Settings that need a restart are only named here; the supervisor knows whether it may restart the server.
 """
 
+import dataclasses
 import logging
 import secrets
 from typing import Final
@@ -13,7 +14,7 @@ from msgspec.structs import replace
 from quorate.kernel.errors import QuorateError, TimedOut
 from quorate.postgresql.channel import Setup
 from quorate.postgresql.record import Readiness
-from quorate.postgresql.session import Session, SqlFailed
+from quorate.postgresql.session import Login, Session, SqlFailed
 from quorate.postgresql.supervisor.instance import Instance
 
 log = logging.getLogger("quorate.postgresql")
@@ -46,6 +47,7 @@ def follow_settings(instance: Instance) -> None:
 def _load(instance: Instance, setup: Setup) -> tuple[str, ...]:
     """Return the settings that take effect only after a restart."""
     marker = secrets.token_hex(8)
+    login = _login_for_check(instance.login)
     instance.load_settings(setup, **{_MARKER: marker})
 
     def is_loaded() -> bool:
@@ -54,5 +56,18 @@ def _load(instance: Instance, setup: Setup) -> tuple[str, ...]:
 
     if not instance.wait_until(is_loaded, _TIMEOUT_S):
         raise TimedOut("PostgreSQL has not read its settings again")
-    with Session(instance.login, _TIMEOUT_S) as new:
+    with Session(login, _TIMEOUT_S) as new:
         return tuple(name for (name,) in new.rows("SELECT name FROM pg_settings WHERE pending_restart ORDER BY 1"))
+
+
+def _login_for_check(own: Login) -> Login:
+    """Return one that loads libraries like an application, unless that fails before the change, and so says nothing."""
+    with_libraries = dataclasses.replace(own, loads_libraries=True)
+    try:
+        with Session(with_libraries, _TIMEOUT_S) as session:
+            session.rows("SELECT")
+    except SqlFailed as error:
+        if error.is_passing:
+            raise
+        return own
+    return with_libraries
