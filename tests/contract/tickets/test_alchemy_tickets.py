@@ -297,6 +297,41 @@ def test_sweeps_leave_no_connection_behind_a_lock(url, monkeypatch, driver, crea
         ).rowcount
 
 
+@pytest.mark.parametrize(
+    ("lock", "query"),
+    [
+        ("quorate_tickets", (statements.LOOK_UP, ["a"], ["a"])),
+        ("quorate_binding", (statements.READ_BINDING,)),
+        ("quorate_receipts IN SHARE MODE", (statements.CLOSE_TICKETS, b"", ["a"])),
+        ("quorate_tickets IN SHARE MODE", (statements.DELETE_DONE, ["a"])),
+    ],
+    ids=["look-up", "binding", "close", "delete"],
+)
+def test_a_worker_leaves_one_connection_behind_a_lock_however_often_it_tries(url, monkeypatch, lock, query):
+    use_tickets(engine_for(url, "psycopg", sa.create_engine), quorate.App(directory="unused"))
+    monkeypatch.setattr(links, "_LOCK_WAIT_S", 0.05)
+
+    async def main(sql):
+        link = links.LimitedLink(*tickets.registry.sources)
+        rows = await link.fetch(*query)
+        sql.execute(f"LOCK {lock}")
+        with monkeypatch.context() as patch:
+            patch.setattr(links, "_LIMIT_S", 1)
+            with pytest.raises(tickets.SourceError, match="has not answered"):
+                await link.fetch(*query)
+        for _ in range(3):
+            with pytest.raises(tickets.SourceError, match="lock"):
+                await link.fetch(*query)
+        waiting = "SELECT FROM pg_locks WHERE pg_backend_pid() = ANY (pg_blocking_pids(pid)) AND NOT granted"
+        assert sql.execute(waiting).rowcount == 1
+        sql.rollback()
+        assert await link.fetch(*query) == rows
+        await link.close()
+
+    with psycopg.connect(url) as sql:
+        asyncio.run(main(sql))
+
+
 def test_a_sweep_reads_only_the_due_tickets(url):
     with psycopg.connect(url, autocommit=True, cursor_factory=psycopg.ClientCursor) as sql:
         sql.execute(

@@ -24,9 +24,13 @@ RunOwnStatement: TypeAlias = Callable[..., Rows]
 
 _LIMIT_S: Final = 5.0
 _LIMIT_S_MAX: Final = 80.0
-# A statement that is given up keeps its connection until it ends. Every process sweeps, so behind a long lock their
-# statements would use up the connections of the server. Therefore the server ends those before `_LIMIT_S`.
+# A statement that is given up keeps its connection until it ends, so behind a long lock its repetitions would use up
+# the connections of the server. Therefore the server ends such a wait before `_LIMIT_S`. That limit costs a further
+# statement, so it is left out once a statement has succeeded on a connection. A link thus leaves one connection
+# behind a lock. Sweeps always have the limit, because even idle processes send them.
 _LOCK_WAIT_S: Final = 4.0
+# A connection remembers this many. The text of a search in all schemas changes with each new tenant.
+_STATEMENT_COUNT_MAX: Final = 100
 _LOCK_NOT_AVAILABLE: Final = "55P03"
 _CLOSED_STATES: Final = (None, "57P01", "08003", "08006")
 _LOCK_ROUND_COUNT: Final = 3
@@ -45,6 +49,7 @@ def in_read_committed(run: Callable[..., Rows], *, needs_transactions: bool = Fa
     # In one text with the next statement, it would be a point for the race finder.
     run(DECLARE_RECONNECTS)
     is_plain = not needs_transactions and run("SHOW default_transaction_isolation")[0][0] == "read committed"
+    without_limit = set(statements.OF_COMMANDS)
 
     def run_after(locks: list[str], statement: str, parameters: tuple[object, ...], schema: str) -> Rows:
         first = [statements.qualify(lock, schema) for lock in locks]
@@ -61,11 +66,17 @@ def in_read_committed(run: Callable[..., Rows], *, needs_transactions: bool = Fa
         return rows
 
     def run_alone(statement: str, *parameters: object, schema: str = "") -> Rows:
-        if statement not in statements.OF_BOTH_TABLES:
-            first = [_limit_on_locks(_LOCK_WAIT_S)] if statement == statements.READ_DUE_STATES else []
-            return run_after(first, statement, parameters, schema)
+        limit = [] if statement in without_limit else [_limit_on_locks(_LOCK_WAIT_S)]
+        if statement in statements.OF_BOTH_TABLES:
+            rows = run_on_both_tables(limit, statement, parameters, schema)
+        else:
+            rows = run_after(limit, statement, parameters, schema)
+        if statement != statements.READ_DUE_STATES and len(without_limit) < _STATEMENT_COUNT_MAX:
+            without_limit.add(statement)
+        return rows
+
+    def run_on_both_tables(limit: list[str], statement: str, parameters: tuple[object, ...], schema: str) -> Rows:
         deadline = time.monotonic() + _LOCK_WAIT_S
-        limit: list[str] = []  # the first attempt waits for no table
         for locks in statements.LOCKS_OF_BOTH * _LOCK_ROUND_COUNT:
             try:
                 return run_after([*limit, locks], statement, parameters, schema)

@@ -228,6 +228,11 @@ READ_ERRORS: Final = "SELECT id, state, error FROM quorate_tickets WHERE error >
 SLOW: Final = frozenset([MAKE_DUE, REOPEN_REFUSED, COUNT_STATES, READ_ERRORS, READ_PAYLOAD])
 """Their time grows with the table or with a payload."""
 
+OF_COMMANDS: Final = frozenset(
+    [BIND, MAKE_DUE, REOPEN_REFUSED, READ_CALLS_AFTER, REPLACE_CALLS, COUNT_STATES, READ_ERRORS]
+)
+"""An operator's command sends them and does not repeat them, so they wait for a lock as long as it lasts."""
+
 OF_BOTH_TABLES: Final = frozenset(
     [READ, READ_LINES, READ_DUE, DELETE_DONE, DELETE_SPENT_RECEIPTS, TAKE_RECEIPTS, COUNT_EVIDENCE, CLOSE_TICKET]
 )
