@@ -107,6 +107,37 @@ def test_the_next_version_needs_no_library_for_a_temporary_function(original):
         assert (original.convert("converted") / "PG_VERSION").read_text() == f"{original.version}\n"
 
 
+@pytest.mark.parametrize(
+    ("statement", "settings", "message"),
+    [
+        ("ALTER ROLE clerk SET session_preload_libraries = auto_explain, absent", {}, "cannot load the library absent"),
+        ("SELECT", {"session_preload_libraries": "absent"}, "cannot load the library absent"),
+        (
+            # This extension has no library.
+            "CREATE EXTENSION intagg; UPDATE pg_extension SET extname = 'absent' WHERE extname = 'intagg'",
+            {},
+            "lacks the extensions absent of the database postgres",
+        ),
+    ],
+    ids=["role", "cluster", "extension"],
+)
+def test_the_rehearsal_notices_a_missing_package_that_pg_upgrade_accepts(original, statement, settings, message):
+    with running(original.old, original.directory, original.directory / "data"), original.connect() as sql:
+        sql.execute(f"CREATE ROLE clerk LOGIN; {statement}")
+
+        with pytest.raises(UsageError, match=message):
+            original.convert("refused", **settings)
+
+
+def test_a_role_that_cannot_log_in_needs_no_library(original):
+    with running(original.old, original.directory, original.directory / "data"), original.connect() as sql:
+        sql.execute("CREATE ROLE retired; ALTER ROLE retired SET session_preload_libraries = absent")
+
+        converted = original.convert("converted", session_preload_libraries="auto_explain")
+
+    assert (converted / "PG_VERSION").read_text() == f"{original.version}\n"
+
+
 def test_a_subscription_keeps_its_tables_and_its_position_unless_its_first_copy_is_unfinished(original):
     """Without its tables it would drop all later changes, and without its position it could repeat some."""
     state = """SELECT subname, srrelid::regclass::text, srsubstate, srsublsn::text, remote_lsn::text

@@ -23,8 +23,9 @@ from quorate.postgresql.collations import PARTITION_CHECK, RANGE_PARTITIONS
 from quorate.postgresql.moves.stream import INWARD
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.server import Server, run_while
-from quorate.postgresql.session import NO_TIMEOUTS, OPERATOR_ROLE, quoted_text
+from quorate.postgresql.session import NO_LIBRARIES, NO_TIMEOUTS, OPERATOR_ROLE, quoted_text
 from quorate.postgresql.settings import UNUSED_SETTINGS_FILE, settings_text
+from quorate.postgresql.supervisor.inventory import LIBRARIES_OF_LOGINS
 from quorate.postgresql.supervisor.repair import initdb_options
 
 _POLL_S: Final = 0.2
@@ -32,17 +33,20 @@ _OWN_SESSION_COUNT: Final = 30
 # Each job may use `maintenance_work_mem`, which is 5 % of the memory.
 _JOB_COUNT_MAX: Final = 8
 _DETAIL_LENGTH_MAX: Final = 600
-# The settings without which a server cannot open all databases, or `pg_dump` cannot lock all tables.
+# The settings without which a server cannot open all databases, or `pg_dump` cannot lock all tables. The libraries
+# of sessions are only checked.
 _NEEDED: Final = re.compile(
-    r"shared_preload_libraries|dynamic_library_path|dynamic_shared_memory_type|jit|maintenance_work_mem"
+    r"(shared|session)_preload_libraries|dynamic_library_path|dynamic_shared_memory_type|jit|maintenance_work_mem"
     r"|max_(connections|locks_per_transaction|prepared_transactions|active_replication_origins)|[^.]*\..*"
 )
 # These prevail over the settings of a database.
-_OPTIONS: Final = f"{NO_TIMEOUTS} -c default_transaction_read_only=off -c role=none"
+_OPTIONS: Final = f"{NO_TIMEOUTS} {NO_LIBRARIES} -c default_transaction_read_only=off -c role=none"
 _DATABASES: Final = "SELECT encode(convert_to(datname, 'UTF8'), 'hex') FROM pg_database WHERE datallowconn"
 _SUBSCRIPTIONS: Final = "SELECT string_agg(subname, ', ' ORDER BY subname) FROM pg_subscription WHERE subenabled"
 _MOVES: Final = f"""SELECT string_agg(datname, ', ' ORDER BY datname)
 FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE subname ^@ '{INWARD}'"""
+_MISSING_EXTENSIONS: Final = """SELECT string_agg(extname, ', ' ORDER BY extname) FROM pg_extension
+WHERE extname NOT IN (SELECT name FROM pg_available_extensions)"""
 _USED: Final = (
     "FROM pg_collation WHERE oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass)"
 )
@@ -175,6 +179,7 @@ class Converter:
             if version >= 17:  # earlier versions refuse this option
                 self._options += " -c transaction_timeout=0"
             with self._running(self._new, self.result):
+                self._refuse_missing_packages(list(collations), version)
                 for name, script in scripts.items():
                     if script:
                         self._run_script(name, script)
@@ -260,6 +265,26 @@ class Converter:
         errors = re.findall(r"(?m)^.*(?:error|FATAL):.*", "".join(dumps))[:2]
         parts = [[word for word in text.split() if output.name not in word] for text in (verdict, *lists, *errors)]
         return " ".join(" ".join(words)[:_DETAIL_LENGTH_MAX] for words in parts[:4]).strip()
+
+    def _refuse_missing_packages(self, databases: list[str], version: int) -> None:
+        """`pg_upgrade` checks only the libraries of functions.
+
+        The new primary would notice the rest and abandon the upgrade, but only after the whole downtime.
+        """
+        for library in self._query("postgres", LIBRARIES_OF_LOGINS).splitlines():
+            try:
+                self._query("postgres", f"LOAD {quoted_text(library)}")
+            except UsageError as cause:
+                raise UsageError(
+                    f"PostgreSQL {version} cannot load the library {library} of session_preload_libraries. Install it "
+                    f"for that version, or remove the setting. {cause}"
+                ) from cause
+        for database in databases:
+            if names := self._query(database, _MISSING_EXTENSIONS).strip():
+                raise UsageError(
+                    f"PostgreSQL {version} lacks the extensions {names} of the database {database}. Install them for "
+                    "that version, or drop them"
+                )
 
     def _finish(self, collations: Mapping[str, str], version: int) -> None:
         """Rebuild what `pg_upgrade` leaves outdated.

@@ -68,11 +68,12 @@ WHERE lower(setting) ~ '^synchronous_commit={WEAK_COMMIT}$'
 UNION ALL SELECT format('the subscription %s in the database %s', subname, datname),
   'synchronous_commit=' || subsynccommit
 FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE {IS_WEAK} ORDER BY 1"""
-# The own role overrides this setting, so `current_setting` does not have it.
-_LIBRARIES_OF_LOGINS: Final = """SELECT DISTINCT btrim(name, ' "') FROM (
+# The own role overrides this setting, so `current_setting` does not have it. `SET ROLE` loads no library.
+LIBRARIES_OF_LOGINS: Final = """SELECT DISTINCT btrim(name, ' "') FROM (
   SELECT setting FROM pg_file_settings WHERE name = 'session_preload_libraries' AND applied
   UNION ALL SELECT split_part(setting, '=', 2) FROM pg_db_role_setting, unnest(setconfig) AS setting
-  WHERE setting ^@ 'session_preload_libraries=') AS lists, unnest(string_to_array(setting, ',')) AS name
+  WHERE setting ^@ 'session_preload_libraries=' AND setrole NOT IN (SELECT oid FROM pg_roles WHERE NOT rolcanlogin)
+) AS lists, unnest(string_to_array(setting, ',')) AS name
 WHERE btrim(name, ' "') <> '' ORDER BY 1"""
 _LIBRARY_OF_THE_RECEIVER: Final = "$libdir/libpqwalreceiver"
 _CLOSED_FOR_VERSION: Final = (
@@ -189,7 +190,7 @@ class Inventory:
             [[is_standby, library_folder, library_path, release]] = session.rows(_MACHINE)
             available = {name for (name,) in session.rows("SELECT name FROM pg_available_extensions")}
             bypasses = [f"{owner} has {setting}" for owner, setting in session.rows(_WEAK_COMMITS)]
-            of_logins = [name for (name,) in session.rows(_LIBRARIES_OF_LOGINS)]
+            of_logins = [name for (name,) in session.rows(LIBRARIES_OF_LOGINS)]
             databases = session.rows(_DATABASES)
             # Clients wait for a requested pass, so it can have their connections and cores. Others take one of each.
             spare_count = 1 if self.is_current else int(session.rows(_SPARE_CONNECTIONS)[0][0])
