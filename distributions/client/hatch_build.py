@@ -25,9 +25,10 @@ SQL_PARTS = {
 # Of the command line, only `worker` must run in the environment of the application.
 COMMAND_FILES = {"__init__", "app", "console", "output", "verdicts", "worker"}
 
+# If `name` were the module's own, `from package import module` would replace the message with "cannot import name".
 PLACEHOLDER = """raise ModuleNotFoundError(
     f"{__name__} is not a part of quorate-client; install quorate-db instead, or run this with its command `quorate`",
-    name=__name__,
+    name="quorate",
 )
 """
 

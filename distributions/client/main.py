@@ -9,6 +9,6 @@ try:
 except ModuleNotFoundError as error:
     if error.name in ("typer", "rich"):
         sys.exit("`python -m quorate worker` needs the extra `worker` of quorate-client")
-    if not (error.name or "").startswith("quorate."):
+    if (error.name or "").partition(".")[0] != "quorate":
         raise
     sys.exit(str(error))

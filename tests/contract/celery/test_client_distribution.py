@@ -112,5 +112,7 @@ for path in sorted(root.rglob("*.py")):
             print(path.relative_to(root), error)
 with pytest.raises(ImportError, match="install quorate-db"):
     quorate.sync.open(":memory:")
+with pytest.raises(ImportError, match="install quorate-db"):
+    from quorate import check
 """
     assert light_shop.call(program) == ""
