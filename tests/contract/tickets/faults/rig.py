@@ -96,7 +96,10 @@ class Rig:
         (host / "pool.ini").write_text(PGBOUNCER.format(host=host))
         account = self.postgres.programs.account
         children = self.stack.enter_context(contextlib.closing(Children(user=account and account.name)))
-        command = [program("pgbouncer", package="pgbouncer"), "pool.ini"]
+        # Version 1.18 can crash if a client leaves during its cancel, as asyncpg does for a handler that has lost its
+        # lease. So it is started again, as by a service manager. Source: pull request 846 of PgBouncer.
+        script = 'until setpriv --pdeathsig KILL "$0" pool.ini; do sleep 0.1; done'
+        command = ["sh", "-c", script, program("pgbouncer", package="pgbouncer")]
         children.start(1, command, log=self.directory / "pgbouncer.log", directory=host)
         wait_until((host / ".s.PGSQL.6432").exists)
 
