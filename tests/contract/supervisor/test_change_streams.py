@@ -52,6 +52,18 @@ def wait_until_safe(rig, slot_count=2):
     return primary
 
 
+def wait_until_no_slot_keeps_dead_rows(sql):
+    """The horizon of a logical slot moves only at a snapshot in the WAL, and an idle server logs none."""
+    [(present,)] = sql.execute("SELECT pg_current_xact_id()::xid::text")
+    behind = f"SELECT FROM pg_replication_slots WHERE greatest(age(xmin), age(catalog_xmin)) > age('{present}'::xid)"
+
+    def have_all_passed():
+        sql.execute("SELECT pg_log_standby_snapshot()")
+        return not sql.execute(behind).rowcount
+
+    wait_until(have_all_passed, "newer horizons", 2 * WAIT_S, interval_s=1)
+
+
 def crash_with_phantoms(rig):
     """The primary dies with 50 commits that no standby has, and that its WAL senders have decoded."""
     primary, info = rig.serving()
@@ -193,6 +205,7 @@ def test_a_dead_standby_stops_keeping_rows_of_the_catalog_and_gets_a_new_copy_at
             standby.kill()
             sql.execute("CREATE TABLE brief (n int); DROP TABLE brief")
             wait_until(lambda: not sql.execute(horizon).fetchone()[0], "no horizon", 3 * WAIT_S)
+            wait_until_no_slot_keeps_dead_rows(sql)
             sql.execute("VACUUM pg_attribute, pg_class")
         with checked_load(rig, is_heavy=False) as load:
             rig.heal()
