@@ -199,11 +199,24 @@ def die_first_without_memory() -> None:
 
 def reuse_freed_memory() -> None:
     """Have glibc keep freed buffers of several MiB. Linux would otherwise map and clear the pages of each new one."""
-    with suppress(AttributeError):  # other libraries lack the function, or ignore it
-        set_option = ctypes.CDLL(None).mallopt
-        set_option(_M_ARENA_MAX, 1)  # so that the limit below holds for all threads together
-        set_option(_M_MMAP_THRESHOLD, 32 << 20)
-        set_option(_M_TRIM_THRESHOLD, 128 << 20)
+    _set_allocator_option(_M_ARENA_MAX, 1)  # so that the limit below holds for all threads together
+    _set_allocator_option(_M_MMAP_THRESHOLD, 32 << 20)
+    _set_allocator_option(_M_TRIM_THRESHOLD, 128 << 20)
+
+
+def return_large_buffers() -> None:
+    """Have glibc give freed buffers of 2 MiB or more back to the system, as a process that runs for months needs.
+
+    By default glibc raises that threshold to the largest buffer that was freed. After one hash of a password or one
+    segment of WAL, each thread that needs 16 MiB for a moment would keep them.
+    """
+    _set_allocator_option(_M_MMAP_THRESHOLD, 2 << 20)
+    _set_allocator_option(_M_TRIM_THRESHOLD, 4 << 20)
+
+
+def _set_allocator_option(option: int, value: int) -> None:
+    with suppress(AttributeError):  # other libraries than glibc lack the function, or ignore it
+        ctypes.CDLL(None).mallopt(option, value)
 
 
 # -- other processes --------

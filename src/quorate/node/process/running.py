@@ -68,6 +68,7 @@ from quorate.node.process.successor_watch import SuccessorWatch
 from quorate.node.process.tracing import open_tracer
 from quorate.node.server import AUDIT_GROUP, Config, Node, Server, is_in_ranges, is_leaderless
 from quorate.node.storage import FilterBudget, LMDBBase, note_state, require_states, state_paths
+from quorate.operating_system import return_large_buffers
 from quorate.version import __version__
 
 if TYPE_CHECKING:
@@ -267,6 +268,7 @@ def _on_loop_error(server: Server, context: dict[str, Any]) -> None:
 def run_node(config: Config, path: Path) -> int:
     """Run one node until SIGINT or SIGTERM; return the exit status. SIGHUP reads the file at `path` again."""
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until the node has started
+    return_large_buffers()
     with asyncio.Runner(loop_factory=new_loop) as runner:
         status = runner.run(_serve_until_stopped(config, path))
     if status is None:

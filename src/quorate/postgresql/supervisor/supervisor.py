@@ -21,6 +21,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.kernel.errors import QuorateError, Stopped
+from quorate.operating_system import return_large_buffers
 from quorate.postgresql import steps
 from quorate.postgresql.channel import LEASE_S, BeginDrain, Follow, Waiting
 from quorate.postgresql.election import REPLAY_PATIENCE_S, Election
@@ -581,6 +582,7 @@ def _crash(failure: threading.ExceptHookArgs) -> None:
 def main() -> None:
     """Serve the node at the other end of standard input."""
     threading.excepthook = _crash
+    return_large_buffers()
     link = NodeLink(socket.socket(fileno=os.dup(0)))
     log.addHandler(link)
     log.setLevel(logging.INFO)
