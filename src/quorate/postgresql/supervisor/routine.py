@@ -2,6 +2,7 @@
 
 import contextlib
 import logging
+import math
 from typing import Final
 
 from msgspec.structs import replace
@@ -18,12 +19,14 @@ from quorate.postgresql.supervisor.primary import Primary
 from quorate.postgresql.supervisor.router import Router
 from quorate.postgresql.supervisor.space import Space, SpaceGuard
 from quorate.postgresql.supervisor.standby import Condition, Standby
-from quorate.postgresql.supervisor.temporary_files import cancel_largest_writer, delete_temporary_files
+from quorate.postgresql.supervisor.temporary_files import delete_temporary_files, maybe_cancel_largest_writer
 
 log = logging.getLogger("quorate.postgresql")
 
 LOOK_S: Final = 0.5
 _CHORES_S: Final = 5.0
+# A cancelled statement gets this long to delete its temporary files, before the disk counts as short.
+_DELETION_S: Final = 3.0
 
 
 class Routine:
@@ -33,10 +36,22 @@ class Routine:
         self._instance, self._router, self._meter = instance, router, meter
         self._space, self._failures = space, failures
         self._looked_s = self._chores_s = instance.clock.now_s
+        # The level of the disk as of the last run, and the last cancel of a statement before that level was SHORT.
+        self._space_level = space.level
+        self._cancelled_s = -math.inf
+
+    @property
+    def is_short_of_space(self) -> bool:
+        """Whether the disk is short, and no cancelled statement is about to change that."""
+        return self._space_level >= Space.SHORT and self._instance.clock.since(self._cancelled_s) > _DELETION_S
 
     def run(self, server: Primary | Standby | None, record: Record, signs: Signs) -> None:
         """Do what is due. `server` is None while the node has no place in the epoch."""
         instance, clock = self._instance, self._instance.clock
+        # A sort can pass from one level to the next between two looks.
+        if (level := self._space.level) > self._space_level:
+            self._free_temporary_files(is_in_use=server is not None)
+        self._space_level = level
         has_mode_changed = isinstance(server, Primary) and server.is_read_only != self._must_be_read_only(record)
         if has_mode_changed or clock.since(self._looked_s) > LOOK_S:
             self._looked_s = clock.now_s
@@ -67,14 +82,15 @@ class Routine:
     def _free_temporary_files(self, *, is_in_use: bool) -> None:
         if is_in_use:
             with contextlib.suppress(SqlFailed):  # the rest of the look reports a server that does not answer
-                cancel_largest_writer(self._instance)
+                if maybe_cancel_largest_writer(self._instance) and self._space_level < Space.SHORT:
+                    self._cancelled_s = self._instance.clock.now_s
         elif self._instance.server is None:
             delete_temporary_files(self._instance.home)
 
     def _is_short(self, record: Record) -> bool:
         """Standbys that were stopped for their disks could never replay the rollback or the DROP that makes room."""
         short = [node for node, entry in record.nodes.items() if entry.is_short_of_space]
-        return self._space.level >= Space.SHORT or not record.is_quorum({*record.all_members} - {*short})
+        return self.is_short_of_space or not record.is_quorum({*record.all_members} - {*short})
 
     def _must_be_read_only(self, record: Record) -> bool:
         """A converted copy would lack later commits, and the closed port does not stop jobs such as pg_cron's."""

@@ -217,7 +217,7 @@ class Supervisor:
             has_tls=bool(setup.certificate),
             versions=tuple(sorted(versions)),
             lacks=listed(lacks),
-            is_short_of_space=self._space.level >= Space.SHORT,
+            is_short_of_space=self._routine.is_short_of_space,
             has_damaged_pages=self._failures.has_damaged_pages,
         )
 

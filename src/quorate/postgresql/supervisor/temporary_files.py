@@ -30,7 +30,7 @@ _CANCEL: Final = """SELECT pg_cancel_backend(pid) FROM pg_stat_activity
 WHERE pid = {} AND state NOT LIKE 'idle%' AND wait_event IS DISTINCT FROM 'SyncRep'"""
 
 
-def cancel_largest_writer(instance: Instance) -> None:
+def maybe_cancel_largest_writer(instance: Instance) -> bool:
     """Cancel the running statement that has the most temporary files, unless those are few. Raise SqlFailed."""
     least_bytes = margin_bytes(shutil.disk_usage(instance.home.path).total) // _PART_OF_MARGIN
     for pid, size_bytes in _bytes_by_process(instance.home.data / _FOLDER).most_common():
@@ -39,7 +39,8 @@ def cancel_largest_writer(instance: Instance) -> None:
                 "the statement of process %d is cancelled, because its %d MiB of temporary files fill the disk",
                 *(pid, size_bytes >> 20),
             )
-            return
+            return True
+    return False
 
 
 def delete_temporary_files(home: Home) -> None:
