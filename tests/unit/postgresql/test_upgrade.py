@@ -82,10 +82,26 @@ def test_a_kept_copy_is_deleted_only_if_the_record_has_discarded_it(tmp_path):
             _without_former_copies(record)
 
 
+def upgrader_of(node, folder):
+    return Upgrader(SimpleNamespace(home=Home(folder), setup=SimpleNamespace(node=node)), None, None)
+
+
+@pytest.mark.real
+def test_a_converter_that_has_restarted_gives_the_upgrade_up_and_a_standby_does_not(tmp_path):
+    running, restarted, standby = (upgrader_of(node, tmp_path) for node in (1, 1, 2))
+    running.conversion = Conversion("second", 88)
+
+    for upgrader in (running, restarted, standby):
+        upgrader.look(SPREADING)
+
+    assert "restarted" in restarted.failure
+    assert (running.failure, standby.failure) == ("", "")
+
+
 @pytest.mark.real
 def test_the_result_of_a_conversion_is_kept_while_the_record_needs_it(tmp_path):
     (result := tmp_path / "upgrade/new").mkdir(parents=True)
-    upgrader = Upgrader(SimpleNamespace(home=Home(tmp_path)), None, None)
+    upgrader = upgrader_of(1, tmp_path)
     upgrader.conversion = Conversion("second", 88)
 
     for record, is_kept in ((CONVERTING, True), (SPREADING, True), (SPREADING.next_epoch(), False)):

@@ -85,6 +85,9 @@ class Upgrader:
         """Stop and delete what the record no longer needs."""
         upgrade = record.upgrade
         self._wanted_attempt = upgrade.attempt if upgrade is not None and upgrade.is_running else ""
+        if upgrade is not None and upgrade.node == self._instance.setup.node and self.conversion is None:
+            # Otherwise the outcome of a crash would depend on whether this node returns before the others give up.
+            self.note_failure(record, "it has restarted before the new version served")
         if self._thread.is_alive():
             return
         if self.conversion is not None and self.conversion.attempt != self._wanted_attempt:
