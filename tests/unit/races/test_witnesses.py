@@ -186,6 +186,18 @@ def test_further_rivals_are_tried_or_counted_until_one_shows_a_race(ending, sear
     assert all("at most 3 rivals" in reason for reason in untried)
 
 
+def test_a_pair_that_one_test_has_is_not_also_listed_as_not_tried():
+    """Its actions have no messages, as a task with arguments has none, so no other test can borrow them."""
+    taking, dropping = ("POST /take", step(READ, 1), step(TAKE, 1)), ("POST /drop", step(DROP, 1))
+
+    apart = pairs_among([recorded(taking, test="a"), recorded(dropping, test="b")])
+    together = pairs_among([both := recorded(taking, dropping)])
+
+    assert [target.title for target, _reason in apart.blocked] == ["POST /drop + POST /take"]
+    assert "POST /drop + POST /take" in [target.title for target in both.targets]
+    assert together.blocked == []
+
+
 def test_each_pair_that_is_not_tried_has_its_reason():
     by_name = alone("POST /drop", "/drop/a", step("DELETE FROM seat WHERE name = %s", "a"))
     targets, blocked = pairs_among([*rivals(2), by_name])

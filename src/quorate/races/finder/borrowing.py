@@ -13,6 +13,7 @@ witnesses. The rest is counted as not tried.
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from itertools import product
 from typing import Final, NamedTuple
 
 import msgspec
@@ -42,6 +43,7 @@ def pairs_among(tests: Sequence[RecordedTest]) -> Pairs:
     for change in [change for test in tests for change in test.changes]:
         by_table[change.table][change.name].append(change)
     pairs = Pairs([], [])
+    paired_names = {names for test in tests for names in _names_paired_in(test)}
     for by_name in by_table.values():
         groups = sorted(by_name.values(), key=len, reverse=True)
         for changes in groups:
@@ -53,8 +55,20 @@ def pairs_among(tests: Sequence[RecordedTest]) -> Pairs:
                 if _can_race(hosts[0], rivals[0]):
                     by_kind[_kind_of(hosts[0], rivals[0])].append((hosts, rivals))
             for choices in [*by_kind.values(), [*_edits_through_one_view(hosts)]]:
-                _add_pairs(pairs, choices)
+                _add_pairs(pairs, choices, paired_names)
     return pairs
+
+
+def _names_paired_in(test: RecordedTest) -> Iterator[frozenset[str]]:
+    """Yield the names of each two different changes that a test races by itself, because it has both actions."""
+    names_at = defaultdict(list)
+    for change in test.changes:
+        names_at[change.target.position].append(change.name)
+    for target in test.targets:
+        if target.earlier is not None:
+            for first, second in product(names_at[target.earlier], names_at[target.position]):
+                if first != second:
+                    yield frozenset((first, second))
 
 
 def _rank_of(host: RowChange) -> tuple[bool, bool, int]:
@@ -96,7 +110,9 @@ def _edits_through_one_view(hosts: list[RowChange]) -> Iterator[tuple[list[RowCh
         yield first, edits
 
 
-def _add_pairs(pairs: Pairs, choices: Sequence[tuple[list[RowChange], list[RowChange]]]) -> None:
+def _add_pairs(
+    pairs: Pairs, choices: Sequence[tuple[list[RowChange], list[RowChange]]], paired_names: set[frozenset[str]]
+) -> None:
     """Add one pair for each choice of hosts and rivals that run the same code."""
     added_count = 0
     for hosts, rivals in choices:
@@ -104,11 +120,12 @@ def _add_pairs(pairs: Pairs, choices: Sequence[tuple[list[RowChange], list[RowCh
         forms = [_by_form(hosts), _by_form(rivals)]
         fitting = ((host, rival) for host in forms[0] for rival in forms[1] if not _obstacle_of(host, rival))
         host, rival = next(fitting, (hosts[0], rivals[0]))
-        if obstacle := _obstacle_of(host, rival) or (_TOO_MANY if added_count == _RIVAL_COUNT_MAX else ""):
-            pairs.blocked.append((_pair(host, rival), obstacle))
-        else:
+        obstacle = _obstacle_of(host, rival) or (_TOO_MANY if added_count == _RIVAL_COUNT_MAX else "")
+        if not obstacle:
             added_count += 1
             pairs.targets.append(_pair(host, rival))
+        elif frozenset((host.name, rival.name)) not in paired_names:  # otherwise a test follows the advice already
+            pairs.blocked.append((_pair(host, rival), obstacle))
 
 
 def _by_form(changes: list[RowChange]) -> list[RowChange]:
