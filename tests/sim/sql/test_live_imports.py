@@ -79,8 +79,11 @@ async def test_a_replacement_is_atomic_and_gives_no_id_twice(bed, seed, monkeypa
 
 
 @pytest.mark.parametrize("seed", search(range(12), quick_count=0))
+@pytest.mark.parametrize("has_wide_locks", [True, False])
 @simulated
-async def test_a_migration_keeps_its_numbers_and_its_orphans(bed, seed, monkeypatch):
+async def test_a_migration_keeps_its_numbers_and_its_orphans(bed, seed, monkeypatch, has_wide_locks):
+    """Only with narrow locks can the inserter take a guessed id, so that a statement runs twice."""
+
     def migrate(sql):
         sql.execute("BEGIN; CREATE SEQUENCE numbers START 100")
         sql.execute("CREATE TABLE late (t int REFERENCES t DEFERRABLE INITIALLY DEFERRED)")
@@ -97,6 +100,7 @@ async def test_a_migration_keeps_its_numbers_and_its_orphans(bed, seed, monkeypa
             raise AssertionError("an orphan is forgotten")
 
     lower_limits(monkeypatch, 2 + seed % 2)
+    monkeypatch.setattr(Workspace, "has_wide_locks", has_wide_locks)
     is_done, ids = await beside_faults(bed, seed, migrate, dialect="postgresql")
     values = await bed.values()
     numbers = sorted(n for n in values if n > 0)
@@ -151,7 +155,7 @@ def test_a_planted_bug_is_found(monkeypatch, tmp_path, name):
     def search_seeds():
         for seed in range(6):
             test_a_replacement_is_atomic_and_gives_no_id_twice(seed=seed, monkeypatch=monkeypatch, tmp_path=tmp_path)
-            test_a_migration_keeps_its_numbers_and_its_orphans(seed=seed, monkeypatch=monkeypatch)
+            test_a_migration_keeps_its_numbers_and_its_orphans(seed=seed, monkeypatch=monkeypatch, has_wide_locks=False)
 
     plant(monkeypatch, *BUGS[name])
     with pytest.raises((AssertionError, ProgramFailed), match=name):
