@@ -149,14 +149,15 @@ class Primary:
         beat: Callable[[], None],
     ) -> None:
         instance, looked_s, progress = self._instance, self._instance.clock.now_s, self._instance.progress(process)
-        while not is_so():
-            if not instance.is_running or not is_wanted():
-                raise Stopped("the promotion was not completed")
+        while instance.is_running and is_wanted():
+            if is_so():
+                return
             if instance.clock.since(looked_s) > _BEAT_S:
                 looked_s = instance.clock.now_s
                 if progress.has_advanced():
                     beat()
             time.sleep(_POLL_S if instance.clock.since(self.claimed_s) < _BEAT_S else 10 * _POLL_S)
+        raise Stopped("the promotion was not completed")
 
     def _has_begun_recovery(self) -> bool:
         # A login may wait for a lock on a catalog that the replay has taken, which only the promotion releases.
