@@ -172,8 +172,9 @@ def test_an_import_prints_the_statement_that_restricts_its_functions_again(rig, 
         CREATE FUNCTION "Pay out"(int) RETURNS int SECURITY DEFINER RETURN 1; CREATE PROCEDURE wipe() BEGIN ATOMIC END;
         REVOKE EXECUTE ON ROUTINE "Pay out", wipe FROM PUBLIC"""
     url = new_source(provider, "payouts", functions, "CREATE EXTENSION pg_buffercache")
+    # From version 17 on, the extension leaves its functions for evictions open. They check their callers themselves.
     allowed = """SELECT proname FROM pg_proc WHERE pronamespace = 'public'::regnamespace
-        AND has_function_privilege('public', oid, 'EXECUTE') ORDER BY 1"""
+        AND proname !~ '^pg_buffercache_evict' AND has_function_privilege('public', oid, 'EXECUTE') ORDER BY 1"""
 
     printed = rig.cli(f"quorate postgresql import '{url}'")
 

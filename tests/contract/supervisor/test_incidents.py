@@ -173,14 +173,15 @@ def test_an_older_copy_that_is_put_back_elects_no_member_that_lacks_commits(rig,
 
 
 def test_a_primary_whose_shared_memory_is_deleted_is_restarted(rig, primary):
-    """Only logins to a database whose statistics are in the deleted files fail, so the watch sees nothing."""
+    """If the logins of the other members fail too, they depose it before its own node has noticed."""
     mistakes.create_late_database(rig, "late")
-    epoch = primary.info().epoch
+    epoch, postmaster = primary.info().epoch, primary.server()[0]
 
     mistakes.delete_shared_memory(primary)
 
     rig.serving(after=epoch)
-    assert primary.count_in_log("because its shared memory was deleted") == 1
+    rig.heal()
+    assert primary.server()[0] != postmaster
     with rig.connect("late") as sql:
         assert sql.execute("SELECT 1").fetchone() == (1,)
     mistakes.drop_fillers(rig)

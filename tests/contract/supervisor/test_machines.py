@@ -20,6 +20,12 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 BULK = "INSERT INTO ballast SELECT n, repeat('x', 1000) FROM generate_series(1, {}) AS n"
 
 
+def wait_for_clone(machine, former_count):
+    """`heal` is not enough: for a moment, the primary still reports the stream of the copy that is being replaced."""
+    wait_until(lambda: machine.count_in_log("cloning") > former_count, "the beginning of a clone")
+    wait_until(lambda: "following node" in machine.log.read_text().rpartition("cloning")[2], "the end of the clone")
+
+
 @pytest.mark.parametrize("file", ["global/pg_control", "pg_wal", "PG_VERSION", "global/pg_filenode.map", "pg_xact"])
 def test_a_damaged_standby_is_cloned(rig, primary, file):
     standby = rig.others(primary)[0]
@@ -48,7 +54,7 @@ def test_a_primary_with_a_damaged_page_hands_over_and_is_cloned(rig, primary):
     with rig.connect() as sql, pytest.raises(psycopg.errors.DataCorrupted):
         sql.execute("SELECT sum(n) FROM precious")
 
-    wait_until(lambda: primary.count_in_log("cloning") > clone_count)
+    wait_for_clone(primary, clone_count)
     rig.heal()
     switch_to(rig, primary)
     with rig.connect() as sql:
@@ -70,8 +76,10 @@ def test_a_standby_whose_wal_was_removed_is_cloned_and_the_wal_stays_bounded(rig
         assert sql.execute("SELECT sum(size) FROM pg_ls_waldir()").fetchone()[0] <= 128 << 20
     primary.configure()
 
-    rig.heal()
+    standby.start()
 
+    wait_for_clone(standby, clone_count)
+    rig.heal()
     assert standby.count_in_log("cloning") == clone_count + 1
 
 

@@ -5,6 +5,7 @@ import time
 
 import pytest
 
+from tests.contract.supervisor import mistakes
 from tests.contract.supervisor.load import checked_load
 from tests.contract.supervisor.rig import new_rig, wait_until
 from tests.contract.supervisor.test_faults import fail_over, no_failover
@@ -18,6 +19,20 @@ def add_node(rig, replaced=None):
     for command in commands:
         rig.cli(command)
     return machine
+
+
+def test_the_only_member_restarts_its_server_after_its_shared_memory_is_deleted(programs):
+    """No other member can depose it, so its own node has to notice that logins fail."""
+    with new_rig(1, programs) as rig:
+        primary, info = rig.heal()
+        mistakes.create_late_database(rig, "late")
+
+        mistakes.delete_shared_memory(primary)
+
+        rig.serving(after=info.epoch)
+        assert primary.count_in_log("because its shared memory was deleted") == 1
+        with rig.connect("late") as sql:
+            assert sql.execute("SELECT 1").fetchone() == (1,)
 
 
 def test_a_cluster_grows_from_one_to_five_and_then_survives_two_losses(programs):

@@ -108,6 +108,7 @@ def test_a_restore_to_an_earlier_time_does_not_continue_a_later_replay(original)
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGINT])
 def test_a_restore_that_is_ended_while_it_copies_to_other_nodes_continues_without_the_repository(original, number):
     directory, moment_us = original.directory / f"restored-{number}", original.archived_us()
+    original.archived_us()  # the archive now reaches beyond that moment
     nodes = [LocalNode(original.directory, original.programs, PASSWORD) for _ in range(2)]
     peers = ", ".join(f'{n} = "127.0.0.1:{n}"' for n in (1, 2))
     for n, node in enumerate(nodes, 1):
