@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
@@ -330,6 +331,24 @@ def test_a_worker_leaves_one_connection_behind_a_lock_however_often_it_tries(url
 
     with psycopg.connect(url) as sql:
         asyncio.run(main(sql))
+
+
+def test_the_command_of_an_operator_outlasts_a_long_lock(url, monkeypatch):
+    monkeypatch.setattr(links, "_LOCK_WAIT_S", 0.05)
+    lines, waiters = [], set()
+
+    def has_tried_again():
+        waiters.update(sql.execute("SELECT pid FROM pg_locks WHERE pg_backend_pid() = ANY (pg_blocking_pids(pid))"))
+        return len(waiters) > 1 or command.done()
+
+    with opened(url), ThreadPoolExecutor(1) as thread, psycopg.connect(url) as sql:
+        sql.execute("LOCK quorate_binding")
+        command = thread.submit(tickets.summarize, *tickets.registry.sources, lines.append, adopts=True)
+        wait_until(has_tried_again)
+        sql.rollback()
+        command.result()
+
+    assert len(lines) == 2, "the number of tickets, and the binding"
 
 
 def test_a_sweep_reads_only_the_due_tickets(url):

@@ -163,6 +163,27 @@ class LimitedLink:
             task.exception()  # its caller may have left
 
 
+class PatientLink:
+    """Waits for a lock as long as it lasts, as an operator's command does. It sends some of the workers' statements."""
+
+    def __init__(self, source: TicketSource) -> None:
+        self._inner = source.new_link()
+
+    async def fetch(self, statement: str, *parameters: object, schema: str = "") -> Rows:
+        """See `SourceLink`."""
+        while True:
+            try:
+                return await self._inner.fetch(statement, *parameters, schema=schema)
+            except SourceError as error:
+                # For the statements of commands, the limit is a `lock_timeout` that the operator has chosen.
+                if statement in statements.OF_COMMANDS or sqlstate_of(error.__cause__ or error) != _LOCK_NOT_AVAILABLE:
+                    raise
+
+    async def close(self) -> None:
+        """See `SourceLink`."""
+        await self._inner.close()
+
+
 def _is_closed_connection(cause: BaseException | None) -> bool:
     """A driver may notice the end of the stream before the server's last message, and then has no code."""
     return cause is not None and sqlstate_of(cause) in _CLOSED_STATES

@@ -8,7 +8,7 @@ from quorate.client import Database
 from quorate.services.tickets import destinations, statements
 from quorate.services.tickets.binding import SourceBinding, TicketHome, bind, find_tables, read_binding
 from quorate.services.tickets.calls import Destination
-from quorate.services.tickets.links import LimitedLink
+from quorate.services.tickets.links import LimitedLink, PatientLink
 from quorate.services.tickets.schemas import SchemaLink, ask_schemas, other_schemas
 from quorate.services.tickets.sources import SourceError, SourceLink, TicketSource
 
@@ -64,7 +64,7 @@ def summarize(
         if runs_refused:
             await _take_refused(SchemaLink(link, binding.schema), source.destination(db))
 
-    _run(source, lambda _: source.new_link(), work)
+    _run(source, PatientLink, work)
 
 
 def _run(
