@@ -33,7 +33,9 @@ def _pgbench(programs: Programs, route: Route, *options: str) -> str:
 def _pgbench_workload(programs: Programs) -> _Workload:
     def run(route: Route, span_s: int) -> float:
         output = _pgbench(programs, route, "--no-vacuum", f"--client={_PGBENCH_CLIENT_COUNT}", f"--time={span_s}")
-        return float(re.findall(r"tps = ([\d.]+)", output)[0])
+        if (rate := re.search(r"tps = ([\d.]+)", output)) is None:
+            raise errors.TimedOut(f"pgbench has finished no transaction in {span_s} s; is the machine busy?")
+        return float(rate[1])
 
     return run
 

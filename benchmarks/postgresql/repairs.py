@@ -89,7 +89,8 @@ class _Drill:
         return primary
 
     def _is_true(self, node: NodeId, query: str) -> bool:
-        with contextlib.suppress(SqlFailed), self._cluster.superuser(node) as session:
+        # A node that has lost its copy has no secret on its disk before its clone.
+        with contextlib.suppress(SqlFailed, FileNotFoundError), self._cluster.superuser(node) as session:
             return session.value(query) == "t"
         return False
 
