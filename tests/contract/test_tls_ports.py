@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import gc
 import shutil
 import ssl
 
@@ -95,6 +96,22 @@ def test_unfinished_handshakes_cannot_use_up_the_files_of_a_node(node, files, mo
             writer.close()
 
     run(attack())
+
+
+def test_closed_connections_are_not_kept_with_their_buffers(node, files, caplog):
+    caplog.set_level("ERROR", "quorate.links")  # pytest would keep each warning, with its connection
+    run, server, _certificates = node
+    context = client_context(*files("ours/client"))
+
+    def held_count():
+        gc.collect()
+        return sum(isinstance(found, ssl.SSLObject) and found.server_side for found in gc.get_objects())
+
+    before_count = held_count()
+    for _ in range(10):
+        assert run(open_ports(server, context)) == list(TALKS)
+
+    assert held_count() - before_count <= 2 * len(TALKS)
 
 
 def test_a_removed_authority_is_refused_without_a_restart(node, files, tmp_path):

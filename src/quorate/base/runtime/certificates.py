@@ -18,6 +18,8 @@ log = logging.getLogger("quorate.tls")
 # In the order of preference. The etcd port serves only gRPC over h2, and gRPC clients offer nothing else.
 _PROTOCOLS: Final = {"peer": [], "redis": [], "http": ["http/1.1"], "dns": ["dot"], "etcd": ["http/1.1", "h2"]}
 """What each port offers through ALPN."""
+# The list of connections is searched for closed ones whenever it has grown by a sixteenth.
+_CLOSED_PART: Final = 16
 
 
 def following_context(certificate: str, key: str, authority: str) -> ssl.SSLContext:
@@ -71,8 +73,10 @@ class Certificates:
         if not transport.is_closing() and transport.get_extra_info("peercert"):
             self._connections.append((transport, _chain_of(transport.get_extra_info("ssl_object"))))
             # The handshake may have begun before the list was read.
-            if len(self._connections) > 2 * self._open_count + 64 or self._is_revoked(self._connections[-1][1]):
+            if self._is_revoked(self._connections[-1][1]):
                 self.close_revoked()
+            elif len(self._connections) > self._open_count + self._open_count // _CLOSED_PART:
+                self.forget_closed()
 
     def _is_revoked(self, chain: list[Certificate]) -> bool:
         return any(one.has(certificate) for one in self._lists for certificate in chain)
@@ -82,10 +86,14 @@ class Certificates:
         chain = _chain_of(connection) if connection.getpeercert() else []
         return lambda: self._is_revoked(chain)
 
-    def close_revoked(self) -> None:
-        """End the open connections of revoked certificates. Call it on the event loop."""
+    def forget_closed(self) -> None:
+        """Free the closed connections, each of which still has 256 KiB of buffers. Call it on the event loop."""
         self._connections = [one for one in self._connections if not one[0].is_closing()]
         self._open_count = len(self._connections)
+
+    def close_revoked(self) -> None:
+        """End the open connections of revoked certificates. Call it on the event loop."""
+        self.forget_closed()
         for transport, chain in self._connections:
             if self._is_revoked(chain):
                 transport.abort()

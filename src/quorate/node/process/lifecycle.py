@@ -85,6 +85,7 @@ class Lifecycle:
     async def _follow_certificates(self) -> None:
         while self._certificates is not None:
             await asyncio.sleep(_CERTIFICATES_INTERVAL_S)
+            self._certificates.forget_closed()  # also while no new connection comes
             try:
                 async with self._loading:
                     if await self._maybe_load_certificates(self._server.node.config):
