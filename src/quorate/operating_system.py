@@ -33,6 +33,7 @@ LEASE_CLOCK_ID: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONI
 _M_TRIM_THRESHOLD: Final = -1  # from malloc.h
 _M_MMAP_THRESHOLD: Final = -3
 _M_ARENA_MAX: Final = -8
+_TRIMMED_BYTES_MAX: Final = 512 << 20
 _TOOL_ENVIRONMENT: Final = {"PATH": "/bin:/usr/bin:/usr/sbin", "LC_ALL": "C"}
 
 # -- files --------
@@ -212,6 +213,18 @@ def return_large_buffers() -> None:
     """
     _set_allocator_option(_M_MMAP_THRESHOLD, 2 << 20)
     _set_allocator_option(_M_TRIM_THRESHOLD, 4 << 20)
+
+
+def return_free_pages() -> None:
+    """Have glibc give back the free pages between its live blocks too. By itself it only shortens the end of a heap.
+
+    Each read with TLS takes 256 KiB and frees most of them again, which leaves tens of MB in such holes. The call stops
+    the process for about 10 ms for each 100 MB of its heap, so a heap in which the holes do not matter is left alone.
+    """
+    with suppress(OSError, AttributeError):  # other systems and libraries
+        _size, resident_count, shared_count, *_rest = map(int, Path("/proc/self/statm").read_bytes().split())
+        if (resident_count - shared_count) * resource.getpagesize() <= _TRIMMED_BYTES_MAX:
+            ctypes.CDLL(None).malloc_trim(0)
 
 
 def _set_allocator_option(option: int, value: int) -> None:

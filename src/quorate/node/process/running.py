@@ -33,7 +33,7 @@ from quorate.base.runtime import (
     replace_file,
     write_identity,
 )
-from quorate.kernel import FORMAT, GroupId
+from quorate.kernel import FORMAT, GroupId, seconds
 from quorate.kernel.errors import ConfigError, Corrupt, DiskError, StorageError, UsageError
 from quorate.node.process.config_file import load_config
 from quorate.node.process.damage import DamagedDirectory, has_damage_note, recording_crashes
@@ -68,7 +68,7 @@ from quorate.node.process.successor_watch import SuccessorWatch
 from quorate.node.process.tracing import open_tracer
 from quorate.node.server import AUDIT_GROUP, Config, Node, Server, is_in_ranges, is_leaderless
 from quorate.node.storage import FilterBudget, LMDBBase, note_state, require_states, state_paths
-from quorate.operating_system import return_large_buffers
+from quorate.operating_system import return_free_pages, return_large_buffers
 from quorate.version import __version__
 
 if TYPE_CHECKING:
@@ -78,6 +78,7 @@ log = logging.getLogger("quorate.process")
 
 # Far below the timeouts of links and elections.
 _SYNC_WAIT_S_MAX: Final = 0.05
+_TRIM_INTERVAL: Final = seconds(60)
 
 
 def _check_group_count(directory: Path, config: Config) -> None:
@@ -227,6 +228,8 @@ async def _serve_until_stopped(config: Config, path: Path) -> int | None:
     server.node.on_look.append(partial(peers_note.look, server.node))
     # Exclude imported modules from garbage collection; scanning them takes some 25 ms per full collection.
     gc.freeze()
+    env = server.node.env
+    trimming = env.background.every(env.clock, _TRIM_INTERVAL, return_free_pages, "return free memory")
     lifecycle = Lifecycle(server, certificates, partial(_read_again, path))
     asyncio.get_running_loop().set_exception_handler(lambda _loop, context: _on_loop_error(server, context))
     log.info(
@@ -240,9 +243,10 @@ async def _serve_until_stopped(config: Config, path: Path) -> int | None:
         f", postgresql {port.address}" if port else "",
     )
     addresses = MemberAddresses(Path(config.data), lambda: server.node.members.addresses().values())
-    storing = server.node.env.background.keep(addresses.run, "store the addresses of the members")
+    storing = env.background.keep(addresses.run, "store the addresses of the members")
     await lifecycle.run(port, SupervisorProcess(server.node, addresses) if config.postgresql.listen else None)
     storing.cancel()
+    trimming.cancel()
     log.info("node %d has stopped", config.node)
     if server.node.failed.done():
         return None if has_damage_note(config) else 1
