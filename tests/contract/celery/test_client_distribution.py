@@ -100,7 +100,8 @@ def test_each_module_loads_or_names_what_to_install(light_shop):
     apps = ("admin", "auth", "contenttypes")
     light_shop.environment |= {"ABSENT": "", "MORE_APPS": " ".join(f"django.contrib.{name}" for name in apps)}
     program = """
-import importlib, pathlib, quorate, quorate.sync, pytest
+import importlib, pathlib, warnings, quorate, quorate.sync, pytest
+warnings.filterwarnings("ignore", r"\\s*Eventlet is deprecated")
 root = pathlib.Path(quorate.__file__).parent
 for path in sorted(root.rglob("*.py")):
     parts = [part for part in path.relative_to(root.parent).with_suffix("").parts if part != "__init__"]
