@@ -29,14 +29,16 @@ os.waitpid(child, 0)
 print(idle.execute("SELECT * FROM t").fetchall())
 """
 LARGE = """
-import resource, sys, quorate.sql
+import re, sys, quorate.sql
+def peak_kib():  # `ru_maxrss` would begin at the peak of pytest
+    return int(re.search(r"VmHWM:\\s*(\\d+)", open("/proc/self/status").read())[1])
 sql = quorate.sql.open(sys.argv[1], cache_bytes=8 << 20)
-before = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+before = peak_kib()
 with sql:
     sql.execute("CREATE TABLE t (data)")
     sql.executemany("INSERT INTO t VALUES (randomblob(?))", [(1 << 20,)] * 1100)
 print(sql.execute("PRAGMA integrity_check").fetchall(), sql.execute("SELECT sum(length(data)) >> 20 FROM t").fetchall())
-print(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss - before >> 10)
+print(peak_kib() - before >> 10)
 """
 
 

@@ -26,19 +26,22 @@ CREATE TABLE orders (id bigserial PRIMARY KEY, customer int, price numeric(12, 2
 INSERT INTO orders (customer, price, placed, code)
 SELECT hashint4(n) % 50000, n % 9999 / 100.0, to_timestamp(1.6e9 + n / 7.0), left(md5(n::text), 12) FROM generate_series(1, {}) n;
 CREATE INDEX ON orders (customer); CREATE INDEX ON orders (code)"""
+QUORATE = (sys.executable, "-u", "-m", "quorate")
+# The peak of a child includes that of its parent before the exec, so the parent must be smaller than pytest.
+MEASURE = """import resource, subprocess, sys
+subprocess.run(sys.argv[1:], check=True)
+usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+print(usage.ru_utime + usage.ru_stime, usage.ru_maxrss // 1024)"""
 
 
 def start(*arguments, **options):
-    """The option keeps it from being forked from a loaded process, whose memory would count."""
-    return subprocess.Popen([sys.executable, "-u", "-m", "quorate", *map(str, arguments)], text=True, **options)
+    return subprocess.Popen([*QUORATE, *map(str, arguments)], text=True, **options)
 
 
 def checked_seconds(*arguments):
-    with start("sql", *arguments) as process:
-        _, status, usage = os.wait4(process.pid, 0)
-    seconds, megabytes = usage.ru_utime + usage.ru_stime, usage.ru_maxrss // 1024
-    print(f"{arguments[1]}: {seconds:.1f} s of processor time, {megabytes} MB")
-    assert status == 0
+    command = [sys.executable, "-c", MEASURE, *QUORATE, "sql", *map(str, arguments)]
+    seconds, megabytes = map(float, subprocess.check_output(command).split()[-2:])
+    print(f"{arguments[1]}: {seconds:.1f} s of processor time, {megabytes:.0f} MB")
     assert megabytes < MEGABYTES_MAX
     return seconds
 
