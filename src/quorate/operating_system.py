@@ -30,10 +30,6 @@ WALL_CLOCK_IDS: Final = (0,) if IS_MACOS else (0, 5, 8, 11)
 """CLOCK_REALTIME; on Linux also CLOCK_REALTIME_COARSE, CLOCK_REALTIME_ALARM and CLOCK_TAI."""
 LEASE_CLOCK_ID: Final[int] = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 """A clock that never steps, and also runs while the machine is suspended. On macOS, CLOCK_MONOTONIC does that."""
-_M_TRIM_THRESHOLD: Final = -1  # from malloc.h
-_M_MMAP_THRESHOLD: Final = -3
-_M_ARENA_MAX: Final = -8
-_TRIMMED_BYTES_MAX: Final = 512 << 20
 _TOOL_ENVIRONMENT: Final = {"PATH": "/bin:/usr/bin:/usr/sbin", "LC_ALL": "C"}
 
 # -- files --------
@@ -196,40 +192,6 @@ def die_first_without_memory() -> None:
     """Ask Linux to end this process before any other if the machine has no memory left."""
     with suppress(OSError):
         Path("/proc/self/oom_score_adj").write_text("1000", encoding="ascii")
-
-
-def reuse_freed_memory() -> None:
-    """Have glibc keep freed buffers of several MiB. Linux would otherwise map and clear the pages of each new one."""
-    _set_allocator_option(_M_ARENA_MAX, 1)  # so that the limit below holds for all threads together
-    _set_allocator_option(_M_MMAP_THRESHOLD, 32 << 20)
-    _set_allocator_option(_M_TRIM_THRESHOLD, 128 << 20)
-
-
-def return_large_buffers() -> None:
-    """Have glibc give freed buffers of 2 MiB or more back to the system, as a process that runs for months needs.
-
-    By default glibc raises that threshold to the largest buffer that was freed. After one hash of a password or one
-    segment of WAL, each thread that needs 16 MiB for a moment would keep them.
-    """
-    _set_allocator_option(_M_MMAP_THRESHOLD, 2 << 20)
-    _set_allocator_option(_M_TRIM_THRESHOLD, 4 << 20)
-
-
-def return_free_pages() -> None:
-    """Have glibc give back the free pages between its live blocks too. By itself it only shortens the end of a heap.
-
-    Each read with TLS takes 256 KiB and frees most of them again, which leaves tens of MB in such holes. The call stops
-    the process for about 10 ms for each 100 MB of its heap, so a heap in which the holes do not matter is left alone.
-    """
-    with suppress(OSError, AttributeError):  # other systems and libraries
-        _size, resident_count, shared_count, *_rest = map(int, Path("/proc/self/statm").read_bytes().split())
-        if (resident_count - shared_count) * resource.getpagesize() <= _TRIMMED_BYTES_MAX:
-            ctypes.CDLL(None).malloc_trim(0)
-
-
-def _set_allocator_option(option: int, value: int) -> None:
-    with suppress(AttributeError):  # other libraries than glibc lack the function, or ignore it
-        ctypes.CDLL(None).mallopt(option, value)
 
 
 # -- other processes --------

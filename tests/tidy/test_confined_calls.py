@@ -206,7 +206,7 @@ def test_calls_that_only_linux_has_stay_in_their_module(files):
     with_calls = {name for name, found in files.items() if found.linux_lines}
 
     # The last one turns the sync of macOS into the simulated `fsync`.
-    assert with_calls == {"operating_system.py", "tcp_liveness.py", "sim/foreign/pipe_calls.py"}
+    assert with_calls == {"allocator.py", "operating_system.py", "tcp_liveness.py", "sim/foreign/pipe_calls.py"}
 
 
 def test_production_code_has_no_new_inspection_or_patch(files):

@@ -85,9 +85,9 @@ def open_for_writing(location: str, key_file: str) -> "backups.Repository":
 
 def _open(location: str, key_file: str) -> "backups.Repository":
     """Return a repository that shows its progress on standard error."""
+    from quorate.allocator import reuse_freed_memory
     from quorate.base.runtime.encryption import KeyRing
     from quorate.node import backups
-    from quorate.operating_system import reuse_freed_memory
 
     reuse_freed_memory()
     return backups.Repository(backups.open_objects(location), KeyRing(key_file), partial(echo, err=True))

@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
+from quorate.allocator import return_free_pages, return_large_buffers
 from quorate.base.runtime import (
     STATE_WORKERS,
     Certificates,
@@ -68,7 +69,6 @@ from quorate.node.process.successor_watch import SuccessorWatch
 from quorate.node.process.tracing import open_tracer
 from quorate.node.server import AUDIT_GROUP, Config, Node, Server, is_in_ranges, is_leaderless
 from quorate.node.storage import FilterBudget, LMDBBase, note_state, require_states, state_paths
-from quorate.operating_system import return_free_pages, return_large_buffers
 from quorate.version import __version__
 
 if TYPE_CHECKING:

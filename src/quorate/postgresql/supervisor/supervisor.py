@@ -20,8 +20,8 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.allocator import return_large_buffers
 from quorate.kernel.errors import QuorateError, Stopped
-from quorate.operating_system import return_large_buffers
 from quorate.postgresql import steps
 from quorate.postgresql.channel import LEASE_S, BeginDrain, Follow, Waiting
 from quorate.postgresql.election import REPLAY_PATIENCE_S, Election
