@@ -26,6 +26,7 @@ def heap_of(work):
     tracemalloc.start()
     try:
         work()
+        gc.collect()  # this also empties the free lists, whose content depends on the earlier tests
         return tracemalloc.get_traced_memory()[0]
     finally:
         tracemalloc.stop()
