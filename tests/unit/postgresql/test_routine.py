@@ -1,4 +1,4 @@
-"""A disk that one statement fills is no reason to move the primary, which would end all other sessions."""
+"""A statement that fills the disk must not cause a switchover, which would end all other sessions."""
 
 from types import SimpleNamespace
 
