@@ -27,7 +27,11 @@ SERVERS = {
     "optimized": (GUNICORN + "--threads 3 --preload", {"PYTHONOPTIMIZE": "2"}),
     "uwsgi": (UWSGI + "--master", {}),
     "uwsgi without a master": (UWSGI, {}),
+    "uwsgi with hooks": (UWSGI + "--master --py-call-uwsgi-fork-hooks", {}),
+    "uwsgi with hooks and without a master": (UWSGI + "--py-call-uwsgi-fork-hooks", {}),
+    "uwsgi with lazy apps": (UWSGI + "--master --lazy-apps", {}),
 }
+UNSAFE_FORKS = {"uwsgi", "uwsgi without a master"}
 
 
 def command_of(server):
@@ -40,7 +44,7 @@ def command_of(server):
 
 
 @pytest.mark.parametrize("server", SERVERS)
-def test_each_request_gets_its_own_answer(server, make_cluster):
+def test_each_request_gets_its_own_answer(server, make_cluster, capfd):
     command = command_of(server)
     options, variables = SERVERS[server]
     cluster = make_cluster(1)
@@ -73,6 +77,7 @@ def test_each_request_gets_its_own_answer(server, make_cluster):
         assert answers == [str(number) for number in range(COUNT)]
         assert sql.execute("SELECT count(DISTINCT number), max(n) FROM visits, total").fetchall() == [(COUNT, COUNT)]
         assert int(db.get("count")) == COUNT
+        assert ("Give uWSGI --py-call-uwsgi-fork-hooks" in capfd.readouterr().err) == (server in UNSAFE_FORKS)
 
 
 def test_an_embedded_store_works_under_gevent(tmp_path):

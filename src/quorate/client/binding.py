@@ -9,10 +9,16 @@ import contextlib
 import importlib
 import os
 import sys
+import threading
 from collections.abc import Callable
 from typing import Any, Final
 
 from quorate.kernel.errors import UsageError
+
+_UNSAFE_FORK: Final = (
+    "quorate: uWSGI has forked this worker while a thread of Quorate was running, which can make a worker hang at its "
+    "start. Give uWSGI --py-call-uwsgi-fork-hooks or --lazy-apps"
+)
 
 _fork_count = 0
 _process_id = os.getpid()
@@ -38,6 +44,9 @@ def _follow_uwsgi(uwsgi: Any) -> None:
     earlier = getattr(uwsgi, "post_fork_hook", lambda: None)
 
     def hook() -> None:
+        # Another thread may hold or await the interpreter's lock at such a fork, and the child then waits for it.
+        if _process_id != os.getpid() and any(thread.name.startswith("quorate") for thread in threading.enumerate()):
+            uwsgi.log(_UNSAFE_FORK)
         _note_fork()
         earlier()
 
