@@ -10,6 +10,8 @@ import pytest
 
 import quorate
 from quorate.base.runtime import Certificates, client_context, following_context, make_certificates, new_loop
+from quorate.base.runtime.network import RealStreams
+from quorate.client.wire import Connection
 from quorate.kernel.errors import ConfigError, UsageError
 from quorate.node.process.lifecycle import open_certificates
 from quorate.node.process.running import serve_real
@@ -112,6 +114,27 @@ def test_closed_connections_are_not_kept_with_their_buffers(node, files, caplog)
         assert run(open_ports(server, context)) == list(TALKS)
 
     assert held_count() - before_count <= 2 * len(TALKS)
+
+
+def test_a_lost_connection_of_a_client_frees_its_buffers_while_it_is_still_referenced(node, files):
+    run, server, _certificates = node
+    context = client_context(*files("ours/client"))
+
+    def held_count():
+        gc.collect()
+        return sum(isinstance(found, ssl.SSLObject) and found.context is context for found in gc.get_objects())
+
+    async def open_and_lose():
+        connection, lost = await Connection.open(RealStreams(), server.redis_address, tls=context), asyncio.Event()
+        assert held_count() == 1
+        connection.on_lost = lost.set
+        connection.close()
+        await lost.wait()
+        return connection
+
+    connection = run(open_and_lose())
+
+    assert (connection.is_open, held_count()) == (False, 0)
 
 
 def test_a_removed_authority_is_refused_without_a_restart(node, files, tmp_path):

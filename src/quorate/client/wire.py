@@ -208,6 +208,8 @@ class Connection(asyncio.Protocol):
     def connection_lost(self, exc: Exception | None) -> None:
         """Fail all pending requests."""
         self.is_open = False
+        # With TLS it has 256 KiB of buffers, and cycles can keep this object until a full collection, for hours.
+        self._transport = None
         if self.on_lost is not None:
             self.on_lost()
         while len(self._waiting) > len(self._unsent):
