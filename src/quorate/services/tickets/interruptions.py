@@ -2,6 +2,7 @@
 
 import enum
 import math
+import re
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
@@ -14,6 +15,8 @@ READ_ONLY: Final = "25006"
 _CONFLICTS: Final = ("40001", "40P01")
 # idle_in_transaction_session_timeout, and transaction_timeout.
 _OWN_TIMEOUTS: Final = ("25P03", "25P04")
+# Older releases of psycopg drop the code of an error that closes the connection, and keep only the server's text.
+_OWN_TIMEOUT_TEXT: Final = re.compile("terminating connection due to (idle-in-)?transaction timeout")
 # A broken connection, a shutdown, a crash, a start, a database that takes no connections, and too many of them.
 _SERVER_GONE: Final = ("08", "57P01", "57P02", "57P03", "55000", "53300", READ_ONLY)
 _KEY_COUNT_MAX: Final = 10_000
@@ -88,7 +91,8 @@ def is_server_gone(error: BaseException) -> bool:
 def is_own_timeout(error: BaseException | None) -> bool:
     """Return whether the server has ended a session for the handler's slowness, now or in an error before this one."""
     while error is not None:
-        if sqlstate_of(error) in _OWN_TIMEOUTS:
+        state = sqlstate_of(error)
+        if state in _OWN_TIMEOUTS or (state is None and _OWN_TIMEOUT_TEXT.search(str(error))):
             return True
         error = error.__context__
     return False
