@@ -46,18 +46,17 @@ class Bucket(NamedTuple):
 @contextlib.contextmanager
 def _delayed(target: Address, round_trip_s: float, host: str) -> Iterator[Address]:
     nodes = NodeId(1), NodeId(2)
-
-    async def start() -> Address:
-        links = Links(nodes, rng=random.Random(0))
-        links.change_all(Conditions(delay_s=round_trip_s / 2, window_bytes=_WINDOW_BYTES))
-        return await links.route(*nodes, target, listen=Address(host, 0))
-
-    loop = asyncio.new_event_loop()
-    threading.Thread(target=loop.run_forever, daemon=True).start()
-    try:
-        yield asyncio.run_coroutine_threadsafe(start(), loop).result()
-    finally:
-        loop.call_soon_threadsafe(loop.stop)
+    links = Links(nodes, rng=random.Random(0))
+    links.change_all(Conditions(delay_s=round_trip_s / 2, window_bytes=_WINDOW_BYTES))
+    with contextlib.closing(asyncio.new_event_loop()) as loop:
+        thread = threading.Thread(target=loop.run_forever, daemon=True)
+        thread.start()
+        try:
+            yield asyncio.run_coroutine_threadsafe(links.route(*nodes, target, listen=Address(host, 0)), loop).result()
+        finally:
+            loop.call_soon_threadsafe(loop.stop)
+            thread.join()
+            loop.run_until_complete(links.close())
 
 
 @contextlib.contextmanager
