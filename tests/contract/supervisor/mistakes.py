@@ -36,7 +36,8 @@ def kill_at_once(rig):
 def create_damaged_table(rig, name, machines):
     """Give a new table a wrong page on some machines. The first of them is the primary afterwards."""
     with rig.connect() as sql:
-        sql.execute(f"CREATE TABLE {name} AS SELECT generate_series(1, 1000) AS n")
+        # Otherwise autovacuum, or the ANALYZE after a promotion, may read that page before the test does.
+        sql.execute(f"CREATE TABLE {name} WITH (autovacuum_enabled = off) AS SELECT generate_series(1, 1000) AS n")
         sql.execute(f"VACUUM FREEZE {name}")
         [path] = sql.execute("SELECT pg_relation_filepath(%s)", [name]).fetchone()
     for machine in machines:

@@ -11,7 +11,7 @@ import psycopg
 import pytest
 
 from tests.contract.supervisor.load import checked_load
-from tests.contract.supervisor.mistakes import overwrite, switch_to
+from tests.contract.supervisor.mistakes import create_damaged_table, overwrite, switch_to
 from tests.contract.supervisor.rig import send, wait_until
 from tests.contract.supervisor.test_faults import SUSPICION_S, fail_over, no_failover
 
@@ -39,16 +39,7 @@ def test_a_damaged_standby_is_cloned(rig, primary, file):
 
 
 def test_a_primary_with_a_damaged_page_hands_over_and_is_cloned(rig, primary):
-    with rig.connect() as sql:
-        sql.execute("CREATE TABLE precious AS SELECT generate_series(1, 1000) AS n")
-        sql.execute("VACUUM FREEZE precious")
-        [path] = sql.execute("SELECT pg_relation_filepath('precious')").fetchone()
-    with primary.superuser() as sql:
-        sql.execute("CHECKPOINT")
-    primary.stop()  # so that the page leaves its cache
-    overwrite(primary.home / "data" / path, 4096)
-    rig.heal()
-    switch_to(rig, primary)
+    create_damaged_table(rig, "precious", [primary])
     clone_count = primary.count_in_log("cloning")
 
     with rig.connect() as sql, pytest.raises(psycopg.errors.DataCorrupted):
