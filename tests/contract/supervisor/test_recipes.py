@@ -101,8 +101,10 @@ class Clients:
         engine = sqlalchemy.create_engine(
             "postgresql+psycopg://", creator=lambda: wait_until(connect), pool_pre_ping=True
         )
-        yield visit
-        engine.dispose()
+        try:
+            yield visit
+        finally:
+            engine.dispose()
 
     @contextlib.contextmanager
     def _pgbouncer_visitor(self):
