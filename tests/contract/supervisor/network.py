@@ -12,6 +12,8 @@ from quorate.lab.processes.programs import NotInstalled
 CLONE_NEWNET = 0x4000_0000
 # No interface has this address, so frames for it vanish as in a real partition.
 NOWHERE = "02:00:00:00:00:99"
+# By default a bridge has the lowest address of its ports. That port would still deliver frames after `unplug`.
+HUB = "02:00:00:00:00:98"
 LIBC = ctypes.CDLL(None, use_errno=True)
 
 
@@ -31,7 +33,8 @@ def own_network():
         if LIBC.unshare(CLONE_NEWNET):
             raise NotInstalled(os.strerror(ctypes.get_errno()), package="root, for network namespaces")
         try:
-            ip("link set lo up", "link add hub type bridge", f"addr add {host_of(100)}/24 dev hub", "link set hub up")
+            ip("link set lo up", f"link add hub address {HUB} type bridge")
+            ip(f"addr add {host_of(100)}/24 dev hub", "link set hub up")
             yield
         finally:
             assert LIBC.setns(former.fileno(), CLONE_NEWNET) == 0
