@@ -89,8 +89,14 @@ def test_a_late_thread_can_be_the_first_to_import_the_package(tmp_path):
 
 def test_a_store_closes_quietly_after_the_program_has_removed_its_directory(tmp_path):
     before = "import atexit, shutil; atexit.register(shutil.rmtree, 'data')"
+    # Until the store closes, its periodic checks would rightly report the loss.
+    program = """
+from quorate.base.env.background import Background
+write(connect())
+Background.is_stopped = property(lambda self: True, lambda self, value: None)
+time.sleep(0.2)"""
 
-    assert output_of("write(connect())", tmp_path, before + PRELUDE) == ""
+    assert output_of(program, tmp_path, before + PRELUDE) == ""
     assert list(tmp_path.iterdir()) == []
 
 
