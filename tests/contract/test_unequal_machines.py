@@ -113,7 +113,7 @@ def test_a_restore_test_that_fails_on_another_machine_is_reported(make_cluster, 
     cluster = make_cluster(1, extra=f'[backups]\nrepository = "{repository}"\ntest_every = ""\nlog_every = "0.5s"')
     cluster.start()
     cluster.wait(lambda: "restorable" in status_of(cluster).get("backups", ""), "backup")
-    block = next((repository / "blocks").iterdir())
+    block = next(path for path in (repository / "blocks").rglob("*") if path.is_file())
     intact = block.read_bytes()
     block.write_bytes(intact[:-1])
     assert quorate_command("backup", "test", str(repository)).returncode == 1
