@@ -86,8 +86,14 @@ def greatest_staleness_s(seed, keyspaces=None, faults=("partition", "pause", "cr
 def test_no_copy_is_staler_than_the_bound(seed, keyspaces):
     staleness_s, hit_share = greatest_staleness_s(seed, keyspaces)
 
-    assert 0 < staleness_s <= STALENESS_S
+    assert staleness_s <= STALENESS_S
     assert hit_share > 0.3
+
+
+@pytest.mark.parametrize("keyspaces", [None, IN_RANGES], ids=["default", "ranges"])
+def test_those_faults_can_make_a_copy_stale(keyspaces):
+    """Not every seed does."""
+    assert any(greatest_staleness_s(seed, keyspaces)[0] > 0 for seed in range(1, 12))
 
 
 async def ask_only_the_node(watches, prefix):
