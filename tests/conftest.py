@@ -87,8 +87,11 @@ def pytest_xdist_auto_num_workers() -> Generator[None, int, int]:
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     """Leave out the long tests, unless an option adds them. Put the others in order."""
     if not searches.is_soaking:
-        is_long_run = config.getoption("--long")
-        left_out = set(searches.further_cases(items) if is_long_run else filter(searches.is_long, items))
+        if config.getoption("--long"):
+            passed = config.pluginmanager.get_plugin("tests.resume").passed_earlier(config)
+            left_out = set(searches.further_cases(items, passed))
+        else:
+            left_out = set(filter(searches.is_long, items))
         config.hook.pytest_deselected(items=list(left_out))
         items[:] = [item for item in items if item not in left_out]
     # A module's cluster also uses the processor while it is idle, so it starts after the tests that do not need it.

@@ -75,6 +75,12 @@ class Journal:
 
 
 _PASSED = pytest.StashKey[frozenset]()
+_LEFT_OUT = pytest.StashKey[list]()
+
+
+def passed_earlier(config):
+    """Return the collected tests that this run leaves out."""
+    return config.stash.get(_LEFT_OUT, [])
 
 
 def pytest_addoption(parser):
@@ -91,7 +97,8 @@ def pytest_configure(config):
 
 def pytest_collection_modifyitems(config, items):
     if passed := config.stash.get(_PASSED, None):
-        config.hook.pytest_deselected(items=[item for item in items if item.nodeid in passed])
+        config.stash[_LEFT_OUT] = [item for item in items if item.nodeid in passed]
+        config.hook.pytest_deselected(items=passed_earlier(config))
         items[:] = [item for item in items if item.nodeid not in passed]
 
 

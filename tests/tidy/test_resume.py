@@ -8,8 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.commits import current_commit
+
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
+ROOT = Path(__file__).parents[2]
 TESTS = """
 import os, pytest
 
@@ -39,7 +42,7 @@ def run(tmp_path):
 
     def run(*options, **statements):
         (ran := tmp_path / "ran").write_text("")
-        variables = {"PYTHONPATH": str(Path(__file__).parents[2]), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **statements}
+        variables = {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", **statements}
         command = [sys.executable, "-m", "pytest", "-p", "tests.resume", "--journal=new/journal", *options]
         done = subprocess.run(command, cwd=tmp_path, env=os.environ | variables, capture_output=True, timeout=300)
         reported = re.findall(r"FAILED BEFORE IT PASSED .*\[(.)\]", done.stdout.decode())
@@ -72,3 +75,13 @@ def test_a_journal_counts_only_for_its_own_source(run, tmp_path):
         assert run() == (0, "abcde", "")
     commit(tmp_path)
     assert run(c="os.remove('added.py')") == (1, "abcde", "")
+
+
+def test_a_continued_run_does_not_try_the_next_seed(tmp_path):
+    test = "tests/sim/services/test_key_copies.py::test_no_copy_is_staler_than_the_bound"
+    journal = tmp_path / "journal"
+    journal.write_text(f"{current_commit(ROOT)}\npassed {test}[1-default]\n")
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "--long", f"--journal={journal}", test]
+    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=300, check=True)
+
+    assert re.findall(r"\[(\d+-\w+)\]", done.stdout) == ["1-ranges"]
