@@ -121,7 +121,7 @@ def test_a_flush_is_undone_from_s3(tmp_path: Path, start, monkeypatch: pytest.Mo
     until(lambda: [ask(new[0], db, "GET k") for db in range(3)] == [b"second", b"second", b"first"])
     assert "needs a new repository" in backup("create", *login(new[0]), status=2)
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "wrong")
-    assert "AWS_* variables" in backup("test", status=3)
+    assert "Check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY" in backup("test", status=3)
 
 
 @pytest.mark.parametrize(("design", "node_count"), [("pbft", 4), ("scp", 4), ("primary-backup", 3)])
