@@ -370,8 +370,12 @@ def test_the_runbook_ends_the_alert(site, name):
 
 
 def test_every_rule_is_evaluated_and_every_panel_has_data(site, http):
+    @workflow(name="waiting")
+    async def waiting() -> None: ...
+
     with site.connect() as db:
         db.queue("reports").put(1)
+        db.start(waiting)
     for panel in json.loads((ROOT / "monitoring/dashboard.json").read_text())["panels"]:
         for target in panel.get("targets", ()):
             expression = re.sub(r"\$__\w+", "1m", target["expr"]).replace("$job", "quorate")
