@@ -4,7 +4,7 @@ import re
 import signal
 import sqlite3
 import time
-from contextlib import ExitStack, chdir, closing
+from contextlib import ExitStack, chdir, closing, contextmanager
 
 import pytest
 from typer.testing import CliRunner
@@ -60,9 +60,9 @@ def archive(cluster, db):
     cluster.wait(lambda: (db.put("tick", 1), status_of(cluster))[1].get("restorable_ms", 0) > time_ms, "archived log")
 
 
-@pytest.fixture(scope="module")
-def cluster(tmp_path_factory):
-    cluster = RealCluster(tmp_path_factory.mktemp("own"), 3, extra=TABLES)
+@contextmanager
+def cluster_with_backups(directory):
+    cluster = RealCluster(directory, 3, extra=TABLES)
     add_key(cluster.directory / "key")
     try:
         cluster.start()
@@ -72,9 +72,19 @@ def cluster(tmp_path_factory):
         cluster.stop()
 
 
+def connect(cluster):
+    return quorate.sync.connect(cluster.url, user="ann", password="secret", timeout=60)
+
+
+@pytest.fixture(scope="module")
+def cluster(tmp_path_factory):
+    with cluster_with_backups(tmp_path_factory.mktemp("own")) as cluster:
+        yield cluster
+
+
 @pytest.fixture
 def db(cluster):
-    with quorate.sync.connect(cluster.url, user="ann", password="secret", timeout=60) as db:
+    with connect(cluster) as db:
         yield db
 
 
@@ -172,17 +182,18 @@ def test_directories_that_are_not_shared_do_not_look_healthy(make_cluster):
 
 
 @pytest.mark.long
-def test_backups_continue_after_a_rotation_and_the_loss_of_their_node(cluster, db):
-    keeper = int(re.search(r"restorable up to 20.*taken by node (\d)", run(cluster, "status"))[1])
-    assert not any(node.status()["backup_problems"] for node in cluster.nodes.values())
-    run(cluster, "backup key --rotate")
-    key_id = KeyRing(cluster.directory / "key").current
-    cluster.wait(lambda: any(key_id in node.text() for node in cluster.nodes.values()), "backup with the new key")
-    cluster.nodes[keeper].end(signal.SIGKILL)
-    db.put("after:loss", 1)
-    archive(cluster, db)
-    assert "gap" not in run(cluster, "backup list")
-    run(cluster, "backup copy --prefix after: --to again:")
-    assert db.get("again:loss") == b"1"
-    (cluster.directory / "key").unlink()
-    cluster.wait(lambda: "key cannot be read" in str(status_of(cluster).get("backup_problems")), "report")
+def test_backups_continue_after_a_rotation_and_the_loss_of_their_node(tmp_path):
+    with cluster_with_backups(tmp_path) as cluster, connect(cluster) as db:
+        keeper = int(re.search(r"restorable up to 20.*taken by node (\d)", run(cluster, "status"))[1])
+        assert not any(node.status()["backup_problems"] for node in cluster.nodes.values())
+        run(cluster, "backup key --rotate")
+        key_id = KeyRing(cluster.directory / "key").current
+        cluster.wait(lambda: any(key_id in node.text() for node in cluster.nodes.values()), "backup with the new key")
+        cluster.nodes[keeper].end(signal.SIGKILL)
+        db.put("after:loss", 1)
+        archive(cluster, db)
+        assert "gap" not in run(cluster, "backup list")
+        run(cluster, "backup copy --prefix after: --to again:")
+        assert db.get("again:loss") == b"1"
+        (cluster.directory / "key").unlink()
+        cluster.wait(lambda: "key cannot be read" in str(status_of(cluster).get("backup_problems")), "report")

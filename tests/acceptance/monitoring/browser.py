@@ -3,7 +3,9 @@
 import json
 import os
 import subprocess
+import tempfile
 from contextlib import contextmanager
+from pathlib import Path
 
 from websockets.sync.client import connect
 
@@ -51,7 +53,7 @@ class Page:
 
 @contextmanager
 def browser_page(cluster, http):
-    profile = cluster.directory / "chromium"
+    profile = Path(tempfile.mkdtemp(prefix="chromium-", dir=cluster.directory))
     command = [program("chromium", package="chromium"), *OPTIONS, f"--user-data-dir={profile}", "about:blank"]
     with subprocess.Popen(command, stderr=subprocess.DEVNULL) as browser:
         try:

@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.long, pytest.mark.real]
 MARKUP = "<img/src=x/onerror=alert(1)>"
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def page(cluster, http):
     with browser_page(cluster, http) as made:
         yield made
@@ -116,5 +116,9 @@ def test_the_sql_view_shows_a_wait_and_ends_the_transaction_in_the_way(page, clu
 def test_the_page_reports_that_its_node_is_gone(page, cluster):
     page.open(cluster.nodes[3])
     cluster.nodes[3].end()
-    page.see("#state", "does not respond")
-    assert page.run("byId('node').className") == "stale"
+    try:
+        page.see("#state", "does not respond")
+        assert page.run("byId('node').className") == "stale"
+    finally:  # other tests share the cluster
+        cluster.nodes[3].start()
+        cluster.wait(cluster.nodes[3].status, "answer from the node")
