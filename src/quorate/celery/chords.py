@@ -12,13 +12,13 @@ import sys
 from collections.abc import Iterator
 from typing import Any, Final
 
-from celery.backends.redis import RedisBackend
-
 from quorate.celery.executions import Execution
 from quorate.celery.headers import PUBLISHED_AT
 
 log = logging.getLogger("quorate.celery")
 
+# Importing these needs packages that a project may lack. The module of a backend in use is loaded already.
+_REDIS_BACKEND: Final = "celery.backends.redis"
 _DJANGO_BACKEND: Final = "django_celery_results.backends.database"
 
 
@@ -54,7 +54,7 @@ def _chords_of(request: dict[str, Any]) -> Iterator[tuple[str, dict[str, Any]]]:
 
 def _has_count(backend: Any, group_id: str) -> bool:
     """The other backends of Celery need no count, because they poll, or they fail a chord that has lost it."""
-    if isinstance(backend, RedisBackend):
+    if (module := sys.modules.get(_REDIS_BACKEND)) is not None and isinstance(backend, module.RedisBackend):
         return bool(backend.client.exists(backend.get_key_for_group(group_id, ".s")))
     if (module := sys.modules.get(_DJANGO_BACKEND)) is not None and isinstance(backend, module.DatabaseBackend):
         from django.db import router

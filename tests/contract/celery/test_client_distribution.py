@@ -17,7 +17,7 @@ DIRECTORY = ROOT / "distributions" / "client"
 # Python imports this at its start, also in the children of a worker.
 WITHOUT_OTHER_PACKAGES = """
 import os, sys
-absent = "uvloop hiredis h11 lmdb anycrc lzf lupa apsw snowballstemmer " + os.environ.get("ABSENT", "typer rich")
+absent = "uvloop hiredis h11 lmdb anycrc lzf lupa apsw snowballstemmer redis " + os.environ.get("ABSENT", "typer rich")
 sys.modules.update(dict.fromkeys(absent.split()))
 """
 APPLICATION = """
