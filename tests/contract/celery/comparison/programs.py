@@ -9,7 +9,8 @@ QUEUES = {"both": "videos,mail,reports", "mailer": "mail"}
 FORMS = ("countdown", "zone", "naive", "text")
 # More than one worker holds of one queue.
 REMINDER_COUNT = 1_100
-BULK_COUNT = 12_000
+# A fast machine sends about 12,000 tickets within PROMPT_S, so fewer would delay no task behind them.
+BULK_COUNT = 24_000
 
 
 class Program(NamedTuple):
