@@ -14,7 +14,7 @@ from typing import Any
 
 import quorate
 import quorate.sync
-from quorate.runtime import run
+from quorate.base.runtime import run
 from quorate.services import Job, step, workflow
 
 Call = Callable[[int], Awaitable[object]]

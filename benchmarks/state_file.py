@@ -15,7 +15,7 @@ from itertools import islice
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from quorate.storage import LMDBBase  # type: ignore[import-not-found]  # the path that every version has
+from quorate.node.storage import LMDBBase
 
 SAMPLE_COUNT = 10_000
 

@@ -3,12 +3,10 @@
 Sphinx's autodoc would miss the handles that calls return but no module exports, and the generated synchronous classes.
 """
 
-import contextlib
 import importlib
 import inspect
 import re
 import sys
-import warnings
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -51,18 +49,13 @@ def is_ours(value: Any) -> bool:
 
 
 def exports(module: Any) -> list[tuple[str, Any]]:
-    """Return the public names of a module with their values, except deprecated ones."""
+    """Return the public names of a module with their values."""
     if not hasattr(module, "__all__"):  # a backend that Django's settings name
         classes = inspect.getmembers(module, inspect.isclass)
         return [
             (name, kind) for name, kind in classes if kind.__module__ == module.__name__ and name.startswith("Quorate")
         ]
-    found = []
-    with warnings.catch_warnings(action="error", category=DeprecationWarning):
-        for name in sorted(module.__all__):
-            with contextlib.suppress(DeprecationWarning):
-                found.append((name, getattr(module, name)))
-    return found
+    return [(name, getattr(module, name)) for name in sorted(module.__all__)]
 
 
 def shortened(text: str) -> str:

@@ -147,7 +147,7 @@ def table_of(kind: type, *, skipped: tuple[str, ...] = ()) -> list[str]:
     comments = comments_of(kind)
     rows = ["| key | default | meaning |", "|---|---|---|"]
     for field in msgspec.structs.fields(kind):
-        if field.name in skipped or comments[field.name].startswith("Deprecated"):
+        if field.name in skipped:
             continue
         default = (
             "required" if field.required else shown(field.default if field.default is not msgspec.NODEFAULT else {})

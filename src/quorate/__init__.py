@@ -8,10 +8,8 @@ Example:
     b'hello'
 """
 
-import sys
 from typing import TYPE_CHECKING, Any
 
-from quorate.moved import MOVED, OldPaths
 from quorate.version import __version__
 
 if TYPE_CHECKING:
@@ -68,8 +66,6 @@ if TYPE_CHECKING:
     )
     from quorate.sim import simulate
     from quorate.workers.app import App
-
-sys.meta_path.insert(0, OldPaths())
 
 __all__ = [
     "App",
@@ -162,8 +158,6 @@ def __getattr__(name: str) -> Any:
     # Imported on first use, so that `from quorate.crdt import …` does not load a server.
     import importlib
 
-    if name in MOVED:  # released programs write `quorate.runtime.server_context` after `import quorate`
-        return importlib.import_module(f"quorate.{name}")
     if name not in __all__:
         raise AttributeError(f"module 'quorate' has no attribute {name!r}")
     package = next((package for package, names in _PACKAGES.items() if name in names), "kernel.errors")

@@ -36,8 +36,6 @@ _ASYNCIO_FIXTURES = "quorate_asyncio_fixtures"
 _REPORTS = pytest.StashKey[list[str]]()
 _DIRECTORY = pytest.StashKey[tempfile.TemporaryDirectory[str]]()
 _IS_CONFIGURED = pytest.StashKey[bool]()
-_OLD_OPTIONS = ("--seed", "--seeds", "--no-shrink", "--no-spread", "--audit")
-_WARNINGS = pytest.StashKey[list[str]]()
 _current: list[pytest.Item] = []
 
 
@@ -72,21 +70,14 @@ def pytest_addhooks(pluginmanager: pytest.PytestPluginManager) -> None:
 
 
 @pytest.hookimpl(wrapper=True)
-def pytest_load_initial_conftests(
-    early_config: pytest.Config, parser: pytest.Parser, args: list[str]
-) -> Generator[None, Any, Any]:
-    """Replace SQLite before a conftest uses it. Accept the deprecated options, unless a conftest has such names."""
+def pytest_load_initial_conftests(early_config: pytest.Config) -> Generator[None, Any, Any]:
+    """Replace SQLite before a conftest uses it."""
     given = vars(early_config.known_args_namespace)
     if any(map(given.get, ("find_races", "races_accept", "races_postgresql"))) and (problem := why_no_finder()):
         raise pytest.UsageError(problem)
     if given.get("races_postgresql"):
         _use_throwaway_postgresql(early_config)
-    result = yield
-    if any(word.partition("=")[0] in _OLD_OPTIONS for word in args):
-        from quorate.kernel.deprecation import old_code
-
-        early_config.stash[_WARNINGS] = old_code("pytest_options").rename(parser, args, _OLD_OPTIONS)
-    return result
+    return (yield)
 
 
 def _use_throwaway_postgresql(config: pytest.Config) -> None:
@@ -299,8 +290,6 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestR
 
 def pytest_terminal_summary(terminalreporter: Any, config: pytest.Config) -> None:
     """Print what each passing simulated test has covered, unless pytest is quiet; and always its notices."""
-    for warning in config.stash.get(_WARNINGS, []):
-        terminalreporter.line(warning)
     shown = ("simulation", "simulation notice") if config.getoption("verbose") >= 0 else ("simulation notice",)
     lines = [
         (f"{report.nodeid}: {line}", name != "simulation")

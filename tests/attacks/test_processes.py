@@ -30,13 +30,13 @@ def test_users_and_the_trail_survive_a_kill(tmp_path):
         assert result.exit_code == 0, result.output
         return result.stdout.strip()
 
-    users = f'default = "off", root = "on +@all #{quorate("users hash", "pw")}"'
+    users = f'default = "off", root = "on +@all #{quorate("security users hash", "pw")}"'
     cluster = RealCluster(tmp_path, 1, extra=f'[access]\ntrail_key = "{"k" * 16}"\nusers = {{ {users} }}')
     node = cluster.nodes[1]
     try:
         cluster.start()
-        quorate(f"users set shop --at {node.redis} --new-password on +@all -@admin -hset ~shop:*", "pw\n")
-        head = quorate(f"trail head --at {node.redis}").split()[1]
+        quorate(f"security users set shop --at {node.redis} --new-password on +@all -@admin -hset ~shop:*", "pw\n")
+        head = quorate(f"security trail head --at {node.redis}").split()[1]
         node.end(signal.SIGKILL)
         cluster.start()
         with (
@@ -48,8 +48,8 @@ def test_users_and_the_trail_survive_a_kill(tmp_path):
                 shop.get("other")
             assert root.acl_log()[0]["object"] == "other"
             assert root.acl_getuser("shop")["commands"] == ["-hset"]
-        quorate(f"users delete shop --at {node.redis}")
-        assert "shop" not in quorate(f"users list --at {node.redis}")
-        assert "intact" in quorate(f"trail verify {node.data} --head {head}")
+        quorate(f"security users delete shop --at {node.redis}")
+        assert "shop" not in quorate(f"security users list --at {node.redis}")
+        assert "intact" in quorate(f"security trail verify {node.data} --head {head}")
     finally:
         cluster.stop()

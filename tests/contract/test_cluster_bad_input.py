@@ -216,9 +216,9 @@ def test_nodes_and_clients_know_each_other_by_certificate(
 ) -> None:
     """Mutual TLS with `quorate security certs`; a certificate of another authority is refused, and the cluster lives on."""
     mine, theirs = tmp_path / "mine", tmp_path / "theirs"
-    assert quorate_command("certs", "node-1", "node-2", "client", "--dir", mine).returncode == 0
-    assert quorate_command("certs", "node-3", "client", "--dir", theirs).returncode == 0
-    assert quorate_command("certs", "node-1", "--dir", mine).returncode == 2
+    assert quorate_command("security", "certs", "node-1", "node-2", "client", "--dir", mine).returncode == 0
+    assert quorate_command("security", "certs", "node-3", "client", "--dir", theirs).returncode == 0
+    assert quorate_command("security", "certs", "node-1", "--dir", mine).returncode == 2
 
     def tls(directory: Path, name: str) -> str:
         files = {"certificate": f"{name}.pem", "key": f"{name}.key", "authority": "ca.pem"}
@@ -289,29 +289,29 @@ def test_the_doctor_tells_sound_torn_and_damaged(make_cluster: Any, quorate_comm
                 await db.put(f"k{place}", "x" * 500)
 
     asyncio.run(fill())
-    busy = quorate_command("doctor", node.data)
+    busy = quorate_command("cluster", "doctor", node.data)
     assert busy.returncode == 2
     assert "in use by another process" in busy.stderr
     node.end(9)
     before = {path: path.read_bytes() for path in (node.data / "log").iterdir()}
-    sound = quorate_command("doctor", node.data)
+    sound = quorate_command("cluster", "doctor", node.data)
     assert (sound.returncode, sound.stdout.splitlines()[-1]) == (0, "sound"), sound.stdout
     assert "node 1 of cluster 'test'" in sound.stdout
     assert "log up to index" in sound.stdout
     (path,) = before
     path.write_bytes(before[path] + b"half a block")
-    torn = quorate_command("doctor", node.data)
+    torn = quorate_command("cluster", "doctor", node.data)
     assert torn.returncode == 0
     assert "ends in 12 bytes that were never acknowledged" in torn.stdout
     assert path.read_bytes() == before[path] + b"half a block"
     data = bytearray(before[path])
     data[len(data) // 2] ^= 0x01
     path.write_bytes(data)
-    damaged = quorate_command("doctor", node.data)
+    damaged = quorate_command("cluster", "doctor", node.data)
     assert (damaged.returncode, damaged.stdout.splitlines()[-1]) == (1, "not sound")
     assert "damaged (offset " in damaged.stdout
     assert path.name in damaged.stdout
     start = quorate_command("serve", "--config", node.path)
     assert "damaged (offset " in one_sentence(start, 1)
-    nowhere = quorate_command("doctor", node.data / "nowhere")
+    nowhere = quorate_command("cluster", "doctor", node.data / "nowhere")
     assert one_sentence(nowhere) == f"usage: {node.data / 'nowhere'} is not a node's data directory"

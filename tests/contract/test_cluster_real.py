@@ -82,13 +82,13 @@ def test_status_members_and_leadership_from_the_command_line(shared_cluster: Any
     assert len(lines) == 4
     assert sum(" leader " in line for line in lines[1:]) == 1
     assert sum(" follower " in line for line in lines) == 2
-    listed = quorate_command("members", "--at", cluster.nodes[1].redis)
+    listed = quorate_command("cluster", "members", "--at", cluster.nodes[1].redis)
     assert [line.split()[:2] for line in listed.stdout.splitlines()[1:]] == [[str(n), "voter"] for n in (1, 2, 3)]
     other = leader % 3 + 1
-    moved = quorate_command("transfer-leader", other, "--at", cluster.at)
+    moved = quorate_command("cluster", "transfer-leader", other, "--at", cluster.at)
     assert (moved.returncode, moved.stdout.strip()) == (0, f"node {other} is now the leader")
     assert cluster.wait_for_leader().number == other
-    again = quorate_command("transfer-leader", 9, "--at", cluster.at)
+    again = quorate_command("cluster", "transfer-leader", 9, "--at", cluster.at)
     assert again.returncode == 1
     assert again.stderr.strip() == "err: node 9 is not a voter"
 
@@ -130,20 +130,32 @@ def test_members_come_and_go_while_writes_go_on(make_cluster: Any, quorate_comma
                 await asyncio.sleep(0.05)
             node = cluster.add_node(4)
             node.start()
-            added = await asyncio.to_thread(quorate_command, "members", "--at", at, "add", 4, node.peer, node.redis)
+            added = await asyncio.to_thread(
+                quorate_command, "cluster", "members", "--at", at, "add", 4, node.peer, node.redis
+            )
             assert (added.returncode, added.stdout.strip()) == (0, "node 4 is now a voter"), added.stderr
             status = await asyncio.to_thread(node.status)
             assert status is not None
             assert status["counters"]["snapshots_received"] >= 1
             leader = await asyncio.to_thread(cluster.wait_for_leader)
-            removed = await asyncio.to_thread(quorate_command, "members", "remove", leader.number, "--at", at)
+            removed = await asyncio.to_thread(
+                quorate_command, "cluster", "members", "remove", leader.number, "--at", at
+            )
             assert (removed.returncode, removed.stdout.strip()) == (0, f"node {leader.number} is no longer a member"), (
                 removed.stderr
             )
             leader.end()
             following = await asyncio.to_thread(cluster.wait_for_leader, but=leader.number)
             again = await asyncio.to_thread(
-                quorate_command, "members", "--at", following.redis, "add", leader.number, leader.peer, leader.redis
+                quorate_command,
+                "cluster",
+                "members",
+                "--at",
+                following.redis,
+                "add",
+                leader.number,
+                leader.peer,
+                leader.redis,
             )
             assert again.returncode == 1
             assert (
@@ -203,18 +215,18 @@ def test_a_backup_becomes_a_new_cluster(make_cluster: Any, quorate_command: Comm
     asyncio.run(fill())
     node = cluster.wait_for_leader()
     file = tmp_path / "backup"
-    busy = quorate_command("snapshot", "save", node.data, file)
+    busy = quorate_command("cluster", "snapshot", "save", node.data, file)
     assert busy.returncode == 2
     assert "in use by another process" in busy.stderr
     cluster.stop()
-    saved = quorate_command("snapshot", "save", node.data, file)
+    saved = quorate_command("cluster", "snapshot", "save", node.data, file)
     assert saved.returncode == 0, saved.stderr
     assert "200 keys" in saved.stdout
-    assert quorate_command("snapshot", "save", node.data, file).returncode == 2
+    assert quorate_command("cluster", "snapshot", "save", node.data, file).returncode == 2
 
     fresh = make_cluster(name="fresh", cluster="fresh")
     configs = [part for one in fresh.nodes.values() for part in ("--config", one.path)]
-    restored = quorate_command("snapshot", "restore", file, *configs)
+    restored = quorate_command("cluster", "snapshot", "restore", file, *configs)
     assert restored.returncode == 0, restored.stderr
     fresh.start()
 
@@ -224,14 +236,14 @@ def test_a_backup_becomes_a_new_cluster(make_cluster: Any, quorate_command: Comm
             return [item.value or b"" async for item in db.scan("k")]
 
     assert asyncio.run(read()) == [b"%d" % place for place in range(200)]
-    twice = quorate_command("snapshot", "restore", file, *configs)
+    twice = quorate_command("cluster", "snapshot", "restore", file, *configs)
     assert twice.returncode == 2
     assert "is not empty; nothing was written" in twice.stderr
     data = bytearray(file.read_bytes())
     data[len(data) // 2] ^= 0xFF
     file.write_bytes(data)
     other = make_cluster(name="other", cluster="other")
-    damaged = quorate_command("snapshot", "restore", file, "--config", other.nodes[1].path)
+    damaged = quorate_command("cluster", "snapshot", "restore", file, "--config", other.nodes[1].path)
     assert damaged.returncode == 1
     assert "Traceback" not in damaged.stderr
     assert len(damaged.stderr.strip().splitlines()) == 1
@@ -261,9 +273,9 @@ def test_up_runs_a_cluster_until_it_is_interrupted(
     assert f"--admin-password @{secret}" in shown
     assert {file.stat().st_mode & 0o077 for file in (secret, tmp_path / "up" / "node-1.toml")} == {0}
     at = f"127.0.0.1:{free_port}"
-    moved = quorate_command("transfer-leader", 3, "--at", at, "--admin-password", f"@{secret}")
+    moved = quorate_command("cluster", "transfer-leader", 3, "--at", at, "--admin-password", f"@{secret}")
     assert moved.stdout == "node 3 is now the leader\n", moved.stderr
-    refused = quorate_command("members", "remove", 3, "--at", at, "--admin-password", "a guess")
+    refused = quorate_command("cluster", "members", "remove", 3, "--at", at, "--admin-password", "a guess")
     assert (refused.returncode, refused.stdout) == (1, "")
     assert "invalid username-password pair" in refused.stderr
     process.send_signal(signal.SIGINT)

@@ -98,7 +98,7 @@ def test_a_node_ignores_garbage(node: Listen, db: Any) -> None:
     expect(lambda: [one["id"] for one in get(f"{node.http}/services/junk").json()] == ["i0"])
     (group,) = get(f"{node.http}/prometheus/junk").json()
     assert (group["targets"], group["labels"]["__meta_quorate_id"]) == (["10.0.0.0:80"], "i0")
-    assert "10.0.0.0:80" in CliRunner().invoke(app, ["services", "junk", "--at", node.redis]).output
+    assert "10.0.0.0:80" in CliRunner().invoke(app, ["mesh", "services", "junk", "--at", node.redis]).output
     for body, status in [(b"{", 400), (b'{"node":' + b"[" * 10**5, 400), (b" " * 260_000 + b"{}", 200)]:
         url = f"http://{node.http}/v3/discovery:endpoints"
         assert httpx.post(url, content=body, trust_env=False, verify=False).status_code == status
@@ -244,9 +244,11 @@ def test_requests_pass_gateway_and_sidecar_with_mutual_tls(node: Listen, db: Any
     server = [sys.executable, "-m", "http.server", "-b", local.host, "-d", tmp_path, str(local.port)]
     sidecar = f"sidecar web --listen {public} --upstream web --outbound {outbound}".split()
     with (
-        running(*QUORATE, "register", "files", "--deep-check", "/absent", *instance, "--", *server) as registered,
+        running(
+            *QUORATE, "mesh", "register", "files", "--deep-check", "/absent", *instance, "--", *server
+        ) as registered,
         running(*QUORATE, *sidecar, *instance, *mesh),
-        running(*QUORATE, "gateway", "/=web", "/bank=bank", "--listen", str(front), *mesh),
+        running(*QUORATE, "mesh", "gateway", "/=web", "/bank=bank", "--listen", str(front), *mesh),
     ):
         expect(lambda: [one["health"] for one in get(f"{node.http}/services/files").json()] == ["degraded"])
         expect(lambda: get(f"{front}/page").text == "hello")
@@ -268,11 +270,11 @@ def test_a_gateway_logs_in_to_a_secured_cluster(node: Listen, tmp_path: Path) ->
     listen, front = load_config(tmp_path / "node-1.toml").listen, free_address()
     login = {"password": (tmp_path / "password").read_text().strip(), "authority": str(tmp_path / "ca.pem")}
     options = [f"--{name}={value}" for name, value in (login | {"listen": front, "nodes": listen.http}).items()]
-    assert login["password"] not in CliRunner().invoke(app, ["gateway", "/=web", "--print", *options]).output
+    assert login["password"] not in CliRunner().invoke(app, ["mesh", "gateway", "/=web", "--print", *options]).output
     with (
         running(*QUORATE, "serve", "--config", tmp_path / "node-1.toml"),
         quorate.sync.connect(f"quorate://{listen.redis}", timeout=120, **login) as db,
     ):
         db.put("quorate:service:{web}:a", json.dumps({"host": "127.0.0.1", "port": int(node.http.split(":")[1])}))
-        with running(*QUORATE, "gateway", "/=web", *options):
+        with running(*QUORATE, "mesh", "gateway", "/=web", *options):
             expect(lambda: get(f"{front}/live").is_success)

@@ -274,7 +274,7 @@ def test_a_task_that_kills_every_worker_is_repeated_and_then_fails(probe):
 def test_the_permissions_in_the_documentation_are_enough(make_cluster, quorate_command, tmp_path):
     (cluster := make_cluster(1)).start()
     line = re.search(r"--new-password (.*)", (SHOP.parents[1] / "docs" / "sql/django.md").read_text())[1]
-    done = quorate_command("users", "set", "--at", cluster.at, "web", ">secret", *shlex.split(line))
+    done = quorate_command("security", "users", "set", "--at", cluster.at, "web", ">secret", *shlex.split(line))
     assert done.returncode == 0, done.stderr
     probe = Project(PROBE, "settings", f"quorate://web:secret@{cluster.at}/app", tmp_path)
     code = """if True:

@@ -110,7 +110,7 @@ def test_a_shell_has_real_queues_before_its_first_query(shared_cluster, tmp_path
 
 @pytest.mark.parametrize(("login", "user"), [("", "web"), ("web:secret@", "other")])
 def test_site_and_worker_have_one_login(shared_cluster, quorate_command, tmp_path, login, user):
-    done = quorate_command("users", "set", "--at", shared_cluster.at, "web", ">secret", "on", "+@all", "~*")
+    done = quorate_command("security", "users", "set", "--at", shared_cluster.at, "web", ">secret", "on", "+@all", "~*")
     assert done.returncode == 0, done.stderr
     project = Project(PROBE, "worker_settings", f"quorate://{login}{shared_cluster.at}/app", tmp_path)
     project.environment |= {"QUORATE_USER": user, "QUORATE_PASSWORD": "secret"}

@@ -36,7 +36,7 @@ def test_a_fetch_gets_the_chunks_of_a_gateway_and_refuses_bad_input(make_cluster
     options = [f"--listen={address}", f"--at={cluster.at}", f"--nodes={cluster.nodes[1].http}", "--share=127.0.0.1:0"]
     with (
         quorate.sync.connect(cluster.url, timeout=120) as db,
-        running(sys.executable, "-m", "quorate", "gateway", "/a=bucket:app", "/b=bucket:app", *options),
+        running(sys.executable, "-m", "quorate", "mesh", "gateway", "/a=bucket:app", "/b=bucket:app", *options),
         httpx.Client(timeout=60, transport=httpx.HTTPTransport(retries=8)) as web,
     ):
         db.objects("app").put("a/film", film)

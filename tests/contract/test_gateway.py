@@ -115,7 +115,7 @@ def mesh(tmp_path_factory):
     node, names = load_config(path).listen, ("local", "public", "outbound", "front", "rpc", "rpc_public")
     mesh = SimpleNamespace(node=node, service=Service(), **{name: free_address() for name in names})
     options = ["--nodes", node.http, "--mtls", *(directory / file for file in ("web.pem", "web.key", "ca.pem"))]
-    sidecar = [*QUORATE, "sidecar", "--at", node.redis, "--drain", "0", *options]
+    sidecar = [*QUORATE, "mesh", "sidecar", "--at", node.redis, "--drain", "0", *options]
 
     async def start():
         mesh.client = aiohttp.ClientSession(f"http://{mesh.front}", timeout=aiohttp.ClientTimeout(), **LARGE)
@@ -142,7 +142,7 @@ def mesh(tmp_path_factory):
         stack.enter_context(running(*sidecar, *web_options.split()))
         stack.enter_context(running(*sidecar, *f"rpc --port {mesh.rpc.port} --listen {mesh.rpc_public}".split()))
         routes = ["/=web", "/test.Shouter=rpc"]
-        stack.enter_context(running(*QUORATE, "gateway", *routes, "--listen", str(mesh.front), *options))
+        stack.enter_context(running(*QUORATE, "mesh", "gateway", *routes, "--listen", str(mesh.front), *options))
         mesh.run(until(lambda: answers(mesh.front)))
         mesh.run(until(lambda: answers(mesh.outbound)))
         yield mesh
@@ -261,7 +261,9 @@ async def test_more_than_1024_requests_can_be_open(mesh):
 @contextlib.asynccontextmanager
 async def plain_gateway(mesh, *options):
     front = free_address()
-    with running(*QUORATE, "gateway", "/=direct", "--listen", str(front), "--nodes", mesh.node.http, *options) as child:
+    with running(
+        *QUORATE, "mesh", "gateway", "/=direct", "--listen", str(front), "--nodes", mesh.node.http, *options
+    ) as child:
         await until(lambda: answers(front))
         yield front, child
 
@@ -285,7 +287,7 @@ async def check_stream(mesh, quiet_s):
 async def test_events_are_streamed_and_no_route_has_a_time_limit(mesh):
     await check_stream(mesh, 0)
     # The test below waits for the limits; this only reads them.
-    for command in ("gateway /=web", "sidecar web --port 1 --listen 127.0.0.1:2 --upstream web"):
+    for command in ("mesh gateway /=web", "mesh sidecar web --port 1 --listen 127.0.0.1:2 --upstream web"):
         config = json.loads(CliRunner().invoke(app, f"{command} --print").output)
         for listener in config["static_resources"]["listeners"]:
             manager = listener["filter_chains"][0]["filters"][0]["typed_config"]

@@ -89,7 +89,7 @@ def gateway(home, *options):
 
     common = ["/=web", "/open/admin=web", "--public", "/open", "--at", listen.redis, "--nodes", listen.http]
     tls = ["--tls", directory / "front.pem", directory / "front.key"]
-    with running(*QUORATE, "gateway", "--listen", str(front), *common, *tls, *options) as child:
+    with running(*QUORATE, "mesh", "gateway", "--listen", str(front), *common, *tls, *options) as child:
         while child.poll() is None:
             time.sleep(0.2)
             with contextlib.suppress(ConnectionError):

@@ -29,7 +29,7 @@ FILM = random.Random(1).randbytes(2 * CHUNK_BYTES + 5)
 def gateway(at, directory):
     address = free_address()
     with (
-        running(*QUORATE, "gateway", "/media=bucket:app", f"--listen={address}", f"--at={at.redis}", f"--nodes={at.http}", f"--cache-dir={directory}", "--max-age=60"),
+        running(*QUORATE, "mesh", "gateway", "/media=bucket:app", f"--listen={address}", f"--at={at.redis}", f"--nodes={at.http}", f"--cache-dir={directory}", "--max-age=60"),
         httpx.Client(base_url=f"http://{address}/media/", timeout=60, transport=httpx.HTTPTransport(retries=8)) as web,
     ):  # fmt: skip
         yield web

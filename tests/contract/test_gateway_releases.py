@@ -89,7 +89,7 @@ async def shop(node, faults, *options):
                 requests.add(task := asyncio.create_task(buy(front, name, 0.1 if fault == "abandoned" else None)))
                 task.add_done_callback(requests.discard)
 
-    command = ["gateway", *(f"/{name}={name}" for name in faults), "--listen", str(front), "--nodes", node.http]
+    command = ["mesh", "gateway", *(f"/{name}={name}" for name in faults), "--listen", str(front), "--nodes", node.http]
     async with contextlib.AsyncExitStack() as stack, asyncio.timeout(240):
         gateway = stack.enter_context(running(*QUORATE, *command, "--grace", "0", *options))
         db = await stack.enter_async_context(quorate.connect(f"quorate://{node.redis}", timeout=120))

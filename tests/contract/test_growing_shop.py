@@ -70,7 +70,7 @@ def test_the_shop_grows_under_load_and_loses_no_order(tmp_path, make_cluster, la
     orders = seller.stop()
 
     files = [word for node in cluster.nodes.values() for word in ("--config", node.path)]
-    output_of(launch("-m", "quorate", "move", "store", store, "--dir", tmp_path / "moved", *files))
+    output_of(launch("-m", "quorate", "cluster", "move", "store", store, "--dir", tmp_path / "moved", *files))
     for node in cluster.nodes.values():
         (tmp_path / "moved" / node.data.name).rename(node.data)
     cluster.start()
@@ -90,13 +90,13 @@ def test_the_shop_grows_under_load_and_loses_no_order(tmp_path, make_cluster, la
             words = (b"MEMBERS", b"ADD", b"%d" % node.number, node.peer.encode(), node.redis.encode())
             admin._loop.run(admin._inner.executor.admin(list(words)))
 
-    moving = command("move", "keys", "shop-keys")
+    moving = command("cluster", "move", "keys", "shop-keys")
     first_line = moving.stdout.readline()
     cluster.wait_for_leader().end(signal.SIGKILL)
     expect_in_time(moving.poll() is None, "a failure during the move")
     assert first_line.startswith("copying")
     assert "has the keys now" in output_of(moving)
-    assert "has the keys now" in output_of(command("move", "keys", "shop-tables"))
+    assert "has the keys now" in output_of(command("cluster", "move", "keys", "shop-tables"))
     with quorate.sync.connect(cluster.url, timeout=60) as db:
         sold_count = quorate.sql.open(db, "shop").execute("SELECT count(*) FROM orders").fetchone()[0]
         while seller.orders[-1] < sold_count + 5:

@@ -117,7 +117,7 @@ def test_the_command_line_and_the_metrics_show_keyspaces(cluster: Any, quorate_c
     assert shown.returncode == 0
     assert "carts: leaderless N=3 R=1 W=1, conflicts: lww, eventual" in shown.stdout
     assert sum(line.startswith("carts ") for line in shown.stdout.splitlines()) == 3
-    checked = quorate_command("keyspaces", "check", cluster.nodes[1].path)
+    checked = quorate_command("cluster", "keyspaces", "check", cluster.nodes[1].path)
     assert checked.returncode == 0, checked.stdout
     host, _, port = cluster.nodes[1].http.rpartition(":")
     with socket.create_connection((host, int(port)), timeout=5) as door:
@@ -129,7 +129,7 @@ def test_the_command_line_and_the_metrics_show_keyspaces(cluster: Any, quorate_c
 def test_repair_says_by_its_exit_status_whether_all_copies_agree(cluster: Any, quorate_command: Command) -> None:
     with client(cluster.nodes[1], 3) as carts:
         carts.set("repaired", 1)
-    whole = quorate_command("repair", "carts", "--at", cluster.nodes[2].redis)
+    whole = quorate_command("cluster", "repair", "carts", "--at", cluster.nodes[2].redis)
     assert whole.returncode == 0, whole.stdout + whole.stderr
     lines = whole.stdout.splitlines()
     assert lines[0].split() == ["node", "ranges", "agreed", "differed", "repaired", "unreachable"]
@@ -137,7 +137,7 @@ def test_repair_says_by_its_exit_status_whether_all_copies_agree(cluster: Any, q
     assert lines[4] == "all agreed"
     cluster.nodes[3].end()
     try:
-        part = quorate_command("repair", "carts", "--at", cluster.nodes[1].redis, "--timeout", 10)
+        part = quorate_command("cluster", "repair", "carts", "--at", cluster.nodes[1].redis, "--timeout", 10)
         assert part.returncode == 1
         assert [line.split()[0::5] for line in part.stdout.splitlines()[1:3]] == [["1", "3"], ["2", "3"]]
         assert part.stdout.splitlines()[3] == "not all agreed"
@@ -146,7 +146,7 @@ def test_repair_says_by_its_exit_status_whether_all_copies_agree(cluster: Any, q
         cluster.nodes[3].start()
         cluster.wait(cluster.nodes[3].status, "node 3")
         cluster.wait_for_leader()
-    refused = quorate_command("repair", "nowhere", "--at", cluster.nodes[1].redis, "--only")
+    refused = quorate_command("cluster", "repair", "nowhere", "--at", cluster.nodes[1].redis, "--only")
     assert refused.returncode == 3
     assert "there is no keyspace 'nowhere'" in refused.stderr
 
@@ -198,7 +198,7 @@ def test_the_last_node_serves_on_and_nothing_acknowledged_is_lost(make_cluster: 
     with client(cluster.nodes[1]) as raft:
         assert raft.set("k", "on raft again")
     cluster.nodes[2].end()
-    examined = quorate_command("doctor", cluster.nodes[2].data)
+    examined = quorate_command("cluster", "doctor", cluster.nodes[2].data)
     assert examined.returncode == 0, examined.stdout + examined.stderr
     assert "(carts): checkpoint of 302 cells, 0 hints; conflicts: lww; with the log 302 keys" in examined.stdout
     cluster.stop()
@@ -210,7 +210,7 @@ def test_the_last_node_serves_on_and_nothing_acknowledged_is_lost(make_cluster: 
 def save_all(cluster: Any, quorate_command: Command) -> list[Path]:
     files = [cluster.directory / f"{number}.snapshot" for number in cluster.nodes]
     for node, file in zip(cluster.nodes.values(), files, strict=True):
-        saved = quorate_command("snapshot", "save", node.data, file)
+        saved = quorate_command("cluster", "snapshot", "save", node.data, file)
         assert saved.returncode == 0, saved.stderr
         assert "302 copies of keyspace carts" in saved.stdout
     return files
@@ -222,14 +222,14 @@ def join_into(living: Any, files: list[Path], quorate_command: Command) -> None:
     with client(living.nodes[1], 3) as carts:
         assert carts.set("k0", "newer")
         assert carts.delete("k1") == 0
-        joined = quorate_command("snapshot", "join", *files, "--at", living.at, "--keyspace", "carts")
+        joined = quorate_command("cluster", "snapshot", "join", *files, "--at", living.at, "--keyspace", "carts")
         assert joined.returncode == 0, joined.stdout + joined.stderr
         assert "keyspace carts, node 1: 302 of 302 cells belong to it, 300 changed" in joined.stdout
         assert carts.mget("k0", "k1", "k299", "alone") == [b"newer", None, b"299", b"yes"]
-    again = quorate_command("snapshot", "join", *files, "--at", living.at)
+    again = quorate_command("cluster", "snapshot", "join", *files, "--at", living.at)
     assert again.returncode == 0, again.stdout + again.stderr
     assert "302 of 302 cells belong to it, 0 changed" in again.stdout
-    unknown = quorate_command("snapshot", "join", *files, "--at", living.at, "--keyspace", "nowhere")
+    unknown = quorate_command("cluster", "snapshot", "join", *files, "--at", living.at, "--keyspace", "nowhere")
     assert unknown.returncode == 2
     assert "contain no leaderless keyspace nowhere" in unknown.stderr
 
@@ -237,7 +237,7 @@ def join_into(living: Any, files: list[Path], quorate_command: Command) -> None:
 def restore_elsewhere(files: list[Path], fresh: Any, quorate_command: Command) -> None:
     """What all nodes held is there in a new cluster, and it goes on from there."""
     configs = [part for node in fresh.nodes.values() for part in ("--config", node.path)]
-    restored = quorate_command("snapshot", "restore", *files, *configs)
+    restored = quorate_command("cluster", "snapshot", "restore", *files, *configs)
     assert restored.returncode == 0, restored.stderr
     assert "keyspace carts: 302 keys, 0 tombstones, merged from 3 nodes: at least 3 of 3 copies" in restored.stdout
     fresh.start()
@@ -311,7 +311,7 @@ def test_members_come_and_go_with_their_ranges(make_cluster: Any, quorate_comman
     cluster.wait(lambda: node.text().count("is up"), "node 4")
     with client(node, 3) as carts, pytest.raises(redis.ResponseError, match="has not been added yet"):
         carts.get("k1")
-    added = quorate_command("members", "--at", at, "add", 4, node.peer, node.redis)
+    added = quorate_command("cluster", "members", "--at", at, "add", 4, node.peer, node.redis)
     assert added.returncode == 0, added.stderr
 
     def has_settled(version: int, *numbers: int) -> bool:
@@ -320,7 +320,7 @@ def test_members_come_and_go_with_their_ranges(make_cluster: Any, quorate_comman
     cluster.wait(lambda: has_settled(2, 1, 2, 3, 4), "new owners")
     leader = cluster.wait_for_leader()
     gone = next(number for number in (1, 2, 3) if number != leader.number)
-    removed = quorate_command("members", "--at", at, "remove", gone)
+    removed = quorate_command("cluster", "members", "--at", at, "remove", gone)
     assert removed.returncode == 0, removed.stderr
     cluster.nodes[gone].end(signal.SIGKILL)
     left = [number for number in (1, 2, 3, 4) if number != gone]
@@ -329,7 +329,9 @@ def test_members_come_and_go_with_their_ranges(make_cluster: Any, quorate_comman
         with client(cluster.nodes[number], 3) as carts:
             found = [carts.execute_command("QUORATE.ASK", "LEVEL", "ALL", "GET", f"k{place}") for place in range(200)]
             assert found == [b"%d" % place for place in range(200)]
-    refused = quorate_command("members", "--at", at, "remove", left[0] if left[0] != leader.number else left[1])
+    refused = quorate_command(
+        "cluster", "members", "--at", at, "remove", left[0] if left[0] != leader.number else left[1]
+    )
     assert refused.returncode == 1
     assert "too few for 3 replicas" in refused.stderr
 

@@ -141,7 +141,7 @@ def test_listings_and_the_console(old, size, run):
         assert f"{size.many:,}" in run("queues", "--at", old.at)
         assert run("workflows", "counts", "--at", old.at).count("running") == size.few
         assert run("workflows", "list", "--at", old.at).count("running") == size.some
-        assert run("doctor", "--keyspace", "shop", "--at", old.at) == "sound\n"
+        assert run("cluster", "doctor", "--keyspace", "shop", "--at", old.at) == "sound\n"
         for view in ("queues", "workflows", "runs", "runs?id=run7", "jobs?queue=mail&state=delayed"):
             assert old.show(f"/app/{view}")[view.partition("?")[0]]
         assert old.show("/overview")["queues"]
@@ -182,10 +182,10 @@ def is_archived(backups, time_us):
 
 
 def test_a_stopped_node_is_examined_packed_and_restored(old, new, size, run, tmp_path):
-    run("doctor", old.data)
+    run("cluster", "doctor", old.data)
     run("backup", "pack", old.data, tmp_path / "packed")
     run("backup", "create", tmp_path / "backups", "--from", tmp_path / "packed")
-    run("snapshot", "restore", tmp_path / "packed", "--config", new.config)
+    run("cluster", "snapshot", "restore", tmp_path / "packed", "--config", new.config)
     new.check(size)
 
 
@@ -214,7 +214,7 @@ def test_a_keyspace_and_a_database_are_copied(old, new, size, run, tmp_path):
 
 @pytest.mark.long
 def test_a_store_moves_to_a_cluster(old, new, size, run):
-    run("move", "store", old.data, "--dir", new.data.parent, "--config", new.config)
+    run("cluster", "move", "store", old.data, "--dir", new.data.parent, "--config", new.config)
     new.check(size)
 
 
@@ -225,7 +225,7 @@ def test_keys_move_into_ranges_and_a_queue_is_deleted(old, new, size, run):
             file.write(f'{name} = {{ placement.by = "range", prefix = "{prefix}", move_in = true }}\n')
     with new.running(), quorate.sync.connect(new.url, timeout=120) as db:
         for name in MOVED:
-            run("move", "keys", name, "--at", new.at)
+            run("cluster", "move", "keys", name, "--at", new.at)
         check_all(new.url, new.etcd, size)
         db.queue("mail").delete()
         assert "mail" not in db.queue_names()

@@ -30,7 +30,7 @@ def test_the_emptied_founder_of_a_grown_cluster_serves_nothing(make_cluster, quo
     later.start()
     cluster.wait(later.status, "second node")
     login = "--at", founder.redis, "--admin-password", ADMIN_PASSWORD
-    assert quorate_command("members", "add", "2", later.peer, later.redis, *login).returncode == 0
+    assert quorate_command("cluster", "members", "add", "2", later.peer, later.redis, *login).returncode == 0
     note = founder.path.with_suffix(".toml.grown")
     cluster.wait(note.exists, "note")
     founder.end()
@@ -180,7 +180,9 @@ def test_a_change_of_members_says_that_it_waits_for_a_leader(make_cluster, run_m
     cluster.wait(lambda: (cluster.nodes[1].status() or {}).get("why_no_leader"), "loss of the leader")
     monkeypatch.setitem(access.Access.ask.__kwdefaults__, "timeout", 2.1)
     monkeypatch.setattr(access, "KNOCK_TIMEOUT_S", 2)
-    done = run_main("members", "remove", 2, "--at", cluster.nodes[1].redis, "--admin-password", ADMIN_PASSWORD)
+    done = run_main(
+        "cluster", "members", "remove", 2, "--at", cluster.nodes[1].redis, "--admin-password", ADMIN_PASSWORD
+    )
     assert done.returncode == 1
     assert "node 1 knows no leader: " in done.stderr
     assert "no leader, so nothing was done" in done.stderr

@@ -39,7 +39,7 @@ def run(tmp_path):
         if program is None and "command" in options:
             command = options.pop("command")
         elif program is None:
-            command = (sys.executable, "-m", "quorate", "maelstrom-node", "--workload", workload)
+            command = (sys.executable, "-m", "quorate", "lab", "maelstrom-node", "--workload", workload)
             # On a busy machine, slow followers must not cause elections.
             command += ("--election-timeout-ms", "1000")
         else:
@@ -95,7 +95,7 @@ def test_nodes_are_initialised_despite_message_loss(run):
 
 def test_crdts_answer_during_every_fault_and_converge(run):
     """An isolated node continues to answer. Its acknowledged changes survive a crash and reach all nodes."""
-    command = (sys.executable, "-m", "quorate", "maelstrom-node", "--workload", "pn-counter", "--design", "crdt")
+    command = (sys.executable, "-m", "quorate", "lab", "maelstrom-node", "--workload", "pn-counter", "--design", "crdt")
     result, text = run(
         "pn-counter",
         command=command,

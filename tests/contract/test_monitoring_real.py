@@ -122,7 +122,9 @@ def test_an_incident_file_is_written_without_a_quorum_and_has_no_secrets(make_cl
     other = tmp_path / "other.log"
     other.write_text(f'prefix {json.dumps(event)}\n{{"time": torn\n2001-01-01T00:00:00.000+00:00 INFO old: hidden\n')
     logs = [f"--log={path}" for path in (first.log, cluster.nodes[2].log, other)]
-    result = CliRunner().invoke(app, ["incident", str(file), "--at", first.redis, "--admin-password", "tests", *logs])
+    result = CliRunner().invoke(
+        app, ["cluster", "incident", str(file), "--at", first.redis, "--admin-password", "tests", *logs]
+    )
     for line in ("node 1 of cluster", "node 2 of cluster", "node 7 INFO as JSON"):
         assert file.read_text().count(line) == 1
     assert re.search(r"free MiB\n +\d\d:\d\d( +[\d,.]+){6}\n", file.read_text())

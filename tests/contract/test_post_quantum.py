@@ -114,7 +114,9 @@ def test_a_gateway_uses_it_with_browsers_and_with_nodes(site, files):
             f"--authority={files[2]}",
         ]
         options += [f"--certificate={files[0]}", f"--key={files[1]}"]
-        with running(*QUORATE, "gateway", "/=web", f"--listen={address}", "--grace=0", "--tls", *files[:2], *options):
+        with running(
+            *QUORATE, "mesh", "gateway", "/=web", f"--listen={address}", "--grace=0", "--tls", *files[:2], *options
+        ):
             with node.accept()[0] as connection:
                 answer = hello_of(server_context(*files), read_record(connection), server_side=True)
             node.close()

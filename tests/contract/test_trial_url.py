@@ -104,6 +104,7 @@ def test_a_running_server_is_tested_and_left_unchanged(
 @pytest.mark.parametrize("scheme", ["redis", "quorate", "http", "postgres", "zookeeper", "nats"])
 def test_an_unreachable_address_is_named(run_main: Any, tmp_path: Path, scheme: str) -> None:
     end = run_main(
+        "lab",
         "trial",
         "--system",
         f"{scheme}://ann:secret@127.0.0.1:9" if scheme in {"redis", "nats"} else f"{scheme}://127.0.0.1:9",

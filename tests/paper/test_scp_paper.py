@@ -173,5 +173,5 @@ EXAMPLE = (Path(__file__).parents[2] / "examples" / "trust.toml").read_text()
 )
 def test_trust_check_gives_a_verdict_and_a_witness(tmp_path, text, steps, status, words):
     (tmp_path / "trust.toml").write_text(text)
-    result = CliRunner().invoke(app, ["trust", "check", str(tmp_path / "trust.toml"), "--steps", str(steps)])
+    result = CliRunner().invoke(app, ["lab", "trust", "check", str(tmp_path / "trust.toml"), "--steps", str(steps)])
     assert (result.exit_code, words in result.output) == (status, True), result.output

@@ -34,7 +34,7 @@ def test_each_outcome_of_check_has_its_status(tmp_path, monkeypatch, capsys, tex
     path = tmp_path / "history.jsonl"
     if text is not None:
         path.write_text(text, "utf-8")
-    monkeypatch.setattr("sys.argv", ["quorate", "check", str(path), *options])
+    monkeypatch.setattr("sys.argv", ["quorate", "lab", "check", str(path), *options])
     with pytest.raises(SystemExit) as caught:
         main()
     assert (caught.value.code or 0) == status

@@ -18,7 +18,7 @@ from quorate.kernel.errors import UsageError
     ],
 )
 def test_an_option_that_a_scope_ignores_is_refused(arguments, words):
-    result = CliRunner().invoke(app, ["explore", *arguments])
+    result = CliRunner().invoke(app, ["lab", "explore", *arguments])
     assert isinstance(result.exception, UsageError)
     assert words in str(result.exception)
     assert result.exception.exit_status == 3

@@ -47,6 +47,6 @@ def test_the_first_fault_of_all_keys_is_reported_with_its_line(tmp_path, options
         rows.append({"process": 0, "type": "ok", "f": f, "key": key, "value": value})
     path = tmp_path / "history.jsonl"
     path.write_text("\n\n".join(json.dumps(row) for row in rows), "utf-8")
-    result = CliRunner().invoke(app, ["check", str(path), *options])
+    result = CliRunner().invoke(app, ["lab", "check", str(path), *options])
     assert result.exit_code == 1
     assert '→ line 11: process 0: read of key "y" answered 1' in result.stdout

@@ -120,16 +120,18 @@ def test_only_an_unchanged_proof_verifies(tmp_path):
         Proof.from_json(b"{}")
     (tmp_path / "proof").write_bytes(proof.to_json())
     (tmp_path / "members").write_text("".join(f'public.{node} = "{key}"\n' for node, key in PUBLIC.items()))
-    verified = CliRunner().invoke(app, f"audit verify {tmp_path}/proof --members {tmp_path}/members --cluster sim")
+    verified = CliRunner().invoke(
+        app, f"security audit verify {tmp_path}/proof --members {tmp_path}/members --cluster sim"
+    )
     assert '"number": 550, "author": 1' in verified.output
 
 
 def test_new_keys_make_a_configuration_and_are_private(tmp_path):
-    members = "".join(CliRunner().invoke(app, f"keys new {node} {tmp_path}/{node}").output for node in KEYS)
+    members = "".join(CliRunner().invoke(app, f"security keys new {node} {tmp_path}/{node}").output for node in KEYS)
     head = 'node = 1\ndata = "d"\naudit = true\nreplication.by = "pbft"\n' + "".join(
         f'peers.{n} = "h:{n}"\n' for n in KEYS
     )
-    assert CliRunner().invoke(app, f"keys new 1 {tmp_path}/1").exit_code == 1
+    assert CliRunner().invoke(app, f"security keys new 1 {tmp_path}/1").exit_code == 1
     assert load(head + (tmp_path / "1").read_text() + members).audit
     assert (tmp_path / "1").stat().st_mode & 0o077 == 0
 

@@ -19,7 +19,21 @@ SEEDS = 24
 
 def command(path: Path) -> list[str]:
     return [
-        *(sys.executable, "-m", "quorate", "sim", "--level", "core", "--span", "3", "--bug", BUG, "--shrunk", "0"),
+        *(
+            sys.executable,
+            "-m",
+            "quorate",
+            "lab",
+            "sim",
+            "--level",
+            "core",
+            "--span",
+            "3",
+            "--bug",
+            BUG,
+            "--shrunk",
+            "0",
+        ),
         *("--seeds", str(SEEDS), "--seeds-per-job", "2", "--on", "local:2", "--results", str(path)),
     ]
 

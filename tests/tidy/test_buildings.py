@@ -15,7 +15,7 @@ from quorate.api import SyncDatabase
 from quorate.api.blocking.services import SyncServices
 from quorate.base.common.commands import Command, Hold, transaction
 from quorate.base.common.key_positions import POSITIONS, routing_keys
-from quorate.moved import MOVED
+from quorate.kernel.stored_names import MOVED
 from quorate.node.store import COMMANDS, named_keys
 from quorate.node.store.commands import stored_keys
 from quorate.services import Client
@@ -39,8 +39,8 @@ def test_no_import_is_hidden_from_that_check():
     assert [file.name for file in files if 'import_module("quorate' in file.read_text(encoding="utf-8")] == []
 
 
-def test_only_the_files_for_type_checkers_are_hidden_by_an_old_path(imports):
-    assert {old for old in MOVED if f"quorate.{old}" in imports} == {"doors", "env", "lab.prove", "runtime", "store"}
+def test_no_module_has_a_path_that_stored_names_lead_away_from(imports):
+    assert {old for old in MOVED if f"quorate.{old}" in imports} == set()
 
 
 def test_every_package_has_a_layer(imports):

@@ -34,7 +34,6 @@ KINDS |= {ast.Attribute, ast.Call, ast.keyword, ast.Constant}
 
 # The number of lines that inspect or patch. It may only fall: use an argument, a decorator or a setting instead.
 LINE_COUNTS = {
-    "__init__.py": 1,
     "api/celery_scheme.py": 1,
     "api/lease_keeper.py": 2,
     "celery/health.py": 1,
@@ -46,7 +45,6 @@ LINE_COUNTS = {
     "client/tracing.py": 1,
     "base/datatypes/untracked.py": 1,
     "base/datatypes/values.py": 1,
-    "deprecated/parts.py": 2,
     "django/internals.py": 4,
     "django/migration_lock.py": 1,
     "django/older/dialect.py": 1,
@@ -55,10 +53,8 @@ LINE_COUNTS = {
     "django/postgresql/validation.py": 4,
     "django/tasks/shared_loop.py": 3,
     "django/tickets/on_commit.py": 2,
-    "kernel/deprecation.py": 7,
     "kernel/exports.py": 3,
     "kernel/processes.py": 1,
-    "moved.py": 1,
     "base/payloads/reader.py": 1,
     "base/runtime/green_loop.py": 3,
     "base/runtime/outlets.py": 1,

@@ -23,7 +23,6 @@ IMPORTED_BY_MODULE = (
         "client.store_time",
         "client.transaction",
         "kernel.annotations",
-        "kernel.deprecation",
         "kernel.errors",
         "kernel.exports",
         "kernel.file_kinds",
@@ -31,6 +30,7 @@ IMPORTED_BY_MODULE = (
         "lab.demo.rows",
         "lab.demo.run",
         "kernel.processes",
+        "kernel.stored_names",
         "races.finder",
         "runtime.encryption",
         "server.problems",
@@ -225,8 +225,8 @@ def test_packages_are_imported_by_their_front_door() -> None:
     found = []
     for path in source_files():
         own = inner_parts(path.relative_to(SOURCE).parts)[0]
-        if path.relative_to(SOURCE).parts[:2] == ("lab", "museum") or own == "deprecated":
-            continue  # they plant bugs in private parts of other packages, or keep old names of such parts
+        if path.relative_to(SOURCE).parts[:2] == ("lab", "museum"):
+            continue  # they plant bugs in private parts of other packages
         for node in statements(tree_of(path)):
             if isinstance(node, ast.ImportFrom) and node.module and node.module.startswith("quorate."):
                 parts = inner_parts(node.module.split(".")[1:])

@@ -6,7 +6,6 @@ All three return the same `Client`. `quorate.sync` is the synchronous version fo
 from typing import TYPE_CHECKING
 
 from quorate.kernel import maybe_defer_imports
-from quorate.kernel.deprecation import keep_old_names
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.api.asynchronous import Member, connect, join, open_, open_member
@@ -57,5 +56,3 @@ __all__ = [
     "parse_url",
     "shared_client",
 ]
-
-keep_old_names(__name__)

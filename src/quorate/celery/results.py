@@ -22,6 +22,7 @@ from quorate.celery.broker import Broker, broker_at
 from quorate.celery.chord_counts import ChordCount
 from quorate.client import Database
 from quorate.kernel.errors import Conflict, TimedOut, UsageError
+from quorate.kernel.stored_names import current_path
 from quorate.services import OUTAGES, RETRY_S, to_seconds
 
 log = logging.getLogger("quorate.celery")
@@ -68,6 +69,12 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
 
     def __reduce__(self, args: tuple[object, ...] = (), kwargs: dict[str, Any] | None = None) -> Any:
         return super().__reduce__(args, {**(kwargs or {}), "url": self.url, "expires": self.expires})
+
+    def exception_to_python(self, exc: Any) -> Any:
+        """Return the exception of a stored failure, also if its class has moved since an earlier release stored it."""
+        if isinstance(exc, dict) and isinstance(module := exc.get("exc_module"), str):
+            exc = exc | {"exc_module": current_path(module)}
+        return super().exception_to_python(exc)
 
     def get(self, key: bytes) -> bytes | None:
         """Return the value of a key, or None."""

@@ -26,7 +26,6 @@ from quorate.check.history import (
 from quorate.check.linear import Stream, brute_force, check, check_stream
 from quorate.check.models import MODELS, Model, ModelError, model_named
 from quorate.check.summary import BUDGET_ALL, refutes
-from quorate.kernel.deprecation import keep_old_names
 
 if not __debug__:  # a verdict would hold without having been checked
     raise ImportError("quorate.check needs assertions: do not run it with python -O or PYTHONOPTIMIZE")
@@ -64,5 +63,3 @@ __all__ = [
     "weak",
     "workloads",
 ]
-
-keep_old_names(__name__)

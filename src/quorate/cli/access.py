@@ -162,23 +162,13 @@ def access_of_directory(directory: Path) -> Access:
     return _with_admin_password(access, options["admin_password"])
 
 
-def for_admin_with_old_login(command: Command) -> Command:
-    """Do the same for an administrative command that also accepts the deprecated option --password."""
-    option = Annotated[str, typer.Option("--password", envvar="QUORATE_PASSWORD", hidden=True)]
-    return _with_options(command, {**_COMMON, **_ADMIN_LOGIN, "password": (option, "")})
-
-
 def _with_options(command: Command, options: dict[str, tuple[Any, str]]) -> Command:
     signature = inspect.signature(command)
 
     @functools.wraps(command)
     def run(**values: Any) -> None:
         login = {name: values.pop(name) for name in options}
-        at, has_old_login = login.pop("at"), {"password", "admin_password"} <= login.keys()
-        from quorate.kernel.deprecation import old_code
-
-        if has_old_login and old_code("cli").run_as_default_user(command, at, login, values):
-            return
+        at = login.pop("at")
         if (admin_password := login.pop("admin_password", None)) is None:
             access = Access(at, login)
         else:

@@ -95,29 +95,20 @@ _COMMANDS: Final[dict[str, tuple[str, str | dict[str, str]]]] = {
     ),
 }
 """Command → its line in --help, and module:name of its function or `typer.Typer` in this package, or its members."""
-_GROUPS: Final = {name: members for name, (_, members) in _COMMANDS.items() if isinstance(members, dict)}
-_UNGROUPED: Final = {name: target for members in _GROUPS.values() for name, target in members.items()}
-"""The members of the groups also run without the name of their group, as in earlier releases."""
 
 
 @cache
-def _load(name: str, path: str, *, hidden: bool = False) -> Any:
+def _load(name: str, path: str) -> Any:
     target = pkgutil.resolve_name(f"quorate.cli.{path}")
-    if name == "bench":
-        from quorate.kernel.deprecation import old_code
-
-        target = old_code("cli").with_benchmarks(target)
     parent = typer.Typer(pretty_exceptions_enable=False)
     if isinstance(target, typer.Typer):
-        parent.add_typer(target, name=name, hidden=hidden)
+        parent.add_typer(target, name=name)
     else:
-        parent.command(name, hidden=hidden)(target)
+        parent.command(name)(target)
     return typer.main.get_group(parent).commands[name]
 
 
 def _load_first_word(name: str) -> Any:
-    if name in _UNGROUPED:
-        return _load(name, _UNGROUPED[name], hidden=True)
     summary, target = _COMMANDS[name]
     if isinstance(target, str):
         return _load(name, target)
@@ -151,7 +142,7 @@ class _Group(TyperGroup):
 
 class _Root(_Group):
     def __init__(self, **options: Any) -> None:
-        super().__init__([*_COMMANDS, *_UNGROUPED], _load_first_word, **options)
+        super().__init__(_COMMANDS, _load_first_word, **options)
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         """Fit the help into 24 lines of 80 columns, and import no command for it."""
@@ -161,7 +152,7 @@ class _Root(_Group):
             echo(f"  {name:<11}{summary}")
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
-        ctx.meta["quorate.statuses"] = statuses_of(args, _GROUPS)
+        ctx.meta["quorate.statuses"] = statuses_of(args)
         return super().parse_args(ctx, args)
 
     def invoke(self, ctx: Any) -> Any:

@@ -426,7 +426,6 @@ def _schedule(every: str) -> Callable[[float], float]:
     return lambda time_s: replace(plan, after_ms=round(time_s * 1_000)).next_tick().timestamp()
 
 
-@app.command("save", hidden=True)  # its name in version 0.1
 @app.command()
 @for_clients
 def export(

@@ -11,7 +11,7 @@ from rich.table import Column, Table
 
 from quorate.base.common.backend import Problem
 from quorate.cli import status_json
-from quorate.cli.access import Access, for_admin, for_admin_with_old_login, for_clients, is_wrong_login
+from quorate.cli.access import Access, for_admin, for_clients, is_wrong_login
 from quorate.cli.console import Console
 from quorate.cli.output import echo
 from quorate.cli.problems import cluster_ids, find_problems, line_of
@@ -236,7 +236,7 @@ def _shown(value: bytes | int) -> str:
 
 
 @members.command("add")
-@for_admin_with_old_login
+@for_admin
 def add_member(
     node: Annotated[int, typer.Argument(help="Id of the new node, never used before.")],
     peer: Annotated[str, typer.Argument(help="Its peer address, host:port.")],
@@ -306,7 +306,7 @@ def add_edge(
 
 
 @members.command("remove")
-@for_admin_with_old_login
+@for_admin
 def remove_member(
     node: Annotated[int, typer.Argument(help="Id of the node.")],
     access: Access,
@@ -317,7 +317,7 @@ def remove_member(
     echo(f"node {node} is no longer a member")
 
 
-@for_admin_with_old_login
+@for_admin
 def transfer_leader(node: Annotated[int, typer.Argument(help="Id of the new leader.")], access: Access) -> None:
     """Transfer leadership to a node, for example before maintenance."""
     access.ask(b"TRANSFER", str(node).encode(), timeout=ASK_TIMEOUT_S)

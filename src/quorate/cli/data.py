@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from quorate.cli.access import Access, for_admin_with_old_login, for_clients
+from quorate.cli.access import Access, for_admin, for_clients
 from quorate.cli.backup_options import BackupKey
 from quorate.cli.console import Console
 from quorate.cli.output import echo
@@ -74,7 +74,7 @@ def restore(
 
 
 @snapshot.command("join")
-@for_admin_with_old_login
+@for_admin
 def join(
     files: Annotated[list[Path], typer.Argument(help="Snapshots of one cluster.")],
     access: Access,

@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 from rich.table import Table
 
-from quorate.cli.access import KNOCK_TIMEOUT_S, Access, for_admin_with_old_login, for_clients
+from quorate.cli.access import KNOCK_TIMEOUT_S, Access, for_admin, for_clients
 from quorate.cli.console import Console
 from quorate.kernel import BadText
 from quorate.kernel.errors import ConfigError, QuorateError, UsageError
@@ -89,7 +89,7 @@ def _root() -> None:
     """Check the declared keyspaces."""
 
 
-@for_admin_with_old_login
+@for_admin
 def repair(
     keyspace: Annotated[str, typer.Argument(help="Name of a leaderless keyspace.")],
     access: Access,

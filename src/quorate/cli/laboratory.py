@@ -79,7 +79,6 @@ def league(
 
 
 def bench(
-    context: typer.Context,
     systems: Annotated[
         str,
         typer.Option(help="quorate, etcd, redis or a protocol, such as chain; the first is compared with the rest."),
@@ -91,8 +90,6 @@ def bench(
     value_bytes: Annotated[int, typer.Option(help="Size of a value in bytes.", min=1)] = 256,
 ) -> None:
     """Compare local three-node clusters: rates, latencies, and ratios for each pair."""
-    if context.invoked_subcommand is not None:
-        return
     from quorate.lab import BenchOptions, run_bench
 
     options = BenchOptions(

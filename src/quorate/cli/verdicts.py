@@ -6,7 +6,7 @@ Python, typer and rich all exit with 1 after an exception or a broken pipe. For 
 import os
 import sys
 import traceback
-from collections.abc import Container, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple, TextIO
@@ -31,45 +31,42 @@ class Statuses(NamedTuple):
 _CHECKER: Final = Statuses(usage=3)
 _CHANGE: Final = Statuses(kept=("IndefiniteError",))
 COMMANDS: Final = {
-    "check": _CHECKER,
-    "explore": _CHECKER,
+    "lab check": _CHECKER,
+    "lab explore": _CHECKER,
     "prove": _CHECKER,
     "demo": _CHECKER,
-    "trust check": _CHECKER,
-    "trial": _CHECKER,
-    "league": _CHECKER,
-    "maelstrom-run": _CHECKER,
-    "sim": Statuses(error=4),  # 3: a coverage mark was missed
-    "museum run": Statuses(),
-    "museum measure": Statuses(),
-    "health": Statuses(),
+    "lab trust check": _CHECKER,
+    "lab trial": _CHECKER,
+    "lab league": _CHECKER,
+    "lab maelstrom-run": _CHECKER,
+    "lab sim": Statuses(error=4),  # 3: a coverage mark was missed
+    "lab museum run": Statuses(),
+    "lab museum measure": Statuses(),
+    "cluster health": Statuses(),
     "status": Statuses(),
     "postgresql status": Statuses(),
-    "doctor": Statuses(kept=("Corrupt", "ForeignData")),
-    "keyspaces check": Statuses(kept=("ConfigError",)),
-    "audit verify": Statuses(kept=("Refused",)),
-    "trail verify": Statuses(kept=("Corrupt",)),
+    "cluster doctor": Statuses(kept=("Corrupt", "ForeignData")),
+    "cluster keyspaces check": Statuses(kept=("ConfigError",)),
+    "security audit verify": Statuses(kept=("Refused",)),
+    "security trail verify": Statuses(kept=("Corrupt",)),
     "backup search": Statuses(),
     "backup verify": Statuses(kept=("Corrupt",)),
     "backup test": Statuses(),
-    "move keys": Statuses(),
+    "cluster move keys": Statuses(),
     "import": Statuses(),
     "export": Statuses(),
-    "release start": _CHANGE,
-    "release run": _CHANGE,
-    "repair": _CHANGE,
-    "snapshot join": _CHANGE,
+    "mesh release start": _CHANGE,
+    "mesh release run": _CHANGE,
+    "cluster repair": _CHANGE,
+    "cluster snapshot join": _CHANGE,
     "backup merge": _CHANGE,
 }
-"""The commands, without the name of their group."""
 
 
-def statuses_of(arguments: Sequence[str], groups: Container[str]) -> Statuses | None:
+def statuses_of(arguments: Sequence[str]) -> Statuses | None:
     """Return the statuses of the command in a command line; None if its exit status is not a verdict."""
     words = [word for word in arguments if not word.startswith("-")]
-    if words and words[0] in groups:
-        del words[0]
-    return COMMANDS.get(" ".join(words[:1])) or COMMANDS.get(" ".join(words[:2]))
+    return next(filter(None, (COMMANDS.get(" ".join(words[:count])) for count in (1, 2, 3))), None)
 
 
 @contextmanager

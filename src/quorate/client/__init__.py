@@ -30,7 +30,6 @@ from quorate.client.values import Key, Value, encode_value, to_bytes, value_read
 from quorate.client.watch import Watch
 from quorate.client.wire import NO_REPLY, Connection, encode_request, new_reader
 from quorate.client.wire import PushNotification as PushNotification
-from quorate.kernel.deprecation import keep_old_names
 
 __all__ = [
     "CLOSE_GRACE_S",
@@ -99,5 +98,3 @@ __all__ = [
     "transactional",
     "value_reader",
 ]
-
-keep_old_names(__name__)

@@ -19,7 +19,6 @@ from quorate.base.env import Env, Tracer, error_type
 from quorate.client.binding import Binding, abandon
 from quorate.client.executor import Consistency, KeyChange, check_lengths
 from quorate.client.tracing import is_tracing, request_span
-from quorate.kernel.deprecation import old_code
 from quorate.kernel.errors import NotLeader, from_code
 
 _ATTEMPT_COUNT_MAX = 5
@@ -29,16 +28,14 @@ _ATTEMPT_COUNT_MAX = 5
 class LocalExecutor:
     """Runs commands on a node in this process."""
 
-    def __init__(
-        self, node: Backend, env: Env | None = None, tracer: Tracer | None = None, *, is_bound: bool = False
-    ) -> None:
+    def __init__(self, node: Backend, env: Env, tracer: Tracer | None = None, *, is_bound: bool = False) -> None:
         # With `is_bound`, only the loop that is running now may use the node.
         self.binding = Binding()
         self._check = self.binding.check if is_bound else lambda: None
         self._check()
         self._tracer = tracer
         self.node = node
-        self.env: Env = env or old_code("store").env_of(node)
+        self.env = env
         self.rng = self.env.rng
         # Listeners of open watches.
         self._listeners: dict[Callable[[KeyChange | None], None], None] = {}

@@ -10,7 +10,6 @@ from typing import Any, Final, Protocol, cast
 from quorate.base.env import Address, Streams
 from quorate.client.identity import cluster_id_in
 from quorate.client.tracing import request_span
-from quorate.kernel.deprecation import warn_deprecated
 from quorate.kernel.errors import ConnectionLost, QuorateError, Refused, TimedOut, Unreachable, from_code
 
 NO_REPLY = object()
@@ -77,13 +76,11 @@ def hello(user: str, password: str, name: str = "") -> list[bytes]:
 class Connection(asyncio.Protocol):
     """A connection to one node. A request fails with a definite error if nothing was sent, else an indefinite one."""
 
-    def __init__(self, on_push: Callable[[list[Any]], None] | None = None) -> None:
-        if on_push is not None:
-            warn_deprecated("the argument on_push", "the attribute Connection.on_push")
+    def __init__(self) -> None:
         self.is_open = False
         # Called once when the connection ends, unless cleared.
         self.on_lost: Callable[[], None] | None = None
-        self.on_push = on_push
+        self.on_push: Callable[[list[Any]], None] | None = None
         self.address: Address | None = None
         # The socket address to which that has led.
         self.peer: tuple[Any, ...] | None = None
@@ -106,11 +103,10 @@ class Connection(asyncio.Protocol):
         user: str = "default",
         password: str = "",
         tls: ssl.SSLContext | None = None,
-        on_push: Callable[[list[Any]], None] | None = None,
         name: str = "",
     ) -> "Connection":
         """Connect and log in. Raise Unreachable, or the node's error."""
-        connection = cls() if on_push is None else cls(on_push)
+        connection = cls()
         connection.address = address
         try:
             await streams.connect(address, lambda: connection, tls=tls)

@@ -41,7 +41,6 @@ from quorate.clocks.ntp_packet import PACKET_BYTES, Mode, NTPPacket, from_ntp, t
 from quorate.clocks.order import Order
 from quorate.clocks.siblings import SiblingReport, Stamping, measure_siblings
 from quorate.clocks.vectors import ACTOR_MAX, BadActor, BadCounter, Dot, VectorClock, VersionVector, checked_actor
-from quorate.kernel.deprecation import keep_old_names
 
 __all__ = [
     "ACTOR_MAX",
@@ -94,5 +93,3 @@ __all__ = [
     "to_svg",
     "to_text",
 ]
-
-keep_old_names(__name__)

@@ -43,7 +43,6 @@ from quorate.crdt.ot_json import DeleteAt, Drop, InsertAt, JSONOperation, Put
 from quorate.crdt.ot_text import Delete, Insert, Mismatch, Retain, Side, TextOperation
 from quorate.crdt.parts import Deleted, Run, SequenceDelta
 from quorate.crdt.sequence import BadPosition, ReplicatedList, Text
-from quorate.kernel.deprecation import keep_old_names
 
 __all__ = [
     "CRDT",
@@ -100,5 +99,3 @@ __all__ = [
     "TwoPhaseSet",
     "WrongCRDT",
 ]
-
-keep_old_names(__name__)

@@ -2,6 +2,7 @@
 
 import contextlib
 import functools
+import io
 import logging
 import pickle
 from collections.abc import Iterable, Iterator, Mapping
@@ -16,6 +17,7 @@ from quorate.django import cache_copies, cache_keys, internals
 from quorate.django.cache_outages import OUTAGE_ERRORS, failing_fast
 from quorate.django.locations import Location, locate_service
 from quorate.kernel.errors import Refused
+from quorate.kernel.stored_names import Unpickler
 from quorate.services import Copy, KeyCopies
 
 log = logging.getLogger("quorate.cache")
@@ -42,7 +44,7 @@ def _encode(value: object) -> bytes:
 
 
 def _decode(data: bytes) -> Any:
-    return pickle.loads(data) if data.startswith(pickle.PROTO) else int(data)
+    return Unpickler(io.BytesIO(data)).load() if data.startswith(pickle.PROTO) else int(data)
 
 
 def _read(db: SyncDatabase, *args: bytes) -> Any:

@@ -2,7 +2,6 @@
 
 from typing import TYPE_CHECKING
 
-from quorate.kernel.deprecation import keep_old_names
 from quorate.kernel.exports import maybe_defer_imports
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
@@ -130,5 +129,3 @@ __all__ = [
     "seconds",
     "unseal",
 ]
-
-keep_old_names(__name__)

@@ -1,6 +1,6 @@
 """Loads names and methods on their first use, so that a process imports only the parts that it runs.
 
-Released programs import from packages such as `quorate.services`, and call all services as methods of one client.
+Programs import from packages such as `quorate.services`, and call all services as methods of one client.
 Without this module, `connect` and one `get` would load over 800 of our modules instead of under 120, and take four
 times as long. A package's own source is read because type checkers need those statements anyway, and a second
 table of the same names could differ from them. That takes 3 ms in all.

@@ -22,7 +22,7 @@ maelstrom   nodes and tests that speak Maelstrom's protocol
 jobs        runs any of this on other processes and machines
 charts      pictures of results, as SVG and as text
 
-The tools for a user's own code are in `quorate.races`. `prove.py` is only their earlier path, for type checkers.
+The tools for a user's own code are in `quorate.races`.
 """
 
 from typing import TYPE_CHECKING

@@ -33,7 +33,6 @@ Limits and deviations:
 - The plan of a `Directory` covers its table; `default_plan` covers the ring.
 """
 
-from quorate.kernel.deprecation import keep_old_names
 from quorate.placement.anchor import AnchorHash
 from quorate.placement.bounded import BoundedLoad
 from quorate.placement.comparison import (
@@ -100,5 +99,3 @@ __all__ = [
     "repair_fanout",
     "replica_sets",
 ]
-
-keep_old_names(__name__)

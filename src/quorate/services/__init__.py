@@ -6,7 +6,6 @@ Every service owns its work through a tenure (`client/locks.py`), so a process t
 from typing import TYPE_CHECKING
 
 from quorate.kernel import maybe_defer_imports
-from quorate.kernel.deprecation import keep_old_names
 
 if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.base.common.instances import Instance, check_label
@@ -160,5 +159,3 @@ __all__ = [
     "workflow_page",
     "workflows",
 ]
-
-keep_old_names(__name__)

@@ -12,7 +12,6 @@ Worlds outside `simulate` keep the tasks of dead programs, because collecting th
 run long searches in short-lived processes, as campaigns do.
 """
 
-from quorate.kernel.deprecation import keep_old_names
 from quorate.sim.audit import Diverged, audit
 from quorate.sim.audit_log import StepLog
 from quorate.sim.choices import Choices, Stream
@@ -144,5 +143,3 @@ __all__ = [
     "shrink_trial",
     "simulate",
 ]
-
-keep_old_names(__name__)

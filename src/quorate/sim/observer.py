@@ -2,12 +2,8 @@
 
 from collections import deque
 from collections.abc import Callable, Hashable, Sequence
-from functools import partial
 from typing import TYPE_CHECKING, Final
 
-import msgspec
-
-from quorate.kernel.deprecation import warn_deprecated
 from quorate.sim.sights import Named, Sight
 
 if TYPE_CHECKING:
@@ -19,17 +15,10 @@ SIGHT_COUNT_MAX: Final = 100_000
 CONTENT_BYTES_MAX: Final = 64 << 20
 
 
-# Skips the test for old arguments, because every packet becomes a sight.
-_new_sight: Callable[..., Sight] = partial(msgspec.StructMeta.__call__, Sight)
-
-
 class Observer:
     """Keeps the latest events of a run."""
 
-    def __init__(self, limit: int | None = None) -> None:
-        if limit is not None:
-            warn_deprecated("Observer(limit)", "Observer(), which limits its memory itself")
-        self._count_max = SIGHT_COUNT_MAX if limit is None else limit
+    def __init__(self) -> None:
         self.sights: deque[Sight] = deque()
         self.count = 0
         # Name given to `World.sometimes` → whether its condition was ever true.
@@ -47,21 +36,21 @@ class Observer:
         payload = b"".join(parts)
         if self.on_payload is not None:
             self.on_payload(source.name, target.name, payload)
-        self._add(_new_sight(at, target.name, payload, "event", source.name, sent_at, stream))
+        self._add(Sight(at, target.name, payload, "event", source.name, sent_at, stream))
 
     def missed(self, at: int, source: Named, target: Named, content: str | bytes) -> None:
         """Record a packet that did not reach a host."""
-        self._add(_new_sight(at, target.name, content, "lost", source.name))
+        self._add(Sight(at, target.name, content, "lost", source.name))
 
     def happened(self, at: int, host: str, text: str, kind: "spacetime.Kind" = "event") -> None:
         """Record an event on a host."""
-        self._add(_new_sight(at, host, text, kind))
+        self._add(Sight(at, host, text, kind))
 
     def _add(self, sight: Sight) -> None:
         self.count += 1
         self.sights.append(sight)
         self._content_bytes += len(sight.content)
-        while self._content_bytes > CONTENT_BYTES_MAX or len(self.sights) > self._count_max:
+        while self._content_bytes > CONTENT_BYTES_MAX or len(self.sights) > SIGHT_COUNT_MAX:
             self._content_bytes -= len(self.sights.popleft().content)
 
     def diagram(self, *, row_count_max: int = ROW_COUNT_MAX) -> str:

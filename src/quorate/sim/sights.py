@@ -2,24 +2,15 @@
 
 from collections import deque
 from collections.abc import Hashable
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 import msgspec
-
-from quorate.kernel.deprecation import old_code
 
 if TYPE_CHECKING:
     from quorate.kernel import spacetime
 
 
-class _WithOldArguments(msgspec.StructMeta):
-    def __call__(self, *args: Any, **keywords: Any) -> Any:
-        if "text" in keywords or (len(args) > 3 and args[3] not in ("event", "fault", "lost", "log", "note")):
-            return old_code("sim").sight(*args, **keywords)
-        return super().__call__(*args, **keywords)
-
-
-class Sight(msgspec.Struct, frozen=True, gc=False, metaclass=_WithOldArguments):
+class Sight(msgspec.Struct, frozen=True, gc=False):
     """One recorded event: a packet that arrived or was held, or an event on a host."""
 
     # True time in nanoseconds at which it arrived or happened.

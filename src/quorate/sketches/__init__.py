@@ -17,7 +17,6 @@ Limits and deviations:
   often.
 """
 
-from quorate.kernel.deprecation import keep_old_names
 from quorate.sketches.blocked import BlockedBloomFilter
 from quorate.sketches.bloom import BloomFilter, CountingBloomFilter, ScalableBloomFilter, bloom_size
 from quorate.sketches.common import BadCapacity, BadErrorRate, Full, Incompatible, NotThere
@@ -57,5 +56,3 @@ __all__ = [
     "XorTree",
     "bloom_size",
 ]
-
-keep_old_names(__name__)

@@ -9,6 +9,7 @@ import pytest
 from celery import Celery, exceptions, states
 
 from quorate.services import OUTAGES
+from quorate.sql import Deadlock
 from tests.contract.test_django import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -142,6 +143,13 @@ def test_the_shape_of_a_nested_header_lasts_as_long_as_its_count(node):
     assert ttl_of(backend, key) > 500
     chord.end(1, 2)
     assert chord.calls == [[0, [1, 2]]]
+
+
+def test_a_failure_keeps_its_class_if_an_earlier_release_stored_it_with_another_module():
+    backend = Celery(backend="quorate://127.0.0.1:1/shop", set_as_current=False).backend
+    stored = {"exc_type": "Deadlock", "exc_module": "quorate.common.sql_errors", "exc_message": ["two transactions"]}
+
+    assert type(backend.exception_to_python(stored)) is Deadlock
 
 
 def test_the_url_is_shown_without_its_password_and_survives_pickling():

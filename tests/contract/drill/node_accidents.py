@@ -26,7 +26,7 @@ def lost_machine(drill, leader):
     spare = drill.cluster.add_node(4)
     drill.start(spare)
     drill.until(spare.status, "spare")
-    drill.operate(f"members add 4 {spare.peer} {spare.redis} --spare")
+    drill.operate(f"cluster members add 4 {spare.peer} {spare.redis} --spare")
     drill.wait(is_healthy, "health with the spare")
     drill.cluster.nodes.pop(leader.number).end(signal.SIGKILL)
     drill.wait(lambda status: len(status["peers"]) == 2 and status["role"] != "learner", "replacement")

@@ -110,7 +110,7 @@ class Drill:
 
     def reload(self, table, **settings):
         self.configure(table, **settings)
-        self.operate("reload")
+        self.operate("cluster reload")
 
     def install(self, tree):
         link = self.cluster.directory / "installed"

@@ -20,7 +20,7 @@ def asked(monkeypatch: pytest.MonkeyPatch) -> list[Access]:
     return found
 
 
-@pytest.mark.parametrize("line", ["members --at a:1 remove 2 {}", "members remove 2 --at a:1 {}"])
+@pytest.mark.parametrize("line", ["cluster members --at a:1 remove 2 {}", "cluster members remove 2 --at a:1 {}"])
 def test_options_are_accepted_before_and_after_a_subcommand(line: str, asked: list[Access], tmp_path: Path) -> None:
     """The password is given directly, in a file, or in the environment."""
     (file := tmp_path / "password").write_text("secret\n")
@@ -46,7 +46,7 @@ def test_nodes_that_do_not_answer_are_reported_before_a_long_command(monkeypatch
 
 def test_a_password_is_never_shown(asked: list[Access]) -> None:
     """A password that begins with @ is taken as a file name, and the error does not show it."""
-    shown = RUNNER.invoke(app, ["members", "remove", "2", "--admin-password", "@hunter2"])
+    shown = RUNNER.invoke(app, ["cluster", "members", "remove", "2", "--admin-password", "@hunter2"])
     assert isinstance(shown.exception, UsageError)
     assert re.search(r"cannot be read \(No such file", str(shown.exception))
     assert "hunter2" not in str(shown.exception) + shown.output

@@ -118,8 +118,8 @@ def test_a_node_without_a_quorum_is_started_and_live_but_not_ready(tmp_path):
         systemd.settimeout(120)
         with subprocess.Popen([sys.executable, "-m", "quorate", "serve"], env=os.environ | env) as node:
             try:
-                assert quorate("health", url, "--check", "live", "--wait", 120).exit_code == 0
-                unready = quorate("health", url, "--check", "ready")
+                assert quorate("cluster", "health", url, "--check", "live", "--wait", 120).exit_code == 0
+                unready = quorate("cluster", "health", url, "--check", "ready")
                 assert (unready.exit_code, "no leader" in unready.output) == (1, True)
                 script = '. "$0/env" && "$1" -m quorate cluster reload --at "${QUORATE_AT%%,*}"'
                 assert b"changed nothing" in subprocess.check_output(["sh", "-c", script, directory, sys.executable])
@@ -142,7 +142,10 @@ def test_a_node_without_a_quorum_is_started_and_live_but_not_ready(tmp_path):
             ),
             "quorate.lab",
         ),
-        ("from quorate.api import run_node", "rich numpy cryptography quorate.services.client quorate.sim"),
+        (
+            "from quorate.node.process.running import run_node",
+            "rich numpy cryptography quorate.services.client quorate.sim",
+        ),
     ],
 )
 def test_a_process_imports_only_what_it_needs(statement, unwanted):

@@ -24,7 +24,7 @@ from quorate.kernel.errors import UsageError
 )
 def test_a_mistake_is_named(options, text):
     with pytest.raises(UsageError, match=text):
-        CliRunner().invoke(app, f"gateway /shop=shop --print {options}", catch_exceptions=False)
+        CliRunner().invoke(app, f"mesh gateway /shop=shop --print {options}", catch_exceptions=False)
 
 
 def test_a_wrong_file_is_named_without_its_content(tmp_path):

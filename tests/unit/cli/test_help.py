@@ -79,27 +79,35 @@ def test_all_documented_commands_exist() -> None:
     ("args", "sentence", "status"),
     [
         (["status", "--at", "nowhere"], "config: url: 'nowhere' is not host:port", 2),
-        (["doctor", "/nowhere/at/all"], "usage: /nowhere/at/all is not a node's data directory", 2),
-        (["snapshot", "restore", "/nowhere"], "Missing option '--config'", 2),
+        (["cluster", "doctor", "/nowhere/at/all"], "usage: /nowhere/at/all is not a node's data directory", 2),
+        (["cluster", "snapshot", "restore", "/nowhere"], "Missing option '--config'", 2),
         (["serve"], "Missing option '--config'", 2),
         (["up", "--nodes", "10"], "Invalid value for '--nodes'", 2),
-        (["doctor", "/nowhere[at]all"], "usage: /nowhere[at]all is not a node's data directory", 2),
-        (["certs", "../a"], "usage: '../a' is not a valid certificate name", 2),
-        (["bench", "--clients", "x"], "usage: --clients: expected numbers above 0 separated by commas, got 'x'", 2),
-        (["bench", "--kinds", "x"], "usage: unknown kind of load 'x' (known: write, read)", 2),
-        (["compare", "raft", "--jitter", "inf"], "usage: latency and jitter must be between 0 and 10,000 ms", 2),
-        (["compare", "raft", "--real", "--on", "local:2"], "usage: --real runs on processes of this machine", 2),
-        (["compare", "membership", "--profile", "x"], "usage: unknown profile 'x' (known: local, lan, wan)", 2),
-        (["placement", "compare", "--nodes", "3", "--replicas", "5"], "usage: 5 copies of each key need 5 nodes", 2),
-        (["placement", "compare", "--svg", "/nowhere/x"], "usage: cannot write to /nowhere/x", 2),
-        (["explore", "2pc", "--html", "/nowhere/x"], "usage: cannot write to /nowhere/x", 3),
-        (["sim", "--seed", "1", "--save", "/nowhere/x"], "usage: cannot write to /nowhere/x", 2),
-        (["trial", "--fault-duration", "-1"], "Invalid value for '--fault-duration'", 3),
-        (["trial", "--rate", "nan"], "usage: a trial needs at least one worker, one key and a rate above 0", 3),
+        (["cluster", "doctor", "/nowhere[at]all"], "usage: /nowhere[at]all is not a node's data directory", 2),
+        (["security", "certs", "../a"], "usage: '../a' is not a valid certificate name", 2),
+        (
+            ["lab", "bench", "--clients", "x"],
+            "usage: --clients: expected numbers above 0 separated by commas, got 'x'",
+            2,
+        ),
+        (["lab", "bench", "--kinds", "x"], "usage: unknown kind of load 'x' (known: write, read)", 2),
+        (["lab", "compare", "raft", "--jitter", "inf"], "usage: latency and jitter must be between 0 and 10,000 ms", 2),
+        (["lab", "compare", "raft", "--real", "--on", "local:2"], "usage: --real runs on processes of this machine", 2),
+        (["lab", "compare", "membership", "--profile", "x"], "usage: unknown profile 'x' (known: local, lan, wan)", 2),
+        (
+            ["lab", "placement", "compare", "--nodes", "3", "--replicas", "5"],
+            "usage: 5 copies of each key need 5 nodes",
+            2,
+        ),
+        (["lab", "placement", "compare", "--svg", "/nowhere/x"], "usage: cannot write to /nowhere/x", 2),
+        (["lab", "explore", "2pc", "--html", "/nowhere/x"], "usage: cannot write to /nowhere/x", 3),
+        (["lab", "sim", "--seed", "1", "--save", "/nowhere/x"], "usage: cannot write to /nowhere/x", 2),
+        (["lab", "trial", "--fault-duration", "-1"], "Invalid value for '--fault-duration'", 3),
+        (["lab", "trial", "--rate", "nan"], "usage: a trial needs at least one worker, one key and a rate above 0", 3),
         (["lab", "trial", "--rate", "nan"], "usage: a trial needs at least one worker", 3),
         (["lab", "nonsense"], "No such command 'nonsense'", 2),
         (["nonsense"], "No such command 'nonsense'", 2),
-        (["transfer-leader", "x"], "Invalid value for 'node'", 2),
+        (["cluster", "transfer-leader", "x"], "Invalid value for 'node'", 2),
     ],
 )
 def test_an_error_is_a_sentence_and_a_status(
@@ -119,7 +127,7 @@ def test_an_error_is_a_sentence_and_a_status(
     ("path", "words"),
     [
         (["up"], "TOML file of [keyspaces.NAME] tables"),
-        (["check"], "file with lines of [index, position] or [index, start, commit]"),
+        (["lab", "check"], "file with lines of [index, position] or [index, start, commit]"),
     ],
 )
 def test_brackets_in_a_help_text_are_not_markup(path: list[str], words: str) -> None:
@@ -130,7 +138,7 @@ def test_an_invalid_schedule_file_is_named(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     (file := tmp_path / "faults.json").write_text('{"items":')
-    monkeypatch.setattr("sys.argv", ["quorate", "sim", "--seed", "1", "--schedule", str(file)])
+    monkeypatch.setattr("sys.argv", ["quorate", "lab", "sim", "--seed", "1", "--schedule", str(file)])
     with pytest.raises(SystemExit):
         main()
     assert "is not a fault schedule" in " ".join(capsys.readouterr().err.split())

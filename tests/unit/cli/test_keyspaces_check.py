@@ -21,7 +21,7 @@ def test_each_keyspace_is_shown_with_its_design(tmp_path: Path) -> None:
         HEAD + "[keyspaces.carts]\nprefix = 'cart:'\nconflicts = 'siblings'\n"
         "replication = { by = 'leaderless', read = 1, write = 2, sloppy = true }\n[keyspaces.ledger]\ndatabase = 2\n"
     )
-    shown = RUNNER.invoke(app, ["keyspaces", "check", str(file)])
+    shown = RUNNER.invoke(app, ["cluster", "keyspaces", "check", str(file)])
     assert shown.exit_code == 0
     assert "database 0, keys cart:…" in shown.output
     assert "leaderless N=3 R=1 W=2 sloppy" in shown.output
@@ -35,7 +35,7 @@ def test_every_reason_is_given_at_once(tmp_path: Path) -> None:
         HEAD + "[keyspaces.a]\nreplication = { by = 'leaderless', read = 1, write = 1 }\n"
         "consistency = 'linearizable'\nisolation = 'serializable'\n"
     )
-    shown = RUNNER.invoke(app, ["keyspaces", "check", str(file)])
+    shown = RUNNER.invoke(app, ["cluster", "keyspaces", "check", str(file)])
     assert shown.exit_code == 1
     assert "refused keyspaces.a.isolation: serializable needs one order" in shown.output
     assert "refused keyspaces.a.consistency: linearizable with R + W <= N" in shown.output
@@ -44,7 +44,7 @@ def test_every_reason_is_given_at_once(tmp_path: Path) -> None:
 def test_a_configuration_without_keyspaces_is_reported(tmp_path: Path) -> None:
     file = tmp_path / "node.toml"
     file.write_text(HEAD)
-    shown = RUNNER.invoke(app, ["keyspaces", "check", str(file)])
+    shown = RUNNER.invoke(app, ["cluster", "keyspaces", "check", str(file)])
     assert (shown.exit_code, "databases 0 to 15 are on Raft" in shown.output) == (0, True)
 
 
@@ -54,7 +54,7 @@ def test_a_refusal_is_shown_with_a_history(tmp_path: Path) -> None:
         HEAD + "[keyspaces.a]\nconsistency = 'linearizable'\nreplication = { by = 'leaderless', read = 1, write = 1 }\n"
         "[keyspaces.b]\nreplication = { by = 'leaderless', hint_window_s = 999999999 }\n"
     )
-    shown = RUNNER.invoke(app, ["keyspaces", "check", "--show", str(file)])
+    shown = RUNNER.invoke(app, ["cluster", "keyspaces", "check", "--show", str(file)])
     assert shown.exit_code == 1
     assert "stale read, as simulated (seed " in shown.output
     assert "No order of these 2 operations explains" in shown.output

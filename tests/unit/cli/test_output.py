@@ -57,7 +57,7 @@ def test_a_character_that_the_encoding_lacks_is_escaped(monkeypatch):
 def test_a_finding_names_the_value_of_the_history(tmp_path):
     events = [{"process": 1, "type": kind, "f": "read", "value": "a:email:b"} for kind in ("invoke", "ok")]
     (path := tmp_path / "history").write_text("\n".join(map(json.dumps, events)))
-    assert "a:email:b" in CliRunner().invoke(app, ["check", str(path), "--model", "register"]).output
+    assert "a:email:b" in CliRunner().invoke(app, ["lab", "check", str(path), "--model", "register"]).output
 
 
 def test_no_command_has_another_console_or_relies_on_markup():

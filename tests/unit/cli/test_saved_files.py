@@ -59,12 +59,12 @@ def quorate(*args, **options):
 @pytest.mark.parametrize(
     ("command", "text", "status", "words"),
     [
-        ("keyspaces check", NODE + KEYSPACES.partition("\n\n")[0], 0, "shop"),
-        ("trust check", '# two nodes\na = "1 of (b)"\nb = "1 of (a)"\n', 0, "safe"),
-        ("check", "\n".join(JSON_LINES), 1, "line 6"),
-        ("check --stream --model register", "\n".join(JSON_LINES), 1, "line 6"),
-        ("check", "\n[" + ",\n".join(JSON_LINES) + "]", 1, "line 7"),
-        ("check", EDN, 1, "line 7"),
+        ("cluster keyspaces check", NODE + KEYSPACES.partition("\n\n")[0], 0, "shop"),
+        ("lab trust check", '# two nodes\na = "1 of (b)"\nb = "1 of (a)"\n', 0, "safe"),
+        ("lab check", "\n".join(JSON_LINES), 1, "line 6"),
+        ("lab check --stream --model register", "\n".join(JSON_LINES), 1, "line 6"),
+        ("lab check", "\n[" + ",\n".join(JSON_LINES) + "]", 1, "line 7"),
+        ("lab check", EDN, 1, "line 7"),
     ],
     ids=["configuration", "trust", "jsonl", "stream", "json", "edn"],
 )
@@ -130,7 +130,7 @@ def test_a_wrong_value_is_reported_with_its_line(tmp_path, text, line):
 @pytest.mark.parametrize("rule", ['"3 of (a)"', '"1 of (c)"', "1"])
 def test_a_wrong_rule_of_trust_is_reported_with_its_line(tmp_path, rule):
     (path := tmp_path / "trust.toml").write_text(f'a = "1 of (b)"\n\nb = {rule}\n')
-    message = str(quorate("trust", "check", path).exception)
+    message = str(quorate("lab", "trust", "check", path).exception)
     assert (message.startswith(f"{path}: "), message.endswith("(at line 3)")) == (True, True)
 
 
@@ -161,21 +161,21 @@ def test_a_password_file_means_the_same_to_nodes_and_commands(tmp_path, logins, 
     (tmp_path / "node.toml").write_text('password = "${file:secret}"\n' + NODE)
     assert load_config(tmp_path / "node.toml").password == password
     logins.append(password)
-    assert quorate("members", "remove", 2, "--admin-password", f"@{tmp_path}/secret").exit_code == 0
+    assert quorate("cluster", "members", "remove", 2, "--admin-password", f"@{tmp_path}/secret").exit_code == 0
 
 
 def test_a_password_that_was_stored_with_its_mark_still_logs_in(tmp_path, logins):
     (tmp_path / "secret").write_text("sesame\n", "utf-8-sig")
     logins.append("\ufeffsesame")
-    assert quorate("members", "remove", 2, "--admin-password", f"@{tmp_path}/secret").exit_code == 0
+    assert quorate("cluster", "members", "remove", 2, "--admin-password", f"@{tmp_path}/secret").exit_code == 0
 
 
 @pytest.mark.parametrize("encoding", ["cp1252", "utf-16"])
 def test_a_password_in_another_encoding_is_refused(tmp_path, encoding):
     (path := tmp_path / "secret").write_text("sésame\n", encoding)
     for shown in (
-        quorate("users", "list", "--admin-password", f"@{path}"),
-        quorate("users", "hash", input=path.read_bytes()),
+        quorate("security", "users", "list", "--admin-password", f"@{path}"),
+        quorate("security", "users", "hash", input=path.read_bytes()),
     ):
         assert "line 1: the file is not UTF-8" in str(shown.exception)
 

@@ -45,7 +45,7 @@ def run(tmp_path):
     def run(text, *options, name="history.jsonl"):
         path = tmp_path / name
         path.write_text(text, "utf-8")
-        return CliRunner().invoke(app, ["check", str(path), *options])
+        return CliRunner().invoke(app, ["lab", "check", str(path), *options])
 
     return run
 
@@ -116,7 +116,7 @@ def test_every_judge_of_the_library_has_a_name():
         "long-fork",
     ):
         assert name in JUDGES
-    assert "bank" in CliRunner().invoke(app, ["check", "--models"]).stdout
+    assert "bank" in CliRunner().invoke(app, ["lab", "check", "--models"]).stdout
 
 
 def test_each_judge_of_reads_and_writes_passes_a_calm_history():
@@ -224,7 +224,7 @@ def test_a_file_that_cannot_fit_into_memory_is_refused_before_it_is_read(run, tm
     huge = tmp_path / "huge.jsonl"
     huge.write_bytes(b"")
     os.truncate(huge, 1 << 42)
-    result = CliRunner().invoke(app, ["check", str(huge)])
+    result = CliRunner().invoke(app, ["lab", "check", str(huge)])
     assert isinstance(result.exception, UsageError)
     assert "--stream" in str(result.exception)
     assert run(CALM).exit_code == 0

@@ -19,7 +19,7 @@ def check(tmp_path, rows, *options, notation="edn"):
     ]
     path = tmp_path / "history.log"
     path.write_text("\n" + "\n".join(write_history(History.from_operations(operations), notation)))
-    result = CliRunner().invoke(app, ["check", str(path), *map(str, options)])
+    result = CliRunner().invoke(app, ["lab", "check", str(path), *map(str, options)])
     return " ".join(result.output.split()) + str(result.exception)
 
 

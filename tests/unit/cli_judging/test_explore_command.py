@@ -85,7 +85,7 @@ def test_random_walks_refute_and_never_prove():
 def test_an_unknown_system_is_told_with_those_there_are():
     with pytest.raises(UsageError, match="raft-forgets-votes"):
         explore(name="chess")
-    assert "2pc-symmetric" in CliRunner().invoke(app, ["explore"]).stdout
+    assert "2pc-symmetric" in CliRunner().invoke(app, ["lab", "explore"]).stdout
 
 
 def test_sleep_sets_without_depth_are_refused():

@@ -15,7 +15,6 @@ import typer
 
 from quorate.check.history import DEPTH_MAX
 from quorate.cli import app, main
-from quorate.cli.app import _GROUPS
 from quorate.cli.verdicts import COMMANDS, TRACEBACK_VARIABLE, statuses_of
 from quorate.kernel.errors import Corrupt, DiskError, UsageError
 from quorate.lab.campaigns.campaign import CampaignResult
@@ -36,7 +35,16 @@ FAILURES = [
     SystemExit(1),
     DiskError("broken"),
 ]
-CHECKERS = ["demo", "check", "explore", "prove", "trust check", "trial", "league", "maelstrom-run"]
+CHECKERS = [
+    "demo",
+    "lab check",
+    "lab explore",
+    "prove",
+    "lab trust check",
+    "lab trial",
+    "lab league",
+    "lab maelstrom-run",
+]
 
 
 @pytest.fixture
@@ -75,20 +83,19 @@ def test_every_failure_gives_the_error_status_and_one_line(name, tree, quorate, 
 
         monkeypatch.setattr(tree[name], "callback", fail)
         status, error = quorate(*name.split())
-        assert (status, error.count("\n")) == (4 if name == "sim" else 3, 1), error
+        assert (status, error.count("\n")) == (4 if name == "lab sim" else 3, 1), error
 
 
 def test_every_command_that_documents_a_verdict_is_guarded(tree):
     # Comparisons exit with 3 for their verdict.
     documented = [name for name, one in tree.items() if re.search(r"(?i)exit\s+status", one.help or "")]
     assert len(documented) > 10
-    assert [name for name in documented if not statuses_of(name.split(), _GROUPS) and "compare" not in name] == []
+    assert [name for name in documented if not statuses_of(name.split()) and "compare" not in name] == []
 
 
 @pytest.mark.parametrize("name", CHECKERS)
 def test_a_wrong_option_does_not_look_like_the_verdict_unknown(name, quorate):
     assert quorate(*name.split(), "--absent")[0] == 3
-    assert name == "prove" or quorate("lab", *name.split(), "--absent")[0] == 3
 
 
 @pytest.mark.parametrize("name", COMMANDS)
@@ -106,25 +113,25 @@ def test_a_missing_file_is_an_error_and_a_bad_one_is_a_finding(quorate, tmp_path
     bad.write_text("node = 'one'")
     members.write_text(f'public.1 = "{"a" * 64}"')
     for command in (
-        ["check"],
-        ["trust", "check"],
-        ["keyspaces", "check"],
-        ["doctor"],
+        ["lab", "check"],
+        ["lab", "trust", "check"],
+        ["cluster", "keyspaces", "check"],
+        ["cluster", "doctor"],
         ["import"],
         ["backup", "test"],
         ["backup", "verify"],
-        ["trail", "verify", "--trail-key", "k"],
+        ["security", "trail", "verify", "--trail-key", "k"],
     ):
         assert quorate(*command, absent)[0] == (3 if " ".join(command) in CHECKERS else 2), command
-    assert quorate("audit", "verify", bad, "--members", members)[0] == 1
-    assert quorate("keyspaces", "check", bad)[0] == 1
+    assert quorate("security", "audit", "verify", bad, "--members", members)[0] == 1
+    assert quorate("cluster", "keyspaces", "check", bad)[0] == 1
 
 
 def test_the_traceback_is_available(tree, quorate, monkeypatch):
-    monkeypatch.setattr(tree["check"], "callback", lambda **_: 1 / 0)
-    assert "ZeroDivisionError at test_verdicts.py" in quorate("check")[1]
+    monkeypatch.setattr(tree["lab check"], "callback", lambda **_: 1 / 0)
+    assert "ZeroDivisionError at test_verdicts.py" in quorate("lab", "check")[1]
     monkeypatch.setenv(TRACEBACK_VARIABLE, "1")
-    assert "1 / 0" in quorate("check")[1]
+    assert "1 / 0" in quorate("lab", "check")[1]
 
 
 def history(value, form):
@@ -144,19 +151,22 @@ def test_histories_are_checked_up_to_a_fixed_depth(form, brackets, quorate, tmp_
     options = ["--model", "register", *(["--stream"] if form == "stream" else ["--html", tmp_path / "page"])]
     for depth in (DEPTH_MAX - 1, DEPTH_MAX, 600, 100_000):
         path.write_text(history(opening * depth + "1" + brackets[1] * depth, form))
-        status, error = quorate("check", path, *options)
+        status, error = quorate("lab", "check", path, *options)
         refusal = f"badhistory: {path}: line 2: values are nested deeper than {DEPTH_MAX} levels\n"
         assert (status, error) == ((1, "") if depth < DEPTH_MAX else (3, refusal))
 
 
 def test_brackets_in_text_and_long_lists_are_not_nesting(quorate, tmp_path):
     (path := tmp_path / "history").write_text(history(json.dumps([["[{" * 500]] * 500), "jsonl"))
-    assert quorate("check", path, "--model", "register") == (1, "")
+    assert quorate("lab", "check", path, "--model", "register") == (1, "")
 
 
 def test_a_second_array_is_not_ignored(quorate, tmp_path):
     (path := tmp_path / "history").write_text(history("null", "json") + history("1", "json"))
-    assert quorate("check", path) == (3, f"badhistory: {path}: line 2: the array ends here, but the file continues\n")
+    assert quorate("lab", "check", path) == (
+        3,
+        f"badhistory: {path}: line 2: the array ends here, but the file continues\n",
+    )
 
 
 @pytest.mark.real
@@ -167,7 +177,7 @@ def test_a_closed_pipe_does_not_make_a_valid_history_invalid(options, tmp_path):
     reader, writer = os.pipe()
     os.close(reader)
     with open(writer, "wb") as pipe:
-        command = [sys.executable, "-m", "quorate", "check", path, *options]
+        command = [sys.executable, "-m", "quorate", "lab", "check", path, *options]
         done = subprocess.run(command, stdout=pipe, stderr=pipe if options else subprocess.PIPE, check=False)
     assert (done.returncode, done.stderr) == (3, None if options else b"error: no verdict: [Errno 32] Broken pipe\n")
 

@@ -109,4 +109,4 @@ def test_the_picture_of_the_layers_shows_every_package() -> None:
     folders = [SOURCE, SOURCE / "node", SOURCE / "base"]
     packages = sorted(file.parent.name for folder in folders for file in folder.glob("*/__init__.py"))
     assert [name for name in packages if name not in shown] == []
-    assert [name for name in packages if name not in re.findall(r"\w+", house)] == ["deprecated"]
+    assert [name for name in packages if name not in re.findall(r"\w+", house)] == []

@@ -23,7 +23,7 @@ PAGE = "".join((ROOT / "docs" / "operations" / name).read_text() for name in ("d
 @pytest.fixture(scope="module")
 def files(tmp_path_factory):
     copy = tmp_path_factory.mktemp("files") / "copy"
-    assert CliRunner().invoke(app, ["files", str(copy)]).exit_code == 0
+    assert CliRunner().invoke(app, ["cluster", "files", str(copy)]).exit_code == 0
     return {path.name: path.read_text() for path in (copy / "deploy").rglob("*") if path.is_file()}
 
 

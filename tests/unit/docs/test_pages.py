@@ -11,7 +11,7 @@ import typer
 
 import quorate
 from quorate.cli import app
-from quorate.cli.app import _GROUPS
+from quorate.cli.app import _COMMANDS
 from quorate.client import SessionForgotten
 from quorate.kernel import errors
 
@@ -98,14 +98,14 @@ def test_nothing_suggests_installing_quorate_from_an_index() -> None:
 def test_every_command_that_a_page_shows_exists() -> None:
     """`quorate word` in quotes or behind a prompt is a command of the command line."""
     known = typer.main.get_command(app).commands  # type: ignore[attr-defined]
+    groups = {name: members for name, (_, members) in _COMMANDS.items() if isinstance(members, dict)}
     shown = re.compile(r"(?:`|^\$ )quorate ([a-z][a-z-]*)(?: ([a-z][a-z-]*))?", re.MULTILINE)
     found = [
         f"{page.relative_to(ROOT)}: quorate {name} {member}"
         for page in PAGES
         for name, member in shown.findall(page.read_text(encoding="utf-8"))
-        if name not in known
-        or (known[name].hidden and page.name not in ("CHANGELOG.md", "deprecated-names.md"))
-        or (member and name in _GROUPS and member not in _GROUPS[name])
+        if page.name != "CHANGELOG.md"  # it names the commands that are gone
+        and (name not in known or (member and name in groups and member not in groups[name]))
     ]
     assert found == []
 

@@ -103,9 +103,11 @@ def test_invalid_experiments_are_refused(make) -> None:
 def test_the_command_line_runs_both_comparisons(tmp_path) -> None:
     runner = CliRunner()
     picture = tmp_path / "picture.svg"
-    one = runner.invoke(app, ["compare", "membership", "--members", "1,5", "--span", "2", "--plot", str(picture)])
+    one = runner.invoke(
+        app, ["lab", "compare", "membership", "--members", "1,5", "--span", "2", "--plot", str(picture)]
+    )
     assert one.exit_code == 0, one.output
     assert picture.read_text().startswith("<svg")
-    other = runner.invoke(app, ["compare", "detectors", "--conditions", "calm", "--peers", "2", "--span", "10"])
+    other = runner.invoke(app, ["lab", "compare", "detectors", "--conditions", "calm", "--peers", "2", "--span", "10"])
     assert other.exit_code == 0, other.output
-    assert runner.invoke(app, ["compare", "membership", "--members", "ten"]).exit_code != 0
+    assert runner.invoke(app, ["lab", "compare", "membership", "--members", "ten"]).exit_code != 0

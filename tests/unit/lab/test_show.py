@@ -9,10 +9,10 @@ from quorate.lab.show import demonstrate
 
 
 def test_the_command_lists_demonstrations_and_passes_arguments():
-    assert "wait-for graph" in CliRunner().invoke(app, ["show"]).output
-    lost_update = ["show", "2pl", "r1[x] r2[x] w1[x] c1 w2[x] c2", "read-committed"]
+    assert "wait-for graph" in CliRunner().invoke(app, ["lab", "show"]).output
+    lost_update = ["lab", "show", "2pl", "r1[x] r2[x] w1[x] c1 w2[x] c2", "read-committed"]
     assert "lost-update" in CliRunner().invoke(app, lost_update).output
-    assert "async def cells(world" in CliRunner().invoke(app, ["show", "cells", "--code"]).output
+    assert "async def cells(world" in CliRunner().invoke(app, ["lab", "show", "cells", "--code"]).output
 
 
 @pytest.mark.parametrize(

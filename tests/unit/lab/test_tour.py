@@ -195,7 +195,7 @@ def test_enter_continues_until_q_or_the_end_of_the_input(typed, count, monkeypat
 
 def test_the_command_prints_contents_chapters_and_pages(tmp_path):
     def run(*words):
-        return CliRunner().invoke(app, ["tour", *words], catch_exceptions=False).output
+        return CliRunner().invoke(app, ["lab", "tour", *words], catch_exceptions=False).output
 
     assert set(re.findall(r"[\w-]+", run())) >= {*CHAPTERS, *TOPICS}
     assert shows("vectors", run("clocks"))

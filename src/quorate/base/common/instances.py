@@ -9,7 +9,6 @@ from typing import Annotated, Final, Literal, Protocol, TypeAlias
 import msgspec
 
 from quorate.kernel.errors import UsageError
-from quorate.moved import keep_stored_names
 
 Health: TypeAlias = Literal["healthy", "degraded", "failing"]
 
@@ -90,6 +89,3 @@ def usable(instances: Sequence[Instance]) -> tuple[Instance, ...]:
     working = tuple(one for one in instances if one.health != "failing")
     healthy = tuple(one for one in working if one.health == "healthy")
     return healthy if 2 * len(healthy) >= len(working) else working
-
-
-keep_stored_names(Instance)

@@ -38,7 +38,6 @@ from quorate.base.common.range_messages import (
 from quorate.base.common.range_values import TERM_BYTES_MAX, encode_ordered, term_of
 from quorate.kernel import Codec
 from quorate.kernel.errors import TooLarge, UsageError
-from quorate.moved import keep_stored_names
 
 Term: TypeAlias = str | float | enum.Enum | UUID | date | None
 
@@ -152,6 +151,3 @@ class Indexer:
                 "nothing was written. Split it"
             )
         return Commit(commit.id, old.at, compared, writes, commit.owner, catalog.version)
-
-
-keep_stored_names(Catalog, Indexer)

@@ -6,7 +6,6 @@ from typing import Annotated, Final, Literal, TypeAlias
 import msgspec
 
 from quorate.kernel import Codec
-from quorate.moved import keep_stored_names
 
 COMMAND: Final = b"QUORATE.RANGES"
 KEY_BYTES_MAX: Final = 480
@@ -371,6 +370,3 @@ class MoveStatus(msgspec.Struct):
             case "stopped" | "cancelling" | "cancelled":
                 return self.state
         return f"{self.state}: {counts}" + (f"; waiting, because {self.obstacle}" if self.obstacle else "")
-
-
-keep_stored_names(MoveStatus)

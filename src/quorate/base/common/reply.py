@@ -25,7 +25,6 @@ from typing import Any, Final, TypeAlias
 import msgspec
 
 from quorate.kernel.errors import from_code
-from quorate.moved import keep_stored_names
 
 
 class SimpleString(msgspec.Struct, frozen=True, gc=False):
@@ -213,6 +212,3 @@ def plain(reply: Any) -> Any:
 
 RESERVED: Final = ReplyError("OVERLOADED", "a long command is in progress; nothing was done, try again")
 """The reply to a write with a session that needs a key of a long command. Its client repeats it."""
-
-
-keep_stored_names(ReplyError)

@@ -7,7 +7,6 @@ cluster with `except QuorateError` around a statement also gets the errors of th
 import sqlite3
 
 from quorate.kernel.errors import Denied, DiskFull, QuorateError
-from quorate.moved import keep_stored_names
 
 
 class Warning(QuorateError, sqlite3.Warning):  # noqa: A001  (PEP 249 requires the name)
@@ -96,22 +95,3 @@ def add_sqlstate(cause: BaseException, error: Exception) -> None:
 def unsupported(what: str) -> NotSupportedError:
     """Return the error for a feature."""
     return NotSupportedError(f"{what} is not supported; docs/sql/tables-in-ranges.md lists what is")
-
-
-keep_stored_names(
-    Warning,
-    Error,
-    InterfaceError,
-    DatabaseError,
-    DataError,
-    IntegrityError,
-    InternalError,
-    ProgrammingError,
-    NotSupportedError,
-    OperationalError,
-    SerializationFailure,
-    Deadlock,
-    LockTimeout,
-    StatementTimeout,
-    CommitUnknown,
-)

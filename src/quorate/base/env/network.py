@@ -6,7 +6,6 @@ from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
 from quorate.kernel.errors import ConfigError
-from quorate.moved import keep_stored_names
 
 
 class Address(NamedTuple):
@@ -84,6 +83,3 @@ class Streams(Protocol):
         self, address: Address, factory: Callable[[], asyncio.Protocol], *, tls: ssl.SSLContext | None = None
     ) -> Listener:
         """Accept connections; raise OSError, with the address in its message, if the address cannot be bound."""
-
-
-keep_stored_names(Address)

@@ -3,8 +3,6 @@
 import re
 from typing import Final, NamedTuple, Self
 
-from quorate.moved import keep_stored_names
-
 STATE_BYTES_MAX: Final = 1_024
 _MEMBER_COUNT_MAX: Final = 32
 # Later versions may append fields.
@@ -49,6 +47,3 @@ def _read_state(state: bytes) -> str:
     for member in members:
         by_key.setdefault(member.partition("=")[0], member)
     return ",".join(by_key.values())
-
-
-keep_stored_names(TraceContext)

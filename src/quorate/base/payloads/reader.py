@@ -16,6 +16,7 @@ import msgspec
 from quorate.base.payloads.marks import MARK, MARK_BYTES, SCALARS, dump, name_of, parse, tag_of
 from quorate.base.payloads.shapes import Shape, shape_of
 from quorate.kernel.errors import BadPayload
+from quorate.kernel.stored_names import current_path
 
 _ANY: Final = shape_of(Any)
 _TYPE_MARK: Final = b'[%b,"type",' % MARK_BYTES
@@ -100,7 +101,7 @@ class Reader:
         """Read a value as the first of its class and its bases that the annotation allows. Nothing is imported."""
         known = [(name_of(member.cls), member) for member in shape.members if member.cls and member.form != "any"]
         known += [(name_of(cls), shape_of(cls)) for member in shape.members for cls in member.subclasses()]
-        for name in map(str, names):
+        for name in map(current_path, map(str, names)):
             found = [member for full, member in known if full == name]
             # The class may have moved, and a script calls its own module __main__.
             found = found or [member for full, member in known if full.split(".")[-1] == name.split(".")[-1]]

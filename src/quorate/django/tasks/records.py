@@ -19,6 +19,7 @@ from quorate.django import internals
 from quorate.django.tasks.framework import AnyResult, AnyTask, InvalidTask, base
 from quorate.django.tasks.history import EndedTask, EndState, entry_key, position_of
 from quorate.django.tasks.values import RESULT, from_plain, to_plain
+from quorate.kernel.stored_names import current_path
 from quorate.services import Queue, decode, objects
 
 START_STORED_AFTER_S: Final = 0.1
@@ -202,7 +203,7 @@ def _errors_of(progress: Progress) -> list[base.TaskError]:
     older = progress.errors[: len(progress.errors) - len(progress.messages)]
     messages = [text.rstrip().rpartition("\n")[2].partition(": ")[2] for _, text in older] + progress.messages
     return [
-        TaskError(exception_class_path=path, traceback=text, message=message)
+        TaskError(exception_class_path=current_path(path), traceback=text, message=message)
         for (path, text), message in zip(progress.errors, messages, strict=True)
     ]
 

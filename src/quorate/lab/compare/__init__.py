@@ -25,7 +25,6 @@ Limits:
   take about five times as long.
 """
 
-from quorate.kernel.deprecation import keep_old_names
 from quorate.lab.compare.anomalies import show_anomaly
 from quorate.lab.compare.card import CompareOptions, compare_designs
 from quorate.lab.compare.commit import compare_commit
@@ -76,5 +75,3 @@ __all__ = [
     "show_anomaly",
     "updates_svg",
 ]
-
-keep_old_names(__name__)

@@ -1,7 +1,6 @@
 """Server processes on this machine: their life, clocks and ports, and proxies for faults on the links between them."""
 
 from quorate.base.runtime import free_address
-from quorate.kernel.deprecation import keep_old_names
 from quorate.kernel.missing_programs import NotInstalled
 from quorate.lab.processes.children import Children
 from quorate.lab.processes.clocks import FakeClocks
@@ -22,5 +21,3 @@ __all__ = [
     "program",
     "supervised",
 ]
-
-keep_old_names(__name__)

@@ -31,8 +31,7 @@ from quorate.node.server import BackupDuty, Backups, Node, command_relay
 from quorate.node.store import NodeInfo
 
 log = logging.getLogger("quorate.backups")
-# The path that every release has: after a downgrade, a running node starts its children from the earlier files.
-_PACKAGE = "quorate.backups"
+_PACKAGE = "quorate.node.backups"
 
 # The child gets these as variables, because its first message must stay that of earlier releases.
 PROGRAMS_VARIABLE: Final = "QUORATE_POSTGRESQL_PROGRAMS"

@@ -31,7 +31,6 @@ log = logging.getLogger("quorate.migration")
 SETTINGS_FILE: Final = "first-release.json"
 _CONVERTED: Final = "converted"
 _TRANSACTION_BYTES: Final = 16 << 20
-_NOT_SET: Final = 1 << 40
 
 
 class FirstSettings(msgspec.Struct, frozen=True):
@@ -137,8 +136,7 @@ async def finalize_alone(node: Node) -> None:
 async def _convert(directory: Path, config: Config) -> None:
     paths, size_bytes = _first_states(directory)
     log.info("%s was written by the first release; converting %d bytes of state files", directory, size_bytes)
-    limit = config.limits.value_bytes_max
-    settings = FirstSettings(FirstRelease.VALUE_BYTES_MAX if limit == _NOT_SET else limit, range_keyspaces(config))
+    settings = FirstSettings(config.limits.value_bytes_max, range_keyspaces(config))
     _remove_copies(paths)
     try:
         write_settings(directory, settings)

@@ -9,12 +9,11 @@ from typing import TYPE_CHECKING
 from quorate.base.common import limits as store_limits
 from quorate.base.env import Address
 from quorate.client import LocalExecutor
-from quorate.kernel.deprecation import old_code
 from quorate.node.doors.access import Trail
 from quorate.node.doors.dns import DNSServer
 from quorate.node.doors.http import HttpConfig, HttpServer, Overview
 from quorate.node.doors.resp import RespConfig, RespServer
-from quorate.node.server.config import Backups, Config, Limits, parse_address
+from quorate.node.server.config import Backups, Config, parse_address
 from quorate.node.server.config.loader import users_in
 from quorate.node.server.console.application import Application
 from quorate.node.server.deadlines import deadline_alerts
@@ -113,8 +112,6 @@ class Server:
             self._resp.status = self._status
             self._resp.problems = lambda: self.overview(has_names=False).problems
             self._resp.announced_address = lambda: config.redis.get(config.node, "")
-            if min(config.limits.value_bytes_max, config.limits.client_output_bytes_max) < Limits().value_bytes_max:
-                old_code("resp").apply_limits(self._resp, config.limits)
             self._resp.report = lambda: report_of(self.overview(has_names=True), self.node.config, self.history)
             if not config.audit:
                 self._resp.settings.limits = self.node.eviction

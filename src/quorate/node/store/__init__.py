@@ -29,7 +29,6 @@ from quorate.base.common.reply import (
 from quorate.base.common.slots import SLOT_COUNT, place_of, slot_of
 from quorate.base.common.stream_reads import StreamRead, stream_read
 from quorate.base.datatypes.values import is_lasting
-from quorate.kernel.deprecation import keep_old_names
 from quorate.node.storage import MemoryBase
 from quorate.node.store import access, decisions, leaderless, range_calls
 from quorate.node.store import commands as _commands  # registers the commands
@@ -133,5 +132,3 @@ __all__ = [
     "unknown_command",
     "wrong_arity",
 ]
-
-keep_old_names(__name__)

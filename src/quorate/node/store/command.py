@@ -16,7 +16,6 @@ from quorate.base.common.commands import Command
 from quorate.base.common.key_positions import keys_at
 from quorate.base.common.reply import Reply, ReplyError, wrong_arity
 from quorate.kernel import Codec
-from quorate.kernel.deprecation import warn_deprecated
 
 if TYPE_CHECKING:
     from quorate.node.store.state.space import Space
@@ -83,8 +82,6 @@ class CommandSpec:
     is_readonly: bool = field(init=False)
 
     def __post_init__(self) -> None:
-        if self.handler is not None and type(self) is CommandSpec:
-            warn_deprecated("CommandSpec(handler=)", "quorate.node.store.command.StoreCommand")
         derived = {
             "upper_name": self.name.upper().encode(),
             "arity_min": abs(self.arity),

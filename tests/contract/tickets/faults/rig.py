@@ -132,7 +132,11 @@ class Rig:
         assert len(self.orders(prefix)) == count
 
     def adopt(self):
-        command = ["django", "quorate_tickets"] if self.driver == "django" else ["quorate", "tickets", "alchemy_shop"]
+        command = (
+            ["django", "quorate_tickets"]
+            if self.driver == "django"
+            else ["quorate", "cluster", "tickets", "alchemy_shop"]
+        )
         options = {"cwd": SHOP, "env": self.environment, "timeout": 120}
         subprocess.run([sys.executable, "-m", *command, "--adopt"], check=True, **options)
 

@@ -87,7 +87,8 @@ def test_invalid_arguments_are_refused() -> None:
 
 def test_the_command_prints_every_verdict_and_draws_a_chart() -> None:
     shown = CliRunner(env={"COLUMNS": "120"}).invoke(
-        app, ["compare", "pbs", "--fits", "LNKD-DISK", "--quorums", "1/1", "--trials", "40000", "--cluster", "100"]
+        app,
+        ["lab", "compare", "pbs", "--fits", "LNKD-DISK", "--quorums", "1/1", "--trials", "40000", "--cluster", "100"],
     )
     assert shown.exit_code == 0, shown.output
     assert "43.9% ✓" in shown.output

@@ -17,7 +17,9 @@ from quorate.lab.compare import compare_placements, placement_svg, placements
 def test_placements_are_compared_in_a_table_and_a_chart(tmp_path: Path) -> None:
     """Each placement has one line, and its lookups were timed."""
     svg = tmp_path / "placements.svg"
-    result = CliRunner().invoke(app, ["placement", "compare", "--nodes", "6", "--keys", "5000", "--svg", str(svg)])
+    result = CliRunner().invoke(
+        app, ["lab", "placement", "compare", "--nodes", "6", "--keys", "5000", "--svg", str(svg)]
+    )
     assert len(result.stdout.splitlines()) == 1 + len(placements(6)) == 11
     words = {element.text for element in ET.parse(svg).iter("{http://www.w3.org/2000/svg}text")}
     assert {name for name, _ in placements(6)} <= words

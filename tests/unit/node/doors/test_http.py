@@ -134,15 +134,6 @@ def test_status_is_json_and_metrics_are_what_prometheus_reads(http):
         assert line + b"\n" in page
 
 
-def test_counters_of_the_first_release_also_have_their_names_without_total(http):
-    http.info[0] = node_info(counters={"writes": 7, "leader_changes": 1})
-    lines = http(get("/metrics/deprecated")).splitlines()
-
-    assert {b"quorate_writes_total 7", b"quorate_writes 7", b"# TYPE quorate_writes gauge"} <= set(lines)
-    assert b"quorate_leader_changes 1" not in lines
-    assert b"quorate_writes 7" not in http(get("/metrics")).splitlines()
-
-
 @pytest.mark.parametrize(
     ("host", "status"),
     [("localhost:1", 200), ("127.0.0.1", 200), ("[::1]:80", 200), ("a.test", 403), ("127.0.0.1.a.test:80", 403)],

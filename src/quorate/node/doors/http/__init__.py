@@ -1,6 +1,5 @@
 """The HTTP port: health, readiness, status and metrics of a node, for load balancers, operators and Prometheus."""
 
-from quorate.kernel.deprecation import keep_old_names
 from quorate.node.doors.http.framing import BoundedHttp
 from quorate.node.doors.http.health import health_findings, probe
 from quorate.node.doors.http.metrics import render_metrics
@@ -27,5 +26,3 @@ __all__ = [
     "probe",
     "render_metrics",
 ]
-
-keep_old_names(__name__)

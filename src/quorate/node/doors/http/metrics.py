@@ -9,7 +9,6 @@ from typing import Final
 from quorate.base.common.backend import PostgresqlInfo
 from quorate.kernel import SECOND
 from quorate.node.doors.http.metric_names import HELP
-from quorate.node.doors.http.old_metrics import OLD_METRICS
 from quorate.node.doors.http.overview import REQUEST_KINDS, Overview
 from quorate.node.replication import BUCKETS_NS, Histogram
 
@@ -28,21 +27,15 @@ _PER_DATABASE: Final = {
 class _Page:
     """Collects the lines of each metric, which the format requires to be adjacent."""
 
-    def __init__(self, *, with_old_names: bool) -> None:
-        self._with_old_names = with_old_names
+    def __init__(self) -> None:
         self.families: dict[str, list[str]] = {}
 
     def put(self, name: str, value: float, suffix: str = "", /, **labels: object) -> None:
         if f"{name}_total" in HELP:
             name += "_total"
-        self._add(name, HELP.get(name, name), value, suffix, labels)
-        if self._with_old_names and (old := name.removesuffix("_total")) in OLD_METRICS:
-            self._add(old, f"Deprecated; use quorate_{name}.", value, suffix, labels)
-
-    def _add(self, name: str, meaning: str, value: float, suffix: str, labels: dict[str, object]) -> None:
         if name not in self.families:
             kind = "histogram" if suffix else "counter" if name.endswith("_total") else "gauge"
-            self.families[name] = [f"# HELP quorate_{name} {meaning}", f"# TYPE quorate_{name} {kind}"]
+            self.families[name] = [f"# HELP quorate_{name} {HELP.get(name, name)}", f"# TYPE quorate_{name} {kind}"]
         pairs = ",".join(f'{label}="{str(text).translate(_ESCAPES)}"' for label, text in labels.items() if text != "")
         self.families[name].append(f"quorate_{name}{suffix}{pairs and '{' + pairs + '}'} {value}")
 
@@ -53,12 +46,9 @@ class _Page:
         self.put(name, sum(histogram.counts), "_count", **labels)
 
 
-def render_metrics(overview: Overview, *, with_old_names: bool = False) -> bytes:
-    """Return the body of `/metrics`.
-
-    The old names are optional, because many parsers take the gauge `x` and the counter `x_total` for one metric.
-    """
-    page = _Page(with_old_names=with_old_names)
+def render_metrics(overview: Overview) -> bytes:
+    """Return the body of `/metrics`."""
+    page = _Page()
     _put_node(page, overview)
     _put_data(page, overview)
     if overview.node.postgresql is not None:

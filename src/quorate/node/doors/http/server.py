@@ -165,7 +165,7 @@ class HttpServer:
             return status, _JSON, msgspec.json.encode(content) + b"\n"
         if request.path in _CONSOLE:
             return 200, *_CONSOLE[request.path]
-        if request.path in ("/metrics", "/metrics/deprecated", "/overview"):
+        if request.path in ("/metrics", "/overview"):
             return self._observe(request)
         if request.path.startswith(DRILLS_PATH):
             return self._drill(request)
@@ -185,8 +185,8 @@ class HttpServer:
         if (has_password := self._has_password(request)) is False:
             return _text(401, "the password is wrong, or this node has no http_password")
         overview = self._overview(has_password or request.may_see_names)
-        if request.path.startswith("/metrics"):
-            return 200, _METRICS, render_metrics(overview, with_old_names=request.path != "/metrics")
+        if request.path == "/metrics":
+            return 200, _METRICS, render_metrics(overview)
         return 200, _JSON, msgspec.json.encode(overview)
 
     def _drill(self, request: HttpRequest) -> tuple[int, str, bytes]:

@@ -1,6 +1,5 @@
 """The Redis port: serves RESP2 and RESP3 for a backend."""
 
-from quorate.kernel.deprecation import keep_old_names
 from quorate.node.doors.resp.config import RespConfig
 from quorate.node.doors.resp.parser import RequestParser
 from quorate.node.doors.resp.server import RespServer
@@ -19,5 +18,3 @@ __all__ = [
     "Verbatim",
     "encode",
 ]
-
-keep_old_names(__name__)

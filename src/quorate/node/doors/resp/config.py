@@ -4,7 +4,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 
 from quorate.kernel import SECOND, Duration
-from quorate.kernel.deprecation import warn_deprecated
 from quorate.kernel.errors import ConfigError
 from quorate.node.store import ARGUMENT_BYTES_MAX
 
@@ -50,18 +49,8 @@ class RespConfig:
     stop_timeout: Duration = Duration(2 * SECOND)
     # The service names that SENTINEL MASTERS lists.
     sentinel_names: tuple[str, ...] = ("mymaster",)
-    # Deprecated; see docs/older/deprecated-names.md.
-    output_bytes_max: int = 256 << 20
-    push_bytes_max: int = 32 << 20
-
-    @property
-    def has_old_limits(self) -> bool:
-        """Whether a deprecated limit is set."""
-        return (self.output_bytes_max, self.push_bytes_max) != (256 << 20, 32 << 20)
 
     def __post_init__(self) -> None:
-        if self.has_old_limits:
-            warn_deprecated("RespConfig(output_bytes_max=, push_bytes_max=)", "client_bytes_max")
         minimums = {
             "connection_count_max": 1,
             "bulk_bytes_max": 4096,
@@ -71,8 +60,6 @@ class RespConfig:
             "output_pause_bytes": 1,
             "client_bytes_max": self.output_pause_bytes,
             "all_clients_bytes_max": self.client_bytes_max,
-            "output_bytes_max": 1,
-            "push_bytes_max": 1,
         }
         for name, minimum in minimums.items():
             value = getattr(self, name)

@@ -81,8 +81,6 @@ class Connection(asyncio.Protocol):
         "session",
         "transport",
     )
-    # False in a subclass whose `_start` must see every request.
-    _may_skip_start = True
 
     def __init__(self, server: "SharedState[Connection]", connection_id: int) -> None:
         config = server.config
@@ -202,7 +200,7 @@ class Connection(asyncio.Protocol):
             self.last_command = name = (request := requests[-1])[0]
             pipeline, spec = self.pipeline, self.commands.get(name)
             is_alone = len(requests) == 1 and self._is_plain and not (pipeline.count or self._backlog)
-            if is_alone and spec and spec.arity_min <= len(request) <= spec.arity_max and self._may_skip_start:
+            if is_alone and spec and spec.arity_min <= len(request) <= spec.arity_max:
                 # What `_start`, `issue` and `Pipeline.begin` do for a client without a pipeline.
                 request[0], pipeline.count, pipeline.is_write = spec.upper_name, 1, spec.is_write
                 pipeline.issued_count += 1

@@ -2,12 +2,10 @@
 
 import asyncio
 import ssl
-from collections.abc import Callable
 from typing import Final
 
 from quorate.base.env import Address, Env, Listener, Timer
 from quorate.kernel import SECOND, seconds
-from quorate.kernel.deprecation import old_code
 from quorate.kernel.errors import UsageError
 from quorate.node.doors.access import Users
 from quorate.node.doors.resp import commands, dispatch
@@ -49,9 +47,6 @@ class RespServer(SharedState[Connection]):
     ) -> None:
         super().__init__(env, backend, config, timings, users)
         self.dispatch = dispatch.take
-        self.new_connection: Callable[[RespServer, int], Connection] = Connection
-        if self.config.has_old_limits:
-            old_code("resp").apply_limits(self)
         self._last_id = 0
         self._listeners: list[Listener] = []
         self._housekeeping_timer: Timer | None = None
@@ -107,7 +102,7 @@ class RespServer(SharedState[Connection]):
 
     def _make_connection(self) -> Connection:
         self._last_id += 1
-        return self.new_connection(self, self._last_id)
+        return Connection(self, self._last_id)
 
     # -- housekeeping --------
 

@@ -10,7 +10,6 @@ from typing import Any, Final, get_args, get_type_hints
 import msgspec
 
 from quorate.base.env import parse_address
-from quorate.kernel.deprecation import old_code
 from quorate.kernel.errors import ConfigError
 from quorate.node.doors.access import configured_users
 from quorate.node.server.config.feasibility import MULTI_LEADER_KEYS, NOT_FOR_MULTI_LEADER, keyspace_problems
@@ -76,12 +75,9 @@ def parse(text: str, *, name: str = "configuration", expand: Callable[[Any], Any
         if not str(key).removeprefix("-").isdigit():
             raise ConfigError(f"{name}: eviction.databases.{key}: give the number of a database")
     try:
-        config = msgspec.convert(tree, Config, strict=False)
+        return msgspec.convert(tree, Config, strict=False)
     except msgspec.ValidationError as cause:
         raise ConfigError(f"{name}: {_wrong_value(tree, str(cause))}") from cause
-    if tree.keys() & {"limits", "timing", "storage"}:
-        config = old_code("config").modernized(config, _RANGES, name)
-    return config
 
 
 def _wrong_value(tree: dict[str, Any], message: str) -> str:

@@ -113,10 +113,8 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # Memory of each group for values that are also on disk, instead of its share of `storage.memory_bytes_max`.
     # 0: that share.
     cache_bytes_max: int = 0
-    # Deprecated; see docs/older/deprecated-names.md. The default means that the key is not set.
-    value_bytes_max: int = 1 << 40
-    # Deprecated, in the same way.
-    client_output_bytes_max: int = 1 << 40
+    # Only for the first start on data of 0.1.0, whose log depends on it: the value with which that release ran.
+    value_bytes_max: int = 1_572_864
     # Sessions of the PostgreSQL port. Above: refused.
     postgresql_session_count_max: int = 200
     # Processes that run those sessions, each on one core. Above: sessions share a process.

@@ -8,7 +8,6 @@ from typing import Any
 from sqlalchemy import URL, AdaptedConnection, AsyncAdaptedQueuePool, Pool
 from sqlalchemy.util import await_only
 
-from quorate.kernel.deprecation import keep_old_names
 from quorate.sql import dbapi, open_async
 from quorate.sql.alchemy.older.engines import DbapiDialect
 
@@ -133,6 +132,3 @@ class AsyncQuorateDialect(DbapiDialect):
 
     def _start(self, cursor: Any, function: Callable[[dbapi.Cursor], object]) -> None:
         cursor.start(function)
-
-
-keep_old_names(__name__)

@@ -16,7 +16,7 @@ FRAMEWORK = sys.argv[1]
 IS_DJANGO = FRAMEWORK in ("django", "celery")
 DRIVER = "psycopg" if FRAMEWORK == "celery_alchemy" else FRAMEWORK
 OF_DJANGO = ("django.db.backends.postgresql.base", "django.core.management", "quorate.django.handlers")
-OF_ALCHEMY = ("quorate.sql.alchemy.ticket_source", "sqlalchemy.dialects.postgresql", DRIVER)
+OF_ALCHEMY = ("quorate.sqlalchemy.ticket_source", "sqlalchemy.dialects.postgresql", DRIVER)
 
 
 def place_all(program, orders):

@@ -1,10 +1,11 @@
-"""Modules that have moved. Their old paths import the same module objects, so old programs and pickles keep working."""
+"""Finds the classes that stored data names by a module which has since moved.
 
-import importlib
-import sys
-from importlib.machinery import ModuleSpec
-from types import CodeType, ModuleType
-from typing import Final
+Pickles, typed values and the errors of tasks store a class as its module and name. So a module with classes that a user
+can receive gets a row here when it moves.
+"""
+
+import pickle
+from typing import Any, Final
 
 
 def _each(old: str, new: str, names: str) -> dict[str, str]:
@@ -34,8 +35,6 @@ MOVED: Final = {
     "api.encryption": "base.runtime.encryption",
     "client.participants": "client.transaction",
     "client.ranges.indexes": "base.common.range_indexes",
-    "deprecated.names": "kernel.old_names",
-    **_each("django", "django.older", "cursor dialect features introspection operations options schema"),
     **_each("django.db", "django.postgresql", "client creation"),
     "django.validation": "django.postgresql.validation",
     **_each(
@@ -49,13 +48,11 @@ MOVED: Final = {
     "services.registry.sigterm": "services.sigterm",
     "services.workflows.isolation": "services.isolation",
     **_each("sql", "sql.tables", "commits connection engine joined_tables migration plans schema work"),
-    **_each(
-        "sql.alchemy", "sql.alchemy.older", "asynchronous concurrent descriptions dialect reflection transactions urls"
-    ),
-    "sql._decimals": "sql.older.decimals",
     "sql.databases.btrees": "base.sqlcore.btrees",
     "sql.errors": "base.common.sql_errors",
     **_each("node.store", "base.common", "bodies caller limits reply slots subscriptions"),
+    **_each("node.store.backend", "base.common.backend", "KeyspaceInfo PeerInfo"),
+    "node.store.commands.transactions.Hold": "base.common.commands.Hold",
     "node.store.commands.numbers": "base.common.numbers",
     "node.store.leaderless.options": "base.common.options",
     "node.store.queues.messages": "base.common.queue_messages",
@@ -65,44 +62,25 @@ MOVED: Final = {
     "node.store.rdb.orders": "base.datatypes.orders",
     "node.store.untracked": "base.datatypes.untracked",
 }
-"""Old path → new path, both below `quorate`. A package takes its modules along.
+"""Old path of a module or class → new path, both below `quorate`. A package takes its modules along.
 
 A module that has left a package is listed below the present path of that package. So `store.reply` is found in two
-steps, through `node.store.reply`, and `from quorate.store import reply` works too.
+steps, through `node.store.reply`.
 """
 
 
-def _new_path(name: str) -> str | None:
-    old = path = name.removeprefix("quorate.")
+def current_path(stored: str) -> str:
+    """Return today's path of a module, or of a name in a module. Paths of other packages stay as they are."""
+    package, _, path = stored.partition(".")
+    old = path if package == "quorate" else ""
     while old and old not in MOVED:
         old = old.rpartition(".")[0]
-    return f"quorate.{MOVED[old]}{path[len(old) :]}" if old else None
+    return current_path(f"quorate.{MOVED[old]}{path[len(old) :]}") if old else stored
 
 
-def keep_stored_names(*classes: type) -> None:
-    """Give classes of `base` the module names of 0.4.0, which mixed versions exchange.
+class Unpickler(pickle.Unpickler):
+    """Also loads a pickle with classes of an earlier release."""
 
-    Pickles, typed values and the errors of Django's tasks store a class as its module and name. An earlier release
-    could not find the new path, while this one finds both.
-    """
-    for moved_class in classes:
-        moved_class.__module__ = moved_class.__module__.replace("quorate.base.", "quorate.", 1)
-
-
-class OldPaths:
-    """A finder and loader. It must be asked first, or a module of a moved package would be loaded a second time."""
-
-    def find_spec(self, name: str, _path: object = None, _target: object = None) -> ModuleSpec | None:
-        """Return a specification for an old path, and None for all others."""
-        return ModuleSpec(name, self) if name.startswith("quorate.") and _new_path(name) else None  # type: ignore[arg-type]
-
-    def create_module(self, spec: ModuleSpec) -> None:
-        """Return None, so that the interpreter creates a placeholder."""
-
-    def exec_module(self, module: ModuleType) -> None:
-        """Replace the placeholder."""
-        sys.modules[module.__name__] = importlib.import_module(str(_new_path(module.__name__)))
-
-    def get_code(self, name: str) -> CodeType:
-        """Return the program of `python -m`, with which a supervisor from before an upgrade starts its children."""
-        return compile(f"import runpy; runpy.run_module({_new_path(name)!r}, None, '__main__', True)", name, "exec")
+    def find_class(self, module: str, name: str) -> Any:
+        """Return a class or function from the module that has it today."""
+        return super().find_class(current_path(f"{module}.{name}").removesuffix(f".{name}"), name)
