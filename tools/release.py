@@ -4,7 +4,8 @@ Run it through `make release`, which installs its tools and runs the checks firs
 
 1. Set the number in `src/quorate/version.py`, date the first section of `CHANGELOG.md`, and commit.
 2. Run `make soak FRESH=1`, `make acceptance FRESH=1` and `make release`.
-3. Record the public names with `tools/surface.py record`, and the data with `tests/releases/stored.py` and
+3. Record the public names with `python -m tools.documented record`, in place of the last record, and empty
+   `tests/releases/intended-breaks.txt`. Record the data with `tests/releases/stored.py` and
    each `tests/releases/*/sources.py`. Nothing in that data may expire before 2100. Add the release to the tests in
    `tests/releases` and to the table in docs/reference/versions.md.
 4. Tag the commit `vVERSION`, and publish `dist/`.
