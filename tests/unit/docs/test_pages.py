@@ -14,6 +14,7 @@ from quorate.cli import app
 from quorate.cli.app import _COMMANDS
 from quorate.client import SessionForgotten
 from quorate.kernel import errors
+from tools import commands_page
 
 ROOT = Path(__file__).parents[3]
 DECISION_PARTS = (
@@ -93,6 +94,10 @@ def test_nothing_suggests_installing_quorate_from_an_index() -> None:
     command = re.compile(r"pip3? install ['\"]?quorate[\w-]*+(?:\[[\w,]*\])?+(?! @ git)")
     files = [*PAGES, *(ROOT / "src").rglob("*.py"), *(ROOT / "examples").rglob("*.py")]
     assert [file.name for file in files if command.search(file.read_text(encoding="utf-8"))] == []
+
+
+def test_the_page_of_the_commands_is_up_to_date() -> None:
+    assert commands_page.PAGE.read_text(encoding="utf-8") == commands_page.page(), "run: python tools/commands_page.py"
 
 
 def test_every_command_that_a_page_shows_exists() -> None:
