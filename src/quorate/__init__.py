@@ -8,6 +8,10 @@ Example:
     b'hello'
 """
 
+import glob
+import os
+import shlex
+import sys
 from typing import TYPE_CHECKING, Any
 
 from quorate.version import __version__
@@ -148,6 +152,21 @@ _PACKAGES = {
     "sim": ("simulate",),
     "workers.app": ("App",),
 }
+
+
+def _refuse_shared_files() -> None:
+    """Our distributions have the same files, so installing or removing one damages the other. pip does not notice."""
+    folder = os.path.dirname(os.path.dirname(__file__))
+    found = {name.partition("-")[0].replace("_", "-") for name in glob.glob("quorate_*.dist-info", root_dir=folder)}
+    if len(names := sorted(found & {"quorate-client", "quorate-db", "quorate-sim"})) > 1:
+        raise ImportError(
+            f"{' and '.join(names)} are installed in {folder}, where they overwrite each other's files. "
+            f"Run `{shlex.quote(sys.executable)} -m pip uninstall --yes {' '.join(names)}`, and install only one of "
+            "them again; quorate-db has all that the others have"
+        )
+
+
+_refuse_shared_files()
 
 
 def __dir__() -> list[str]:

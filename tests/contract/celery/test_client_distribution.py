@@ -1,6 +1,9 @@
 """The distribution quorate-client works with its five dependencies, and names what to install for the rest."""
 
 import json
+import shutil
+import subprocess
+import sys
 import tomllib
 import zipfile
 
@@ -72,6 +75,18 @@ def test_it_has_five_dependencies_without_a_ceiling_and_the_extras_of_the_whole_
     extras = light["optional-dependencies"]
     assert {*extras.pop("worker"), *extras.pop("races")} <= set(whole["dependencies"])
     assert extras == {name: whole["optional-dependencies"][name] for name in extras}
+
+
+def test_beside_the_whole_package_the_import_fails_with_the_remedy(installed, tmp_path):
+    shutil.copytree(installed, tmp_path, dirs_exist_ok=True)
+    command = [sys.executable, "-c", "import quorate"]
+    assert subprocess.run(command, cwd=tmp_path, check=False).returncode == 0
+
+    (tmp_path / "quorate_db-0.6.0.dist-info").mkdir()
+    refused = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+
+    assert refused.returncode == 1
+    assert f"{sys.executable} -m pip uninstall --yes quorate-client quorate-db`" in refused.stderr
 
 
 def test_celery_tasks_of_django_the_cache_and_locks_work(light_shop):
