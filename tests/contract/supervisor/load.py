@@ -25,7 +25,9 @@ class Load:
         self.acknowledged = defaultdict(list)
         # When a read began, and the highest number of each writer that it saw.
         self.reads = []
-        self._excused = []
+        # By writer and number: when the commit began, and when its answer or error came.
+        self._spans = {}
+        self._excused_spans = []
         self._is_over = threading.Event()
         self._threads = []
         with rig.connect() as sql:
@@ -58,7 +60,11 @@ class Load:
         thread.start()
 
     def _write(self, sql, number, writer):
-        sql.execute("INSERT INTO numbers VALUES (%s, %s)", [writer, number])
+        began = time.monotonic()
+        try:
+            sql.execute("INSERT INTO numbers VALUES (%s, %s)", [writer, number])
+        finally:
+            self._spans[writer, number] = (began, time.monotonic())
         self.acknowledged[writer].append((time.monotonic(), number))
         time.sleep(0.03)
 
@@ -82,11 +88,15 @@ class Load:
         self._is_over.set()
 
     def excuse(self, began, ended):
-        """Leave the commits and reads between two times out of the check, because a stated limit covers them."""
-        self._excused.append((began, ended))
+        """Allow the loss of the commits that were in progress between two times, because a stated limit covers them."""
+        self._excused_spans.append((began, ended))
 
-    def _counts(self, moment):
-        return not any(began <= moment <= ended for began, ended in self._excused)
+    def _excused_rows(self):
+        return {
+            row
+            for row, (began, ended) in list(self._spans.items())
+            if any(began <= last and first <= ended for first, last in self._excused_spans)
+        }
 
     def longest_pause_s(self):
         times = sorted(moment for rows in self.acknowledged.values() for moment, _number in rows)
@@ -95,11 +105,12 @@ class Load:
     def anomalies(self):
         """Stop, and return the acknowledged rows that are lost, the rows that were read and are gone, and stale reads."""
         self.stop()
+        excused = self._excused_rows()
         acknowledged = {
-            writer: [(moment, number) for moment, number in list(rows) if self._counts(moment)]
+            writer: [(moment, number) for moment, number in list(rows) if (writer, number) not in excused]
             for writer, rows in self.acknowledged.items()
         }
-        reads = [(began, newest) for began, newest in list(self.reads) if self._counts(began)]
+        reads = list(self.reads)
         with self.rig.connect() as sql:
             stored = set(sql.execute("SELECT writer, n FROM numbers WHERE writer = ANY(%s)", [list(acknowledged)]))
         for thread in self._threads:
@@ -116,7 +127,7 @@ class Load:
         assert reads, "the readers have worked"
         return {
             name: sorted(rows)[:5]
-            for name, rows in (("lost", lost), ("vanished", seen - stored), ("stale", stale))
+            for name, rows in (("lost", lost), ("vanished", seen - stored - excused), ("stale", stale))
             if rows
         }
 

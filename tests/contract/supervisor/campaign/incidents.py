@@ -127,8 +127,9 @@ def delete_wal_of_running_standby(_scene, standby):
     mistakes.delete_wal(standby)
 
 
-def delete_wal_of_primary(_scene, primary):
-    mistakes.delete_wal(primary)
+def delete_wal_of_primary(scene, primary):
+    with scene.judge.deleting_wal(scene.load) if scene.may_lose_commits else contextlib.nullcontext():
+        mistakes.delete_wal(primary)
 
 
 def delete_wal_and_connect(scene, primary):

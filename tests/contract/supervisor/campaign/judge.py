@@ -13,8 +13,8 @@ from tests.contract.supervisor.rig import WAIT_S
 CHANCE_S = 10
 PROBE_S = 4
 COMMIT = "SELECT pg_logical_emit_message(true, 'probe', '') IS NOT NULL"
-# A read that began so long before a deletion of WAL may have seen a commit after it.
-READ_S = 1
+# The manual allows the loss of "the commits of the second after the deletion" of WAL (docs/postgresql/accidents.md).
+DELETED_WAL_S = 1
 
 
 def is_paused(machine):
@@ -37,7 +37,6 @@ class Judge:
         self._highest_epoch = 0
         # By process, because a node that starts applies older records first.
         self._epochs = {}
-        self._excuse = None
 
     def info(self, machine):
         """Return what a node says, and check its epoch."""
@@ -47,16 +46,14 @@ class Judge:
             assert info.epoch >= former, f"the epoch of node {machine.node} went back from {former} to {info.epoch}"
             self._epochs[machine.process] = info.epoch
             self._highest_epoch = max(self._highest_epoch, info.epoch)
-        if self._excuse and info.is_serving and info.epoch > self._excuse[2]:
-            load, began, _epoch = self._excuse
-            load.excuse(began, time.monotonic())
-            self._excuse = None
         return info
 
-    def excuse_until_failover(self, load, primary):
-        """Leave the commits from now until the next epoch out of the check of the load."""
-        epoch = self.info(primary).epoch
-        self._excuse = (load, time.monotonic() - READ_S, epoch)
+    @contextlib.contextmanager
+    def deleting_wal(self, load):
+        """Allow the loss of the commits that are in progress during this block, or in the second after it."""
+        began = time.monotonic()
+        yield
+        load.excuse(began, time.monotonic() + DELETED_WAL_S)
 
     def check_meanwhile(self, present, *, must_serve):
         """Check the cluster while only some machines are present."""

@@ -18,8 +18,9 @@ from tests.contract.supervisor.rig import new_rig, send
 class Scene:
     """The state of one round."""
 
-    def __init__(self, rig, judge, load, servers):
+    def __init__(self, rig, judge, load, servers, *, may_lose_commits):
         self.rig, self.judge, self.load = rig, judge, load
+        self.may_lose_commits = may_lose_commits
         # These end when all nodes have returned, after the last check if it has passed, and in any case.
         self.during_round, self.afterwards, self.servers = contextlib.ExitStack(), contextlib.ExitStack(), servers
         primary, _info = rig.serving()
@@ -96,13 +97,11 @@ class Scene:
 def play(rig, judge, planned, say):
     with contextlib.ExitStack() as servers:
         with checked_load(rig, is_heavy=False) as load:
-            scene = Scene(rig, judge, load, servers)
+            scene = Scene(rig, judge, load, servers, may_lose_commits=planned.may_lose_commits)
             with scene.during_round:
                 for step in planned.steps:
                     if step is planned.incident:
                         scene.follow_primary()
-                        if planned.may_lose_commits:
-                            judge.excuse_until_failover(load, *scene.victims(step))
                     say(f"  {step.describe()} (nodes {[machine.node for machine in scene.victims(step)]})")
                     scene.take(step)
             judge.check_whole()
