@@ -17,7 +17,7 @@ import pytest
 from quorate.lab.processes.programs import NotInstalled
 from tests import forks, searches
 
-pytest_plugins = ["tests.heap", "tests.patches", "tests.resume", "tests.tiers", "tests.timing"]
+pytest_plugins = ["tests.bounds", "tests.heap", "tests.patches", "tests.resume", "tests.tiers", "tests.timing"]
 
 # Tests with real processes mostly wait, so they get a worker in addition to one per core. They come first in the order,
 # and xdist hands out consecutive tests, so one worker runs them while the others compute at a lower priority. A worker

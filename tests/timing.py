@@ -4,6 +4,8 @@ A shared machine sometimes stalls for longer than a request or an election may t
 Quorate. Every other failure does, so the rule looks at the types of the exceptions and never at the text of an assertion.
 
 A wait for a result, a row, a line of output or the end of a process is never repeated. Its timeout is how a lost job shows.
+
+The runs of `tests/gate` repeat nothing.
 """
 
 import asyncio
@@ -27,7 +29,10 @@ class TooSlow(Exception):
 
 
 def expect_in_time(condition: object, what: str) -> None:
-    """Raise `TooSlow` unless something has happened that needs only time, such as a number of writes or an election."""
+    """Raise `TooSlow` unless an event has come that needs only time, such as a first answer or an election.
+
+    That fails the test in every run. For a bound on a duration or a rate, use `tests.bounds.check_bound`.
+    """
     if not condition:
         raise TooSlow(f"the time did not suffice for {what}")
 

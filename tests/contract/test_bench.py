@@ -9,6 +9,7 @@ from rich.console import Console
 from quorate.kernel import errors
 from quorate.lab import BenchOptions, run_bench
 from quorate.lab.bench.generator import LoadOptions, LoadResult, generate
+from tests.bounds import check_bound
 from tests.timing import expect_in_time
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -49,18 +50,22 @@ def load(answer: bytes, **options: object) -> LoadResult:
     return asyncio.run(run())
 
 
+@pytest.mark.bounds
 def test_answers_are_counted_and_timed() -> None:
     found = load(b"+OK\r\n")
     assert found.error_count == 0
-    expect_in_time(found.per_second > 10, "10 answers per second")
+    expect_in_time(found.per_second > 0, "an answer")
+    check_bound(found.per_second > 10, "10 answers per second")
     assert 0 < found.p50_ns <= found.p99_ns <= found.max_ns
     assert found.cpu > 0
 
 
+@pytest.mark.bounds
 def test_a_fragmented_answer_is_one_answer() -> None:
     found = load(b"$4\r\nvvvv\r\n", kind="read", value_bytes=4)
     assert found.error_count == 0
-    expect_in_time(found.per_second > 10, "10 answers per second")
+    expect_in_time(found.per_second > 0, "an answer")
+    check_bound(found.per_second > 10, "10 answers per second")
 
 
 def test_error_replies_do_not_count_as_throughput() -> None:

@@ -30,7 +30,7 @@ from quorate.node.process.running import serve_real
 from quorate.node.server import Config, Listen
 from quorate.protocols.ordering import TransferLeadership
 from quorate.services import Client
-from tests.timing import expect_in_time
+from tests.bounds import check_bound
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -379,6 +379,7 @@ def test_the_number_of_groups_cannot_be_changed_later(tmp_path: Path) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.bounds
 def test_the_heartbeats_of_all_groups_leave_in_one_write_per_peer(tmp_path: Path, free_port: int) -> None:
     """Idle traffic is bought by writes, and these do not grow with the number of groups."""
 
@@ -424,4 +425,4 @@ def test_the_heartbeats_of_all_groups_leave_in_one_write_per_peer(tmp_path: Path
         one = runner.run(idle_writes(1))
         four = runner.run(idle_writes(4))
     # A group beats at every other interval unless it is idle, so there may be two rhythms; apart there would be four.
-    expect_in_time(four <= one * 2.2, f"regular heartbeats: {one} writes with one group, {four} with four")
+    check_bound(four <= one * 2.2, f"regular heartbeats: {one} writes with one group, {four} with four")

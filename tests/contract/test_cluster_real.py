@@ -14,6 +14,7 @@ import pytest
 import quorate
 from quorate.client import Database
 from quorate.kernel.errors import DefiniteError, DiskFull, OperationError
+from tests.bounds import check_bound
 from tests.timing import expect_in_time
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -21,6 +22,7 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 Command = Callable[..., CompletedProcess[str]]
 
 
+@pytest.mark.bounds
 def test_increments_are_counted_once_although_the_leader_is_killed_and_connections_break(make_cluster: Any) -> None:
     """Counter equals acknowledged increments; the first write after kill -9 of the leader comes soon."""
     cluster = make_cluster()
@@ -68,7 +70,8 @@ def test_increments_are_counted_once_although_the_leader_is_killed_and_connectio
     acknowledged, in_doubt, total, longest_s = asyncio.run(main())
     assert in_doubt == 0
     assert total == acknowledged
-    expect_in_time(acknowledged > 100, "100 increments")
+    expect_in_time(acknowledged, "an increment")
+    check_bound(acknowledged > 100, "100 increments")
     print(f"longest time without an acknowledged write: {longest_s:.2f} s, {acknowledged} writes")
 
 
@@ -105,6 +108,7 @@ def test_status_says_which_node_is_away(make_cluster: Any, quorate_command: Comm
     assert any(line.split()[:1] == ["1"] for line in shown.stdout.splitlines())
 
 
+@pytest.mark.bounds
 def test_members_come_and_go_while_writes_go_on(make_cluster: Any, quorate_command: Command) -> None:
     """A node that joins late catches up through a snapshot; a leader that is removed hands over first."""
     cluster = make_cluster(
@@ -173,7 +177,9 @@ def test_members_come_and_go_while_writes_go_on(make_cluster: Any, quorate_comma
                 assert len(found) == count
             return count
 
-    assert asyncio.run(main()) > 100
+    count = asyncio.run(main())
+    expect_in_time(count, "a write")
+    check_bound(count > 100, "100 writes")
 
 
 def test_a_torn_tail_is_cut_and_nothing_that_was_acknowledged_is_missing(make_cluster: Any) -> None:

@@ -8,6 +8,7 @@ from contextlib import closing
 import pytest
 
 import quorate.sql
+from tests.bounds import check_bound
 from tests.contract.test_hostile_load import Client
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
@@ -27,6 +28,7 @@ FLOODS = {
 
 @pytest.mark.parametrize("target", ["leader", "all nodes"])
 @pytest.mark.parametrize("kind", FLOODS)
+@pytest.mark.bounds
 def test_a_flood_costs_no_election_and_commits_go_on(make_cluster, kind, target):
     cluster = make_cluster()
     cluster.start()
@@ -61,4 +63,4 @@ def test_a_flood_costs_no_election_and_commits_go_on(make_cluster, kind, target)
     print(
         f"\n{kind}, {target}: {len(waits)} commits, median {statistics.median(waits):.2f} s, worst {max(waits):.2f} s"
     )
-    assert {node.status()["term"] for node in cluster.nodes.values()} == {term}
+    check_bound({node.status()["term"] for node in cluster.nodes.values()} == {term}, "heartbeats in time: no election")

@@ -10,6 +10,7 @@ from typing import Any, Self
 import hiredis
 import pytest
 
+from tests.bounds import check_bound
 from tests.searches import sized
 from tests.timing import TIMING_REPLIES, expect_in_time
 
@@ -58,6 +59,7 @@ class Client:
         return answers
 
 
+@pytest.mark.bounds
 def test_expensive_commands_cost_no_leader_its_place(make_cluster: Any) -> None:
     """They once held nodes up for 9 to 17 s each, and caused a dozen elections."""
     # Three nodes, the load and other tests share the processors of this machine: time that a node waits for them counts.
@@ -97,6 +99,5 @@ def test_expensive_commands_cost_no_leader_its_place(make_cluster: Any) -> None:
     statuses = [node.status() for node in cluster.nodes.values()]
     longest_ms = [status["counters"]["longest_turn_ms"] for status in statuses]
     print(f"longest turns {longest_ms} ms; a SET of another client waited {max(waits) * 1000:.0f} ms at most")
-    # A turn is measured by the wall clock, so a stall of the machine counts. An expensive command fails every attempt.
-    expect_in_time(max(longest_ms) < 4000, f"a turn of the loop: {longest_ms} ms")
-    assert {status["term"] for status in statuses} == set(before.values())
+    check_bound(max(longest_ms) < 4000, f"4 s for a turn of the loop, which took {longest_ms} ms")
+    check_bound({status["term"] for status in statuses} == set(before.values()), "heartbeats in time: no election")

@@ -9,6 +9,7 @@ from rich.console import Console
 
 from quorate.kernel import errors
 from quorate.lab.maelstrom import Conditions, RunOptions, run_maelstrom
+from tests.bounds import check_bound
 from tests.timing import expect_in_time
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -93,6 +94,7 @@ def test_nodes_are_initialised_despite_message_loss(run):
     assert "lost" in text
 
 
+@pytest.mark.bounds
 def test_crdts_answer_during_every_fault_and_converge(run):
     """An isolated node continues to answer. Its acknowledged changes survive a crash and reach all nodes."""
     command = (sys.executable, "-m", "quorate", "lab", "maelstrom-node", "--workload", "pn-counter", "--design", "crdt")
@@ -107,7 +109,8 @@ def test_crdts_answer_during_every_fault_and_converge(run):
     )
     assert result.exit_status == 0, text
     assert result.outcomes["fail"] == 0, text
-    expect_in_time(result.outcomes["ok"] > 50, f"50 operations\n{text}")
+    expect_in_time(result.outcomes["ok"] > 5, f"5 operations\n{text}")
+    check_bound(result.outcomes["ok"] > 50, "50 operations")
 
 
 def test_registers_that_are_not_replicated_are_detected(run):

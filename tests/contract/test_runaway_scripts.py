@@ -11,6 +11,7 @@ import redis
 
 import quorate.sql
 import quorate.sync
+from tests.bounds import check_bound
 from tests.contract.test_own_backups import run
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -100,6 +101,7 @@ def test_sql_commits_while_scripts_run_away_and_an_operator_ends_them(make_clust
 
 @pytest.mark.long
 @pytest.mark.parametrize(("client_count", "depth", "call_count"), [(40, 1, 8_000), (3, 15, 8_000), (12, 1, 20_000)])
+@pytest.mark.bounds
 def test_a_flood_of_expensive_scripts_costs_no_election_and_no_commit(make_cluster, client_count, depth, call_count):
     cluster = make_cluster()
     cluster.start()
@@ -116,4 +118,4 @@ def test_a_flood_of_expensive_scripts_costs_no_election_and_no_commit(make_clust
         term = cluster.wait(leader.status, "a status")["term"]
         replies = list(pool.map(send, range(client_count)))
     assert replies == [[call_count * (place + 1) for place in range(depth)]] * client_count
-    assert cluster.wait(leader.status, "a status")["term"] == term
+    check_bound(cluster.wait(leader.status, "a status")["term"] == term, "heartbeats in time: no election")

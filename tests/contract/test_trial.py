@@ -31,6 +31,7 @@ from quorate.lab import (
     TrialResult,
     run_trial,
 )
+from tests.bounds import check_bound
 from tests.timing import expect_in_time
 
 ROOT = Path(__file__).parents[2]
@@ -131,6 +132,7 @@ def _parent(entry: Path) -> int:
     return int((entry / "stat").read_text().rsplit(")", 1)[1].split()[1])
 
 
+@pytest.mark.bounds
 def test_a_correct_server_is_valid_and_all_files_are_written(tmp_path: Path) -> None:
     result, text = tried(tmp_path, RedisSystem())
     assert result.verdict == "valid"
@@ -140,7 +142,8 @@ def test_a_correct_server_is_valid_and_all_files_are_written(tmp_path: Path) -> 
     assert len(history.operations) == sum(result.outcomes.values())
     assert "Trial of redis" in (tmp_path / "report.html").read_text()
     assert not leftovers()
-    expect_in_time(result.outcomes["ok"] > 30, "30 operations")
+    expect_in_time(result.outcomes["ok"] > 5, "5 operations")
+    check_bound(result.outcomes["ok"] > 30, "30 operations")
 
 
 def test_a_durable_server_that_is_killed_and_paused_stays_valid(tmp_path: Path) -> None:

@@ -18,6 +18,7 @@ from typing import NamedTuple
 import psycopg
 
 from quorate.lab.processes.children import die_with_parent
+from tests.bounds import check_bound
 from tests.contract.availability.bounds import Bounds
 from tests.contract.supervisor.load import HEAVY, TABLES
 from tests.contract.supervisor.network import Host
@@ -95,7 +96,7 @@ def switch_over_beside_a_second_connection(rig, shop):
         first.close()
     print(f"the second connection has waited for {max(waits_s):.1f} s")
     assert "had to end" in command.result(), "the transaction is not named"
-    assert max(waits_s) < CONNECT_TIMEOUT_S, "the second connection has met the printed timeout"
+    check_bound(max(waits_s) < CONNECT_TIMEOUT_S, "a second connection within the printed timeout")
     yield
 
 

@@ -4,11 +4,11 @@ import os
 
 import pytest
 
+from tests.bounds import check_bound
 from tests.contract.availability.bounds import Bounds, excesses, sight_of
 from tests.contract.availability.events import EVENTS
 from tests.contract.availability.trial import running_site
 from tests.contract.journey.deployment import Call
-from tests.timing import expect_in_time
 
 PROGRAMS = {"system": None, **({"newer": os.environ["NEWER_POSTGRESQL"]} if "NEWER_POSTGRESQL" in os.environ else {})}
 
@@ -23,13 +23,14 @@ def site(request):
 @pytest.mark.slow
 @pytest.mark.long
 @pytest.mark.parametrize("name", EVENTS)
+@pytest.mark.bounds
 def test_the_site_sees_no_more_than_the_bounds_of_an_event(site, name):
     with site.rig.showing_logs():
         sight = site.watch(EVENTS[name])
 
     counts, timings = excesses(sight.measured, EVENTS[name].bounds)
     assert not counts, sight.describe()
-    expect_in_time(not timings, "; ".join(timings))
+    check_bound(not timings, "; ".join(timings))
 
 
 def test_each_kind_of_harm_breaks_its_bound():

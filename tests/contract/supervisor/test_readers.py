@@ -11,8 +11,8 @@ import psycopg
 import pytest
 import sqlalchemy
 
+from tests.bounds import check_bound
 from tests.contract.supervisor.rig import new_rig, send, wait_until
-from tests.timing import expect_in_time
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
 
@@ -202,6 +202,7 @@ def test_no_reader_survives_a_promotion_and_no_server_is_restarted_for_that(rig,
         assert [standby.server()[0] for standby in standbys] == postmasters
 
 
+@pytest.mark.bounds
 def test_the_machine_of_the_primary_spends_under_a_tenth_of_the_processor_time_of_a_report(rig, primary):
     """The idle load of each machine is measured before, and subtracted."""
 
@@ -237,7 +238,7 @@ def test_the_machine_of_the_primary_spends_under_a_tenth_of_the_processor_time_o
                     f"{work.__name__} through the port that leads to {route}: {of_report:.2f} s on the standby, "
                     f"{of_primary:.2f} s on the primary ({of_primary / of_report:.1%}); with its idle load {total[0]:.2f} s"
                 )
-                expect_in_time(of_primary < of_report / 10, f"{work.__name__}: a tenth on the primary")
+                check_bound(of_primary < of_report / 10, f"{work.__name__}: a tenth on the primary")
 
 
 def test_a_report_on_a_standby_is_listed_with_its_machine_and_can_be_cancelled_or_ended(rig, primary, threads):
