@@ -10,7 +10,7 @@ unexport PYTHONDONTWRITEBYTECODE
 PIP_INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check --no-compile
 INSTALL_QUORATE := $(PIP_INSTALL) --no-deps --no-build-isolation -e .
 
-.PHONY: demo test test-all test-ci test-rest test-steps acceptance check soak sim bench bench-parts docs fast slow quick lint types layers floors setup test-setup docs-setup audit release
+.PHONY: demo test test-all test-ci test-rest test-steps rotation bounds acceptance check soak sim bench bench-parts docs fast slow quick lint types layers setup test-setup docs-setup audit release
 
 setup: $(STAMP)
 test-setup: $(TEST_STAMP)
@@ -81,13 +81,21 @@ test-steps: $(STAMP)
 test-all: $(STAMP)
 	@$(PYTEST) $(LONG)
 
-# `make acceptance` and `make soak` continue where they stopped: [ONLY="tests/sim tests/unit"] [MINUTES=30] [FRESH=1] [STATUS=1]
-PIECES = $(if $(ONLY),--only $(ONLY)) $(if $(MINUTES),--minutes $(MINUTES)) \
+# Five minutes of the files with long tests, in an order that the commit chooses. A part of `.ci/run`.
+rotation: $(STAMP)
+	@$(BIN)/python -m tests.gate rotation --fresh --minutes 5
+
+# `make bounds`, `acceptance` and `soak` continue where they stopped: [ONLY="tests/sim tests/unit"] [MINUTES=30] [FRESH=1] [STATUS=1]
+GATE_OPTIONS = $(if $(ONLY),--only $(ONLY)) $(if $(MINUTES),--minutes $(MINUTES)) \
   $(if $(filter-out 0,$(FRESH)),--fresh) $(if $(filter-out 0,$(STATUS)),--status)
+
+# Enforces the bounds on time and rate. It needs a quiet machine.
+bounds: $(STAMP)
+	@$(BIN)/python -m tests.gate bounds $(GATE_OPTIONS)
 
 # The complete test suites of other projects; `make test-all` runs their short parts.
 acceptance: $(STAMP)
-	@$(BIN)/python -m tests.pieces acceptance $(PIECES)
+	@$(BIN)/python -m tests.gate acceptance $(GATE_OPTIONS)
 
 quick: $(STAMP)
 	@$(BIN)/python -m pytest -n auto -q -m "not slow"
@@ -100,8 +108,6 @@ types: $(STAMP)
 	@$(BIN)/mypy
 	@$(BIN)/pyright
 
-# `floors` is the old name.
-floors: layers
 layers: $(STAMP)
 	@$(BIN)/lint-imports
 
@@ -167,4 +173,4 @@ HOURS ?= 1
 # atheris is not in the lock file, because it has few wheels.
 soak: $(STAMP)
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check atheris==3.0.0
-	@$(BIN)/python -m tests.pieces soak --hours $(HOURS) $(PIECES)
+	@$(BIN)/python -m tests.gate soak --hours $(HOURS) $(GATE_OPTIONS)

@@ -2,14 +2,13 @@
 
 import hashlib
 import subprocess
-from pathlib import Path
 
 
-def current_commit(root=Path()):
+def current_commit() -> str:
     """Return the commit of a checkout, with a digest of its uncommitted changes and new files if it has any."""
 
-    def git(*arguments):
-        return subprocess.run(["git", *arguments], cwd=root, capture_output=True, check=False).stdout
+    def git(*arguments: str | bytes) -> bytes:
+        return subprocess.run(["git", *arguments], capture_output=True, check=False).stdout
 
     commit = git("rev-parse", "--short", "HEAD").decode().strip() or "unknown"
     new_files = git("ls-files", "-z", "--others", "--exclude-standard").split(b"\0")[:-1]

@@ -1,7 +1,8 @@
 """Settings and order of the whole suite.
 
 A test that needs a program which is not installed is left out, and the last lines say how to run it. Continuous
-integration installs those programs, so there it fails, unless it is long or needs what no package provides.
+integration installs those programs, so there it fails, unless it is long or needs what no package provides. In
+the runs of `tests/gate`, each skip fails that `skips.toml` there does not list.
 """
 
 import gc
@@ -17,7 +18,7 @@ import pytest
 from quorate.lab.processes.programs import NotInstalled
 from tests import forks, searches
 
-pytest_plugins = ["tests.bounds", "tests.heap", "tests.patches", "tests.resume", "tests.tiers", "tests.timing"]
+pytest_plugins = ["tests.bounds", "tests.heap", "tests.patches", "tests.tiers", "tests.timing"]
 
 # Tests with real processes mostly wait, so they get a worker in addition to one per core. They come first in the order,
 # and xdist hands out consecutive tests, so one worker runs them while the others compute at a lower priority. A worker
@@ -85,17 +86,18 @@ def pytest_xdist_auto_num_workers() -> Generator[None, int, int]:
 
 @pytest.hookimpl(trylast=True)
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out the long tests, unless an option adds them. Put the others in order."""
+    """Leave out the long tests, unless an option adds them. Put the others in order, unless all are in one file."""
     if not searches.is_soaking:
         if config.getoption("--long"):
-            passed = config.pluginmanager.get_plugin("tests.resume").passed_earlier(config)
-            left_out = set(searches.further_cases(items, passed))
+            left_out = set(searches.further_cases(items))
         else:
             left_out = set(filter(searches.is_long, items))
         config.hook.pytest_deselected(items=list(left_out))
         items[:] = [item for item in items if item not in left_out]
-    # A module's cluster also uses the processor while it is idle, so it starts after the tests that do not need it.
     places = {path: place for place, path in enumerate(dict.fromkeys(item.path for item in items))}
+    if len(places) == 1:
+        return
+    # A module's cluster also uses the processor while it is idle, so it starts after the tests that do not need it.
     items.sort(key=lambda item: (_rank(item), places[item.path], not SHARED_CLUSTERS.isdisjoint(item.fixturenames)))
     # The tests that need a small heap begin the share of the second worker.
     if (worker_count := getattr(config, "workerinput", {}).get("workercount", 1)) > 1:

@@ -44,12 +44,9 @@ def is_long(item: pytest.Item) -> bool:
     return item.get_closest_marker("long") is not None
 
 
-def further_cases(items: list[pytest.Item], passed: Iterable[pytest.Item] = ()) -> list[pytest.Item]:
-    """Return the long cases that differ from a case of `--long` only by their seed, size or repetitions.
-
-    `passed` are the cases that an interrupted run has finished. Otherwise each continuation would try the next seed.
-    """
-    tried = {_variant_of(item) for item in items if not is_long(item)} | set(map(_variant_of, passed))
+def further_cases(items: list[pytest.Item]) -> list[pytest.Item]:
+    """Return the long cases that differ from a case of `--long` only by their seed, size or repetitions."""
+    tried = {_variant_of(item) for item in items if not is_long(item)}
     further = []
     for item in filter(is_long, items):
         variant = _variant_of(item)

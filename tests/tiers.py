@@ -2,9 +2,24 @@
 
 A tier lists the beginnings of test ids. Files outside it are not even imported, so `make test` needs neither their
 packages nor the time to collect them. A new `slow` test makes a tier longer only in the places that it has as a whole.
+A place that matches no test is an error.
+
+The places that `tests/gate` needs are here too.
 """
 
 from typing import NamedTuple
+
+import pytest
+
+
+class Places(NamedTuple):
+    """The files whose paths begin with a place in `included`, and with no place in `excepted`."""
+
+    included: tuple[str, ...]
+    excepted: tuple[str, ...] = ()
+
+    def has(self, path: str) -> bool:
+        return path.startswith(self.included) and not path.startswith(self.excepted)
 
 
 class Tier(NamedTuple):
@@ -26,11 +41,22 @@ class Tier(NamedTuple):
         is_fast = item.get_closest_marker("slow") is None
         return is_fast and item.nodeid.startswith(self.fast) and not item.nodeid.startswith(self.left_out)
 
-    def may_have(self, path):
+    def may_have(self, path: str) -> bool:
         """Return whether a file or folder, given as in a test id, can have tests of this tier."""
         if any(place.startswith(path) for place in self.whole + self.fast) or path.startswith(self.whole):
             return True
         return path.startswith(self.fast) and not path.startswith(self.left_out)
+
+    def empty_places(self, items, *, with_long):
+        """Return the places that select no test, or take none out. The files of `left_out` are not collected."""
+        runnable = [item for item in items if with_long or item.get_closest_marker("long") is None]
+        listed = [item for item in runnable if self.lists(item)]
+        return [
+            place
+            for places, tests in ((self.whole + self.fast, listed), (self.too_slow, runnable))
+            for place in places
+            if not any(test.nodeid.startswith(place) for test in tests)
+        ]
 
 
 # About six minutes on two cores. What users adopt first runs on real servers.
@@ -93,8 +119,8 @@ CI = Tier(
         "tests/contract/supervisor/test_commands.py",
         "tests/exhaustive/test_postgresql_scopes.py::test_random_runs_",
         "tests/releases/test_stored.py::test_all_data_of_the_fifth_release_",
-        "tests/releases/test_surface.py",
-        "tests/releases/test_upgrade.py::test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills[3bf97a1-",
+        "tests/releases/test_documented.py",
+        "tests/releases/test_upgrade.py::test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills[f1fe693-",
         "tests/contract/journey/",
         "tests/contract/supervisor/test_power_cuts.py::test_no_other_file_system_",
         "tests/contract/supervisor/test_power_cuts.py::test_all_machines_",
@@ -125,11 +151,9 @@ CI = Tier(
     ),
     fast=("tests/releases/", "tests/unit/"),
     too_slow=(
-        "tests/contract/finder/test_planted_races.py",
         "tests/contract/finder/test_whole_suites.py::test_each_kind_of_race_",
         # The journey searches a Django project with tickets.
         "tests/contract/finder/test_with_tickets.py::test_a_race_of_two_tasks_",
-        "tests/contract/races/test_true_verdicts.py",
         "tests/contract/tickets/test_generated_projects.py::test_the_same_holds_if_each_task_",
     ),
 )
@@ -141,7 +165,7 @@ STEPS = Tier(
         "tests/contract/test_demo.py",
         "tests/releases/test_stored.py::test_all_data_of_the_fifth_release_",
         "tests/releases/test_stored.py::test_all_data_of_the_sixth_release_",
-        "tests/releases/test_surface.py",
+        "tests/releases/test_documented.py",
         # Races.
         "tests/contract/finder/",
         "tests/contract/races/",
@@ -176,6 +200,71 @@ STEPS = Tier(
 )
 _TIERS = {"test": TEST, "ci": CI, "steps": STEPS}
 
+# `.ci/run` installs all programs that these files need, so it can rotate through their `long` tests.
+ROTATION = Places(
+    included=(
+        "tests/broken/",
+        "tests/contract/availability/",
+        "tests/contract/celery/",
+        "tests/contract/finder/",
+        "tests/contract/foreign/",
+        "tests/contract/interleavings/",
+        "tests/contract/live_import/",
+        "tests/contract/port/",
+        "tests/contract/postgresql/",
+        "tests/contract/postgresql_port/",
+        "tests/contract/races/",
+        "tests/contract/reduction/",
+        "tests/contract/supervisor/",
+        "tests/contract/tickets/",
+        "tests/exhaustive/",
+        "tests/sim/",
+        "tests/unit/sql/",
+    ),
+    excepted=(
+        # A second PostgreSQL.
+        "tests/contract/postgresql/test_generator.py",
+        "tests/contract/supervisor/test_conversion.py",
+        "tests/contract/supervisor/test_power_cuts.py",
+        "tests/contract/supervisor/test_slot_losses.py",
+        "tests/contract/supervisor/test_upgrade.py",
+        # Chromium, Prometheus, HAProxy or node-pg.
+        "tests/contract/supervisor/test_activity.py",
+        "tests/contract/supervisor/test_change_streams.py",
+        "tests/contract/supervisor/test_monitoring.py",
+        "tests/contract/supervisor/test_recipes.py",
+    ),
+)
+# A file with one of these fixtures runs alone, in every place.
+CLUSTER_FIXTURES = frozenset({"make_cluster", "module_cluster", "shared_cluster", "module_rig", "run_system"})
+# The `real` tests of these files use files, sockets or single servers. Those of all other files run alone.
+WITHOUT_CLUSTERS = Places(
+    included=(
+        "tests/contract/env/",
+        "tests/contract/finder/",
+        "tests/contract/foreign/",
+        "tests/contract/interleavings/",
+        "tests/contract/loop/",
+        "tests/contract/port/",
+        "tests/contract/postgresql/",
+        "tests/contract/races/",
+        "tests/contract/reduction/",
+        "tests/property/",
+        "tests/regressions/",
+        "tests/sim/",
+        "tests/tidy/",
+        "tests/unit/",
+    ),
+    excepted=(
+        "tests/unit/benchmarks/",
+        "tests/unit/docs/",
+        "tests/unit/lab/test_demo.py",
+        "tests/unit/node/process/",
+        "tests/unit/test_map_reduce.py",
+        "tests/unit/test_range_processes.py",
+    ),
+)
+
 
 def pytest_addoption(parser):
     parser.addoption("--tier", choices=[*_TIERS, "rest"], help="ci and rest leave out the tests of the tier test")
@@ -197,7 +286,17 @@ def _is_in(name, item):
     return not TEST.has(item) and (name == "rest" or CI.has(item))
 
 
+def _report_empty_places(name, config, items):
+    """Unlike an exception, an error of the collection also arrives from a worker of xdist."""
+    for place in _TIERS[name].empty_places(items, with_long=name == "steps"):
+        text = f"the place {place} of the tier {name} matches no test; correct it in tests/tiers.py"
+        config.hook.pytest_collectreport(report=pytest.CollectReport("tests/tiers.py", "failed", text, []))
+
+
+@pytest.hookimpl(tryfirst=True)
 def pytest_collection_modifyitems(config, items):
     if name := config.getoption("--tier"):
+        if name in _TIERS and config.args_source != pytest.Config.ArgsSource.ARGS:
+            _report_empty_places(name, config, items)
         config.hook.pytest_deselected(items=[item for item in items if not _is_in(name, item)])
         items[:] = [item for item in items if _is_in(name, item)]

@@ -1,6 +1,8 @@
 """`make test` and `.ci/run` do not lose a test because it has moved, and `make test` installs just what it needs."""
 
+import os
 import re
+import subprocess
 import sys
 import tomllib
 from pathlib import Path
@@ -12,11 +14,10 @@ from tests import searches, tiers
 from tests.unit.lab.test_demo import required_by
 
 ROOT = Path(__file__).parents[2]
+ALL_LISTS = (tiers.TEST, tiers.CI, tiers.STEPS, tiers.ROTATION, tiers.WITHOUT_CLUSTERS)
 
 
-@pytest.mark.parametrize(
-    "place", [place for tier in (tiers.TEST, tiers.CI, tiers.STEPS) for places in tier for place in places]
-)
+@pytest.mark.parametrize("place", sorted({place for lists in ALL_LISTS for places in lists for place in places}))
 def test_each_place_of_a_tier_exists(place):
     path, _, test = place.partition("::")
     if test:
@@ -25,6 +26,26 @@ def test_each_place_of_a_tier_exists(place):
         assert "@pytest.mark.long" not in before.rpartition("\n\n\n")[2], "only `--long` would run it"
     else:
         assert (ROOT / path).exists() or list(ROOT.glob(f"{path}*"))
+
+
+@pytest.mark.real
+@pytest.mark.slow
+@pytest.mark.parametrize("worker_count", [0, 2])
+@pytest.mark.parametrize(("place", "is_empty"), [("test_it[1", False), ("test_it[2", True), ("test_long", True)])
+def test_a_place_that_matches_no_test_fails_its_tier(tmp_path, worker_count, place, is_empty):
+    (tmp_path / "pytest.ini").write_text("[pytest]\nmarkers = long")
+    (tmp_path / "conftest.py").write_text(
+        f"from tests import tiers\ntiers.TEST = tiers._TIERS['test'] = tiers.Tier(('test_a.py::test_it', 'test_a.py::{place}'))"
+    )
+    (tmp_path / "test_a.py").write_text(
+        "from pytest import mark\n@mark.parametrize('n', [1])\ndef test_it(n): pass\n@mark.long\ndef test_long(): pass"
+    )
+    command = [sys.executable, "-m", "pytest", "-p", "tests.tiers", "-p", "xdist", f"-n{worker_count}", "--tier=test"]
+    variables = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
+
+    done = subprocess.run(command, cwd=tmp_path, env=variables, capture_output=True, text=True, check=False)
+
+    assert (done.returncode != 0, f"{place} of the tier test matches no test" in done.stdout) == (is_empty, is_empty)
 
 
 def test_a_tier_imports_only_the_files_that_can_have_its_tests():
