@@ -3,7 +3,7 @@
 Run it through `make release`, which installs its tools and runs the checks first. The steps:
 
 1. Set the number in `src/quorate/version.py`, date the first section of `CHANGELOG.md`, and commit.
-2. Run `make soak FRESH=1`, `make acceptance FRESH=1` and `make release`.
+2. Run `.ci/full`, `make soak`, `make acceptance`, `make bounds` on a quiet machine, and `make release`.
 3. Record the public names with `python -m tools.documented record`, in place of the last record, and empty
    `tests/releases/intended-breaks.txt`. Record the data with `tests/releases/stored.py` and
    each `tests/releases/*/sources.py`. Nothing in that data may expire before 2100. Add the release to the tests in
