@@ -2,23 +2,23 @@
 
 import asyncio
 import io
-import os
 import shutil
 import tarfile
-from pathlib import Path
 
 import pytest
-from quorate.backups.backup import restore_snapshot
 from rich.console import Console
 
 import quorate
+from quorate.base.runtime import read_formats
 from quorate.kernel import FORMAT
+from quorate.node.backups.backup import restore_snapshot
 from quorate.postgresql.programs import Programs
-from quorate.runtime import read_formats
 from tests.releases.stored import free_hundred, toml
 from tests.releases.trees import FIFTH, FIRST, FOURTH, HERE, ROOT, SECOND, SIXTH, THIRD, run_python, source_tree
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
+
+SEVENTH = "f1fe693"
 
 OLD_PROGRAM = """
 import os, sys, quorate.sync
@@ -85,16 +85,28 @@ def test_all_data_of_the_fifth_release_is_read(source, check_count, tmp_path):
     shutil.rmtree(directory)
 
 
-def test_all_data_of_the_sixth_release_is_read(tmp_path):
-    """Three nodes with PostgreSQL, and their backups. The archive and its checks are too large for the repository."""
-    folder = Path(os.environ.get("RELEASE_ARCHIVES", ROOT.parent / "shared" / "releases"))
-    if not (archive := folder / f"stored-{SIXTH}.tar.xz").exists():
-        pytest.skip(f"{archive.name} in the folder RELEASE_ARCHIVES")
+@pytest.mark.parametrize(("place", "check_count"), [("opened", 20), ("earlier", 15), ("latest", 15), ("cluster", 26)])
+def test_all_data_of_the_sixth_release_is_read(place, check_count, tmp_path):
+    """Three nodes with PostgreSQL, and their backups."""
     Programs()
-    shutil.unpack_archive(archive, tmp_path, filter="tar")
+    shutil.unpack_archive(HERE / f"stored-{SIXTH}.tar.xz", tmp_path, filter="tar")
     directory = tmp_path / f"stored-{SIXTH}"
-    output = run_python(ROOT, folder / f"stored_{SIXTH}.py", "verify", directory, f"--port={free_hundred()}")
-    assert output.decode().splitlines() == ["76 checks passed, 0 failed"]
+    output = run_python(ROOT, "-m", "tests.releases.sixth.sources", "verify", directory, place, cwd=ROOT)
+    assert output.decode().splitlines() == [f"{check_count} checks passed, 0 failed"]
+    shutil.rmtree(directory)
+
+
+@pytest.mark.parametrize(
+    ("place", "check_count"),
+    [("opened", 16), ("earlier", 5), ("cluster", 24), ("latest", 14), ("replaced", 7), ("races", 2)],
+)
+def test_all_data_of_the_seventh_release_is_read(place, check_count, tmp_path):
+    """An open move, an interrupted restore, Celery's half-done work, a replaced cluster, and the finder's files."""
+    Programs()
+    shutil.unpack_archive(HERE / f"stored-{SEVENTH}.tar.xz", tmp_path, filter="tar")
+    directory = tmp_path / f"stored-{SEVENTH}"
+    output = run_python(ROOT, "-m", "tests.releases.seventh.sources", "verify", directory, place, cwd=ROOT)
+    assert output.decode().splitlines() == [f"{check_count} checks passed, 0 failed"]
     shutil.rmtree(directory)
 
 
