@@ -1,14 +1,17 @@
-"""A program that fills a table through `quorate.django.db`, and one that then switches to `quorate.django`.
+"""Tables with every kind of field: `python django_tables.py STEP DIRECTORY ENGINE TIMES`.
 
-The arguments are a step, a directory, and the kind of times. An earlier release can run the step `fill`.
+In the step `write`, a release fills them through one of its engines, and saves what it reads. In the step `verify`,
+today's engine must read the same, before and after `quorate_upgrade`.
 """
 
 import io
+import json
 import pickle
 import random
 import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from datetime import UTC, date, datetime, time, timedelta
 from decimal import Decimal
 from pathlib import Path
@@ -23,11 +26,16 @@ from django.core.management import CommandError, call_command
 from django.db import connections, models
 from django.db.models import F
 
-STEP, DIRECTORY, TIMES = sys.argv[1:]
+import quorate.sql
+from quorate.django import client
+
+STEP, DIRECTORY, ENGINE, TIMES = sys.argv[1:]
+HAS_SQLITE_TYPES = ENGINE == "quorate.django.db"
 SAVED = Path(DIRECTORY, "read.pickle")
-OLD = {"ENGINE": "quorate.django.db", "NAME": f"quorate:///app?directory={DIRECTORY}/data"}
+URL = f"quorate:///app?directory={DIRECTORY}/data"
+DATABASE = {"ENGINE": ENGINE if STEP == "write" else "quorate.django.postgresql", "NAME": URL}
 if TIMES == "zoned":
-    OLD["TIME_ZONE"] = "Europe/Berlin"
+    DATABASE["TIME_ZONE"] = "Europe/Berlin"
 
 
 class Shop(AppConfig):
@@ -37,7 +45,7 @@ class Shop(AppConfig):
 
 
 settings.configure(
-    DATABASES={"default": OLD if STEP == "fill" else OLD | {"ENGINE": "quorate.django"}, "old": OLD},
+    DATABASES={"default": DATABASE},
     INSTALLED_APPS=["__main__.Shop", "quorate.django"],
     DEFAULT_AUTO_FIELD="django.db.models.AutoField",
     USE_TZ=TIMES != "naive",
@@ -104,9 +112,9 @@ def values():
     }
 
 
-def read(alias="default"):
+def read():
     """Python calls no time equal to one in another zone if its clock shows it twice, so these are compared in UTC."""
-    rows = list(Thing.objects.using(alias).order_by("id").values())
+    rows = list(Thing.objects.order_by("id").values())
     for row in rows:
         if row["at"] and settings.USE_TZ:
             row["at"] = row["at"].astimezone(UTC)
@@ -122,40 +130,54 @@ def upgrade(**options):
     call_command("quorate_upgrade", stdout=io.StringIO(), **options)
 
 
-def fill():
+def write():
     with connections["default"].schema_editor() as editor:
         editor.create_model(Thing)
         editor.create_model(Visit)
     Thing.objects.bulk_create(Thing(**{name: one}) for name, some in values().items() for one in some)
     Thing.objects.filter(id=Thing.objects.create(span=timedelta(seconds=2)).id).update(span=F("span") / 3)
-    Thing.objects.create(body="a\0b", name="É")
+    Thing.objects.create(body="a\0b" if HAS_SQLITE_TYPES else "ab", name="É")
     SAVED.write_bytes(pickle.dumps(read()))
 
 
-def check_that_the_old_engine_finds_new_rows():
+def open_untyped():
+    """Return a connection that stores what it is given, as `quorate.django.db` did."""
+    return closing(quorate.sql.open(client(), "app", autocommit=True))
+
+
+def add_untyped(name, value):
+    with open_untyped() as sql:
+        return sql.execute(f"INSERT INTO shop_thing ({name}) VALUES (?)", [value]).lastrowid
+
+
+def check_that_old_and_new_rows_are_found(*, but=()):
+    """Decimals are left out, because their fields have rounded them."""
     for name, some in values().items():
-        for value in [Decimal(12)] if isinstance(some[0], Decimal) else some:
+        for value in (one for one in some if not isinstance(one, Decimal) and one not in but):
+            old_ids = list(Thing.objects.filter(**{name: value}).values_list("id", flat=True))
+            assert old_ids, (name, value)
             row = Thing.objects.create(**{name: value})
-            found = Thing.objects.using("old").filter(id=row.id, **{name: value})
-            assert found.exists(), ("create", value)
             Thing.objects.get(id=row.id).save()
-            assert found.exists(), ("save", value)
-            found.update(**{name: None})
             Thing.objects.bulk_update([row], [name])
-            assert found.exists(), ("bulk_update", value)
+            assert {one.id for one in Thing.objects.filter(**{name: value})} == {*old_ids, row.id}, (name, value)
             row.delete()
 
 
 def check_that_odd_rows_are_read_and_named():
-    odd = [("count", F("id") + 0.5), ("count", 2**40), ("code", "abcd  "), ("address", "unknown")]
-    odd += [("document", {"colour": "a\0"}), ("document", {"colour": "\ud83d"})]
-    odd += [("name", "é"), ("price", Decimal("0.001"))]
+    """Each case has a field, what the old engine stored in it, and what that engine read."""
+    odd = [
+        ("count", 1.5, 1.5),
+        ("count", 2**40, 2**40),
+        ("code", "abcd  ", "abcd  "),
+        ("address", "unknown", "unknown"),
+    ]
+    odd += [("document", json.dumps(one), one) for one in ({"colour": "a\0"}, {"colour": "\ud83d"})]
+    odd += [("name", "é", "é"), ("price", "0.001", Decimal("0.00"))]
     if TIMES == "naive":
-        odd.append(("at", datetime.fromisoformat("2024-03-31 02:30")))
-    for name, value in odd:
-        number = Thing.objects.create().id
-        Thing.objects.using("old").filter(id=number).update(**{name: value})
-        assert_reads(read("old"))
+        odd.append(("at", "2024-03-31 02:30:00", datetime.fromisoformat("2024-03-31 02:30")))
+    for name, stored, value in odd:
+        number = add_untyped(name, stored)
+        assert read()[-1][name] == value, (name, read()[-1])
         assert Thing.objects.filter(document__colour="é😀").count() == 1
         with TestCase().assertRaisesRegex(CommandError, f'"shop_thing".*"id" = {number}, column "{name}"'):
             upgrade()
@@ -163,8 +185,8 @@ def check_that_odd_rows_are_read_and_named():
 
 
 def check_that_large_integers_are_found():
-    """The old engine allows 64 bits in any field. The validators of the new one do not."""
-    number = Thing.objects.using("old").create(count=2**40).id
+    """The old engine allowed 64 bits in any field. Today's validators do not."""
+    number = add_untyped("count", 2**40)
     for lookup in ({"count": 2**40}, {"count__gt": 2**39}, {"count__gte": 2**40}, {"count__in": [2**40]}):
         assert [thing.id for thing in Thing.objects.filter(**lookup)] == [number], lookup
     assert not Thing.objects.filter(id=number, count__lt=2**39).exists()
@@ -175,14 +197,14 @@ def check_that_large_integers_are_found():
     assert Thing.objects.filter(count=2**40).delete()[0] == 1
 
 
-def upgrade_beside_an_old_writer():
-    def write():
+def upgrade_beside_a_writer():
+    def add_visits():
         count = 0
-        while not is_done.is_set():
-            Visit.objects.using("old").create(page="home")
-            has_written.set()
-            count += 1
-        connections.close_all()
+        with open_untyped() as sql:
+            while not is_done.is_set():
+                sql.execute("INSERT INTO shop_visit (page) VALUES ('home')")
+                has_written.set()
+                count += 1
         return count
 
     is_done = threading.Event()
@@ -191,7 +213,7 @@ def upgrade_beside_an_old_writer():
     with TestCase().assertRaisesRegex(CommandError, '"id" = 1, column "key" is generated.*--recompute'):
         upgrade()
     with ThreadPoolExecutor(1) as pool:
-        written = pool.submit(write)
+        written = pool.submit(add_visits)
         try:
             assert has_written.wait(60)
             upgrade(recompute=True)
@@ -200,15 +222,23 @@ def upgrade_beside_an_old_writer():
     assert Visit.objects.filter(key__in=["home", "é"]).count() == written.result() + 1
 
 
-def switch():
+def verify():
     expected = pickle.loads(SAVED.read_bytes())
     assert_reads(expected)
-    check_that_the_old_engine_finds_new_rows()
-    check_that_large_integers_are_found()
-    check_that_odd_rows_are_read_and_named()
-    upgrade_beside_an_old_writer()
+    # Such a table has local times without an offset, and Berlin's clocks showed this one twice.
+    has_local_times = HAS_SQLITE_TYPES and TIMES == "zoned"
+    check_that_old_and_new_rows_are_found(but=[datetime(2024, 10, 27, 0, 30, tzinfo=UTC)] if has_local_times else [])
+    assert connections["default"].introspection.describe("shop_thing").is_typed != HAS_SQLITE_TYPES
+    if HAS_SQLITE_TYPES:
+        check_that_large_integers_are_found()
+        check_that_odd_rows_are_read_and_named()
+        upgrade_beside_a_writer()
+    else:
+        upgrade()
     assert connections["default"].introspection.describe("shop_thing").is_typed
     assert_reads(expected)
+    check_that_old_and_new_rows_are_found()
+    print(len(expected), "rows")
 
 
-{"fill": fill, "switch": switch}[STEP]()
+{"write": write, "verify": verify}[STEP]()
