@@ -2,9 +2,9 @@
 
 from pathlib import Path
 
-from quorate.server.splits.outline import Outline, Span
-from quorate.server.splits.outline_file import read_outlines
-from quorate.storage import MemoryDisk, replace_all
+from quorate.node.server.splits.outline import Outline, Span
+from quorate.node.server.splits.outline_file import read_outlines
+from quorate.node.storage import MemoryDisk, replace_all
 
 
 def test_it_is_read_only_for_its_own_directory():

@@ -7,13 +7,13 @@ import pytest
 from quorate.replication import STAMP, group
 from quorate.server import Node, Storage
 from quorate.server.formats import Formats
+from quorate.store import BATCHES, OK, Answer, Batch, Command, FirstRelease
 from quorate.store.state.checkpoint_format import decode_meta
 
 from quorate.kernel import seconds
 from quorate.lab.campaigns import cluster as simulated
 from quorate.protocols.ordering import Propose
 from quorate.sim import World
-from quorate.store import BATCHES, OK, Answer, Batch, Command, FirstRelease
 from tests.releases import workload
 
 pytestmark = pytest.mark.slow

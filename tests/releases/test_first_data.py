@@ -15,19 +15,19 @@ import sys
 import lmdb
 import msgspec
 import pytest
-from quorate.backups.backup import restore_snapshot, save_snapshot
-from quorate.process import migration
-from quorate.process.config_file import load_config
-from quorate.process.maintenance import examine
-from quorate.process.running import serve_real
-from quorate.server import Config
-from quorate.storage import LMDBBase
 from rich.console import Console
 
 import quorate
 from quorate.api.asynchronous import Member
+from quorate.base.runtime import read_formats, worker
 from quorate.kernel.errors import DiskFull
-from quorate.runtime import read_formats, worker
+from quorate.node.backups.backup import restore_snapshot, save_snapshot
+from quorate.node.process import migration
+from quorate.node.process.config_file import load_config
+from quorate.node.process.maintenance import examine
+from quorate.node.process.running import serve_real
+from quorate.node.server import Config
+from quorate.node.storage import LMDBBase
 from tests.releases import first_data
 from tests.releases.first_data import EMBEDDED_KEYSPACES, dump, free_ports, require_leaderless, start, until
 from tests.releases.stored import BEHIND_S, toml

@@ -6,14 +6,14 @@ from dataclasses import replace
 
 import msgspec
 import pytest
-from quorate.server import open_state
-from quorate.store.first_release.commands import HANDLERS
-from quorate.store.state.checkpoint_format import decode_meta
-from quorate.store.state.sessions import Sessions
 
 from quorate.kernel import RequestKey
 from quorate.kernel.errors import Refused
-from quorate.store import BATCHES, COMMANDS, Command, FirstRelease, MemoryBase, transaction
+from quorate.node.server import open_state
+from quorate.node.store import BATCHES, COMMANDS, Command, FirstRelease, MemoryBase, transaction
+from quorate.node.store.first_release.commands import HANDLERS
+from quorate.node.store.state.checkpoint_format import decode_meta
+from quorate.node.store.state.sessions import Sessions
 from tests.releases import workload
 from tests.releases.trees import FIRST, run_python, source_tree
 

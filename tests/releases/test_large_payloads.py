@@ -3,9 +3,9 @@
 import pytest
 
 import quorate.sync
+from quorate.base.common import queue_messages
 from quorate.services.workflows.history import Event, to_data
 from quorate.services.workflows.records import Records
-from quorate.store import queue_messages
 from tests.releases.trees import SECOND, run_python, source_tree
 
 READ = """

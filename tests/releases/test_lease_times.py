@@ -2,7 +2,7 @@
 
 from msgspec.msgpack import decode
 
-from quorate.store import Command, KeyValueStore, Limits, MemoryBase, etcd
+from quorate.node.store import Command, KeyValueStore, Limits, MemoryBase, etcd
 
 # Lease 7 is granted for 600 s, and then has 40 s left.
 LOGGED = [

@@ -2,8 +2,7 @@
 
 from pathlib import Path
 
-from quorate.sqlcore import Layout, decode
-
+from quorate.base.sqlcore import Layout, decode
 from quorate.sql.concurrent.pinned_sessions import LockNote
 
 

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 from msgspec import msgpack
-from quorate.server.raft_recovery import SYSTEM_DB, open_state
 
 from quorate.kernel import FORMAT
-from quorate.store import BATCHES, Batch, Command, MemoryBase
+from quorate.node.server.raft_recovery import SYSTEM_DB, open_state
+from quorate.node.store import BATCHES, Batch, Command, MemoryBase
 
 SCRIPT = b"""for n = 1, 600 do redis.call('SADD', 'set', math.random(1e6)) end
 redis.call('SET', 'time', redis.call('TIME')[1], 'EX', 600)

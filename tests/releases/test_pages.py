@@ -13,11 +13,11 @@ from pathlib import Path
 
 import pytest
 import redis
-from quorate.process.maintenance import examine
 from rich.console import Console
 
+from quorate.base.runtime import free_address
 from quorate.lab.processes import Children
-from quorate.runtime import free_address
+from quorate.node.process.maintenance import examine
 from tests.releases.shelves import Shelves
 from tests.releases.trees import HERE
 

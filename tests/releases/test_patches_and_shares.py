@@ -8,13 +8,13 @@ import lzma
 
 import msgspec
 import pytest
-from quorate.common.limits import PageLimits
-from quorate.common.queue_messages import REMOTE_WORKER, hang_key
-from quorate.datatypes.pages.page import NUMBER_BYTES
-from quorate.datatypes.pages.patches import reference_for
-from quorate.store.queues.dispatch import Dispatch
 
-from quorate.store import KeyValueStore, Limits, MemoryBase
+from quorate.base.common.limits import PageLimits
+from quorate.base.common.queue_messages import REMOTE_WORKER, hang_key
+from quorate.base.datatypes.pages.page import NUMBER_BYTES
+from quorate.base.datatypes.pages.patches import reference_for
+from quorate.node.store import KeyValueStore, Limits, MemoryBase
+from quorate.node.store.queues.dispatch import Dispatch
 from tests.releases.trees import HERE
 from tests.unit.node.store.test_queue_shares import put_again
 from tests.unit.node.store.test_queues import QUEUE, Cluster, Worker

@@ -3,9 +3,9 @@
 import sqlite3
 
 import pytest
-from quorate.sqlcore import formats
-from quorate.sqlvalues import SIGNATURES
 
+from quorate.base.sqlcore import formats
+from quorate.base.sqlvalues import SIGNATURES
 from quorate.cli.cluster import _versions
 from tests.contract.conftest import make_cluster  # noqa: F401  (a fixture)
 from tests.releases.trees import FOURTH, ROOT, run_python, source_tree
@@ -14,20 +14,19 @@ from tests.unit.sql.test_typed_schemas import db, site  # noqa: F401  (fixtures)
 # ruff: noqa: F811
 NAMES = "import quorate.sqlvalues.library as library, quorate.sqlvalues as values; print(*values.SIGNATURES)"
 MANAGE = """
-import sys, django
+import sys, django, quorate.django, quorate.sql
 from django.conf import settings
 from django.core.management import call_command
-from django.db import connections
 place = {"NAME": f"quorate:///app?directory={sys.argv[1]}"}
 settings.configure(
-    DATABASES={"default": {"ENGINE": sys.argv[2], **place}, "old": {"ENGINE": "quorate.django.db", **place}},
-    INSTALLED_APPS=["quorate.django", "django.contrib.sessions"],
+    DATABASES={"default": {"ENGINE": "quorate.django.postgresql", **place}}, INSTALLED_APPS=["quorate.django"]
 )
 django.setup()
-call_command("migrate", "sessions", database="old")
+untyped = quorate.sql.open(quorate.django.client(), "app", autocommit=True)
+untyped.execute("CREATE TABLE notes (body text)")
 call_command("migrate")
-assert connections["old"].cursor().execute("PRAGMA application_id").fetchall() == [(0,)]
-assert connections["old"].cursor().execute("SELECT * FROM quorate_tickets").fetchall() == []
+assert untyped.execute("PRAGMA application_id").fetchall() == [(0,)]
+assert untyped.execute("SELECT * FROM quorate_tickets").fetchall() == []
 call_command("quorate_upgrade")
 """
 LEFT_OPEN = """
@@ -101,9 +100,8 @@ def test_a_definition_can_have_the_letters_of_ascii(site, check):
 
 @pytest.mark.real
 @pytest.mark.slow
-@pytest.mark.parametrize("engine", ["quorate.django", "quorate.django.postgresql"])
-def test_the_migration_of_tickets_needs_no_upgrade_of_the_tables(engine, tmp_path):
-    assert b"Upgraded" in run_python(ROOT, "-c", MANAGE, tmp_path / "data", engine)
+def test_the_migration_of_tickets_needs_no_upgrade_of_the_tables(tmp_path):
+    assert b"Upgraded" in run_python(ROOT, "-c", MANAGE, tmp_path / "data")
 
 
 @pytest.mark.real

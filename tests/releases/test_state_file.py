@@ -12,8 +12,8 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
-from quorate.storage import Erasure, LMDBBase, inspect_lmdb, state_format
 
+from quorate.node.storage import Erasure, LMDBBase, inspect_lmdb, state_format
 from tests.releases.trees import HERE
 
 PACKED = HERE / "state-file-3.xz"
@@ -27,7 +27,7 @@ ERASED = {b"x%d" % number: b"x" * 200 for number in range(5)}
 def test_it_is_read_changed_and_swept(tmp_path, monkeypatch, has_sums):
     if has_sums:
         (tmp_path / "data.sums").write_bytes(lzma.decompress(PACKED_SUMS.read_bytes()))
-        monkeypatch.delattr("quorate.storage.lmdbfile.check_structure")  # they are used, not computed again
+        monkeypatch.delattr("quorate.node.storage.lmdbfile.check_structure")  # they are used, not computed again
     (tmp_path / "data.mdb").write_bytes(lzma.decompress(PACKED.read_bytes()))
     assert (state_format(tmp_path), inspect_lmdb(tmp_path)) == (3, None)
     with closing(LMDBBase(tmp_path, ThreadPoolExecutor(1))) as base:

@@ -11,6 +11,7 @@ import sqlite3
 import sys
 
 import pytest
+from quorate.runtime import free_address
 
 import quorate
 import quorate.sql
@@ -20,7 +21,6 @@ from quorate.client import Rollout
 from quorate.kernel import FORMAT, seconds
 from quorate.kernel.errors import DefiniteError, OperationError, Refused
 from quorate.lab.processes import Children
-from quorate.runtime import free_address
 from quorate.services import step, workflow
 from tests.releases import invoices
 from tests.releases.shelves import Shelves

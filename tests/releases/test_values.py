@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 from zoneinfo import ZoneInfo
 
-from quorate.payloads import decode
+from quorate.base.payloads import decode
 
 PARIS = ZoneInfo("Europe/Paris")
 

@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from quorate.backups import Histories, Repository, open_objects
-from quorate.server import exports
+from quorate.node.backups import Histories, Repository, open_objects
+from quorate.node.server import exports
 
 
 def test_a_record_of_format_1_is_read(tmp_path):

@@ -1,6 +1,7 @@
 """The files of two shops with tickets, one on Django and one on SQLAlchemy.
 
 All work adds its name to the table `effects`, where each must stand once in the end.
+To write the archive again, import from `quorate.sql.alchemy`: that release has no `quorate.sqlalchemy`.
 """
 
 from tests.releases.fifth.common import LONG
@@ -94,7 +95,7 @@ def put(_tx, name, far=None):
     "alchemy_shop.py": f"""{COMMON}
 import contextlib, datetime, quorate, sqlalchemy as sa
 from sqlalchemy.orm import sessionmaker
-from quorate.sql.alchemy import connection_of, exactly_once, ticket_tables, use_tickets
+from quorate.sqlalchemy import connection_of, exactly_once, ticket_tables, use_tickets
 
 engine = sa.create_engine(f"postgresql+psycopg://site@127.0.0.1:{{os.environ['STORED_SERVER']}}/{{NAME}}")
 Session, metadata, app = sessionmaker(engine), sa.MetaData(), quorate.App(URL, timeout=120)

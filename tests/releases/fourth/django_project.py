@@ -291,5 +291,5 @@ def run_django(database: dict[str, Any], action: str, phase: str, root: Path, no
         return json.loads((Path(project) / "outcome").read_text())
 
 
-def django_database(port: int, phase: str) -> dict[str, Any]:
-    return {"ENGINE": "quorate.django", "NAME": f"quorate://127.0.0.1:{port + 1}/app-{phase}"}
+def django_database(port: int, phase: str, engine: str = "quorate.django.postgresql") -> dict[str, Any]:
+    return {"ENGINE": engine, "NAME": f"quorate://127.0.0.1:{port + 1}/app-{phase}"}

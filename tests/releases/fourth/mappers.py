@@ -54,7 +54,7 @@ def write_others(site: Site) -> None:
                 table.insert().values([("Zoë", Decimal("0.1"), timedelta(10)), ("émile", 10, timedelta(-9, 1))])
             )
         if is_raised:
-            with engine_of(source, name) as engine, engine.begin() as one:
+            with engine_of(source, name, "quorate://") as engine, engine.begin() as one:
                 upgrade_tables(one, table.metadata)
 
 
@@ -104,7 +104,7 @@ ITEM_COUNT = 30
 
 
 @contextlib.contextmanager
-def engine_of(source: Any, name: str, url: str = "quorate://") -> Iterator[Any]:
+def engine_of(source: Any, name: str, url: str = "postgresql+quorate://") -> Iterator[Any]:
     import sqlalchemy as sa
 
     engine = sa.create_engine(url, connect_args={"source": source, "name": name, "timeout": WAIT_S})
@@ -186,7 +186,7 @@ def ask_alchemy(engine: Any) -> Answers:
 
 
 def write_alchemy(site: Site) -> None:
-    with engine_of(site.db, f"alchemy-{site.phase}") as engine:
+    with engine_of(site.db, f"alchemy-{site.phase}", "quorate://") as engine:
         fill_alchemy(engine)
 
 

@@ -158,7 +158,7 @@ def fill(root: Path, phase: str, port: int, group: list[int]) -> None:
         for write_kind in EMBEDDED:
             if group and write_kind is write_raw:
                 write_quotas(site)
-                site.notes |= run_django(django_database(port, phase), "store", phase, root)
+                site.notes |= run_django(django_database(port, phase, "quorate.django"), "store", phase, root)
             write_kind(site)
         db.put(f"{phase}:end", 1)
         (root / f"{'cluster' if group else 'embedded'}-{phase}.json").write_text(json.dumps(site.notes))

@@ -17,13 +17,14 @@ from tests.releases.stored import LONG, PASSWORD, PHASES, Checks, deadline, wait
 from tests.releases.third.common import TEXT, WAIT_S
 from tests.releases.third.mappers import INVOICES, NEW_INVOICE, NOON, PRICES, check_mapper, ids
 
+ENGINES = {"write": "quorate.django.db", "verify": "quorate.django.postgresql"}
 PROJECT = {
     "settings.py": f"""
 import importlib.util, os, socket
 socket.gethostname = lambda: "worker"  # the result of a task has this name
 SECRET_KEY, USE_TZ, TIME_ZONE = "{PASSWORD}", True, "Europe/Paris"
 INSTALLED_APPS = ["quorate.django"] + ([] if importlib.util.find_spec("django.tasks") else ["django_tasks"])
-DATABASES = {{"default": {{"ENGINE": "quorate.django.db", "NAME": os.environ["STORED_URL"]}}}}
+DATABASES = {{"default": {{"ENGINE": os.environ["STORED_ENGINE"], "NAME": os.environ["STORED_URL"]}}}}
 CACHES = {{"default": {{"BACKEND": "quorate.django.cache.QuorateCache"}}}}
 STORAGES = {{"default": {{"BACKEND": "quorate.django.storage.QuorateStorage"}}}}
 TASKS = {{"default": {{"BACKEND": "quorate.django.tasks.QuorateBackend", "OPTIONS": {{"KEEP_RESULTS": "{LONG}"}}}}}}
@@ -119,9 +120,12 @@ def check_django(p: str, notes: dict[str, Any]) -> Checks:
         return [row | {"scan": bytes(row["scan"])} for row in model.objects.order_by("id").values(*NEW_INVOICE)]
 
     def matches(order: str = "id", **lookups: object) -> list[int]:
-        return list(model.objects.filter(**lookups).order_by(order).values_list("id", flat=True))
+        rows = model.objects.alias(title_bytes=models.functions.Collate("title", "C"))
+        return list(rows.filter(**lookups).order_by(order).values_list("id", flat=True))
 
     def find(column: str, comparison: str = "", value: object = None) -> list[int]:
+        if column == "title" and comparison != "exact":  # the release sorted text by its bytes
+            column = "title_bytes"
         return matches(column, **({f"{column}__{comparison}": value} if comparison else {}))
 
     def add(row: dict[str, Any]) -> None:
@@ -166,6 +170,7 @@ def run_django(action: str, phases: Sequence[str], url: str, stem: Path) -> list
             (Path(project) / name).write_text(text)
         paths = os.pathsep.join([project, *filter(None, sys.path)])
         variables = os.environ | {"DJANGO_SETTINGS_MODULE": "settings", "STORED_URL": url, "PYTHONPATH": paths}
+        variables["STORED_ENGINE"] = ENGINES[action]
         command = [sys.executable, "-m", __name__, action, stem, *phases]
         subprocess.run(command, cwd=project, env=variables, timeout=5 * WAIT_S, check=True)
         return pickle.loads((Path(project) / "checks").read_bytes())

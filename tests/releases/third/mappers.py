@@ -77,7 +77,7 @@ def check_mapper(
 
 
 @contextlib.contextmanager
-def alchemy(site: Site) -> Iterator[tuple[Any, Any]]:
+def alchemy(site: Site, url: str) -> Iterator[tuple[Any, Any]]:
     """Yield a factory of sessions, and the mapped class."""
     import sqlalchemy as sa
     from sqlalchemy import orm
@@ -99,7 +99,7 @@ def alchemy(site: Site) -> Iterator[tuple[Any, Any]]:
         is_paid = orm.mapped_column(sa.Boolean)
 
     warnings.filterwarnings("ignore", ".*support Decimal objects natively")
-    engine = sa.create_engine("sqlite+quorate://", connect_args={"source": site.db, "name": "books", "timeout": WAIT_S})
+    engine = sa.create_engine(url, connect_args={"source": site.db, "name": "books", "timeout": WAIT_S})
     try:
         yield orm.sessionmaker(engine), Invoice
     finally:
@@ -111,7 +111,7 @@ def naive(row: dict[str, Any]) -> dict[str, Any]:
 
 
 def write_alchemy(site: Site) -> None:
-    with alchemy(site) as (sessions, model), sessions.begin() as session:
+    with alchemy(site, "sqlite+quorate://") as (sessions, model), sessions.begin() as session:
         model.metadata.create_all(session.connection())
         session.add_all([model(**naive(row)) for row in INVOICES])
 
@@ -119,7 +119,7 @@ def write_alchemy(site: Site) -> None:
 def check_alchemy(site: Site) -> Checks:
     import sqlalchemy as sa
 
-    with alchemy(site) as (sessions, model):
+    with alchemy(site, "postgresql+quorate://") as (sessions, model):
 
         def scalars(query: Any) -> list[Any]:
             with sessions() as session:
@@ -131,6 +131,8 @@ def check_alchemy(site: Site) -> Checks:
 
         def find(name: str, comparison: str = "", value: object = None) -> list[int]:
             column = getattr(model, name)
+            if name == "title" and comparison != "exact":  # the release sorted text by its bytes
+                column = column.collate("C")
             method = {"": "__ne__", "exact": "__eq__", "gt": "__gt__", "lte": "__le__"}[comparison]
             return scalars(sa.select(model.id).where(getattr(column, method)(value)).order_by(column))
 
