@@ -12,7 +12,7 @@ PACKAGE = HERE.parents[1] / "src" / "quorate"
 
 LEFT_OUT = {
     *("node", "protocols", "postgresql/imports", "postgresql/port", "postgresql/supervisor"),
-    *("django/db", "django/older", "django/postgresql", "check", "lab"),
+    *("django/postgresql", "check", "lab"),
     *("races/kinds", "races/outside", "races/search", "races/threaded", "races/trial"),
 }
 # Of the embedded tables, only the parser is here, with which the race finder reads statements.

@@ -16,7 +16,7 @@ from django.urls import path
 from served_client import URL, db
 
 settings.configure(
-    DATABASES={"default": {"ENGINE": "quorate.django", "NAME": f"{URL}/site"}},
+    DATABASES={"default": {"ENGINE": "quorate.django.postgresql", "NAME": f"{URL}/site"}},
     CACHES={"default": {"BACKEND": "quorate.django.cache.QuorateCache"}},
     ROOT_URLCONF=__name__,
     ALLOWED_HOSTS=["*"],

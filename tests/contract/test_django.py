@@ -89,10 +89,8 @@ def probe(data, tmp_path):
     return Project(PROBE, "settings", f"quorate:///app?directory={data}", tmp_path)
 
 
-@pytest.mark.parametrize("engine", ["quorate.django.postgresql", "quorate.django"])
-def test_the_checks_of_the_backends_pass_in_parallel_and_leave_real_data_alone(probe, data, engine):
+def test_the_checks_of_the_backends_pass_in_parallel_and_leave_real_data_alone(probe, data):
     """The checks are in `django_project/probe`. They empty their tables, caches and queues."""
-    probe.environment["PROBE_ENGINE"] = engine
     with quorate.sync.open(data) as db:
         with contextlib.closing(quorate.sql.open(db, "app")) as sql:
             sql.executescript("CREATE TABLE probe_row (id, value); INSERT INTO probe_row VALUES (1, 7)")
@@ -109,16 +107,6 @@ def test_the_checks_of_the_backends_pass_in_parallel_and_leave_real_data_alone(p
         assert db.queue("app:default").counts().ready == 1
         with contextlib.closing(quorate.sql.open(db, "app")) as sql:
             assert sql.execute("SELECT * FROM probe_row").fetchall() == [(1, 7)]
-
-
-def test_the_engine_that_locks_the_database_keeps_its_guarantees(probe):
-    probe.environment["PROBE_ENGINE"] = "quorate.django.db"
-
-    output = probe.run(
-        "test", "probe.turns", "probe.check_both_engines", "probe.check_database.Writers", "probe.check_tasks.Enqueue"
-    )
-
-    assert int(re.search(r"Ran (\d+) tests", output)[1]) >= 11
 
 
 GUNICORN = ("gunicorn", "--preload", "--workers=2", "--threads=2", "--timeout=0", "--bind=fd://{}", "shop.wsgi")

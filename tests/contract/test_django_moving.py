@@ -1,4 +1,4 @@
-"""Projects that come to the engine `quorate.django`, from PostgreSQL or from the old engine."""
+"""Projects that come to the embedded tables, from PostgreSQL or from the engine `quorate.django.db` of 0.6.0."""
 
 import re
 import shutil
@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.contract.test_django import Project
+from tests.releases.trees import environment_of, source_tree
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -26,9 +27,9 @@ UPGRADE = """if True:
     from django.db import IntegrityError, connection
     orders, test = Order.objects, TestCase()
     print(orders.filter(data__contains={"b": [1]}, at__hour=12, name__iexact="ÉMILE").values_list().get())
-    before = connection.connection._catalog().entries
+    before = connection._database._catalog().entries
     test.assertRaisesRegex(CommandError, "one_name", call_command, "quorate_upgrade")
-    assert connection.connection._catalog().entries == before
+    assert connection._database._catalog().entries == before
     orders.filter(name="émile").delete()
     call_command("quorate_upgrade")
     call_command("quorate_upgrade")
@@ -63,9 +64,10 @@ def project(tmp_path):
     ],
 )
 def test_old_tables_work_and_one_command_upgrades_them(project, variables):
-    project.environment |= {"PROBE_ENGINE": "quorate.django.db", **variables}
+    today = project.environment | variables
+    project.environment = today | environment_of(source_tree("f1fe693")) | {"PROBE_ENGINE": "quorate.django.db"}
     row = project.shell(FILL).replace("'b': [1], 'a': None", "'a': None, 'b': [1]")
-    del project.environment["PROBE_ENGINE"]
+    project.environment = today
 
     before, first, second, after, price = project.shell(UPGRADE).splitlines()
 
@@ -81,10 +83,8 @@ def test_check_lists_what_is_not_supported(project):
         "days.*daterange",
         "extras.*daterange",
         "py:16.*money",
-        "py:17.*vendor",
         "0001.*stored",
         "0001.*postgis",
-        "I001.*older ENGINE",
     ]
     assert len(found) == len(expected), found
     assert all(map(re.search, expected, found)), found

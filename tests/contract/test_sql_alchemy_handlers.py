@@ -12,7 +12,7 @@ import quorate.sync
 from quorate.kernel.errors import Refused
 from quorate.services import JobFailed
 from quorate.services.workflows import signal, step, workflow
-from quorate.sql.alchemy import connection_of, exactly_once, on_commit
+from quorate.sqlalchemy import connection_of, exactly_once, on_commit
 from tests.unit.sql.test_alchemy_locks import Account, Base
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -24,14 +24,9 @@ def db():
         yield opened
 
 
-@pytest.fixture(params=["postgresql+quorate://", "quorate://"])
-def scheme(request):
-    return request.param
-
-
 @pytest.fixture
-def sessions(db, scheme):
-    engine = sa.create_engine(scheme, connect_args={"source": db, "name": "app"})
+def sessions(db):
+    engine = sa.create_engine("postgresql+quorate://", connect_args={"source": db, "name": "app"})
     Base.metadata.create_all(engine)
     yield sessionmaker(engine)
     engine.dispose()
@@ -77,11 +72,11 @@ def test_only_the_commits_of_the_attempt_that_succeeds_are_applied(db, sessions,
     assert (seen.get_nowait(), seen.empty()) == ([1, 2], True)
 
 
-def test_asynchronous_sessions_join_through_other_addresses_of_the_cluster(shared_cluster, scheme):
+def test_asynchronous_sessions_join_through_other_addresses_of_the_cluster(shared_cluster):
     address = shared_cluster.at.split(",")[0]
 
     async def main():
-        engine = create_async_engine(f"{scheme}{address}/handlers?node={address}")
+        engine = create_async_engine(f"postgresql+quorate://{address}/handlers?node={address}")
         sessions = async_sessionmaker(engine)
         async with engine.begin() as connection:
             await connection.run_sync(Base.metadata.create_all)

@@ -1,6 +1,6 @@
-"""Programs on `quorate.django.db`, `sqlite+quorate://` and Django's storage keep each right result of a release.
+"""Programs on Django's storage keep each right result of a release.
 
-The programs in `programs` are generated from a seed, and judge their results with fractions.
+The programs in `programs` are generated from a seed, and judge their results with a set of names.
 """
 
 import json
@@ -39,22 +39,6 @@ def test_what_was_right_in_a_release_is_right(seed):
     assert losses_of(ROOT, seed) == []
 
 
-def test_an_index_on_decimal_arithmetic_serves_its_queries():
-    """No release used the indexes that Django declares, so the comparison would not notice."""
-    assert {one["is_right"] for one in outcomes_of(ROOT, 0) if one["kind"].endswith("index")} == {True}
-
-
-@pytest.mark.parametrize(
-    ("commit", "kinds"),
-    [
-        (THIRD, "orm value, orm filter, orm aggregate, orm update, alchemy filter, alchemy aggregate, migration"),
-        (FOURTH, "orm value, orm union, orm view, orm index, alchemy digits, alchemy view, alchemy index, migration"),
-        (FOURTH, "storage save, storage listdir, storage delete, storage open, storage exists"),
-    ],
-)
-def test_the_programs_find_what_each_release_gets_wrong(commit, kinds):
-    assert {one["kind"] for one in losses_of(source_tree(commit), 0)} >= set(kinds.split(", "))
-
-
-def test_the_old_engine_takes_large_values_and_outlives_an_upgrade(tmp_path):
-    assert run_python(ROOT, HERE / "programs" / "at_the_edges.py", tmp_path).endswith(b"finished\n")
+def test_the_programs_find_what_a_release_gets_wrong():
+    kinds = {f"storage {call}" for call in ("save", "listdir", "delete", "open", "exists")}
+    assert {one["kind"] for one in losses_of(source_tree(FOURTH), 0)} >= kinds

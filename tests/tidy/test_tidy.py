@@ -14,7 +14,7 @@ ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src" / "quorate"
 PURE = ("kernel", "clocks", "crdt", "sketches", "placement", "crypto", "protocols", "check")
 IMPORTED_BY_MODULE = (
-    *("api.", "backups.", "common.", "datatypes.", "process.", "sql.older", "sql.pgapi", "sql.typed", "workers."),
+    *("api.", "backups.", "common.", "datatypes.", "process.", "sql.pgapi", "sql.typed", "workers."),
     *("postgresql.", "sqlalchemy."),
     *(
         "client.identity",

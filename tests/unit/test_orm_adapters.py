@@ -1,18 +1,17 @@
-"""All names of the adapters for Django and SQLAlchemy have one implementation."""
+"""The adapters for Django and SQLAlchemy build on the backends for PostgreSQL, and confine their private names."""
 
 import subprocess
 import sys
 
 import pytest
+from sqlalchemy import create_engine
+from sqlalchemy.exc import NoSuchModuleError
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 CLASSES = """
-import importlib, sys
-for name in ("base", "db.base", "db.compiler", "postgresql.base"):
-    importlib.import_module(f"quorate.django.{name}")
-for name in ("postgresql", "older.concurrent", "older.dialect"):
-    importlib.import_module(f"quorate.sql.alchemy.{name}")
+import sys
+import quorate.django.postgresql.base, quorate.sql.alchemy.postgresql
 adapters = ("quorate.django", "quorate.sqlalchemy", "quorate.sql.alchemy")
 modules = [one for name, one in sys.modules.items() if name.startswith(adapters)]
 classes = [
@@ -22,34 +21,19 @@ classes = [
 def stock_bases(kind):
     return [one for one in kind.__mro__ if one.__module__.startswith(("django.", "sqlalchemy."))]
 """
-OPTIONS = """
-from django.conf import settings
-from django.db import connection, transaction
-options = {"transaction_mode": "immediate", "init_command": "CREATE TABLE t (n int); ", "uri": True}
-database = {"ENGINE": "quorate.django", "NAME": "quorate:///app?directory=data", "OPTIONS": options}
-settings.configure(DATABASES={"default": database}, DEBUG=True)
-with transaction.atomic():
-    connection.cursor().execute("INSERT INTO t VALUES (1)")
-transaction.set_autocommit(False)
-connection.cursor().execute("INSERT INTO t VALUES (2)")
-transaction.rollback()
-print(connection.queries[0]["sql"], *connection.cursor().execute("SELECT sum(n) FROM t").fetchone())
-print(connection.vendor, connection.get_database_version()[0], connection.is_in_memory_db())
-"""
 
 
-def printed(code, directory=None):
-    return subprocess.check_output([sys.executable, "-c", code], cwd=directory, text=True, timeout=300).split()
+def printed(code):
+    return subprocess.check_output([sys.executable, "-c", code], text=True, timeout=300).split()
 
 
-def test_only_older_names_inherit_from_the_backends_for_sqlite():
+def test_no_class_inherits_from_a_backend_for_sqlite():
     code = """
 for kind in classes:
     if any("sqlite" in one.__module__ for one in stock_bases(kind)):
         print(kind.__module__.removeprefix("quorate."))"""
-    oldest = {"django.db.base", "django.db.schema", "sql.alchemy.older.dialect", "sql.alchemy.older.compilers"}
 
-    assert set(printed(CLASSES + code)) == oldest | {"django.older.wrapper"}
+    assert printed(CLASSES + code) == []
 
 
 def test_one_module_for_each_orm_overrides_its_private_methods():
@@ -64,5 +48,20 @@ for kind in classes:
     assert set(printed(CLASSES + code)) == {"quorate.django.internals", "quorate.sqlalchemy.internals"}
 
 
-def test_the_older_engine_keeps_its_options_and_answers_of_sqlite(tmp_path):
-    assert printed(OPTIONS, tmp_path) == ["BEGIN", "IMMEDIATE", "1", "sqlite", "3", "False"]
+@pytest.mark.parametrize("engine", ["quorate.django", "quorate.django.db"])
+def test_an_engine_of_an_earlier_release_gets_the_error_of_django(engine):
+    code = f"""
+from django.core.exceptions import ImproperlyConfigured
+from django.db.utils import load_backend
+try:
+    load_backend({engine!r})
+except ImproperlyConfigured as error:
+    print(error)"""
+
+    assert "isn't an available database backend" in " ".join(printed(code))
+
+
+@pytest.mark.parametrize("scheme", ["quorate", "sqlite+quorate", "sqlite+quorate_async"])
+def test_a_dialect_of_an_earlier_release_gets_the_error_of_sqlalchemy(scheme):
+    with pytest.raises(NoSuchModuleError):
+        create_engine(f"{scheme}:///app?directory=:memory:")

@@ -113,7 +113,7 @@ def upgrade_database(database: sql.Database) -> None:
     if left := _typed.untyped_columns(database._catalog()):
         echo(
             f"note: {len(left)} columns, such as {left[-1]}, work as before, because their types need the models or "
-            "untyped SQL uses them; see docs/older/switching-sql-engines.md",
+            "untyped SQL uses them; see docs/sql/upgrading-tables.md",
             err=True,
         )
 

@@ -1,4 +1,4 @@
-"""What a connection of Django does differently because its database is in a cluster. The older engines share it."""
+"""What a connection of Django does differently because its database is in a cluster."""
 
 from types import ModuleType
 from typing import Any

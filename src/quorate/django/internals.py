@@ -22,7 +22,6 @@ from django.db.backends.base.base import NO_DB_ALIAS, BaseDatabaseWrapper
 from django.db.backends.base.creation import BaseDatabaseCreation
 from django.db.backends.base.operations import BaseDatabaseOperations
 from django.db.backends.base.schema import BaseDatabaseSchemaEditor
-from django.db.backends.ddl_references import Statement
 from django.db.models import Model
 
 if TYPE_CHECKING:
@@ -328,33 +327,3 @@ def set_return_value(result: object, value: object) -> None:
     """Complete a `TaskResult`, which is frozen."""
     _private(result, "_return_value")
     object.__setattr__(result, "_return_value", value)
-
-
-# -- the older engines --------
-
-
-class SavepointHooks:
-    """Allows savepoints outside of `atomic`, unlike Django's backend for SQLite."""
-
-    def _savepoint_allowed(self) -> bool:
-        return bool(_private(BaseDatabaseWrapper, "_savepoint_allowed")(self))
-
-
-class RebuildHooks:
-    """For Django's schema editor for SQLite. Each method of ours gets Django's own as its first argument."""
-
-    unique_clause: Callable[..., object]
-    unique_statement: Callable[..., Statement]
-    rebuild: Callable[..., None]
-
-    def _unique_sql(self, *args: object, **options: object) -> object:
-        return self.unique_clause(_private(super(), "_unique_sql"), *args, **options)
-
-    def _create_unique_sql(self, *args: object, **options: object) -> Statement:
-        return self.unique_statement(_private(super(), "_create_unique_sql"), *args, **options)
-
-    def _remake_table(self, *args: object, **options: object) -> None:
-        self.rebuild(_private(super(), "_remake_table"), *args, **options)
-
-    create_unique = _create_unique_sql
-    remake_table = _remake_table

@@ -4,7 +4,7 @@ from quorate.sql.dbapi.statements import words_of
 from quorate.sql.typed.float_literals import FloatLiteral
 from quorate.sql.typed.plain_statements import COMPILED_VERBS
 from quorate.sql.typed.schema.catalog import Catalog, Hints
-from quorate.sql.typed.schema.model import ColumnDefinition, IndexDefinition, TableDefinition
+from quorate.sql.typed.schema.model import TableDefinition
 from quorate.sql.typed.schema.upgrade import lock_database, untyped_columns, upgrade
 from quorate.sql.typed.schema.upgrade_checks import keeping_generated_values, row_key, unfit_row
 from quorate.sql.typed.syntax import TYPE_NAMES, Reader, literal, unsupported
@@ -13,10 +13,8 @@ __all__ = [
     "COMPILED_VERBS",
     "TYPE_NAMES",
     "Catalog",
-    "ColumnDefinition",
     "FloatLiteral",
     "Hints",
-    "IndexDefinition",
     "Reader",
     "TableDefinition",
     "keeping_generated_values",

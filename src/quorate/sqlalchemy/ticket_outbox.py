@@ -19,8 +19,6 @@ def in_style(dialect: Any, statement: str) -> str:
     """Return a statement with the placeholders of a driver."""
     if dialect.paramstyle in ("format", "pyformat"):
         return statement
-    if dialect.paramstyle == "qmark":
-        return statement.replace("%s", "?")
     return statement % tuple(f"${number + 1}" for number in range(statement.count("%s")))
 
 

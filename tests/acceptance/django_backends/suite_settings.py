@@ -6,12 +6,7 @@ DIRECTORY = os.environ["SUITE_DIRECTORY"]
 
 
 def database(name):
-    options = {"vendor": vendor} if (vendor := os.environ["SUITE_VENDOR"]) else {}
-    return {
-        "ENGINE": os.environ["SUITE_ENGINE"],
-        "NAME": f"quorate:///{name}?directory={DIRECTORY}/data",
-        "OPTIONS": options,
-    }
+    return {"ENGINE": "quorate.django.postgresql", "NAME": f"quorate:///{name}?directory={DIRECTORY}/data"}
 
 
 DATABASES = {"default": database("first"), "other": database("second")}

@@ -14,59 +14,50 @@ pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
 
 SDIST = ("django==5.2.20", "37a2895b4039ad388ffc8fb62603aba497b0c2fe884eb40ead3e8ad7a3ccad57")
 HERE = Path(__file__).parent
-OLD, NEW = "quorate.django.db", "quorate.django.postgresql"
-# The earlier name of NEW. At least as many tests pass on it.
-RELEASED = "quorate.django"
 POSTGRES = "aggregates array bulk_update constraints functions hstore indexes operations search trigram unaccent"
-# The labels of Django's tests, and how many of them pass on each engine.
+# The labels of Django's tests, and how many of them pass.
 PARTS = {
     "queries": (
         """queries basic lookup expressions expressions_case expressions_window aggregation aggregation_regress
         annotations db_functions model_fields bulk_create update delete get_or_create raw_query prefetch_related
         select_related timezones""",
-        {OLD: 2_527, NEW: 2_565},
+        2_565,
     ),
-    "transactions": ("transactions transaction_hooks backends select_for_update multiple_database servers", {OLD: 408}),
     # The other tests of `backends` are about the drivers of Django's own engines.
     "locks": (
         """transactions transaction_hooks backends.tests backends.base backends.test_utils select_for_update
         multiple_database servers""",
-        {NEW: 373},
+        373,
     ),
-    "migrations": ("migrations migrate_signals migration_test_data_persistence", {OLD: 783, NEW: 789}),
-    "schema": ("schema constraints indexes introspection inspectdb", {OLD: 329, NEW: 356}),
+    "migrations": ("migrations migrate_signals migration_test_data_persistence", 789),
+    "schema": ("schema constraints indexes introspection inspectdb", 356),
     "cache": (
         """cache_cases cache.tests.CreateCacheTableForDBCacheTests
         sessions_tests.tests.CacheSessionTests sessions_tests.tests.CacheDBSessionTests""",
-        {OLD: 192, NEW: 191},
+        191,
     ),
     "relations": (
         """many_to_many many_to_one one_to_one m2m_through model_inheritance generic_relations composite_pk custom_pk
         delete_regress force_insert_update field_defaults fixtures fixtures_regress async
         serializers.test_data serializers.test_natural test_runner.tests.AutoIncrementResetTest""",
-        {NEW: 799},
+        799,
     ),
     "ordering": (
         """distinct_on_fields ordering dates datetimes extra_regress filtered_relation null_fk_ordering datatypes
         custom_lookups foreign_object model_regress reserved_names string_lookup validation xor_lookups""",
-        {NEW: 338},
+        338,
     ),
-    "postgres": (" ".join(f"postgres_tests.test_{name}" for name in POSTGRES.split()), {NEW: 403}),
+    "postgres": (" ".join(f"postgres_tests.test_{name}" for name in POSTGRES.split()), 403),
 }
-RUNS = [(engine, part) for part, (_, counts) in PARTS.items() for engine in counts]
-RUNS += [(RELEASED, part) for engine, part in RUNS if engine == NEW]
 
 
-@pytest.mark.parametrize(("engine", "part"), RUNS)
-def test_only_known_tests_of_django_fail(engine, part, tmp_path):
-    source, (labels, counts) = from_index(*SDIST, sdist=True, is_isolated=True), PARTS[part]
+@pytest.mark.parametrize("part", PARTS)
+def test_only_known_tests_of_django_fail(part, tmp_path):
+    source, (labels, count) = from_index(*SDIST, sdist=True, is_isolated=True), PARTS[part]
     environment = {
         **os.environ,
         "PYTHONPATH": os.pathsep.join([str(HERE), str(source)]),
         "SUITE_DIRECTORY": str(tmp_path),
-        "SUITE_ENGINE": engine,
-        # The tests ask the vendor which answers to expect. The SQL of the ORM does not depend on this option.
-        "SUITE_VENDOR": "postgresql" if engine == RELEASED else "",
         "TMPDIR": str(tmp_path),
     }
     command = [sys.executable, "runtests.py", "--settings=suite_settings", "--parallel=1", "--noinput", *labels.split()]
@@ -74,4 +65,4 @@ def test_only_known_tests_of_django_fail(engine, part, tmp_path):
     subprocess.run(command, cwd=source / "tests", env=environment, timeout=3_000, check=False)
 
     results = json.loads((tmp_path / "results.json").read_text())
-    check_results(results, HERE / f"{engine}.txt", passed_count_min=counts[NEW if engine == RELEASED else engine])
+    check_results(results, HERE / "quorate.django.postgresql.txt", passed_count_min=count)

@@ -29,7 +29,7 @@ from quorate.base.runtime import free_address
 from quorate.lab.processes.programs import program
 from quorate.services import tickets
 from quorate.services.workflows import Undo, step, workflow
-from quorate.sql.alchemy import connection_of, ticket_tables, use_tickets
+from quorate.sqlalchemy import connection_of, ticket_tables, use_tickets
 from tests.contract.postgresql.server import new_database
 
 pytestmark = [pytest.mark.long, pytest.mark.real]
@@ -182,7 +182,7 @@ def dead_letter(site):
 
 TICKETS = """
 import quorate, sqlalchemy
-from quorate.sql.alchemy import use_tickets
+from quorate.sqlalchemy import use_tickets
 app = quorate.App({cluster!r}, password={password!r})
 engine = sqlalchemy.create_engine({rows!r})
 use_tickets(engine, app)

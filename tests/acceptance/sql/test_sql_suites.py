@@ -36,15 +36,13 @@ def test_only_known_tests_of_cpython_fail(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("driver", ["quorate", "quorate_async"])
-@pytest.mark.parametrize("scheme", ["postgresql", "quorate", "sqlite"])
-def test_only_known_tests_of_sqlalchemy_fail(driver: str, scheme: str, tmp_path: Path) -> None:
-    backend = "sqlite" if scheme == "sqlite" else "postgresql"
+def test_only_known_tests_of_sqlalchemy_fail(driver: str, tmp_path: Path) -> None:
     assert SDIST[0] == f"sqlalchemy=={version('sqlalchemy')}", "take the hash of the sdist from requirements.lock"
     suite, report = from_index(*SDIST, sdist=True, is_isolated=True), tmp_path / "report.xml"
     # With -s, the suite uses the installed package.
-    command = [sys.executable, "-s", HERE / "alchemy_suite.py", scheme, suite / "test/dialect/test_suite.py", "-qq"]
+    command = [sys.executable, "-s", HERE / "alchemy_suite.py", suite / "test/dialect/test_suite.py", "-qq"]
     command += [
-        f"--dburi={backend}+{driver}:///suite?directory=:memory:",
+        f"--dburi=postgresql+{driver}:///suite?directory=:memory:",
         f"--junitxml={report}",
         "-p",
         "no:cacheprovider",
@@ -54,9 +52,6 @@ def test_only_known_tests_of_sqlalchemy_fail(driver: str, scheme: str, tmp_path:
     results: dict[str, bool] = {}
     for case in ET.parse(report).iter("testcase"):
         if case.find("skipped") is None:
-            name = f"{case.attrib['classname'].partition('test_suite.')[2].partition('_' + backend)[0]}.{case.attrib['name']}"
+            name = f"{case.attrib['classname'].partition('test_suite.')[2].partition('_postgresql')[0]}.{case.attrib['name']}"
             results[name] = results.get(name, True) and case.find("failure") is None and case.find("error") is None
-    if backend == "postgresql":
-        check_results(results, HERE / "sqlalchemy.txt", HERE / "sqlalchemy_postgresql.txt", passed_count_min=1480)
-    else:
-        check_results(results, HERE / "sqlalchemy.txt", passed_count_min=1600)
+    check_results(results, HERE / "sqlalchemy.txt", HERE / "sqlalchemy_postgresql.txt", passed_count_min=1480)

@@ -2,7 +2,7 @@ import os
 from urllib.parse import parse_qsl, urlsplit
 
 URL = os.environ["PROBE_DATABASE"]
-ENGINE = os.environ.get("PROBE_ENGINE", "quorate.django.postgresql")
+ENGINE = "quorate.django.postgresql"
 DATABASES = {
     "default": {
         "ENGINE": ENGINE,
@@ -10,19 +10,17 @@ DATABASES = {
         "OPTIONS": {"timeout": 120},
     },
     "mirror": {
-        "ENGINE": "quorate.django",
+        "ENGINE": ENGINE,
         "NAME": URL + ("&" if "?" in URL else "?") + "isolation=repeatable_read",
         "TEST": {"MIRROR": "default"},
     },
     "foreign": {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"},
 }
-if ENGINE != "quorate.django.postgresql":  # what projects on SQLite often have
-    DATABASES["default"]["OPTIONS"]["init_command"] = "PRAGMA journal_mode=WAL; PRAGMA synchronous=NORMAL;"
-else:  # tests, caches and tasks must find the cluster although NAME is not a URL
-    PARTS = urlsplit(URL)
-    DATABASES["default"] |= {"HOST": PARTS.netloc.rpartition("@")[2], "NAME": PARTS.path[1:]}
-    DATABASES["default"] |= {"USER": PARTS.username or "", "PASSWORD": PARTS.password or ""}
-    DATABASES["default"]["OPTIONS"] |= parse_qsl(PARTS.query)
+# Tests, caches and tasks must find the cluster although NAME is not a URL.
+PARTS = urlsplit(URL)
+DATABASES["default"] |= {"HOST": PARTS.netloc.rpartition("@")[2], "NAME": PARTS.path[1:]}
+DATABASES["default"] |= {"USER": PARTS.username or "", "PASSWORD": PARTS.password or ""}
+DATABASES["default"]["OPTIONS"] |= parse_qsl(PARTS.query)
 CACHE = {"BACKEND": "quorate.django.cache.QuorateCache"}
 CACHES = {
     "default": CACHE,

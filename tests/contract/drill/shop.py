@@ -19,7 +19,7 @@ import quorate
 settings.configure(
     DATABASES={
         "default": {
-            "ENGINE": "quorate.django.db" if quorate.__version__ == "0.2.0" else "quorate.django",
+            "ENGINE": "quorate.django.db" if quorate.__version__ == "0.2.0" else "quorate.django.postgresql",
             "NAME": sys.argv[1],
         }
     },

@@ -1,7 +1,6 @@
 """Runs generated programs of the ORM on both databases: QUORATE_URL POSTGRESQL_URL SEED COUNT. It prints differences."""
 
 import datetime as dt
-import os
 import random
 import re
 import sys
@@ -24,7 +23,7 @@ MAY_SKIP = re.compile(r"filter|exclude|Q\(|Coalesce|bulk_update").search
 
 def database_at(url):
     if not url.startswith("postgresql:"):
-        return {"ENGINE": os.environ.get("PROBE_ENGINE", "quorate.django.postgresql"), "NAME": url}
+        return {"ENGINE": "quorate.django.postgresql", "NAME": url}
     options = {key.upper().removeprefix("DB"): value for key, value in conninfo_to_dict(url).items()}
     return {"ENGINE": "django.db.backends.postgresql", **options}
 

@@ -90,29 +90,24 @@ def item(n, name):
     )  # fmt: skip
 
 
-@pytest.fixture(scope="module", params=["postgresql+quorate://", "quorate://"])
-def scheme(request):
-    return request.param
-
-
 @pytest.fixture(scope="module")
-def place(scheme):
+def place():
     with quorate.sync.open(":memory:") as db:
         yield {"source": db, "name": "app"}
 
 
 @pytest.fixture(scope="module")
-def engines(place, scheme):
+def engines(place):
     with new_database() as url:
         theirs = sa.create_engine(url.replace(":", "+psycopg:", 1), connect_args={"options": "-c timezone=UTC"})
-        both = [sa.create_engine(scheme, connect_args=place), theirs]
+        both = [sa.create_engine("postgresql+quorate://", connect_args=place), theirs]
         for engine in both:
             with engine.begin() as connection:
                 connection.execute(text("CREATE EXTENSION pg_trgm; CREATE EXTENSION hstore; CREATE EXTENSION citext"))
             engine.dispose()
         # A dialect looks for hstore at its first connection.
         both = [
-            sa.create_engine(scheme, connect_args=place),
+            sa.create_engine("postgresql+quorate://", connect_args=place),
             sa.create_engine(theirs.url, connect_args={"options": "-c timezone=UTC"}),
         ]
         for engine in both:
@@ -237,8 +232,10 @@ def migrate(connection, metadata):
     return autogenerate.compare_metadata(context, metadata)
 
 
-def test_generated_migration_leaves_no_difference(place, scheme):
-    with sa.create_engine(scheme, connect_args=place | {"name": "new"}, poolclass=sa.NullPool).begin() as connection:
+def test_generated_migration_leaves_no_difference(place):
+    with sa.create_engine(
+        "postgresql+quorate://", connect_args=place | {"name": "new"}, poolclass=sa.NullPool
+    ).begin() as connection:
         assert migrate(connection, Base.metadata) == []
         (reflected := sa.MetaData()).reflect(connection)
         reflected.drop_all(connection)
@@ -317,11 +314,13 @@ def test_read_only_lasts_until_the_connection_returns(engines):
     compare(engines, lambda connection: connection.execute(sa.delete(Item)).rowcount)
 
 
-def test_asynchronous_engine_has_the_same_types_and_reflection(engines, place, scheme):
+def test_asynchronous_engine_has_the_same_types_and_reflection(engines, place):
     query = select(Item.__table__).order_by(Item.id)
 
     async def main():
-        async with AsyncSession(create_async_engine(scheme, connect_args=place, poolclass=sa.NullPool)) as session:
+        async with AsyncSession(
+            create_async_engine("postgresql+quorate://", connect_args=place, poolclass=sa.NullPool)
+        ) as session:
             names = await session.run_sync(lambda inner: sa.inspect(inner.connection()).get_table_names())
             return names, (await session.execute(query)).all(), await (await session.stream(query)).all()
 

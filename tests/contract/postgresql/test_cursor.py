@@ -15,9 +15,7 @@ def postgresql_url():
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("engine", ["quorate.django.postgresql", "quorate.django"])
-def test_raw_statements_have_the_rows_counts_and_errors_of_psycopg(postgresql_url, tmp_path, engine, monkeypatch):
-    monkeypatch.setenv("PROBE_ENGINE", engine)
+def test_raw_statements_have_the_rows_counts_and_errors_of_psycopg(postgresql_url, tmp_path):
     urls = [f"quorate:///app?directory={tmp_path}", postgresql_url]
     command = [sys.executable, "-m", "tests.contract.postgresql.cursor_comparison", *urls]
     done = subprocess.run(command, stdout=subprocess.PIPE, text=True, timeout=600, check=True)

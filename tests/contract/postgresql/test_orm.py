@@ -11,11 +11,7 @@ from tests.searches import search, sized
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", search(range(8), quick_count=1))
-@pytest.mark.parametrize(
-    "engine", ["quorate.django.postgresql", pytest.param("quorate.django", marks=pytest.mark.long)]
-)
-def test_the_orm_gets_the_answers_of_postgresql(seed, tmp_path, engine, monkeypatch):
-    monkeypatch.setenv("PROBE_ENGINE", engine)
+def test_the_orm_gets_the_answers_of_postgresql(seed, tmp_path):
     count = sized(quick=500, soak=3_000)
     with new_database() as peer_url:
         command = [

@@ -7,7 +7,7 @@ from sqlalchemy.orm import sessionmaker
 import quorate
 from quorate.races import crash, race
 from quorate.services import Job, tickets
-from quorate.sql.alchemy import connection_of, exactly_once, ticket_tables, use_tickets
+from quorate.sqlalchemy import connection_of, exactly_once, ticket_tables, use_tickets
 from tests.contract.races.test_drivers import ADD, expect
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

@@ -11,7 +11,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 import quorate
 from quorate.services import tickets
 from quorate.services.tickets import statements
-from quorate.sql.alchemy import connection_of, use_tickets
+from quorate.sqlalchemy import connection_of, use_tickets
 from tests.contract.test_django import wait_until
 from tests.contract.tickets import test_alchemy_tickets
 from tests.contract.tickets.test_alchemy_tickets import column, engine_for, opened

@@ -15,7 +15,7 @@ import quorate
 import quorate.sync
 from quorate.services import JobFailed, tickets
 from quorate.services.tickets import links, statements
-from quorate.sql.alchemy import connection_of, exactly_once, on_commit, ticket_tables, use_tickets
+from quorate.sqlalchemy import connection_of, exactly_once, on_commit, ticket_tables, use_tickets
 from tests.contract.postgresql.server import new_database
 from tests.contract.test_django import wait_until
 from tests.searches import sized

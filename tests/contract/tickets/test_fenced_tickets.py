@@ -8,7 +8,7 @@ from sqlalchemy.orm import sessionmaker
 
 from quorate.postgresql.moves.record import Phase, Record, Scope
 from quorate.postgresql.moves.side import record_statements
-from quorate.sql.alchemy import connection_of, exactly_once
+from quorate.sqlalchemy import connection_of, exactly_once
 from tests.contract.tickets.test_alchemy_tickets import column, note, opened, url  # noqa: F401
 from tests.waiting import wait_until
 

@@ -55,6 +55,6 @@ def check_calls(storage, random):
         storage.bucket.delete(info.name)
 
 
-def run(random, count):
+def run(random, count, url):
     for _ in range(count // 2):
-        check_calls(QuorateStorage(allow_overwrite=True), random)
+        check_calls(QuorateStorage(url, allow_overwrite=True), random)

@@ -1,4 +1,4 @@
-"""`python run.py SEED COUNT DIRECTORY` runs generated programs on the old backends of any release."""
+"""`python run.py SEED COUNT DIRECTORY` runs generated programs on Django's storage of any release."""
 
 import sys
 from random import Random
@@ -9,15 +9,11 @@ from django.conf import settings
 
 def main(seed, count, directory):
     url = f"quorate:///app?directory={directory}"
-    settings.configure(DATABASES={"default": {"ENGINE": "quorate.django.db", "NAME": url}}, MEDIA_URL="/media/")
+    settings.configure(MEDIA_URL="/media/")
     django.setup()
-    import on_alchemy
-    import on_migrations
-    import on_orm
     import on_storage
 
-    for program in (on_orm, on_alchemy, on_migrations, on_storage):
-        program.run(Random(seed), count)
+    on_storage.run(Random(seed), count, url)
 
 
 if __name__ == "__main__":

@@ -9,7 +9,7 @@ import pytest
 from quorate.client import RemoteExecutor
 from quorate.services import Drop
 from quorate.services.tickets import links, offers, sources, statements, sweeps, visits
-from quorate.sql.alchemy import connection_of
+from quorate.sqlalchemy import connection_of
 from tests.sim.services.test_tickets import run
 
 pytestmark = pytest.mark.slow

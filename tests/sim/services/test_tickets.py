@@ -15,7 +15,7 @@ from quorate.node.doors.http import render_metrics
 from quorate.services import Paused, step, tickets, workflow, workflows
 from quorate.services.tickets import duties, jobs, offers, relay
 from quorate.sim import World
-from quorate.sql.alchemy import connection_of, exactly_once, ticket_tables, use_tickets
+from quorate.sqlalchemy import connection_of, exactly_once, ticket_tables, use_tickets
 from tests.searches import search
 from tests.sim.sql.test_planted_bugs import plant
 

@@ -3,19 +3,17 @@
 import asyncio
 import itertools
 import queue
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
-from sqlalchemy import create_engine, event, exc, func, inspect, make_url, select, text
+from sqlalchemy import create_engine, event, exc, func, inspect, select, text
 from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column
 
 import quorate.sync
 import quorate.testing
 from quorate import sql
-from quorate.sql.alchemy import connection_of
-from quorate.sql.alchemy.older.urls import arguments_of
+from quorate.sqlalchemy import connection_of
 
 pytestmark = [pytest.mark.real]
 
@@ -45,7 +43,7 @@ def place(db):
 
 @pytest.fixture
 def engine(place):
-    engine = create_engine("sqlite+quorate://", connect_args=place)
+    engine = create_engine("postgresql+quorate://", connect_args=place)
     Base.metadata.create_all(engine)
     with Session(engine) as session, session.begin():
         session.add_all([Account(id=1), Account(id=2)])
@@ -69,40 +67,12 @@ def first_jobs(mail, count):
     return [arrived.get(timeout=60) for _ in range(count)]
 
 
-def test_a_url_names_nodes_a_login_and_a_keyspace():
-    url = make_url("sqlite+quorate://ann:p%40s%2Fs@[::1]:1/app?node=b:2,c:3&node=d:4&keyspace=shop&timeout=9")
-    arguments = arguments_of(url)
-    assert arguments["timeout"] == 9
-    assert sql.parse_url(arguments["source"]) == (
-        "quorate://[::1]:1,b:2,c:3,d:4",
-        {"user": "ann", "password": "p@s/s"},
-        "",
-        "shop",
-        "app",
-    )
-
-
 def test_ddl_and_savepoints_belong_to_the_transaction(engine):
     with engine.connect() as connection:
         with connection.begin_nested():
-            connection.execute(text("CREATE TABLE other (a)"))
+            connection.execute(text("CREATE TABLE other (a int)"))
         connection.rollback()
         assert inspect(connection).get_table_names() == ["accounts"]
-
-
-def test_statements_that_need_no_transaction_do_not_begin_one(engine):
-    with engine.connect() as connection:
-        connection.execute(text("PRAGMA foreign_keys = ON"))
-        connection.execute(text("VACUUM"))
-        assert connection.scalar(text("PRAGMA foreign_keys")) == 1
-
-
-def test_the_usual_recipe_for_sqlite_still_works(engine):
-    engine.dispose()
-    event.listen(engine, "connect", lambda connection, _: setattr(connection, "isolation_level", None))
-    event.listen(engine, "begin", lambda connection: connection.exec_driver_sql("BEGIN"))
-    deposit(engine, 1)
-    assert balances(engine) == [1, 0]
 
 
 def test_a_session_writes_after_a_commit_that_it_does_not_depend_on(engine):
@@ -127,36 +97,18 @@ def test_a_session_writes_after_a_commit_that_it_does_not_depend_on(engine):
     ],
     ids=["row", "sum", "behind SQLAlchemy"],
 )
-def test_a_session_cannot_write_after_what_it_has_read_has_changed(engine, read):
-    with Session(engine) as session:
+def test_a_serializable_session_cannot_change_a_row_that_has_changed_since_it_has_read(engine, read):
+    with Session(engine.execution_options(isolation_level="SERIALIZABLE")) as session:
         session.get(Account, 1)
         read(session)
         deposit(engine, 2)
-        for _ in range(2):  # also if the caller ignores the error
-            with pytest.raises(exc.OperationalError, match="run it again") as caught:
-                session.execute(text("UPDATE accounts SET balance = 9"))
-        assert isinstance(caught.value.orig, sql.SerializationFailure)
+        with pytest.raises(exc.OperationalError) as caught:
+            session.execute(text("UPDATE accounts SET balance = 9"))
+        assert caught.value.orig.sqlstate == "40001"
         session.rollback()
         session.get(Account, 1).balance += 5
         session.commit()
     assert balances(engine) == [5, 1]
-
-
-@pytest.mark.parametrize(("level", "locks"), [("SERIALIZABLE", True), ("READ COMMITTED", True), ("IMMEDIATE", None)])
-def test_writers_of_one_row_take_turns(engine, level, locks):
-    leveled = engine.execution_options(isolation_level=level)
-    with ThreadPoolExecutor(4) as threads:
-        list(threads.map(lambda _: deposit(leveled, 1, with_for_update=locks), range(12)))
-    assert balances(engine) == [12, 0]
-
-
-def test_for_update_takes_the_turn_also_after_other_queries(engine, place):
-    with Session(engine) as session, closing(sql.open(**place | {"timeout": 0})) as other:
-        session.get(Account, 1)
-        deposit(engine, 2)
-        assert session.get(Account, 2, with_for_update=True).balance == 1
-        with pytest.raises(other.OperationalError, match="database is locked"):
-            other.execute("DELETE FROM accounts")
 
 
 def test_read_committed_sees_each_commit(engine):
@@ -187,7 +139,7 @@ def test_jobs_commit_with_a_session(db, engine):
 
 def test_a_session_joins_the_transaction_of_a_handler(db, engine, place):
     def write(tx):
-        joined = create_engine("sqlite+quorate://", connect_args={"source": tx, "name": place["name"]})
+        joined = create_engine("postgresql+quorate://", connect_args={"source": tx, "name": place["name"]})
         deposit(joined, 1)
         with joined.connect() as connection:
             connection.execute(text("DELETE FROM accounts"))
@@ -203,8 +155,8 @@ def test_an_asynchronous_session_reads_streams_writes_and_puts(db, engine, place
     mail = db.queue("async mail")
 
     async def main():
-        other = create_async_engine("sqlite+quorate://", connect_args=place)
-        event.listen(other.sync_engine, "connect", lambda connection, _: connection.execute("PRAGMA foreign_keys=ON"))
+        other = create_async_engine("postgresql+quorate://", connect_args=place)
+        event.listen(other.sync_engine, "connect", lambda connection, _: connection.execute("SET lock_timeout = 0"))
         async with AsyncSession(other) as session, session.begin():
             (await session.get(Account, 1)).balance = 7
             deposit(engine, 2)
@@ -254,12 +206,12 @@ def test_pandas_takes_an_engine_and_a_connection(engine, place):
 
 def test_an_engine_on_an_app_uses_the_store_of_each_test():
     app = quorate.App(directory=":memory:")
-    engine = create_engine("sqlite+quorate://", connect_args={"source": app, "name": "app"})
+    engine = create_engine("postgresql+quorate://", connect_args={"source": app, "name": "app"})
     engine.connect().close()  # as a module may do when it is imported
     for _ in range(2):
         with quorate.testing.open_sync(app) as store:
             with engine.begin() as connection:
-                connection.execute(text("CREATE TABLE t (n)"))
+                connection.execute(text("CREATE TABLE t (n int)"))
             assert sql.names(store) == sql.names(app) == ["app"]
     engine.dispose()
     app.close()
@@ -267,12 +219,12 @@ def test_an_engine_on_an_app_uses_the_store_of_each_test():
 
 def test_an_asynchronous_engine_on_an_app_uses_the_store_of_each_test():
     app = quorate.App()
-    engine = create_async_engine("sqlite+quorate://", connect_args={"source": app, "name": "app"})
+    engine = create_async_engine("postgresql+quorate://", connect_args={"source": app, "name": "app"})
 
     async def run_test():
         async with quorate.testing.open(app), engine.begin() as connection:
-            await connection.execute(text("CREATE TABLE t (n)"))
-            assert await connection.scalar(text("SELECT count(*) FROM sqlite_schema")) == 1
+            await connection.execute(text("CREATE TABLE t (n int)"))
+            assert await connection.scalar(text("SELECT count(*) FROM t")) == 0
 
     for _ in range(2):
         asyncio.run(run_test())

@@ -1,4 +1,4 @@
-"""The dialect `quorate://`. `make acceptance` runs SQLAlchemy's own suite."""
+"""Row locks and generated keys in SQLAlchemy. `make acceptance` runs SQLAlchemy's own suite."""
 
 import asyncio
 import itertools
@@ -13,7 +13,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, aliased, joinedload
 
 import quorate.sync
 from quorate import sql
-from quorate.sql.alchemy import connection_of
+from quorate.sqlalchemy import connection_of
 
 pytestmark = [pytest.mark.real]
 
@@ -50,7 +50,7 @@ def place(db):
 
 @pytest.fixture
 def engine(place):
-    engine = sa.create_engine("quorate://", connect_args=place)
+    engine = sa.create_engine("postgresql+quorate://", connect_args=place)
     Base.metadata.create_all(engine)
     with Session(engine) as session, session.begin():
         session.add_all([Account(cards=[Card()]), Account(cards=[Card()])])
@@ -155,7 +155,7 @@ def test_ordinary_work_never_locks_the_database(db, engine):
 
 def test_sessions_of_a_handler_lock_rows_and_commit_with_it(db, engine, place):
     with db.transaction() as tx:
-        joined = sa.create_engine("quorate://", connect_args=place | {"source": tx})
+        joined = sa.create_engine("postgresql+quorate://", connect_args=place | {"source": tx})
         deposit(joined, 1)
         with Session(joined) as session:
             session.execute(sa.update(Account).filter_by(id=1).values(balance=9))
@@ -166,7 +166,7 @@ def test_sessions_of_a_handler_lock_rows_and_commit_with_it(db, engine, place):
 
 
 def test_asynchronous_sessions_wait_for_rows_without_blocking_the_loop(engine, place):
-    other = create_async_engine("quorate://", connect_args=place)
+    other = create_async_engine("postgresql+quorate://", connect_args=place)
 
     async def add():
         async with AsyncSession(other) as session, session.begin():

@@ -1,4 +1,4 @@
-"""What `postgresql+quorate://` adds to the released dialect."""
+"""The dialect `postgresql+quorate://` behaves as the one for psycopg does."""
 
 import asyncio
 import subprocess
@@ -13,8 +13,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 import quorate.sync
 from quorate.kernel.errors import UsageError
 from quorate.services import JobFailed, tickets
-from quorate.sql.alchemy import connection_of, exactly_once, use_tickets
-from quorate.sqlalchemy import internals
+from quorate.sqlalchemy import connection_of, exactly_once, internals, use_tickets
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -129,14 +128,12 @@ def test_a_version_that_lacks_a_private_name_is_refused():
         internals.require_overridden(internals.CompilerHooks, object)
 
 
-def test_only_the_new_names_need_psycopg():
+def test_a_missing_psycopg_is_explained():
     code = f"""
 import sys
 sys.modules["psycopg"] = sys.modules["psycopg2"] = None
-import sqlalchemy, quorate.django.base
-print(sqlalchemy.create_engine("quorate://").name)
+import sqlalchemy
 sqlalchemy.create_engine({URL!r})
 """
     done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=300, check=False)
-    assert done.stdout == "postgresql\n"
     assert "needs psycopg 3; install Quorate with the extra `postgresql`" in done.stderr

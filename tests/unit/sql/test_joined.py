@@ -32,7 +32,7 @@ def plain(db, name):
 
 
 def engine_on(tx, name):
-    return create_engine("sqlite+quorate://", connect_args={"source": tx, "name": name})
+    return create_engine("postgresql+quorate://", connect_args={"source": tx, "name": name})
 
 
 def use_sessions(engine):
@@ -77,8 +77,10 @@ def test_asynchronous_sessions_and_connections_keep_each_others_rows():
             sql = await quorate.sql.open_async(db, "app")
             await sql.execute("CREATE TABLE t (n)")
             async with db.transaction() as tx:
-                await (await quorate.sql.open_async(tx, "app")).execute("INSERT INTO t VALUES (1)")
-                engine = create_async_engine("sqlite+quorate://", connect_args={"source": tx, "name": "app"})
+                await (await quorate.sql.open_async(tx, "app", isolation="read committed")).execute(
+                    "INSERT INTO t VALUES (1)"
+                )
+                engine = create_async_engine("postgresql+quorate://", connect_args={"source": tx, "name": "app"})
                 async with AsyncSession(engine) as writer, writer.begin():
                     await writer.execute(text("INSERT INTO t VALUES (2)"))
                     async with AsyncSession(engine) as undone:
@@ -98,10 +100,10 @@ def test_pandas_keeps_the_rows_of_the_transaction(db, name, plain):
     import pandas as pd
 
     with db.transaction() as tx:
-        quorate.sql.open(tx, name).execute("INSERT INTO t VALUES (1)")
+        quorate.sql.open(tx, name, isolation="read committed").execute("INSERT INTO t VALUES (1)")
         assert len(pd.read_sql(ALL, engine_on(tx, name))) == 1
         with pytest.raises(pd.errors.DatabaseError):
-            pd.read_sql("SELECT * FROM missing", quorate.sql.open(tx, name))
+            pd.read_sql("SELECT * FROM missing", quorate.sql.open(tx, name, isolation="read committed"))
         pd.DataFrame({"n": [2]}).to_sql("t", engine_on(tx, name), if_exists="append", index=False)
     assert rows(plain) == [(1,), (2,)]
 
@@ -134,10 +136,10 @@ def test_a_rollback_of_the_rows_of_another_connection_fails_the_transaction(db, 
 def test_a_connection_decides_about_what_its_helpers_have_left_open(db, name, plain):
     def add(*numbers):
         for number in numbers:
-            quorate.sql.open(tx, name).execute("INSERT INTO t VALUES (?)", [number])
+            quorate.sql.open(tx, name, isolation="read committed").execute("INSERT INTO t VALUES (?)", [number])
 
     with db.transaction() as tx:
-        with (sql := quorate.sql.open(tx, name)):
+        with (sql := quorate.sql.open(tx, name, isolation="read committed")):
             add(1, 2)
         with pytest.raises(KeyError), sql:
             add(3, 4, 5)

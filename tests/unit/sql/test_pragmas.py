@@ -1,14 +1,12 @@
 """Pragmas and local files do what they do with an SQLite file, or say that they do not."""
 
-import asyncio
 import contextlib
 import sqlite3
 import tempfile
 
 import apsw
 import pytest
-from sqlalchemy import create_engine, event, exc
-from sqlalchemy.ext.asyncio import create_async_engine
+from sqlalchemy import create_engine, exc
 
 import quorate.sql
 from quorate.base.sqlcore import changes
@@ -53,24 +51,14 @@ SETTINGS = [
 ]
 
 
-@pytest.fixture(params=["engine", "asynchronous", "joined"])
+@pytest.fixture(params=["engine", "joined"])
 def connected(request, db, name):
-    """Return a function that calls another with a connection of SQLAlchemy."""
-
-    async def run_async(work, place):
-        engine = create_async_engine("sqlite+quorate://", connect_args=place)
-        try:
-            async with engine.begin() as connection:
-                return await connection.run_sync(work)
-        finally:
-            await engine.dispose()
+    """Return a function that calls another with a connection of SQLAlchemy's own dialect for SQLite."""
 
     def run(work, suffix=""):
         with db.transaction() if request.param == "joined" else contextlib.nullcontext(db) as source:
-            place = {"source": source, "name": name + suffix}
-            if request.param == "asynchronous":
-                return asyncio.run(run_async(work, place))
-            with create_engine("sqlite+quorate://", connect_args=place).begin() as connection:
+            engine = create_engine("sqlite://", creator=lambda: quorate.sql.open(source, name + suffix))
+            with engine.begin() as connection:
                 return work(connection)
 
     return run
@@ -98,6 +86,7 @@ def test_every_setting_after_a_query_has_the_effect_that_it_has_on_a_file(connec
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("connected", ["joined"], indirect=True)
 @pytest.mark.parametrize("first", ["SELECT * FROM t", "CREATE TABLE u (a)", "UPDATE t SET n = 1"])
 def test_a_batch_migration_without_foreign_keys_keeps_child_rows(connected, two, first):
     from alembic.migration import MigrationContext
@@ -127,24 +116,6 @@ def test_foreign_keys_in_a_transaction_of_the_application_stay_as_in_sqlite3_wit
     two[0].execute("PRAGMA foreign_keys = ON")
     assert rows(two[0], "PRAGMA foreign_keys") == [(0,)]
     assert "ignores PRAGMA foreign_keys" in caplog.text
-
-
-def test_the_recipe_for_foreign_keys_with_autocommit_works_with_asyncio(db, name):
-    engine = create_async_engine("sqlite+quorate://", connect_args={"source": db, "name": name, "autocommit": False})
-
-    @event.listens_for(engine.sync_engine, "connect")
-    def enable(connection, _record):
-        before, connection.autocommit = connection.autocommit, True
-        connection.execute("PRAGMA foreign_keys = ON")
-        connection.autocommit = before
-
-    async def main():
-        async with engine.connect() as connection:
-            found = (await connection.exec_driver_sql("PRAGMA foreign_keys")).scalar()
-        await engine.dispose()
-        return found
-
-    assert asyncio.run(main()) == 1
 
 
 @pytest.mark.parametrize(("pragma", "value"), [("page_size", 512), ("auto_vacuum", 2), ("encoding", "UTF-16be")])

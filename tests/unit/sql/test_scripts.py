@@ -110,7 +110,7 @@ def test_a_float_literal_stays_a_float_only_in_columns_of_floats_or_without_a_ty
     assert sql.execute("SELECT * FROM u").fetchall() == [(2.5, 2.5, 3), (None, None, None)]
 
 
-def test_sqlalchemy_computes_with_the_type_of_a_big_integer(sql):
-    engine = sa.create_engine("quorate://", creator=lambda: sql)
+def test_sqlalchemy_computes_with_the_type_of_a_big_integer():
+    engine = sa.create_engine("postgresql+quorate:///app?directory=:memory:", poolclass=sa.NullPool)
     with engine.connect() as connection:
         assert connection.scalar(sa.select(sa.literal(2**30, sa.BigInteger) * 4)) == 2**32

@@ -9,6 +9,7 @@ from uuid import UUID
 import pytest
 import sqlalchemy as sa
 
+import quorate.sql
 from quorate.sql.alchemy import upgrade_tables
 from quorate.sql.typed.schema import columns
 from quorate.sql.typed.schema.upgrade import upgrade
@@ -39,14 +40,21 @@ TYPES = [
 ]
 
 
-def connected(site, scheme):
+def connected(site):
     place = {"source": site.db, "name": site.name}
-    return sa.create_engine(f"{scheme}://", connect_args=place, poolclass=sa.NullPool).begin()
+    return sa.create_engine("postgresql+quorate://", connect_args=place, poolclass=sa.NullPool).begin()
+
+
+def untyped(site):
+    """SQLAlchemy's own dialect for SQLite makes the tables and values that `sqlite+quorate://` made."""
+    return sa.create_engine(
+        "sqlite://", creator=lambda: quorate.sql.open(site.db, site.name), poolclass=sa.NullPool
+    ).begin()
 
 
 def filled(site, kind, values):
     table = sa.Table("t", sa.MetaData(), sa.Column("id", sa.Integer, primary_key=True), sa.Column("a", kind))
-    with connected(site, "sqlite+quorate") as old:
+    with untyped(site) as old:
         table.create(old)
         old.execute(table.insert(), [{"a": one} for one in values])
         return table, old.execute(table.select()).all()
@@ -56,7 +64,7 @@ def filled(site, kind, values):
 @pytest.mark.parametrize(("kind", "values"), TYPES, ids=[repr(kind) for kind, _ in TYPES])
 def test_both_dialects_of_sqlalchemy_read_the_same(site, kind, values):
     table, expected = filled(site, kind, values)
-    with connected(site, "quorate") as new:
+    with connected(site) as new:
         assert new.execute(table.select()).all() == expected
         assert upgrade_tables(new, table.metadata) == ["t"]
         assert new.execute(table.select()).all() == expected
@@ -65,24 +73,24 @@ def test_both_dialects_of_sqlalchemy_read_the_same(site, kind, values):
 def test_a_decimal_that_was_stored_whole_does_not_get_the_error_of_its_float(site):
     table, read = filled(site, sa.Numeric(38, 18), [Decimal("0.1")])
     assert read == [(1, Decimal("0.100000000000000006"))]
-    with connected(site, "quorate") as new:
+    with connected(site) as new:
         upgrade_tables(new, table.metadata)
         assert new.scalar(sa.select(table.c.a)) == Decimal("0.1")
 
 
-def test_the_old_dialect_finds_a_document_of_the_new_one(site):
+def test_a_new_document_is_spelled_as_the_old_ones(site):
     document = {"colour": "é", "size": 1}
     table, _ = filled(site, sa.JSON(), [document])
-    with connected(site, "quorate") as new:
+    with connected(site) as new:
         new.execute(table.insert().values(a=new.scalar(sa.select(table.c.a))))
-    with connected(site, "sqlite+quorate") as old:
+    with untyped(site) as old:
         assert old.scalars(sa.select(table.c.id).where(table.c.a == document)).all() == [1, 2]
 
 
 @pytest.mark.parametrize("kind", [sa.Numeric(9), sa.Numeric(9, 2, asdecimal=False)], ids=repr)
 def test_places_that_sqlalchemy_has_read_are_not_rounded_away(site, kind):
     table, _ = filled(site, kind, [1, 1.005])
-    with pytest.raises(sa.exc.DataError, match='"id" = 2, column "a"'), connected(site, "quorate") as new:
+    with pytest.raises(sa.exc.DataError, match='"id" = 2, column "a"'), connected(site) as new:
         upgrade_tables(new, table.metadata)
 
 
@@ -134,17 +142,17 @@ def test_a_time_that_raw_sql_has_stored_with_its_offset_is_read(site):
 
 
 @pytest.mark.parametrize(("kind", "whole"), [(sa.DateTime(), datetime(2020, 1, 1)), (sa.Time(), time(9))])
-def test_the_old_dialect_compares_whole_seconds_after_an_upgrade(site, kind, whole):
+def test_whole_seconds_are_compared_alike_before_and_after_an_upgrade(site, kind, whole):
     table, _ = filled(site, kind, [whole, whole.replace(microsecond=1)])
     a = table.c.a
     exactly = a.between(whole, whole)
     conditions = [a == whole, a != whole, a >= whole, a > whole, a <= whole, a < whole, exactly, ~exactly]
 
     def found():
-        with connected(site, "sqlite+quorate") as old:
-            return [old.scalars(sa.select(table.c.id).where(one)).all() for one in conditions]
+        with connected(site) as new:
+            return [new.scalars(sa.select(table.c.id).where(one)).all() for one in conditions]
 
     before = found()
-    with connected(site, "quorate") as new:
+    with connected(site) as new:
         upgrade_tables(new, table.metadata)
     assert found() == before == [[1], [2], [1, 2], [2], [1], [], [1], [2]]

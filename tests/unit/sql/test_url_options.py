@@ -6,7 +6,7 @@ import sys
 from contextlib import closing
 
 import pytest
-from sqlalchemy import create_engine, exc
+from sqlalchemy import create_engine
 
 from quorate import sql
 from quorate.api import CONNECTION_OPTIONS, connection_options
@@ -51,27 +51,23 @@ def test_a_keyword_overrides_the_url(url):
 
 
 @pytest.mark.parametrize(
-    ("prefix", "query", "given", "expected"),
+    ("query", "given", "expected"),
     [
-        ("", "cache_bytes=2000000", None, ("READ COMMITTED", "read committed")),
-        ("", "isolation=serializable", None, ("SERIALIZABLE", "serializable")),
-        ("", "isolation_level=repeatable_read", None, ("REPEATABLE READ", "repeatable read")),
-        ("", "isolation_level=repeatable_read", "SERIALIZABLE", ("SERIALIZABLE", "serializable")),
-        ("sqlite+", "cache_bytes=2000000", None, ("SERIALIZABLE", None)),
-        ("sqlite+", "isolation_level=READ+COMMITTED", None, ("READ COMMITTED", None)),
+        ("cache_bytes=2000000", None, ("READ COMMITTED", "read committed")),
+        ("isolation=serializable", None, ("SERIALIZABLE", "serializable")),
+        ("isolation_level=repeatable_read", None, ("REPEATABLE READ", "repeatable read")),
+        ("isolation_level=repeatable_read", "SERIALIZABLE", ("SERIALIZABLE", "serializable")),
     ],
 )
-def test_the_url_of_an_engine_sets_its_level(url, prefix, query, given, expected):
-    engine = create_engine(f"{prefix}{url}&{query}", isolation_level=given)
+def test_the_url_of_an_engine_sets_its_level(url, query, given, expected):
+    engine = create_engine(f"postgresql+{url}&{query}", isolation_level=given)
     engine.connect().execution_options(isolation_level="READ UNCOMMITTED").close()
     with engine.connect() as connection:
-        assert (connection.get_isolation_level(), connection.connection.driver_connection.isolation) == expected
+        assert (
+            connection.get_isolation_level(),
+            connection.connection.driver_connection.database.isolation,
+        ) == expected
     engine.dispose()
-
-
-def test_an_option_cannot_weaken_the_dialect_that_locks_the_database(url):
-    with pytest.raises(exc.ArgumentError, match="begins with quorate://"):
-        create_engine(f"sqlite+{url}&isolation=read_committed").connect()
 
 
 @pytest.mark.slow

@@ -38,8 +38,7 @@ class DatabaseClient(BaseDatabaseClient):
         given, settings = self.connection.get_connection_params(), self.connection.settings_dict
         options = {key: parse_span(given[key], key) for key in _TIMEOUTS if given.get(key) is not None}
         options |= {key: given[key] for key in ("isolation", "cache_bytes", "collation") if given.get(key)}
-        if "dialect" in given:
-            parameters = [f"--dialect={given['dialect']}", *parameters]
+        parameters = ["--dialect=postgresql", *parameters]
         args, login = self.settings_to_cmd_args_env(
             settings | {"NAME": with_options(database_url(settings), options)}, parameters
         )

@@ -12,7 +12,6 @@ from django.db.models.sql.compiler import SQLInsertCompiler
 from quorate.django import internals
 from quorate.django.cluster_wrapper import ClusterWrapper
 from quorate.django.postgresql.old_integers import with_old_integers
-from quorate.sql.pgapi.placeholders import with_values
 
 
 class TypedOperations(internals.OperationHooks):
@@ -44,7 +43,7 @@ class TypedOperations(internals.OperationHooks):
     def last_executed_query(self, cursor: Any, sql: str, params: Any) -> str:
         """Return a statement for the log, also one that has failed because of its parameters."""
         try:
-            return str(getattr(cursor, "mogrify", with_values)(*(getattr(cursor, "last", None) or (sql, params))))
+            return str(cursor.mogrify(*(cursor.last or (sql, params))))
         except (sqlite3.Error, self.connection.Database.Error, LookupError, TypeError, ValueError):
             return sql
 

@@ -6,7 +6,7 @@ from types import TracebackType
 from django.db.models import Model
 
 from quorate.django import internals
-from quorate.django.db import deferred_keys
+from quorate.django.postgresql import deferred_keys
 from quorate.django.postgresql.wrappers import TypedWrapper
 from quorate.sql import _typed
 
@@ -30,7 +30,7 @@ class TypedSchemaEditor(internals.SchemaHooks):
                 self.execute(statement, None)
 
     def removal_of_old_unique(self, model: type[Model], name: str) -> str | None:
-        """`quorate.django.db` makes some constraints as indexes, and its earlier releases left some out."""
+        """`quorate.django.db` made some constraints as indexes, and left some out in its first releases."""
         table = self._table_of(model)
         if table is None or name in {one.name for one in table.constraints}:
             return None
@@ -38,7 +38,7 @@ class TypedSchemaEditor(internals.SchemaHooks):
         return "; ".join(deferred_keys.removal(name)) if is_old else None
 
     def is_old_index(self, model: type[Model], name: str) -> bool:
-        """Return whether that engine has made an index with a name, as it does for `unique_together`."""
+        """Return whether that engine has made an index with a name, as it did for `unique_together`."""
         table = self._table_of(model)
         return table is not None and name in {one.name for one in table.indexes if not one.is_typed}
 

@@ -33,11 +33,7 @@ from quorate.django.postgresql.introspection import DirectIntrospection
 from quorate.sql import _typed
 from quorate.sql.pgapi.placeholders import split_at_placeholders
 
-_VENDOR: Final = 'this code gets the vendor "sqlite", so it skips what it does only for PostgreSQL'
-_VENDOR_HINT: Final = (
-    'Set OPTIONS["vendor"] of the database to "postgresql" to run that, or to "sqlite" to accept this.'
-)
-_NOTABLE: Final = re.compile(rb"\.vendor|\.(?:execute|executemany|raw|callproc)\(")
+_NOTABLE: Final = re.compile(rb"\.(?:execute|executemany|raw|callproc)\(")
 _VERBS: Final = re.compile(
     r"select|with|insert|update|delete|merge|create|alter|listen|notify|copy|lock|call|do|grant"
     r"|revoke|set|show|reset|refresh"
@@ -98,23 +94,17 @@ class _Trial:
         for path in _own_modules():
             with contextlib.suppress(OSError, SyntaxError, ValueError):
                 for node in ast.walk(ast.parse(source if _NOTABLE.search(source := path.read_bytes()) else "")):
-                    if isinstance(node, ast.Call | ast.Attribute):
+                    if isinstance(node, ast.Call):
                         self._check_code(node, f"{path}:{node.lineno}")
         return self._found
 
-    def _check_code(self, node: ast.expr, place: str) -> None:
+    def _check_code(self, node: ast.Call, place: str) -> None:
         with self._reporting(place, "W002"):
             match node:
                 case ast.Call(ast.Attribute(attr="callproc")):
                     raise _typed.unsupported("a stored procedure")
                 case ast.Call(ast.Attribute(attr="execute" | "executemany" | "raw"), [ast.Constant(str(text)), *_]):
                     self._run("NULL".join(split_at_placeholders(text).pieces))
-                case ast.Attribute(owner, "vendor") if re.search(r"conn|\bdb$", ast.unparse(owner)):
-                    if (
-                        self._connection.vendor == "sqlite"
-                        and "vendor" not in self._connection.settings_dict["OPTIONS"]
-                    ):
-                        self._found.append(checks.Warning(_VENDOR, _VENDOR_HINT, place, "quorate.W004"))
 
     @contextlib.contextmanager
     def _reporting(self, place: object, code: str) -> Iterator[None]:

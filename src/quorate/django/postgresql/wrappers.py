@@ -1,4 +1,4 @@
-"""What a connection of Django does differently because it is typed. The older ENGINE `quorate.django` shares it."""
+"""What a connection of Django does differently because it is typed."""
 
 from django.db.backends.base.base import BaseDatabaseWrapper
 
@@ -38,7 +38,7 @@ class TypedWrapper(JoiningWrapper):
         """Return whether the connection can run a query. It survives the loss of nodes, so this needs no request."""
         if self.connection is None or self._database._refusal is not None:
             return False
-        return not (self._database._is_strict and self._database._is_aborted)
+        return not self._database._is_aborted
 
     def check_constraints(self, table_names: object = None) -> None:
         """Check the deferred constraints now."""

@@ -128,7 +128,7 @@ class _EngineDatabases:
 
     def change(self, url: Any, options: dict[str, Any]) -> Any:
         """See `wrap_create_engine`."""
-        if url.get_backend_name() != "sqlite" or "quorate" in url.drivername:
+        if url.get_backend_name() != "sqlite":
             return url
         for name in [name for name in options if name.startswith("pool_") or name in ("connect_args", "max_overflow")]:
             del options[name]

@@ -1,4 +1,4 @@
-"""What the dialects for all names have in common: their pools."""
+"""The pools of the dialect for the embedded tables."""
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager, closing, suppress
@@ -37,8 +37,7 @@ class QuorateDialect(EmbeddedDialect):
 
         @event.listens_for(engine, "connect", insert=True)
         def mark(connection: Any, *_: object) -> None:
-            dialect._check_kind(database := dialect._database_of(connection))
-            database._is_pooled = True
+            dialect._database_of(connection)._is_pooled = True
 
         @event.listens_for(engine, "checkout")
         def check(connection: Any, *_: object) -> None:
@@ -59,9 +58,6 @@ class QuorateDialect(EmbeddedDialect):
         """Close a connection that was interrupted. That of a job stays open, and must not commit half of a session."""
         with closing(dbapi_connection), suppress(dbapi.Error):
             dbapi_connection.rollback()
-
-    def _check_kind(self, database: Any) -> None:
-        """Refuse a connection from a `creator` that does not suit the dialect."""
 
     def _database_of(self, connection: Any) -> Any:
         """Return the `Database` behind a DB-API connection."""

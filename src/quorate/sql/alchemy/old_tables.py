@@ -23,6 +23,8 @@ from sqlalchemy import (
 
 from quorate.base.sqlcore import folded
 from quorate.kernel.errors import UsageError
+from quorate.sql.typed.schema.upgrade import lock_database, upgrade
+from quorate.sql.typed.schema.upgrade_checks import keeping_generated_values
 from quorate.sqlalchemy import internals
 
 _HIDDEN_TYPES = ("UUID", "INTERVAL", "TIMESTAMP WITH TIME ZONE", "INET")
@@ -84,9 +86,6 @@ def upgrade_tables(connection: Connection, metadata: MetaData, *, recompute: boo
     This is a part of the connection's transaction. Afterwards the database has SQL format 2. With `recompute`,
     generated columns may get other values.
     """
-    from quorate.sql.typed.schema.upgrade import lock_database, upgrade  # the old dialect needs no compiler
-    from quorate.sql.typed.schema.upgrade_checks import keeping_generated_values
-
     dialect: Any = getattr(connection, "dialect", None)
     if not isinstance(connection, Connection) or not hasattr(dialect, "_hints"):
         raise UsageError(f"expected a connection of an engine for postgresql+quorate://, got {connection!r}")

@@ -294,11 +294,6 @@ class Database(Connection):
         self._before_control(sql)
         super()._run(sql)
 
-    def _begin_for_caller(self, sql: str) -> None:
-        """Begin a transaction that the application has not asked SQLite for, so that it must not disable pragmas."""
-        self._run(sql)
-        self._file.pragmas.is_transaction_implied = True
-
     def _before_control(self, sql: str) -> None:
         file = self._file
         if not self.engine.in_transaction:

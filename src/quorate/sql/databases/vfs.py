@@ -16,8 +16,8 @@ import apsw
 
 from quorate.base.common.sql_errors import NotSupportedError
 from quorate.base.sqlcore import DEFERS, temporary_failure
+from quorate.sql.databases import old_decimals
 from quorate.sql.databases.file import NOT_ATOMIC, DatabaseFile, Plain, committing, retrying
-from quorate.sql.older import decimals
 
 _NAME: Final = "quorate"
 _ROOT: Final = "/quorate-database/"
@@ -177,6 +177,6 @@ def open_engine(file: DatabaseFile, cached_statement_count: int) -> apsw.Connect
     file.engine = weakref.proxy(engine)
     # A connection with an isolation level replaces it.
     engine.create_scalar_function(DEFERS, lambda *_: False, 3, flags=apsw.SQLITE_INNOCUOUS)
-    decimals.install(engine)
+    old_decimals.install(engine)
     engine.set_commit_hook(file.begin_commit, id=_Vfs)
     return engine

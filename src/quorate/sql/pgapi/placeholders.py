@@ -26,7 +26,7 @@ _SHORT_LENGTH_MAX: Final = 16_384
 _KEPT_LENGTH_MAX: Final = 1 << 20
 
 
-def as_literal(value: Any, _connection: object = None) -> str:
+def as_literal(value: Any) -> str:
     """Return a value as SQL."""
     if value is None or isinstance(value, bool):
         return "NULL" if value is None else str(value).lower()
@@ -80,11 +80,6 @@ def split_at_placeholders(query: str) -> SplitQuery:
             names.append(mark[1:-2])
             pieces.append([text])
     return SplitQuery(list(map("".join, pieces)), names)
-
-
-def with_values(sql: str, params: Any, _connection: object = None) -> str:
-    """Return a statement with literals in place of Django's placeholders."""
-    return sql if params is None else template_of(sql).written(params)
 
 
 class _Use(Enum):

@@ -16,7 +16,6 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Final, Protocol
 
-from quorate.sql._frameworks import needs_transaction
 from quorate.sql.concurrent.driver import Driven
 from quorate.sql.concurrent.kinds import control_of
 from quorate.sql.dbapi.results import Outcome
@@ -25,6 +24,7 @@ from quorate.sql.typed.plain_statements import COMPILED_VERBS, PlainStatement
 from quorate.sql.typed.prepared import parse
 from quorate.sql.typed.syntax import Reader
 from quorate.sql.typed.transaction_commands import command_of
+from quorate.sql.typed.transaction_statements import needs_transaction
 from quorate.sql.typed.utility_syntax import check_syntax
 
 _CONTROL_VERBS: Final = ("begin", "start", "commit", "end", "rollback", "savepoint", "release")

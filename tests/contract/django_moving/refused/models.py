@@ -14,4 +14,3 @@ class Guest(models.Model):
 def report(cursor):
     cursor.execute("SELECT date_trunc('day', at), price * %s FROM shop_order WHERE id = %s", [2, 1])
     cursor.execute("SELECT price::money FROM shop_order")
-    return cursor.db.vendor == "postgresql"

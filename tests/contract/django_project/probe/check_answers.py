@@ -1,4 +1,4 @@
-"""Where the backend `quorate.django` itself, and not the compiler below it, must do what PostgreSQL does."""
+"""Where the backend itself, and not the compiler below it, must do what PostgreSQL does."""
 
 import io
 import threading
@@ -13,19 +13,18 @@ from django.db.models import F
 from django.db.models.functions import Cast, ExtractHour, TruncDay
 from django.test import override_settings
 
-from probe.check_both_engines import Migrating, sql
+from probe.check_migrations import Migrating, sql
 from probe.threads import in_threads
 from quorate.django.migration_lock import migrating
 
 
 class Answers(Migrating):
-    def test_the_orm_writes_for_postgresql_and_libraries_for_the_vendor(self):
+    def test_the_orm_and_libraries_write_for_postgresql(self):
         items = self.create(data=models.JSONField())
         items.create(data={"a?": "%s", "b": 1})
         with connection.execute_wrapper(lambda run, text, *rest: run(f"{text} /* why? */", *rest)):
             self.assertEqual(items.filter(data__has_key="a?", data__b=1).count(), 1)
-        is_older = connection.settings_dict["ENGINE"] == "quorate.django"
-        self.assertEqual(connection.vendor, "sqlite" if is_older else "postgresql")
+        self.assertEqual(connection.vendor, "postgresql")
         assert sql("SELECT 1::text") == [("1",)]
         self.assertEqual(sql("SELECT data ? %s FROM shop_item", "b"), [(True,)])
 
@@ -111,8 +110,7 @@ class Answers(Migrating):
         self.assertEqual(items.create(many=[]).tags, {"a": "1"})
         found = items.filter(tags__has_key="é", tags__contained_by=tags).values_list("tags", "many", "tags__keys")
         self.assertEqual(list(found), [(tags, [tags, {}], list(tags))])
-        if connection.vendor == "postgresql":
-            self.assertIn("Rows: 1", found.explain(analyze=True, verbose=True))
+        self.assertIn("Rows: 1", found.explain(analyze=True, verbose=True))
 
     def test_validation_agrees_with_an_exclusion_constraint(self):
         from django.contrib.postgres import constraints, fields

@@ -1,29 +1,26 @@
-"""What only the engine `quorate.django.postgresql` promises."""
+"""The engine behaves as Django's own for PostgreSQL does."""
 
 import contextlib
 import sys
 from types import SimpleNamespace
-from unittest import mock, skipUnless
+from unittest import mock
 
 import psycopg
 from django.apps import apps
-from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DataError, IntegrityError, InternalError, connection, connections, transaction
 from django.db.backends.postgresql.schema import DatabaseSchemaEditor
 from django.test import SimpleTestCase, TransactionTestCase
 from django.utils.module_loading import import_string
 
-from probe.check_both_engines import sql
 from probe.check_database import wrapper
 from probe.check_locks import keywords
+from probe.check_migrations import sql
 from probe.check_tasks import finished, queue_of, working
 from probe.models import Row, Tag
 from quorate.django import exactly_once, internals
 from quorate.django.tasks.framework import base
 from quorate.services import tickets
-
-for_this_engine = skipUnless(connection.vendor == "postgresql", "the older engines keep their behaviour")
 
 
 @base.task
@@ -34,7 +31,6 @@ def half_a_transfer(has_savepoint):
         sql("UPDATE probe_row SET value = 1 / value")
 
 
-@for_this_engine
 class Sessions(TransactionTestCase):
     def test_an_error_that_was_caught_still_undoes_its_block(self):
         with transaction.atomic():
@@ -91,7 +87,6 @@ class Sessions(TransactionTestCase):
             self.assertRaisesMessage(InternalError, "read-only", cursor.execute, "DELETE FROM probe_row")
 
 
-@for_this_engine
 class Identity(SimpleTestCase):
     def test_it_is_built_on_the_backend_for_postgresql_alone(self):
         one = connections["default"]
@@ -105,10 +100,6 @@ class Identity(SimpleTestCase):
 
     def test_tickets_do_not_take_it_for_a_server(self):
         assert not tickets.source_named("default").is_postgresql
-
-    def test_a_check_names_only_the_database_with_the_older_engine(self):
-        (found,) = [one for one in checks.run_checks() if one.id == "quorate.I001"]
-        assert "['mirror']" in found.msg
 
     def test_a_plain_name_stays_plain_and_protected_in_tests(self):
         creation = wrapper("shop", HOST="127.0.0.1", PORT=1).creation

@@ -1,9 +1,8 @@
-"""What only the engine `quorate.django` promises."""
+"""Row locks, isolation levels and the options for them."""
 
 import contextlib
 import enum
 import threading
-from unittest import skipUnless
 
 from django.core.exceptions import ImproperlyConfigured
 from django.db import IntegrityError, OperationalError, connection, connections, models, transaction
@@ -183,12 +182,11 @@ def keywords(query="", **options):
     return wrapper(f"quorate://127.0.0.1:1/shop?{query}", OPTIONS=options).get_connection_params()
 
 
-@skipUnless(connection.settings_dict["ENGINE"] == "quorate.django", "check_identity has those of the other engine")
 class Options(SimpleTestCase):
     def test_levels_are_spelled_as_for_postgresql(self):
         psycopg = enum.IntEnum("IsolationLevel", "READ_UNCOMMITTED READ_COMMITTED REPEATABLE_READ SERIALIZABLE")
-        assert keywords()["isolation"] == "read committed"
-        for level in ("repeatable read", "REPEATABLE READ", psycopg.REPEATABLE_READ, 2):
+        assert "isolation" not in keywords()
+        for level in ("repeatable read", "REPEATABLE READ", psycopg.REPEATABLE_READ):
             assert keywords("isolation=serializable", isolation_level=level)["isolation"] == "repeatable read"
 
     def test_options_override_the_url(self):
@@ -197,16 +195,16 @@ class Options(SimpleTestCase):
 
     def test_options_of_a_project_on_postgresql_can_stay(self):
         found = keywords(pool=True, sslmode="prefer", options="-c statement_timeout=500 -c lock_timeout=2min")
-        assert found == keywords(statement_timeout="500ms", timeout="2m")
+        assert found == keywords() | {"settings": {"statement_timeout": "500", "lock_timeout": "2min"}}
 
     def test_wrong_options_are_explained(self):
         for query, options, text in [
-            ("", {"assume_role": "a"}, "'assume_role' is unknown"),
+            ("", {"init_command": "SELECT 1"}, "'init_command' is unknown"),
             ("", {"sslmode": "require"}, "demands TLS"),
-            ("", {"options": "-c search_path=shop"}, "'search_path=shop' in 'options' is not supported"),
+            ("", {"options": "-c search_path"}, "options must be like '-c name=value'"),
             ("", {"collation": "sv"}, "must be 'C'"),
-            ("", {"isolation_level": 4}, "must be one of"),
-            ("", {"isolation_level": 1, "isolation": "serializable"}, "give only one"),
+            ("", {"isolation_level": "chaos"}, "must be one of"),
+            ("", {"isolation_level": 1}, "differs between psycopg 2 and 3"),
             ("timeout=soon", {}, "invalid value 'soon'"),
             ("isolation_level=IMMEDIATE", {}, "remove it from NAME"),
         ]:

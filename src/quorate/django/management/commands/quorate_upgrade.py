@@ -1,5 +1,6 @@
 """`manage.py quorate_upgrade`."""
 
+import sqlite3
 from contextlib import ExitStack
 from typing import Any
 
@@ -14,8 +15,8 @@ from django.db.models.lookups import IsNull
 import quorate.sql
 from quorate.django import internals
 from quorate.django.column_types import hints_of
-from quorate.django.db import deferred_keys
 from quorate.django.migration_lock import migrating
+from quorate.django.postgresql import deferred_keys
 from quorate.django.postgresql.wrappers import TypedWrapper
 from quorate.sql import _typed
 
@@ -38,7 +39,7 @@ class Command(BaseCommand):
         try:
             with migrating(connection, self.stdout.write):
                 changed = _upgrade(connection, may_recompute=recompute)
-        except DatabaseError as cause:
+        except (DatabaseError, sqlite3.DatabaseError) as cause:  # Django wraps only the errors of psycopg
             raise CommandError(f"{cause}. The database is unchanged.") from cause
         self.stdout.write(f"Upgraded {', '.join(changed)}." if changed else "All tables are up to date.")
 

@@ -10,7 +10,7 @@ from sqlalchemy.orm import sessionmaker
 
 import quorate
 from quorate.services import workflows
-from quorate.sql.alchemy import connection_of, exactly_once, ticket_tables, use_tickets
+from quorate.sqlalchemy import connection_of, exactly_once, ticket_tables, use_tickets
 
 # What any application needs behind PgBouncer.
 CONNECT_ARGS = {

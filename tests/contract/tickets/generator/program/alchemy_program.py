@@ -25,7 +25,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 import quorate
 from quorate.services import tickets
-from quorate.sql.alchemy import connection_of, exactly_once, ticket_tables, use_tickets
+from quorate.sqlalchemy import connection_of, exactly_once, ticket_tables, use_tickets
 
 DRIVER = PROJECT["framework"]
 IS_ASYNC = DRIVER == "asyncpg"

@@ -1,4 +1,4 @@
-"""What both engines get right, and Django's own backend for SQLite does not."""
+"""What our engine gets right, and Django's own backend for SQLite does not."""
 
 from decimal import Decimal
 
@@ -31,7 +31,7 @@ class Migrating(TransactionTestCase):
         return self.migrate(migrations.CreateModel("item", fields, {"constraints": list(constraints)}))
 
 
-class BothEngines(Migrating):
+class Definitions(Migrating):
     def test_arithmetic_on_decimals_is_exact(self):
         items = self.create(price=models.DecimalField(max_digits=12, decimal_places=2))
         price = F("price")

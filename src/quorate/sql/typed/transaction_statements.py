@@ -1,4 +1,4 @@
-"""What the backends of Django and SQLAlchemy both need to know about SQLite."""
+"""Tells which statements of SQLite belong to a transaction."""
 
 from typing import Final
 

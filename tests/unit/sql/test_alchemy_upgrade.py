@@ -1,7 +1,6 @@
-"""Decimals and migrations in the dialect `sqlite+quorate://`, and its tables through `quorate://`."""
+"""Tables with the types of SQLite, as `sqlite+quorate://` made them, before and after `upgrade_tables`."""
 
 import uuid
-from contextlib import closing
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 
@@ -9,9 +8,7 @@ import pytest
 import sqlalchemy as sa
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
-from alembic.operations import Operations
 from sqlalchemy import exc, func, orm, select
-from sqlalchemy.dialects.sqlite import insert
 
 import quorate.sync
 from quorate import sql
@@ -53,68 +50,17 @@ def place(db, request):
 
 @pytest.fixture
 def old(place):
-    with sa.create_engine("sqlite+quorate://", connect_args=place, poolclass=sa.NullPool).connect() as connection:
+    with sa.create_engine(
+        "sqlite://", creator=lambda: sql.open(**place), poolclass=sa.NullPool
+    ).connect() as connection:
         Base.metadata.create_all(connection)
         yield connection
 
 
 @pytest.fixture
 def new(place):
-    with sa.create_engine("quorate://", connect_args=place, poolclass=sa.NullPool).connect() as connection:
+    with sa.create_engine("postgresql+quorate://", connect_args=place, poolclass=sa.NullPool).connect() as connection:
         yield connection
-
-
-def test_arithmetic_on_decimals_is_exact(old, place):
-    old.execute(sa.insert(Line), [{"amount": DIME, "total": 3 * DIME}] * 3)
-    amount = Line.amount
-    for expression, value in [
-        (amount + amount + DIME, "0.3"),
-        (Line.total - amount, "0.2"),
-        (Line.total / amount, "3"),
-        (Line.total // amount, "3"),
-        (Line.total % Decimal("0.2"), "0.1"),
-        (func.round(amount * Decimal("26.75"), 2), "2.68"),
-        (func.sum(amount), "0.3"),
-        (func.sum(amount).over(), "0.3"),
-        (func.avg(amount) * 3, "0.3"),
-    ]:
-        assert old.scalar(select(expression == Decimal(value))), str(expression)
-    old.commit()
-    with closing(sql.open(**place)) as plain:  # the check needs none of the dialect's functions
-        assert plain.execute("UPDATE lines SET amount = 0.2, total = 0.6").rowcount == 3
-
-
-def test_computed_values_are_stored_with_the_places_of_their_column(old):
-    with orm.Session(old) as session:
-        session.add_all([Line(id=number, amount=10) for number in (1, 2, 3, 4)])
-        for number in (1, 2):  # the second statement comes from the cache
-            session.execute(sa.update(Line).filter_by(id=number).values(amount=Line.amount / (3 * number)))
-        session.get(Line, 3).amount = Line.amount / 3
-        session.execute(insert(Line).values(id=4).on_conflict_do_update(["id"], set_={"amount": Line.amount / 3}))
-        session.execute(insert(Line).values(amount=sa.literal(DIME) / 3))
-        assert old.exec_driver_sql("SELECT amount FROM lines").scalars().all() == [3.33, 1.67, 3.33, 3.33, 0.03]
-
-
-@pytest.mark.filterwarnings("ignore:Skipped unsupported reflection", "ignore:.*[Uu]nnamed CHECK")
-def test_batch_mode_keeps_checks_indexes_and_triggers(old):
-    run, operations = old.exec_driver_sql, Operations(MigrationContext.configure(old))
-    run("CREATE TABLE users (mail TEXT, age INTEGER CHECK (age > 0), gone TEXT CHECK (gone <> ''))")
-    run("CREATE UNIQUE INDEX by_mail ON users (lower(mail))")
-    run("CREATE INDEX by_gone ON users (lower(gone))")
-    run("CREATE TRIGGER noted AFTER INSERT ON users BEGIN INSERT INTO lines (name) VALUES (new.mail); END")
-    with operations.batch_alter_table("users") as table:
-        table.alter_column("mail", new_column_name="address")
-        table.drop_column("gone")
-    run("INSERT INTO users VALUES ('ann', 1)")
-    for row in [("ANN", 1), ("bob", 0)]:
-        with pytest.raises(exc.IntegrityError):
-            run("INSERT INTO users VALUES (?, ?)", row)
-    # A migration may have made up for the losses itself.
-    with operations.batch_alter_table("users", table_args=[sa.CheckConstraint("age >= 0")]) as table:
-        table.alter_column("age", nullable=False)
-    run("CREATE UNIQUE INDEX by_mail ON users (lower(address))")
-    run("INSERT INTO users VALUES ('bob', 0)")
-    assert old.scalars(select(Line.name)).all() == ["ann", "bob"]
 
 
 def test_old_tables_work_through_the_new_dialect_before_and_after_their_upgrade(old, new):
@@ -156,21 +102,15 @@ def test_a_list_of_times_finds_whole_seconds_before_and_after_an_upgrade(old, ne
     table.create(old)
     old.execute(table.insert(), [{"n": n, "at": at} for n, at in enumerate([*times, None])])
 
+    old.commit()
+
     def found():
         tests = [test(some) for some in (times[:2], []) for test in (table.c.at.in_, table.c.at.not_in)]
-        return [sorted(old.scalars(select(table.c.n).where(one))) for one in tests]
+        return [sorted(new.scalars(select(table.c.n).where(one))) for one in tests]
 
     assert found() == [[0, 1], [2], [], [0, 1, 2, 3]]
-    old.commit()
-    with new.begin():
-        upgrade_tables(new, table.metadata)
+    upgrade_tables(new, table.metadata)
     assert found() == [[0, 1], [2], [], [0, 1, 2, 3]]
-    sa.event.listen(old, "before_cursor_execute", lambda *a: (f"EXPLAIN QUERY PLAN {a[2]}", a[3]), retval=True)
-    assert "SCAN" not in str(old.execute(select(table.c.n).where(table.c.at.in_(times))).all())
-
-
-def test_a_union_needs_no_order(old):
-    assert sorted(old.scalars(sa.union(select(2), select(1)))) == [1, 2]
 
 
 def test_upgrade_continues_the_ids_with_a_sequence(old, new):
@@ -182,17 +122,16 @@ def test_upgrade_continues_the_ids_with_a_sequence(old, new):
     assert new.scalar(table.insert().returning(table.c.id)) == 8
 
 
-def test_after_an_upgrade_the_old_dialect_reads_wide_decimals_and_refuses_durations(old, new):
+def test_an_upgrade_keeps_wide_decimals_and_durations(old, new):
     table = sa.Table("t", sa.MetaData(), sa.Column("wide", sa.Numeric(30, 2)), sa.Column("wait", sa.Interval))
     table.create(old)
     old.execute(table.insert().values(wide=DIME, wait=timedelta(days=1)))
     old.commit()
     with new.begin():
         upgrade_tables(new, table.metadata)
-    for statement in (table.delete().where(table.c.wait < timedelta(hours=1)), select(table.alias())):
-        with pytest.raises(exc.NotSupportedError, match=r"t\.wait .* quorate://"):
-            old.execute(statement)
-    assert old.execute(select(table.c.wide, table.c.wide * 3)).all() == [(DIME, 3 * DIME)]
+    assert new.execute(select(table, table.c.wide * 3).where(table.c.wait > timedelta(hours=1))).all() == [
+        (DIME, timedelta(days=1), 3 * DIME)
+    ]
 
 
 def test_alembic_finds_no_change_in_a_table_that_was_not_upgraded(place, old):

@@ -1,4 +1,4 @@
-"""Decimal arithmetic on SQLite's numbers, as functions in Python. `decimal_formulas` has the same in plain SQL.
+"""Decimal arithmetic on SQLite's numbers. Views that 0.3.0 has stored call these functions.
 
 An integer is exact. A float stands for its shortest digits, unless the last ones are the noise of earlier arithmetic.
 """
@@ -129,7 +129,7 @@ class _Average(_Sum):
 
 
 def install(engine: Any) -> None:
-    """Add the functions to a connection of apsw. Each one needs them, because f88801c7 has put them into views."""
+    """Add the functions to a connection of apsw."""
     flags = apsw.SQLITE_DETERMINISTIC | apsw.SQLITE_INNOCUOUS
     engine.create_scalar_function("quorate_decimal", _calculate, 3, flags=flags)
     engine.create_window_function("quorate_decimal_sum", _Sum, 1, flags=flags)

@@ -1,1 +1,0 @@
-"""What only the oldest backends need: `quorate.django.db` and `sqlite+quorate://`."""
