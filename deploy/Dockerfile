@@ -1,9 +1,9 @@
-# With one wheel in dist/:  docker build -f deploy/Dockerfile -t quorate:0.6.0 .
+# With one wheel in dist/:  docker build -f deploy/Dockerfile -t quorate:0.7.0 .
 FROM python:3.11-slim-bookworm AS build
 ARG EXTRAS=tls,s3
 COPY requirements.lock /build/
 COPY deploy/install.sh /build/deploy/
-COPY dist/quorate_db-0.6.0-py3-none-any.whl /build/
+COPY dist/quorate_db-0.7.0-py3-none-any.whl /build/
 RUN sh /build/deploy/install.sh /opt/quorate /build/*.whl "$EXTRAS"
 
 FROM python:3.11-slim-bookworm

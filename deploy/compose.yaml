@@ -2,7 +2,7 @@
 name: quorate
 
 x-container: &container
-  image: quorate:0.6.0
+  image: quorate:0.7.0
   pull_policy: never
   read_only: true
   tmpfs: [/tmp]

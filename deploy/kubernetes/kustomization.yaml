@@ -9,7 +9,7 @@ resources:
 # Only while you restore into the volumes:
 # patches: [{path: waiting.json, target: {kind: StatefulSet, name: quorate}}]
 images:
-  - {name: quorate, newName: example.invalid/quorate, newTag: 0.6.0}  # where you pushed the image
+  - {name: quorate, newName: example.invalid/quorate, newTag: 0.7.0}  # where you pushed the image
 generatorOptions: {disableNameSuffixHash: true}  # nodes reload certificates without a restart
 configMapGenerator:
   - name: quorate-client

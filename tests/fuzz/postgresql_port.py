@@ -5,7 +5,7 @@ import contextlib
 import struct
 
 from quorate.postgresql.port.link import Link
-from quorate.postgresql.port.messages import GSS_REQUEST, TLS_REQUEST, CancelKey, Refusal, Startup, preamble
+from quorate.postgresql.port.messages import GSS_REQUEST, TLS_REQUEST, CancelKey, Refusal, Startup, cut_preamble
 from quorate.postgresql.port.opening import read_request
 
 _BODY = struct.pack("!I", 3 << 16) + b"user\0app\0database\0shop\0options\0\0\0"
@@ -18,7 +18,7 @@ SEEDS = [
     CancelKey(7, b"abcd").request(),
     TLS_REQUEST + _PAUSE + CancelKey(7, bytes(32)).request(),
 ]
-WORDS = [_PAUSE, TLS_REQUEST, GSS_REQUEST, preamble(1), b"\x16\3\1", b"\0", b"user\0", b"\xff" * 4, b"\0\0\x27\x14"]
+WORDS = [_PAUSE, TLS_REQUEST, GSS_REQUEST, cut_preamble(1), b"\x16\3\1", b"\0", b"user\0", b"\xff" * 4, b"\0\0\x27\x14"]
 
 
 class _Transport(asyncio.Transport):

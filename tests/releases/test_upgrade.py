@@ -1,22 +1,28 @@
-"""An earlier release next to the current code, in real processes."""
+"""Upgrades of real processes: node by node from the previous release, and with a stop from any release."""
 
 import asyncio
 import contextlib
 import itertools
 import json
+import os
 import random
 import re
 import signal
-import sqlite3
+import subprocess
 import sys
+from types import SimpleNamespace
 
 import pytest
-from quorate.runtime import free_address
+import redis
 
 import quorate
 import quorate.sql
 import quorate.sync
+from quorate.base.common.releases import ROLLBACK_FORMAT, STOP_ADVICE
+from quorate.base.runtime import free_address, read_formats
 from quorate.check import Event, History, check
+from quorate.cli.access import Access
+from quorate.cli.deploy.command import _check_releases
 from quorate.client import Rollout
 from quorate.kernel import FORMAT, seconds
 from quorate.kernel.errors import DefiniteError, OperationError, Refused
@@ -24,7 +30,20 @@ from quorate.lab.processes import Children
 from quorate.services import step, workflow
 from tests.releases import invoices
 from tests.releases.shelves import Shelves
-from tests.releases.trees import FIFTH, FOURTH, ROOT, SECOND, SIXTH, THIRD, environment_of, run_python, source_tree
+from tests.releases.trees import (
+    FIFTH,
+    FIRST,
+    FOURTH,
+    PREVIOUS,
+    PREVIOUS_VERSION,
+    ROOT,
+    SECOND,
+    SEVENTH,
+    SIXTH,
+    THIRD,
+    environment_of,
+    source_tree,
+)
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 # Few trailing entries, so that a restarted node needs a snapshot of the other version.
@@ -37,14 +56,7 @@ keyspaces.shop = { database = 5, placement = { by = "range", split_at = ["r1"] }
 keyspaces.books = { placement = { by = "range" } }
 keyspaces.carts = { replication = { by = "leaderless" } }
 """
-RELEASES = {
-    "a3a98a9": "0.1.0",
-    SECOND: "0.2.0+08a2ed9",
-    THIRD: "0.2.0+b6904740",
-    FOURTH: "0.3.0",
-    FIFTH: "0.4.0",
-    SIXTH: "0.5.0",
-}
+FORMATS = {FIRST: 1, SECOND: 2, THIRD: 3, FOURTH: 4, FIFTH: 5, SIXTH: 5, SEVENTH: 6}
 SCRIPT = b"return redis.call('APPEND', KEYS[1], math.random(9) .. redis.pcall('QUORATE.FORMAT').err:len())"
 
 
@@ -59,18 +71,19 @@ async def doubles(count: int) -> int:
 
 
 class Cluster:
-    def __init__(self, directory, old_format):
-        self.old_format = old_format
+    def __init__(self, directory, settings=SETTINGS):
+        self.settings = settings
         self.directory, self.children, self.events, self.is_done = directory, Children(), [], False
-        self.peers, self.redis = ({node: free_address() for node in (1, 2, 3, 4)} for _ in range(2))
-        self.url, self.writers = f"quorate://{self.redis[1]},{self.redis[2]},{self.redis[3]}", []
+        self.peers, self.redis = ({node: free_address() for node in (1, 2, 3)} for _ in range(2))
+        self.at = ",".join(str(self.redis[node]) for node in (1, 2, 3))
+        self.url, self.writers = f"quorate://{self.at}", []
 
     def start(self, node, tree):
         """Kill a node if it runs, and start it from a source tree."""
         path = self.directory / f"{node}.toml"
-        lines = [f'node = {node}\ndata = "{self.directory / str(node)}"\njoin = {str(node == 4).lower()}{SETTINGS}']
+        lines = [f'node = {node}\ndata = "{self.directory / str(node)}"{self.settings}']
         lines.append(f'listen = {{ peer = "{self.peers[node]}", redis = "{self.redis[node]}", http = "" }}')
-        lines += [f'peers.{one} = "{self.peers[one]}"\nredis.{one} = "{self.redis[one]}"' for one in {1, 2, 3, node}]
+        lines += [f'peers.{one} = "{self.peers[one]}"\nredis.{one} = "{self.redis[one]}"' for one in (1, 2, 3)]
         path.write_text("\n".join(lines))
         self.children.send(node, signal.SIGKILL)
         command = [sys.executable, "-m", "quorate", "serve", "--config", str(path)]
@@ -94,20 +107,37 @@ class Cluster:
         names = [name for writer in self.writers for name in self.invoices_of(writer)]
         await asyncio.to_thread(invoices.require_exactly, self.url, names)
 
-    def require_objects_but_no_sql(self, node):
-        with quorate.sync.connect(f"quorate://{self.redis[node]}", timeout=60) as db:
-            db.objects("early").put(name := f"{node}-0", invoices.scan_of(name))
-            assert db.objects("early").get(name) == invoices.scan_of(name)
-            with (
-                pytest.raises(sqlite3.OperationalError, match="format 3" if node == 1 else "unknown command"),
-                contextlib.closing(quorate.sql.open(db, "books")) as sql,
-            ):
-                sql.execute(invoices.TABLE)
+    async def stop(self):
+        for node in (1, 2, 3):
+            self.children.send(node, signal.SIGTERM)
+        await until(lambda: not any(map(self.children.is_running, (1, 2, 3))))
+
+    def log_of(self, node):
+        return (self.directory / f"{node}.log").read_text()
+
+    def formats(self):
+        return {read_formats(self.directory / str(node))[1] for node in (1, 2, 3)}
+
+    async def cli(self, *words):
+        """Return the exit status and the output of today's command."""
+        command = [sys.executable, "-m", "quorate", *words, f"--at={self.at}"]
+        environment = os.environ | {"QUORATE_ADMIN_PASSWORD": "secret", "COLUMNS": "500"}
+        options = {"env": environment, "capture_output": True, "text": True, "timeout": 100}
+        done = await asyncio.to_thread(subprocess.run, command, **options)
+        return done.returncode, done.stdout + done.stderr
 
     async def versions(self):
-        at = self.url.removeprefix("quorate://")
-        output = await asyncio.to_thread(run_python, ROOT, "-m", "quorate", "status", f"--at={at}")
-        return [line for line in output.decode().splitlines() if line.startswith("version ")]
+        _status, output = await self.cli("status")
+        return [line for line in output.splitlines() if line.startswith("version ")]
+
+    async def ask(self, node, *args):
+        """Return the reply to a command that can be repeated, as soon as the node serves."""
+        with redis.Redis(*self.redis[node], socket_timeout=10) as client:
+            async with asyncio.timeout(120):
+                while True:
+                    with contextlib.suppress(redis.RedisError):
+                        return await asyncio.to_thread(client.execute_command, *args)
+                    await asyncio.sleep(0.2)
 
     def record(self, kind, **fields):
         self.events.append(Event(index=len(self.events), type=kind, **fields))
@@ -145,7 +175,7 @@ class Cluster:
         assert all(script.startswith(replies[0][0][0]) and mark == version for (script, _), (_, mark) in replies)
 
     async def require_services(self, node):
-        """Today's client combines requests and has newer commands, which a node of either version may get."""
+        """Today's client uses a node of either version."""
 
         async def buy(number):
             async with db.lock(f"seat-{number}"):
@@ -164,12 +194,11 @@ class Cluster:
             await until(lambda: len(set(mails)) == 5)
             await send.stop()
 
-    async def require_no_wrong_order(self):
-        """An old gateway or range ignores the direction of a scan. The client must notice that."""
+    async def require_reverse_scans(self):
         for node in (1, 2, 3):
             async with quorate.connect(f"quorate://{self.redis[node]}") as db, db.ranges("shop").transaction() as tx:
                 rows = [row async for row in tx.scan("r")]
-                assert await tx.reverse_page("r", "s", 9) in (None, rows[::-1])
+                assert await tx.reverse_page("r", "s", 9) == rows[::-1]
 
 
 async def until(is_so):
@@ -185,40 +214,12 @@ async def roll(cluster, rollout, db, tree, *nodes):
     await rollout.restart(start, only=nodes)
     for node in nodes or (1, 2, 3):
         status = json.loads(await db.executor.ask_node(cluster.redis[node], [b"QUORATE.STATUS"]))
-        assert status.get("format_max", 1) == (FORMAT if tree == ROOT else cluster.old_format)
+        assert status["version"] == (quorate.__version__ if tree == ROOT else PREVIOUS_VERSION)
     await cluster.serve()
     await cluster.require_equal_replicas(db)
-    await cluster.require_no_wrong_order()
+    await cluster.require_reverse_scans()
     for node in (1, 2):
         await cluster.require_services(node)
-
-
-async def require_refusal_to_finalize(cluster, db, previous):
-    with pytest.raises(Refused, match=f"does not support format {FORMAT}"):
-        await db.executor.ask_node(cluster.redis[1], [b"QUORATE.FINALIZE"])
-    assert await cluster.versions() == [
-        f"version {RELEASES[previous.name]} (node 2 3); format {cluster.old_format}",
-        f"version {quorate.__version__} (node 1); format {cluster.old_format}, the upgrade is not finalized",
-    ]
-    if cluster.old_format < 3:
-        for node in (1, 2):
-            await asyncio.to_thread(cluster.require_objects_but_no_sql, node)
-
-
-async def finalize(cluster, rollout, previous):
-    assert await rollout.finalize() == FORMAT
-    assert await cluster.versions() == [f"version {quorate.__version__} (node 1 2 3); format {FORMAT}"]
-    if cluster.old_format < 3:
-        async with quorate.connect(cluster.url, timeout=60) as db:
-            assert await db.objects("early").get("2-0") == invoices.scan_of("2-0")
-        cluster.start_writer("new", ROOT)
-    await cluster.serve()
-    cluster.start(3, previous)
-    await until(lambda: not cluster.children.is_running(3))
-    refusal = (cluster.directory / "3.log").read_text().splitlines()[-1]
-    assert f"format {FORMAT}" in refusal
-    cluster.start(3, ROOT)
-    await until(lambda: " is up" in (cluster.directory / "3.log").read_text().rpartition(refusal)[2])
 
 
 async def require_long_script(cluster, db, run_count):
@@ -228,65 +229,35 @@ async def require_long_script(cluster, db, run_count):
     assert int(first[0]) == 30_000 * run_count
 
 
-async def roll_once(cluster, rollout, db, previous):
-    """A node that has led with the new version is rolled back; then all are upgraded."""
+async def roll_forth_and_back(cluster, rollout, db, previous):
+    """Each version leads the other and is killed as the leader. Then all nodes are upgraded, and all rolled back."""
     await roll(cluster, rollout, db, ROOT, 1)
-    await require_refusal_to_finalize(cluster, db, previous)
-    await db.executor.admin([b"TRANSFER", b"1"])
-    await cluster.serve()
-    await roll(cluster, rollout, db, previous, 1)
-    await roll(cluster, rollout, db, ROOT)
-    await finalize(cluster, rollout, previous)
-
-
-async def roll_with_killed_leaders(cluster, rollout, db, previous):
-    """Each version leads the other and is killed as the leader. Both run a long script in place until the end."""
-    await roll(cluster, rollout, db, ROOT, 1)
-    await require_refusal_to_finalize(cluster, db, previous)
+    assert [line.partition(";")[0] for line in await cluster.versions()] == [
+        f"version {PREVIOUS_VERSION} (node 2 3)",
+        f"version {quorate.__version__} (node 1)",
+    ]
     await require_long_script(cluster, db, 1)
-    for node in (1, 2):
-        await db.executor.admin([b"TRANSFER", b"%d" % node])
-        await cluster.serve()
-        cluster.start(node, previous)
-        await cluster.serve()
-        await roll(cluster, rollout, db, ROOT, 3)
-    await roll(cluster, rollout, db, ROOT, 1, 2)
-    await finalize(cluster, rollout, previous)
-    await require_long_script(cluster, db, 2)
-
-
-async def roll_often(cluster, rollout, db, previous):
-    await roll(cluster, rollout, db, ROOT, 1)
-    await require_refusal_to_finalize(cluster, db, previous)
-    for node, tree in ((1, ROOT), (2, previous)):  # each version leads the other, and is killed as the leader
+    for node, tree in ((1, ROOT), (2, previous)):
         await db.executor.admin([b"TRANSFER", b"%d" % node])
         await cluster.serve()
         cluster.start(node, tree)
         await roll(cluster, rollout, db, previous, 3)
     await roll(cluster, rollout, db, ROOT, 2, 3)
+    assert cluster.formats() == {ROLLBACK_FORMAT}
     await roll(cluster, rollout, db, previous)
     await roll(cluster, rollout, db, ROOT)
-    await finalize(cluster, rollout, previous)
-    cluster.start(4, previous)
-    await db.executor.admin([b"MEMBERS", b"EDGE", b"4", str(cluster.peers[4]).encode()])
-    await until(lambda: f"node 4 supports only {cluster.old_format}" in (cluster.directory / "4.log").read_text())
-    await rollout.restart(only=[1])
+    assert await rollout.finalize() == FORMAT
+    assert await cluster.versions() == [f"version {quorate.__version__} (node 1 2 3); format {FORMAT}"]
+    await require_long_script(cluster, db, 2)
 
 
-@pytest.mark.parametrize(
-    ("commit", "old_format", "change_versions"),
-    [
-        (SIXTH, 5, roll_with_killed_leaders),
-        (FIFTH, 5, roll_once),
-        (FOURTH, 4, roll_with_killed_leaders),
-        (THIRD, 3, roll_once),
-        (SECOND, 2, roll_once),
-        pytest.param(THIRD, 3, roll_often, marks=pytest.mark.long),
-        pytest.param(SECOND, 2, roll_often, marks=pytest.mark.long),
-        pytest.param("a3a98a9", 1, roll_often, marks=pytest.mark.long),  # the last commit with format 1
-    ],
-)
-def test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills(commit, old_format, change_versions, tmp_path):
+def run(cluster, main):
+    with contextlib.closing(cluster.children):
+        asyncio.run(main)
+    assert not [log.name for log in cluster.directory.glob("*.log") if "Traceback" in log.read_text()]
+
+
+def test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills(tmp_path):
     async def main():
         url = f"quorate://{cluster.redis[1]},{cluster.redis[2]}"
         async with (
@@ -296,29 +267,94 @@ def test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills(commit, old_f
             for node in (1, 2, 3):
                 cluster.start(node, previous)
                 tasks.create_task(cluster.load(node))
-            if old_format >= 3:
-                cluster.start_writer("old", previous)
-                cluster.start_writer("new", ROOT)
+            cluster.start_writer("old", previous)
+            cluster.start_writer("new", ROOT)
             await cluster.serve()
             await db.keyspace("carts").put("cart", "old")
             await asyncio.to_thread(shelves.fill, 700)
-            await change_versions(cluster, Rollout(db.executor, lambda _line: None, seconds(120)), db, previous)
+            await roll_forth_and_back(cluster, Rollout(db.executor, lambda _line: None, seconds(120)), db, previous)
             await asyncio.to_thread(shelves.require_whole)
-            await asyncio.to_thread(shelves.fill, 10)  # converts them to pages
+            await asyncio.to_thread(shelves.fill, 10)
             await asyncio.to_thread(shelves.require_whole)
-            doctor = await asyncio.to_thread(
-                run_python, ROOT, "-m", "quorate", "doctor", "--keyspace=shop", f"--at={cluster.redis[1]}"
-            )
-            assert doctor == b"sound\n"
+            assert await cluster.cli("cluster", "doctor", "--keyspace=shop") == (0, "sound\n")
             await cluster.serve()
             await cluster.require_equal_replicas(db)
             assert await db.keyspace("carts").get("cart") == b"old"
             await cluster.require_all_invoices()
             cluster.is_done = True
 
-    cluster, previous = Cluster(tmp_path, old_format), source_tree(commit)
+    cluster, previous = Cluster(tmp_path), source_tree(PREVIOUS)
     shelves = Shelves(cluster.redis[2], ranges_database=5)
-    with contextlib.closing(cluster.children):
-        asyncio.run(main())
+    run(cluster, main())
     assert check(History(cluster.events), "register").verdict == "valid"
-    assert not [log.name for log in tmp_path.glob("*.log") if "Traceback" in log.read_text()]
+
+
+async def found(cluster, commit):
+    for node in (1, 2, 3):
+        cluster.start(node, source_tree(commit))
+    for node in (1, 2, 3):
+        await cluster.ask(node, "SET", f"old-{node}", commit)
+
+
+@pytest.mark.parametrize("commit", [SIXTH, FIFTH])
+def test_an_older_release_is_refused_with_advice_before_any_node_is_stopped(commit, tmp_path):
+    async def main():
+        await found(cluster, commit)
+        for words in (("status", "--check"), ("rollout", "restart"), ("rollout", "finalize")):
+            status, output = await cluster.cli(*words)
+            assert (status, STOP_ADVICE in output) == (1, True), output
+        nodes = [
+            SimpleNamespace(node=node, config=SimpleNamespace(redis={node: str(cluster.redis[node])}))
+            for node in (1, 2, 3)
+        ]
+        with pytest.raises(Refused, match=f"nothing was changed.*{STOP_ADVICE}.*--allow-downtime"):
+            await asyncio.to_thread(_check_releases, nodes, Access(cluster.at, {}))
+        assert [cluster.log_of(node).count(" is up") for node in (1, 2, 3)] == [1, 1, 1]
+
+        cluster.start(2, ROOT)  # node 1 connects to it, and it connects to node 3
+        await until(lambda: all(STOP_ADVICE in cluster.log_of(node) for node in (1, 2, 3)))
+        peers = json.loads(await cluster.ask(2, "QUORATE.STATUS"))["peers"]
+        assert [(peer["reachable"], STOP_ADVICE in peer["obstacle"]) for peer in peers] == [(False, True)] * 2
+        await cluster.ask(1, "SET", "meanwhile", "written")
+
+        cluster.start(2, source_tree(commit))  # the mistake can be undone
+        assert await cluster.ask(2, "GET", "meanwhile") == b"written"
+
+    cluster = Cluster(tmp_path)
+    run(cluster, main())
+
+
+@pytest.mark.parametrize("commit", FORMATS)
+def test_a_stopped_cluster_of_any_release_starts_and_finalizes_itself(commit, tmp_path):
+    async def main():
+        await found(cluster, commit)
+        if commit != FIRST:
+            await asyncio.to_thread(shelves.fill, 300)
+        assert cluster.formats() == {FORMATS[commit]}
+        await cluster.stop()
+
+        for node in (1, 2):
+            cluster.start(node, ROOT)
+        await cluster.ask(1, "SET", "early", "new")
+        await asyncio.sleep(1)
+        assert is_previous or max(cluster.formats()) < ROLLBACK_FORMAT, "it waits for all members"
+        cluster.start(3, ROOT)
+        await until(lambda: cluster.formats() == {ROLLBACK_FORMAT if is_previous else FORMAT})
+
+        for node in (1, 2, 3):
+            await cluster.ask(node, "SET", f"new-{node}", "new")
+            values = [
+                await cluster.ask(node, "GET", key) for key in ("old-1", "old-2", "old-3", "early", f"new-{node}")
+            ]
+            assert values == [commit.encode()] * 3 + [b"new"] * 2
+            status = json.loads(await cluster.ask(node, "QUORATE.STATUS"))
+            assert (status["version"], status["format"]) == (quorate.__version__, *cluster.formats())
+        if commit != FIRST:
+            await asyncio.to_thread(shelves.require_whole)
+            await asyncio.to_thread(shelves.fill, 10)
+            await asyncio.to_thread(shelves.require_whole)
+
+    is_previous = commit == PREVIOUS
+    cluster = Cluster(tmp_path, "" if commit == FIRST else SETTINGS)  # the first release lacks those features
+    shelves = Shelves(cluster.redis[2], ranges_database=5)
+    run(cluster, main())

@@ -12,6 +12,9 @@ from quorate.lab.processes.programs import NotInstalled, program
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
 FIRST, SECOND, THIRD, FOURTH, FIFTH, SIXTH = "cf03c0e", "08a2ed9", "b690474", "f88801c", "e9de285", "3bf97a1"
+SEVENTH = "f1fe693"
+# The release that may run beside this one.
+PREVIOUS, PREVIOUS_VERSION = SEVENTH, "0.6.0"
 
 
 def source_tree(commit):

@@ -6,7 +6,7 @@ import pytest
 from msgspec.msgpack import decode, encode
 from msgspec.structs import replace
 
-from quorate.kernel.errors import Corrupt, DiskFull, Refused
+from quorate.kernel.errors import Corrupt, DiskFull
 from quorate.node.backups import Histories
 from quorate.node.backups.histories import Standing
 from quorate.node.server import exports
@@ -100,14 +100,11 @@ async def test_a_log_that_two_clusters_have_written_is_not_restored(bed: Bed):
     assert await bed.keys() == {"order": 2}
 
 
-@pytest.mark.parametrize(
-    ("word", "error"), [(b"WHO", Refused("QUORATE.BACKUP is for `quorate backup`")), (b"MARK", DiskFull("full"))]
-)
 @simulated(node_count=1)
-async def test_an_earlier_release_and_a_full_disk_continue_the_history(bed: Bed, monkeypatch, word, error):
+async def test_a_cluster_with_full_disks_continues_the_history(bed: Bed, monkeypatch):
     async def refusing(members, args, run=exports.run_writer):
-        if args[0] == word:
-            raise error
+        if args[0] == b"MARK":
+            raise DiskFull("full")
         return await run(members, args)
 
     for _ in range(2):

@@ -11,7 +11,7 @@ from quorate.kernel import marks, milliseconds, seconds
 from quorate.kernel.errors import OperationError
 from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.doors.http.health import probe
-from quorate.node.replication import Kind, Links, log_holds, snapshots
+from quorate.node.replication import log_holds, snapshots
 from quorate.node.server import Keyspace, Placement, Replication, Storage, catch_up, checkpoints, raft_part
 from quorate.node.server.leaderless import part as leaderless_part
 from quorate.node.server.ranges import transfers
@@ -138,26 +138,6 @@ def test_one_snapshot_is_enough_although_it_outlasts_checkpoints_and_its_link_br
     )
     with running(**options) as (site, run), resumed:
         run(main())
-
-
-def test_a_node_of_the_last_release_catches_up_with_messages_that_it_knows(monkeypatch):
-    send, kinds = Links.send, set()
-
-    def note(links, to, kind, payload):
-        kinds.add(type(snapshots.PIECES.decode(payload)).__name__ if kind == Kind.SNAPSHOT else kind)
-        return send(links, to, kind, payload)
-
-    async def main():
-        await site.fall_behind()
-        await site.write_until(lambda: site.total("snapshots_received") and site.lag() < 4)
-        assert site.total("snapshots_received") == 1
-        await site.check_copies()
-
-    monkeypatch.setattr(Links, "version_of", lambda links, node: 2 * links.is_up(node))
-    monkeypatch.setattr(Links, "send", note)
-    with running() as (site, run), marks.expect("snapshots: caught up from the spool"):
-        run(main())
-    assert kinds & {"Begin", "Inquiry", "Receipt", Kind.SPOOLED} == {"Begin"}
 
 
 @pytest.mark.parametrize("options", [{}, {"keyspaces": RANGES}], ids=["raft", "ranges"])

@@ -69,7 +69,7 @@ async def test_five_nodes_lose_two_one_after_the_other_and_one_returns(bed, capl
 
 
 @simulated(node_count=5, keyspaces=SHOP, timing=TIMING)
-async def test_restarts_old_versions_and_one_broken_link_copy_nothing(bed, monkeypatch):
+async def test_restarts_and_one_broken_link_copy_nothing(bed):
     node = (await balanced(bed))[0]
     host, before = bed.cluster.host_of(node), placement(bed)
     for _ in range(2):
@@ -80,11 +80,6 @@ async def test_restarts_old_versions_and_one_broken_link_copy_nothing(bed, monke
     bed.world.partitions.cut_both(host, bed.cluster.host_of(bed.cluster.leader()))
     await asyncio.sleep(20)
     assert part_of(bed).placement()[-1].endswith("still reach it")
-    monkeypatch.setattr(steward, "SURVEY_FORMAT", 99)
-    await asyncio.sleep(11)
-    host.crash()
-    await asyncio.sleep(8)
-    assert part_of(bed).placement()[-1].endswith("or run an older version")
     assert placement(bed) == before
 
 

@@ -96,7 +96,7 @@ def _sections(reports: dict[int, Any], silent: list[str], logged: list[Any], sin
     yield _block("{time} node {node} {level} {message}".format_map(event) for event in recent)
     for node, report in reports.items():
         yield f"## Node {node}\n\n### Minutes\n\nSums of requests, and the worst sample of the other columns."
-        yield _block(_minutes(report["overview"].get("samples", ()), since))  # version 0.1.0 takes no samples
+        yield _block(_minutes(report["overview"]["samples"], since))
         yield "### Configuration"
         yield _block(f"{name} = {json.dumps(value)}" for name, value in report["config"].items())
         yield "### Slow requests\n\n" + _block(map(json.dumps, report["overview"]["slow"]))

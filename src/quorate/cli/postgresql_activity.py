@@ -18,8 +18,6 @@ AsJson: TypeAlias = Annotated[bool, typer.Option("--json", help="Print one JSON 
 
 COMMAND: Final = (b"POSTGRESQL", b"ACTIVITY")
 TIMEOUT_S: Final = 30.0
-# How a node refuses a subcommand that it does not know, and how one without a server does.
-_UNABLE: Final = ("QUORATE.POSTGRESQL takes", "this node runs no PostgreSQL")
 
 
 def able_access(access: Access) -> Access:
@@ -30,14 +28,14 @@ def able_access(access: Access) -> Access:
     for node, other in node_accesses(access).items():
         if node in info.ports and _is_able(other):
             return other
-    raise Refused("the nodes with PostgreSQL that answer run an earlier version of Quorate, which cannot show this")
+    raise Refused("no node that runs PostgreSQL answers")
 
 
 def _is_able(access: Access) -> bool:
     try:
         access.ask(*COMMAND, b"HISTORY", timeout=KNOCK_TIMEOUT_S)
     except Refused as cause:
-        if any(text in str(cause) for text in _UNABLE):
+        if "this node runs no PostgreSQL" in str(cause):
             return False
         raise
     return True

@@ -45,7 +45,7 @@ def switch_over(access: Access, node: int = 0, *, may_end_sessions: bool = True)
     began_s = time.monotonic()
     primary = (former or access).ask(b"POSTGRESQL", b"SWITCHOVER", b"%d" % node, *options, timeout=_SWITCHOVER_S)
     if former is not None:
-        with contextlib.suppress(QuorateError):  # version 0.5.0 does not drain
+        with contextlib.suppress(QuorateError):  # the switchover does not depend on this report
             age_ms = math.ceil((time.monotonic() - began_s) * 1_000)
             for note in former.ask(b"POSTGRESQL", b"DRAINS", b"%d" % age_ms, timeout=KNOCK_TIMEOUT_S):
                 echo(note.decode())

@@ -1,12 +1,13 @@
 """The problems that `quorate status` prints: those that each node reports, and those that need all nodes to be seen."""
 
-import time
 from collections.abc import Iterator, Sequence
 from typing import Any, TypeAlias
 
 import msgspec
 
-from quorate.base.common.backend import NodeInfo, Problem
+from quorate.base.common.backend import Problem
+from quorate.base.common.releases import ROLLBACK_FORMAT, why_too_old
+from quorate.version import __version__
 
 # The reply of a node to QUORATE.STATUS.
 _Status: TypeAlias = dict[str, Any]
@@ -16,7 +17,7 @@ def find_problems(statuses: Sequence[_Status], *, silent_count: int) -> list[Pro
     """Return the problems of a cluster, given the nodes that answered. The text of each names its node, if any."""
     found = list(_between_nodes(statuses, silent_count))
     for status in statuses:
-        for problem in _of_node(status):
+        for problem in msgspec.convert(status["problems"], list[Problem]):
             if problem.is_of_cluster:
                 found.append(problem)
             else:
@@ -34,17 +35,6 @@ def cluster_ids(statuses: Sequence[_Status]) -> dict[int, str]:
     return {status["node"]: status["cluster_id"] for status in statuses if status.get("cluster_id")}
 
 
-def _of_node(status: _Status) -> list[Problem]:
-    if "problems" in status:
-        return msgspec.convert(status["problems"], list[Problem])
-    # A node before 0.5.0 sends only facts. They are judged here, by the code that a newer node runs itself.
-    from quorate.node.doors.http import Overview  # slow to import
-    from quorate.node.server.problems import problems_of
-
-    overview = Overview(msgspec.convert(status, NodeInfo), {}, time_ms=time.time_ns() // 1_000_000)
-    return problems_of(overview, samples=(), queues={})
-
-
 def _between_nodes(statuses: Sequence[_Status], silent_count: int) -> Iterator[Problem]:
     asked_count = len(statuses) + silent_count
     if silent_count and statuses:  # without any answer, the errors say it all
@@ -53,11 +43,14 @@ def _between_nodes(statuses: Sequence[_Status], silent_count: int) -> Iterator[P
     if len(set(cluster_ids(statuses).values())) > 1:
         listed = ", ".join(f"node {node} to {cluster_id}" for node, cluster_id in cluster_ids(statuses).items())
         yield Problem(f"these nodes belong to different clusters: {listed}")
-    # Version 0.1.0 reports neither its version nor its formats. Only the format tells the two 0.2.0 apart.
-    releases = {(status.get("version"), status.get("format_max", 1)) for status in statuses}
-    formats = [status.get("format", 1) for status in statuses if status["role"] not in ("witness", "edge")]
-    if len(releases) > 1:
+    for status in statuses:
+        if advice := why_too_old(status["node"], status["version"], status["format_max"]):
+            yield Problem(advice, "QuorateMixedVersions")
+            return
+    formats = [status["format"] for status in statuses if status["role"] not in ("witness", "edge")]
+    if len({status["version"] for status in statuses}) > 1:
         yield Problem("the nodes run different versions; finish the upgrade", "QuorateMixedVersions")
-    elif formats and statuses[0].get("format_max", 1) > max(formats):
-        text = "new features are refused until you run `quorate rollout finalize`"
-        yield Problem(text, "QuorateUpgradeNotFinalized")
+    elif formats and statuses[0]["format_max"] > max(formats):
+        is_automatic = max(formats) < ROLLBACK_FORMAT and statuses[0]["version"] == __version__
+        condition = "all members are up" if is_automatic else "you run `quorate rollout finalize`"
+        yield Problem(f"new features are refused until {condition}", "QuorateUpgradeNotFinalized")

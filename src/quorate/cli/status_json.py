@@ -2,12 +2,13 @@
 
 import json
 from collections.abc import Iterable, Mapping, Sequence
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from quorate.base.common.backend import PostgresqlInfo, Problem, SlotInfo
 
-# The reply of a node to QUORATE.STATUS. That of an earlier release lacks some fields.
+# The reply of a node to QUORATE.STATUS.
 _Status: TypeAlias = Mapping[str, Any]
+_NODE_FIELDS: Final = ("node", "role", "term", "commit_index", "applied_index", "version", "format")
 
 
 def archiver_among(statuses: Iterable[_Status]) -> _Status:
@@ -21,9 +22,7 @@ def of_cluster(statuses: Sequence[_Status], silent: Mapping[str, str], problems:
     """Return the text of `quorate status --json`."""
     nodes = [
         {
-            **{name: status[name] for name in ("node", "role", "term", "commit_index", "applied_index")},
-            "version": status.get("version", "0.1.0"),
-            "format": status.get("format", 1),
+            **{name: status[name] for name in _NODE_FIELDS},
             "unreachable_peers": [peer["node"] for peer in status["peers"] if not peer["reachable"]],
         }
         for status in statuses

@@ -39,7 +39,7 @@ class LateRenewals:
         while batch := list(islice((one for one in self._waiting if not one.done()), _COUNT_MAX)):
             try:
                 epochs = await self._ask([b"QUORATE.KEEP", *(word for one in batch for word in self._waiting[one])])
-            except QuorateError:  # also from a node of 0.3.0, which does not know the command
+            except QuorateError:
                 epochs = [0] * len(batch)
             for one, epoch in zip(batch, epochs, strict=True):
                 if not one.done():

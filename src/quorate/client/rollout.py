@@ -1,23 +1,24 @@
 """Rollout: restarts the members of a cluster one at a time, and stops at the first problem.
 
-It keeps no state in the cluster, so it can be interrupted and run again. It also works with nodes of version 0.1.0,
-for which it checks and transfers only what TRANSFER and STATUS cover.
+It keeps no state in the cluster, so it can be interrupted and run again.
 """
 
 import asyncio
 import contextlib
 import re
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import Any, Final
 
 import msgspec
 
 from quorate.base.common.backend import NodeInfo, PostgresqlInfo
+from quorate.base.common.releases import ROLLBACK_FORMAT, minor_of, why_too_old
 from quorate.base.env import Address
 from quorate.client.remote import RemoteExecutor, to_address
 from quorate.client.standby_check import StandbyCheck, newest_info, slot_warnings
 from quorate.kernel import MILLISECOND, SECOND, Duration, Instant
 from quorate.kernel.errors import QuorateError, Refused, UsageError
+from quorate.version import __version__
 
 _INTERVAL_S: Final = 0.2
 _POSTGRESQL_MEMBER_COUNT_MIN: Final = 3
@@ -25,10 +26,16 @@ _UPTIME_S_MIN: Final = 2
 """A healthy node has run for this long. Uptimes are whole seconds, so a shorter one would look like a restart."""
 
 
-class _Status(NodeInfo, kw_only=True):
-    version: str = "0.1.0"
-    format: int = 1
-    format_max: int = 1
+def require_rolling_upgrade(infos: Iterable[NodeInfo]) -> None:
+    """Raise Refused unless nodes of this release may take the places of these, one at a time."""
+    for info in infos:
+        if advice := why_too_old(info.node, info.version, info.format_max):
+            raise Refused(advice)
+        is_previous = minor_of(info.version) < minor_of(__version__)
+        if is_previous and info.format < ROLLBACK_FORMAT and info.role not in ("witness", "edge"):
+            raise Refused(
+                f"the upgrade of node {info.node} to {info.version} is not finalized; run `quorate rollout finalize`"
+            )
 
 
 class Rollout:
@@ -48,7 +55,7 @@ class Rollout:
         self._timeout = timeout
         self._addresses: dict[int, Address] = {}
         # As of the last check: the status of each node, and the group that has no quorum without it.
-        self._infos: dict[int, _Status] = {}
+        self._infos: dict[int, NodeInfo] = {}
         self._needed_by: dict[int, bytes | None] = {}
 
     async def restart(
@@ -70,10 +77,9 @@ class Rollout:
             raise UsageError(f"node {unknown[0]} is not a member; the members are {list(self._addresses)}")
         left = sorted(set(only or self._addresses))
         try:
+            await self._until(self._read_statuses)
+            require_rolling_upgrade(self._infos.values())
             await self._until_healthy()
-            for node in left:
-                if command is None and self._infos[node].format_max == 1:
-                    raise Refused(f"node {node} runs version 0.1.0, which cannot restart itself; give --command")
             while left:
                 node = min(left, key=self._lateness)
                 if (group := self._needed_by[node]) and not allows_downtime:
@@ -88,8 +94,10 @@ class Rollout:
         """Raise the cluster to the newest format; return it when every node that holds data has reached it."""
         await self._find_members()
         infos = [await self._status(node) for node in self._addresses]
-        newest = max(2, *(info.format_max for info in infos))
+        newest = max(info.format_max for info in infos)
         for info in infos:
+            if advice := why_too_old(info.node, info.version, info.format_max):
+                raise Refused(advice)
             if info.format_max < newest:
                 raise Refused(f"node {info.node} still runs version {info.version}; upgrade it first")
         for info in infos:
@@ -133,7 +141,7 @@ class Rollout:
     async def _report_drains(self, node: int, *, primary: int, since: Instant) -> None:
         """Name the sessions that the port of a primary has ended for the restart of a node."""
         if primary in self._addresses:
-            with contextlib.suppress(QuorateError):  # version 0.5.0 does not drain
+            with contextlib.suppress(QuorateError):  # the rollout does not depend on this report
                 age_ms = (self._clock.now() - since) // MILLISECOND
                 for note in await self._ask(primary, b"QUORATE.POSTGRESQL", b"DRAINS", b"%d" % age_ms):
                     self._report(f"node {node}: {note.decode()}")
@@ -164,12 +172,7 @@ class Rollout:
     async def _restart_one(
         self, node: int, command: Callable[[int, Address], Awaitable[None]] | None, *, watches_postgresql: bool
     ) -> None:
-        info = self._infos[node]
-        followers = [other for other, one in self._infos.items() if one.role == "follower"]
-        if info.format_max > 1:
-            await self._ask(node, b"QUORATE.DRAIN")
-        elif info.role == "leader" and info.design == "raft" and followers:
-            await self._ask(node, b"QUORATE.TRANSFER", b"%d" % followers[0])
+        await self._ask(node, b"QUORATE.DRAIN")
         await self._until_healthy()
         self._report(f"node {node}: restarting")
         began_at = self._clock.now()
@@ -201,15 +204,11 @@ class Rollout:
                     raise Refused(f"node {node} {problem}")
                 if await self._uptime_s(node) < _UPTIME_S_MIN:
                     raise Refused(f"node {node} has just started")
-                if info.format_max > 1:
-                    self._needed_by[node] = await self._ask(node, b"QUORATE.SETTLE")
-                else:
-                    voter_count = sum(one.role != "learner" for one in self._infos.values())
-                    self._needed_by[node] = b"the cluster" if voter_count < 3 else None
+                self._needed_by[node] = await self._ask(node, b"QUORATE.SETTLE")
 
         await self._until(check)
 
-    def _problem(self, info: _Status, target_index: int) -> str | None:
+    def _problem(self, info: NodeInfo, target_index: int) -> str | None:
         if away := [peer.node for peer in info.peers if not peer.reachable and peer.node in self._addresses]:
             return f"cannot reach node {away[0]}"
         if info.counters.get("disk_is_short") or info.counters.get("disk_is_full"):
@@ -250,8 +249,8 @@ class Rollout:
     async def _ask(self, node: int, *args: bytes) -> Any:
         return await self._executor.ask_node(self._addresses[node], list(args))
 
-    async def _status(self, node: int) -> _Status:
-        info = msgspec.json.decode(await self._ask(node, b"QUORATE.STATUS"), type=_Status)
+    async def _status(self, node: int) -> NodeInfo:
+        info = msgspec.json.decode(await self._ask(node, b"QUORATE.STATUS"), type=NodeInfo)
         if info.node != node:
             raise Refused(f"node {info.node} answers at {self._addresses[node]}, the address of node {node}")
         return info

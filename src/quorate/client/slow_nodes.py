@@ -70,7 +70,7 @@ class SlowNodeWatch:
         return True
 
     async def _time(self, connection: Connection) -> float:
-        """Return the duration of a probe, ns. An older node refuses it, which ends the comparison."""
+        """Return the duration of a probe, ns."""
         began_at = self._clock.now()
         try:
             async with asyncio.timeout(_PROBE_TIMEOUT_S):

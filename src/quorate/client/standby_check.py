@@ -1,12 +1,8 @@
 """Decides when a change may go on to the next copy of a real PostgreSQL."""
 
 from collections.abc import Iterable
-from typing import Final
 
 from quorate.base.common.backend import PostgresqlInfo
-
-# A primary of version 0.5.0 lists no slots, and has only this note. Any switchover loses all of them.
-_OLD_SLOT_NOTE: Final = "PostgreSQL: a failover loses the logical replication slots "
 
 
 def newest_info(infos: Iterable[PostgresqlInfo]) -> PostgresqlInfo:
@@ -18,13 +14,6 @@ def slot_warnings(info: PostgresqlInfo, successor: int = 0) -> list[str]:
     """Return a line for each replication slot that a switchover to a node could lose. With 0, it is any standby."""
     if successor == info.primary:
         return []
-    if not info.slots:
-        return [
-            f"warning: the switchover loses the logical replication slots {problem.text.removeprefix(_OLD_SLOT_NOTE)}, "
-            "because the primary has version 0.5.0. Nothing will report that, so give their consumers a new copy"
-            for problem in info.problems
-            if problem.text.startswith(_OLD_SLOT_NOTE)
-        ]
     return [
         f"warning: the switchover {'may lose' if slot.copies and not successor else 'loses'} the replication slot "
         f"{slot.name}, because {slot.risk}"

@@ -4,7 +4,7 @@ Slots are not in the WAL, so a missing one leaves no trace. A consumer that then
 does, skips changes without any error. So a loss stays in the ledger until an operator has acknowledged it.
 
 The ledger is the comment of the cluster's own role. It thus has the fate of the rows: standbys, backups and major
-upgrades carry it. Unlike a table, it enters no publication. Unlike the record, it outlasts a node of version 0.5.0.
+upgrades carry it. Unlike a table, it enters no publication.
 """
 
 import time

@@ -2,7 +2,7 @@
 
 A cluster asks for it with a setting of its own, and not with `shared_preload_libraries`. So a machine without the
 library still starts its server, and a user's own list of libraries does not turn it off. PostgreSQL accepts any
-setting with a dot in its name, so nodes of 0.5.0 can share this one.
+setting with a dot in its name.
 """
 
 import contextlib

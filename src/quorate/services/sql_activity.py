@@ -7,10 +7,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from quorate.base.common.commands import needs_format
 from quorate.base.sqlcore import Head, Layout, database_sizes, decode, messages
 from quorate.client import Database
-from quorate.kernel.errors import Denied, Refused, UsageError
+from quorate.kernel.errors import Denied, UsageError
 
 
 class ListedDatabase(NamedTuple):
@@ -51,23 +50,9 @@ async def database_named(db: Database, keyspace: str, name: str) -> ListedDataba
     return ListedDatabase(keyspace, name, decode(head, Head).size_bytes if head else 0)
 
 
-def explained_sql_refusal(refusal: Refused) -> Refused:
-    """Return the error for a refused request to a coordinator. An old node repeats its arguments, which have values."""
-    is_old = str(refusal).startswith("unknown command")
-    return Refused(needs_format("SQL with row locks", 4).text) if is_old else refusal
-
-
-async def _ask(db: Database, args: list[bytes]) -> bytes:
-    try:
-        reply: bytes = await db.executor.admin(args)
-    except Refused as refusal:
-        raise explained_sql_refusal(refusal) from None
-    return reply
-
-
 async def sql_activity_of(db: Database, database: ListedDatabase) -> messages.Activity:
     """Return the open transactions and the slowest statements."""
-    reply = await _ask(db, [b"SQLINFO", database.turn, messages.encode(messages.Inquiry())])
+    reply = await db.executor.admin([b"SQLINFO", database.turn, messages.encode(messages.Inquiry())])
     return msgspec.msgpack.decode(reply, type=messages.Activity)
 
 
@@ -76,10 +61,10 @@ async def end_sql_transaction(db: Database, database: ListedDatabase, transactio
     if not re.fullmatch(r"[0-9a-f]{16}", transaction):
         raise UsageError(f"the id of a transaction must be 16 hexadecimal digits, got {transaction!r}")
     try:
-        reply = await _ask(db, [b"SQLINFO", database.turn, messages.encode(messages.Termination(transaction))])
+        reply = await db.executor.admin([b"SQLINFO", database.turn, messages.encode(messages.Termination(transaction))])
     except Denied as refusal:
         try:
-            reply = await _ask(db, [b"SQLKILL", database.turn, transaction.encode()])
+            reply = await db.executor.admin([b"SQLKILL", database.turn, transaction.encode()])
         except Denied:
             raise refusal from None
     return reply.decode()

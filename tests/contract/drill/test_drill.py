@@ -6,6 +6,7 @@
 import pytest
 
 import quorate.sync
+from quorate.kernel import FORMAT
 from tests.contract.drill import backup_accidents, node_accidents
 from tests.contract.drill.rig import KEYS, Bucket, Drill
 from tests.contract.test_backup_buckets import URL, mc  # noqa: F401  (a fixture)
@@ -84,23 +85,21 @@ def test_s3_restores_every_acknowledged_row(bucket, drill, accident, capsys):
     survive(drill, [accident], capsys)
 
 
-def rolling_upgrade(drill, _leader):
+def upgrade_with_a_stop(drill):
+    for node in drill.nodes:
+        node.end()
     drill.install(ROOT)
-    drill.operate("rollout restart")
-    drill.operate("rollout finalize")
-    drill.wait(lambda status: status["format"] > 3, "new format")
+    for node in drill.nodes:
+        drill.start(node)
+    drill.wait(lambda status: status["format"] == FORMAT, "new format")
     # The new version has backups and scrubbing.
     drill.configure("storage", scrub_interval_s=10)
     drill.add_backups(drill.cluster.directory / "backups")
 
 
 def test_an_upgraded_cluster_survives_one_accident_after_another(drill, capsys):
-    drill.tree = source_tree(THIRD)
-    drill.database = "early"
-    drill.found(drill.tree)
-    survive(drill, [rolling_upgrade], capsys)
-    drill.tree = ROOT  # the application is upgraded after the cluster
-    drill.database = "shop"
+    drill.found(source_tree(THIRD))
+    upgrade_with_a_stop(drill)
     survive(drill, AFTER_UPGRADE, capsys)
     for node in drill.nodes:
         assert "differ" not in node.text()

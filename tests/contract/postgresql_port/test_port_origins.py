@@ -10,12 +10,6 @@ from tests.contract.postgresql_port.rig import HOST, PASSWORD, read_to_end, wait
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
-# To such a port, a greeting is the first packet of a client with an unknown protocol.
-WITHOUT_GREETINGS = "from quorate.postgresql.port import greetings; greetings.CODE = None"
-SENDS_PREAMBLES = """
-from quorate.postgresql.port import greetings, messages
-greetings.encode_greeting = lambda greeting, password: messages.preamble(greeting.epoch)
-"""
 # The client seems to be on another machine than the ports.
 SEES_A_WEB_SERVER = """
 from quorate.postgresql.port.process import _Port
@@ -33,12 +27,10 @@ def test_each_session_is_told_the_address_of_the_port_of_the_primary(make_port):
             assert session.info.parameter_status("quorate.primary") == primary.address
 
 
-@pytest.mark.parametrize(
-    ("prelude", "host"), [(SEES_A_WEB_SERVER, "192.0.2.77"), (SENDS_PREAMBLES, f"unknown, behind {HOST}")]
-)
-def test_the_report_and_the_log_have_the_machine_of_a_forwarded_session(make_port, prelude, host):
+def test_the_report_and_the_log_have_the_machine_of_a_forwarded_session(make_port):
+    host = "192.0.2.77"
     primary = make_port(settings={"log_connections": "on"}).route(1)
-    other = make_port(prelude=prelude).route(1, primary)
+    other = make_port(prelude=SEES_A_WEB_SERVER).route(1, primary)
 
     with other.connect() as session:
         pid = session.info.backend_pid
@@ -48,13 +40,6 @@ def test_the_report_and_the_log_have_the_machine_of_a_forwarded_session(make_por
     assert [line.text for line in primary.lines] == [
         f"a session of PostgreSQL has begun: process {pid}, user 'app', database 'postgres', machine {host}"
     ]
-
-
-def test_it_forwards_to_a_port_that_does_not_know_greetings(make_port):
-    other = make_port().route(1, make_port(prelude=WITHOUT_GREETINGS).route(1))
-
-    with other.connect() as session:
-        assert session.execute("SELECT 42").fetchone() == (42,)
 
 
 def test_a_client_cannot_claim_the_address_of_another(make_port):

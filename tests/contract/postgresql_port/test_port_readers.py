@@ -12,7 +12,6 @@ import pytest
 from quorate.postgresql.channel import LEASE_S, Follow
 from tests.contract.postgresql_port.rig import HOST, PASSWORD, PATIENCE_S, frozen, wait_until
 from tests.contract.postgresql_port.test_port_cuts import hold_of
-from tests.releases.trees import SIXTH, source_tree
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
 
@@ -196,19 +195,6 @@ def test_the_readers_of_a_silent_primary_get_no_reply_and_are_ended(make_port, m
         sql.execute(READ)
     with reader(leading_to(standby, "own standby")) as sql:
         assert value(sql, "SELECT pg_is_in_recovery()")
-
-
-def test_a_primary_of_the_last_release_gets_the_readers_itself_read_only(make_port, make_standby, threads, pair):
-    old = make_port(prelude=f"import sys; sys.path.insert(0, '{source_tree(SIXTH)}/src')").route(1)
-    assert not old.next_report().relays
-    with reader(make_standby(old, "primary")) as sql:
-        assert not value(sql, "SELECT pg_is_in_recovery()")
-        with pytest.raises(psycopg.errors.ReadOnlySqlTransaction):
-            sql.execute(WRITE)
-        sleep = threads.submit(sql.execute, "SELECT pg_sleep(600)")
-        wait_for_sleep(pair.admin)
-        sql.cancel_safe()
-        assert isinstance(sleep.exception(PATIENCE_S), psycopg.errors.QueryCanceled)
 
 
 @pytest.mark.parametrize("how", ["cancel", "cancel_safe"])

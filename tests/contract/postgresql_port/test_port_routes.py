@@ -12,7 +12,7 @@ import pytest
 
 from quorate.operating_system import is_port_taken
 from quorate.postgresql.channel import Reach, Route
-from quorate.postgresql.port.messages import preamble
+from quorate.postgresql.port.greetings import Greeting, Purpose, encode_greeting
 from tests.contract.postgresql_port.rig import (
     HOST,
     PASSWORD,
@@ -131,12 +131,13 @@ def test_a_connection_on_its_way_to_a_frozen_node_follows_the_next_route(make_po
         assert answer.result(PATIENCE_S) == 42
 
 
-def test_a_preamble_is_not_forwarded_and_replaces_neither_tls_nor_the_login(make_port):
+def test_a_greeting_is_not_forwarded_and_replaces_neither_tls_nor_the_login(make_port):
+    greeting = encode_greeting(Greeting(1, Purpose.CLIENT, "db2:5432"), PASSWORD)
     primary = make_port().route(1)
     other = make_port().route(1, primary)
 
-    assert read_to_end(other.open_socket(preamble(1))) == b"N"
-    answer = read_to_end(primary.open_socket(preamble(1) + startup_packet("postgres")))
+    assert read_to_end(other.open_socket(greeting)) == b"N"
+    answer = read_to_end(primary.open_socket(greeting + startup_packet("postgres")))
     assert answer.startswith(b"YE")
     assert b"requires TLS" in answer
 

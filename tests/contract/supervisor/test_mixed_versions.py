@@ -1,4 +1,4 @@
-"""A cluster with PostgreSQL and backups is upgraded from the last release under load."""
+"""A cluster with PostgreSQL and backups is upgraded from the previous release, and rolled back, under load."""
 
 import contextlib
 import json
@@ -7,11 +7,12 @@ import psycopg
 import pytest
 
 import quorate
+from quorate.kernel import FORMAT
 from tests.contract.drill.postgresql_rig import PATIENCE_S, private_copy, quorate_command, wait_for_archive
 from tests.contract.supervisor.load import checked_load
 from tests.contract.supervisor.rig import new_rig, wait_until
 from tests.contract.supervisor.test_maintenance import visitors
-from tests.releases.trees import ROOT, SIXTH, environment_of, source_tree
+from tests.releases.trees import PREVIOUS, PREVIOUS_VERSION, ROOT, SIXTH, environment_of, source_tree
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -47,7 +48,7 @@ def test_each_version_follows_and_replaces_a_primary_of_the_other_and_the_backup
     def status():
         return json.loads(rig.access().ask(b"STATUS"))
 
-    old = source_tree(SIXTH)
+    old = source_tree(PREVIOUS)
     with new_rig(3, programs) as rig:
         first, second, third = rig.machines.values()
         for machine in (first, second, third):
@@ -58,12 +59,12 @@ def test_each_version_follows_and_replaces_a_primary_of_the_other_and_the_backup
             wait_until(lambda: "with PostgreSQL" in status()["backups"], "a backup", PATIENCE_S)
             moments = [archive()]
             install(ROOT, first)
-            assert versions() == [quorate.__version__, "0.5.0", "0.5.0"]
+            assert versions() == [quorate.__version__, PREVIOUS_VERSION, PREVIOUS_VERSION]
             lose(first)
             install(ROOT, second, third)
             moments.append(archive())
             install(old, first)
-            assert versions() == ["0.5.0", quorate.__version__, quorate.__version__]
+            assert versions() == [PREVIOUS_VERSION, quorate.__version__, quorate.__version__]
             lose(first)
             install(ROOT, first)
             rig.cli("quorate rollout finalize")
@@ -80,12 +81,12 @@ def test_each_version_follows_and_replaces_a_primary_of_the_other_and_the_backup
 
 
 @pytest.mark.long
-def test_a_new_primary_also_drains_the_sessions_that_come_through_older_ports(programs):
-    """The slow statement makes it look for cancels, although it cannot know the certificates of those ports."""
+def test_a_new_primary_also_drains_the_sessions_that_come_through_ports_of_the_previous_release(programs):
+    """The slow statement makes it look for cancels."""
     with new_rig(3, programs) as rig:
         first = rig.machines[1]
         for machine in rig.machines.values():
-            machine.environment = environment_of(source_tree(SIXTH))
+            machine.environment = environment_of(source_tree(PREVIOUS))
         rig.heal()
         first.stop()
         first.environment = environment_of(ROOT)
@@ -100,31 +101,30 @@ def test_a_new_primary_also_drains_the_sessions_that_come_through_older_ports(pr
 
 
 @pytest.mark.long
-def test_what_is_slow_names_an_older_node_and_an_older_cluster_can_begin_to_count_statements(programs):
+def test_an_older_cluster_stops_finalizes_itself_and_can_begin_to_count_statements(programs):
     def statements():
         return json.loads(rig.access(first).ask(b"POSTGRESQL", b"ACTIVITY", b"STATEMENTS"))
 
     def has_counted():
         with rig.connect() as sql:
-            sql.execute("SELECT 1 + 1")
-        return "SELECT $1 + $2" in [statement["text"] for statement in statements()["statements"]]
+            assert sql.execute("SELECT n FROM kept").fetchall() == [(7,)]
+        return "SELECT n FROM kept" in [statement["text"] for statement in statements()["statements"]]
 
     with new_rig(3, programs) as rig:
-        first, second, _third = rig.machines.values()
+        first = rig.machines[1]
         for machine in rig.machines.values():
             machine.environment = environment_of(source_tree(SIXTH))
-        rig.make_primary(second)
-        assert "run an earlier version of Quorate" in rig.cli("quorate postgresql statements", status=1)
-        first.stop()
-        first.environment = environment_of(ROOT)
-        rig.make_primary(second)
-
-        refusal = "node 2 runs an earlier version of Quorate"
-        assert refusal in rig.cli(f"quorate postgresql sessions --at {second.name}:6380", status=1)
-        assert refusal in statements()["notes"][0]
-        assert "streaming WAL" in rig.cli("quorate postgresql logs --node 1")
-
+        rig.heal()
+        with rig.connect() as sql:
+            sql.execute("CREATE TABLE kept AS SELECT 7 AS n")
+        for machine in rig.machines.values():
+            machine.stop()
+            machine.environment = environment_of(ROOT)
         rig.make_primary(first)
+
+        wait_until(
+            lambda: {node["format"] for node in json.loads(rig.cli("quorate status --json"))["nodes"]} == {FORMAT}
+        )
         [note] = wait_until(lambda: statements()["notes"])
         rig.cli(note.rpartition("run: ")[2], timeout_s=300)
         rig.make_primary(first)

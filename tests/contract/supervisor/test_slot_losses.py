@@ -1,7 +1,6 @@
-"""Where a slot cannot survive, the status says that it is lost: after a restore, an upgrade, or an earlier release."""
+"""Where a slot cannot survive, the status says that it is lost: after a restore or an upgrade."""
 
 import contextlib
-import json
 import shutil
 import subprocess
 
@@ -14,7 +13,6 @@ from tests.contract.supervisor.rig import new_rig, wait_until
 from tests.contract.supervisor.test_backups import PASSWORD, new_original
 from tests.contract.supervisor.test_change_streams import wait_until_safe
 from tests.contract.supervisor.test_upgrade import CONVERSION_S, upgradable_rig
-from tests.releases.trees import SIXTH, environment_of, source_tree
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
 
@@ -61,38 +59,6 @@ def test_a_major_upgrade_warns_of_a_slot_and_reports_it_as_lost():
 
         assert "warning: the upgrade loses the replication slots feed" in printed
         assert wait_until(lambda: "the replication slot feed is lost" in rig.serving()[0].problems())
-
-
-def test_a_slot_that_is_made_again_on_a_primary_of_the_last_release_is_not_taken_for_the_former_one(newer):
-    with new_rig(3, newer) as rig:
-        for machine in rig.machines.values():
-            machine.configure(LOGICAL)
-            machine.environment = environment_of(source_tree(SIXTH))  # the cluster keeps the format of its founders
-        rig.heal()
-        for machine in rig.machines.values():
-            machine.kill()
-            machine.environment = {}
-        rig.heal()
-        with contextlib.closing(Receiver(rig, prepare(rig), "feed", "--enable-failover")):
-            first = wait_until_safe(rig, 1)
-        old, other = rig.others(first)
-        old.stop()
-        clone_count = old.count_in_log("cloning")
-        old.environment = environment_of(source_tree(SIXTH))
-        old.start()
-        wait_until(lambda: old.count_in_log("cloning") > clone_count, "it cannot drop its copy of the slot")
-        rig.heal()
-        assert wait_until(lambda: f"node {old.node} has no copy" in first.problems())
-        assert "the switchover loses" in rig.cli(f"quorate postgresql switchover {old.node}")
-        rig.heal()
-        with old.superuser() as sql, other.superuser() as standby:
-            sql.execute(CREATE_WITH_FAILOVER)
-            assert standby.execute("SHOW sync_replication_slots").fetchone() == ("off",)
-
-        rig.make_primary(other)
-
-        [slot] = wait_until(lambda: json.loads(rig.cli("quorate postgresql status --json"))["slots"])
-        assert "a primary of an earlier release" in slot["loss"]
 
 
 def test_a_standby_whose_disk_is_tight_gives_up_a_copy_that_keeps_much_wal(newer):

@@ -12,7 +12,7 @@ import quorate.sql
 import quorate.sync
 from tests.contract.postgresql.server import new_database
 from tests.contract.test_django import Project, wait_until
-from tests.releases.trees import FOURTH, environment_of, source_tree
+from tests.releases.trees import PREVIOUS, environment_of, source_tree
 from tests.searches import search
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -138,7 +138,7 @@ def test_workers_of_the_last_release_double_no_task(site):
     site.cluster.start()
     site.shell(f"{MIGRATE}for number in range(20): write.enqueue(f'{{number:03}}')")
     own = site.environment
-    site.environment = own | environment_of(source_tree(FOURTH))
+    site.environment = own | environment_of(source_tree(PREVIOUS))
     with site.start("django", "quorate_worker"):
         site.environment = own
         wait_until(site.notes)

@@ -3,17 +3,13 @@
 import asyncio
 import contextlib
 
-import msgspec
 import pytest
 from msgspec.structs import replace
 
 from quorate.client import Connection
-from quorate.kernel import Codec
 from quorate.kernel.errors import QuorateError
 from quorate.node.doors.access import passwords
-from quorate.node.server import file_logins
 from quorate.node.server.config.schema import Access
-from quorate.node.server.peer_logins import LoginNotice
 from quorate.sim import World
 from tests.searches import search
 from tests.sim.healing.bed import KEYSPACES
@@ -105,24 +101,6 @@ def test_a_new_member_takes_the_logins_of_the_others_and_keeps_them_through_a_re
         bed.host_of(3).restart()
         bed.wait(2)
         assert (bed.servers[3].users.anonymous(), bed.http_statuses(3)) == (None, [200, 401, 401])
-
-
-def test_a_new_member_is_closed_by_the_notices_of_release_0_4_0(monkeypatch):
-    class Released(msgspec.Struct, array_like=True):
-        rules: list[str]
-        needs_password: bool
-        receiver_needed_password: bool
-
-    codec = Codec(LoginNotice)
-    encode = codec.encode
-    codec.encode = lambda notice: encode(Codec(Released).decode(encode(notice)))
-    monkeypatch.setattr(file_logins, "_NOTICES", codec)
-    with World(1) as world:
-        bed = Joining(world, {1: CLOSED, 2: CLOSED})
-        bed.members("ADD", *bed.addresses(3))
-        bed.wait(1)
-        assert (bed.serving(), bed.serving("secret"), bed.http_statuses(3)) == ([], [1, 2, 3], [200, 401, 401])
-        assert bed.missing() == ["password"]
 
 
 def test_nopass_opens_a_new_member_on_purpose():

@@ -12,7 +12,6 @@ from quorate.api import SyncRangeKeyspace, SyncRangeTransaction
 from quorate.client.ranges import channel, transaction
 from quorate.kernel.errors import Unreachable
 from quorate.node.server.ranges import gateway
-from quorate.protocols.transactions import Versions
 from quorate.protocols.transactions import encode_ordered as encode
 from quorate.sql.tables import commits, work
 from quorate.sql.tables.schema import Schema
@@ -121,15 +120,6 @@ def test_a_descending_scan_conflicts_only_with_the_part_that_it_read(shop, auto,
     auto.execute("INSERT INTO t (id) VALUES (?)", [number])
     assert is_committed(other) != is_conflict
     assert list(auto.execute("SELECT * FROM notes")) == [(39,)] * (not is_conflict)
-
-
-def test_descending_order_is_right_if_a_node_ignores_the_direction(auto, monkeypatch):
-    page = Versions.page
-    monkeypatch.setattr(
-        Versions, "page", lambda self, scan: page(self, msgspec.structs.replace(scan, is_reverse=False))
-    )
-    assert [n for (n,) in auto.execute("SELECT id FROM t ORDER BY id DESC")] == list(range(40))[::-1]
-    assert checked_total(auto) == 780
 
 
 def test_the_cache_is_bounded_and_sees_writes_and_rollbacks(auto, monkeypatch):

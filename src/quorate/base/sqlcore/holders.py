@@ -20,6 +20,4 @@ def describe_holder(name: bytes) -> str:
     """Return what a name tells about its client."""
     if found := _NAME.fullmatch(name):
         return f"process {int(found[1])} on {found[2].decode(errors='replace')}"
-    if len(name) == CLIENT_BYTES:
-        return "a client of version 0.2.0 (b6904740), which does not report itself"
     return "transactions with row locks"

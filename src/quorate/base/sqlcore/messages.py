@@ -264,7 +264,7 @@ class HeartbeatAnswer(msgspec.Struct, array_like=True, gc=False):
     holder: str = ""
     # Nodes that know only format 4 do not send it.
     cluster_format: int = 4
-    # The time of the cluster, since 1970. Earlier releases do not send it.
+    # The time of the cluster, since 1970.
     time_ms: int = 0
 
 

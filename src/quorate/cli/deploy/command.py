@@ -1,6 +1,7 @@
 """The steps of `quorate deploy`: check, say, install, start, and wait."""
 
 import asyncio
+import contextlib
 import json
 import shlex
 import sys
@@ -9,8 +10,10 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Annotated, Any, Final, cast
 
+import msgspec
 import typer
 
+from quorate.base.common.backend import NodeInfo
 from quorate.base.env import Address
 from quorate.base.runtime import shared_files
 from quorate.cli.access import KNOCK_TIMEOUT_S, Access, access_of_directory
@@ -20,6 +23,7 @@ from quorate.cli.deploy.nodes import Wanted, read_nodes
 from quorate.cli.output import echo
 from quorate.cli.postgresql_access import current_info, wait_for, wait_for_standbys, wait_for_tested_backup
 from quorate.client import RemoteExecutor, Rollout
+from quorate.client.rollout import require_rolling_upgrade
 from quorate.kernel import seconds
 from quorate.kernel.errors import QuorateError, Refused, Unreachable, UsageError
 from quorate.postgresql.record import MEMBER_COUNT_MAX
@@ -61,12 +65,14 @@ def deploy(
         echo(
             f"{host.wanted.host}:" + "".join(f"\n  {line}" for line in own.lines(host.wanted) or ["nothing to change"])
         )
+    access = access_of_directory(directory)
+    if not allow_downtime:
+        _check_releases([host.wanted for host, own in changes.items() if own.action is plan.Action.RESTART], access)
     if dry_run:
         return
     changed = [host for host, own in changes.items() if own.lines(host.wanted)]
     if changed and not yes and sys.stdin and sys.stdin.isatty() and sys.stdout.isatty():
         typer.confirm("Go on?", default=True, abort=True)
-    access = access_of_directory(directory)
     try:
         _install({host: changes[host] for host in changed}, wheel_files)
         _start(changes, access, timeout, allows_downtime=allow_downtime)
@@ -105,6 +111,19 @@ def _check(hosts: list[Host], given_version: int | None, *, may_overwrite: bool)
     if len(systems := sorted({own.text("system") for own in found})) > 1:
         echo(f"note: the hosts run {' and '.join(systems)}; an index with a collation of ICU works on only one of them")
     return [plan.changes_of(wanted, own, versions) for wanted, own in zip(nodes, found, strict=True)]
+
+
+def _check_releases(running: list[Wanted], access: Access) -> None:
+    """Raise Refused if these nodes cannot be upgraded one at a time."""
+    infos = []
+    for wanted in running:
+        with contextlib.suppress(QuorateError):  # the rollout waits for that node, and checks it then
+            infos.append(msgspec.convert(_status(wanted, access), NodeInfo, str_keys=True))
+    try:
+        require_rolling_upgrade(infos)
+    except Refused as cause:
+        remedy = "With --allow-downtime, this command restarts all nodes at once"
+        raise Refused(f"nothing was changed, because {cause}. {remedy}") from cause
 
 
 def _on_all(hosts: Sequence[Host], work: Callable[[Host], None], result: str) -> None:

@@ -85,16 +85,14 @@ class RangeReads:
             self._scanned_count += len(page.rows)
             yield pairs
 
-    async def reverse_page(self, start: Key, end: Key, limit: int) -> Page | None:
-        """Return the last rows of a `scan`, the last one first; None if a node is too old to read in reverse."""
+    async def reverse_page(self, start: Key, end: Key, limit: int) -> Page:
+        """Return the last rows of a `scan`, the last one first."""
         self._require_open()
         (first, reached), row_count = to_span(b"", start, end), page_size(limit)
         at = 0 if self.isolation == "read-committed" else await self._fix_time()
         rows: Page = []
         while first < reached and len(rows) < limit:
             page = await self._channel.ask(Scan(first, reached, at, row_count, knows_pages=True, is_reverse=True))
-            if not page.is_reverse:
-                return None
             at, last, reached = page.at, reached, page.resume[0]
             self._spans.append((reached, last))
             self._scanned_count += len(page.rows)

@@ -20,7 +20,6 @@ from quorate.kernel.errors import (
     Fenced,
     HistoryCollected,
     OperationError,
-    Refused,
     TooLarge,
     UsageError,
 )
@@ -212,11 +211,8 @@ class Archiver:
             positions |= self._published_wal
 
         async def tell(at: Address) -> None:
-            if positions:
-                with suppress(Refused):  # by version 0.3.0
-                    await source.ask(at, "DONE", source.history, *times, "backup:archived", json.dumps(positions))
-                    return
-            await source.ask(at, "DONE", source.history, *times)
+            archived = ("backup:archived", json.dumps(positions)) if positions else ()
+            await source.ask(at, "DONE", source.history, *times, *archived)
 
         try:
             await source.on_any(tell)

@@ -120,7 +120,7 @@ class _Keeper:
             await asyncio.sleep(1)
 
     async def _tell_duration(self, duration_s: int) -> None:
-        with suppress(QuorateError):  # only the status needs it, and a node of version 0.5.0 refuses it
+        with suppress(QuorateError):  # only the status needs it
             await self.ask(self.env.node, [b"TOOK", b"%d" % duration_s], _TELL_S_MAX)
 
 

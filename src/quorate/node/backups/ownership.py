@@ -31,7 +31,6 @@ from quorate.kernel.errors import (
     ForeignData,
     HistoryCollected,
     OperationError,
-    Refused,
     UsageError,
 )
 from quorate.node.backups.histories import FIRST, Histories, History, Record, Standing
@@ -40,8 +39,6 @@ from quorate.node.backups.source import Source
 from quorate.node.backups.waiting import answer_of
 from quorate.node.server import exports
 
-# How earlier releases refuse WRITER.
-_UNKNOWN: Final = "QUORATE.BACKUP is for"
 _MARK_COUNT_MAX: Final = 64
 _FORMER_COUNT_MAX: Final = 64
 _PLACE_TIMEOUT_S: Final = 1.0
@@ -73,9 +70,6 @@ class Ownership:
         while True:
             record = await answer_of(self._read)
             writer = await _ask_any(source, record)
-            if writer is None:
-                await _require_same_log(source, self.repository)
-                return self.number
             places = await _places(source, writer)
             history = self._continued(record, writer, places)
             if history is None:
@@ -117,8 +111,6 @@ class Ownership:
         """Like `renew`, but write nothing unless the writers or the members have changed."""
         record = await answer_of(self._histories.read)
         writer = await _ask_any(source, record)
-        if writer is None:
-            return
         history = _marked(record, writer)
         if history is not None and history.number == self.number and _is_current(history, cluster, writer):
             await self._tell(source, record, writer, history)
@@ -131,8 +123,6 @@ class Ownership:
         self._histories.root.require_cluster(await source.describe())
         record = self._read()
         writer = await _ask_any(source, record)
-        if writer is None:
-            raise UsageError("the nodes run an earlier release; upgrade them first")
         places = await _places(source, writer)
         history = self._continued(record, writer, places)
         standing = _standing(record, places) if history is None else history.standing
@@ -253,24 +243,10 @@ async def _order(source: Source, *words: str) -> None:
     await source.on_any(lambda at: source.ask(at, "WRITER", source.history, *words))
 
 
-async def _ask_any(source: Source, record: Record) -> exports.Writer | None:
-    """Return None if the nodes run an earlier release."""
+async def _ask_any(source: Source, record: Record) -> exports.Writer:
     marks = [one.marks[-1] for one in record.histories if one.marks]
-
-    async def ask(at: Address) -> exports.Writer | None:
-        try:
-            return decode(await source.ask(at, "WRITER", source.history, "WHO", *marks), type=exports.Writer)
-        except Refused as cause:
-            if _UNKNOWN in str(cause) and len(record.histories) <= 1:
-                return None
-            raise  # another node may be upgraded already
-
-    try:
-        return await source.on_any(ask)
-    except Refused as cause:
-        if _UNKNOWN in str(cause):
-            return None
-        raise
+    reply = await source.on_any(lambda at: source.ask(at, "WRITER", source.history, "WHO", *marks))
+    return decode(reply, type=exports.Writer)
 
 
 async def _places(source: Source, writer: exports.Writer) -> list[exports.Place]:

@@ -121,7 +121,7 @@ async def _kept_rows(keyspace: RangeKeyspace, header: Header) -> AsyncIterator[R
     executor, loop = keyspace._channel.executor, asyncio.get_running_loop()
 
     async def keep() -> float:
-        # An older node, or one that denies this user, still keeps `history_s`.
+        # A node that denies this user still keeps `history_s`.
         with suppress(OperationError):
             await executor.admin([b"BACKUP", b"KEEP", keyspace.name.encode(), b"%d" % (header.since or header.until)])
         return loop.time() + _KEEP_INTERVAL_S

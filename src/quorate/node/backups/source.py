@@ -17,7 +17,6 @@ from quorate.kernel.errors import (
     NotLeader,
     OperationError,
     Overloaded,
-    Refused,
     StorageError,
     TooLarge,
     Unreachable,
@@ -93,10 +92,6 @@ class Source:
             return await self._connections[at].request([b"QUORATE.BACKUP", *words], timeout_s)
         except (IndefiniteError, NotLeader, Overloaded, StorageError) as cause:
             raise Unreachable(f"{at}: {cause}") from cause
-        except Refused as cause:
-            if "unknown command" not in str(cause):
-                raise
-            raise Refused(f"{at} has no online backups; for version 0.1.0, see docs/older/upgrading.md") from cause
 
     async def on_any(self, work: Callable[[Address], Awaitable[T]]) -> T:
         """Return the result of the first node that completes some work. Wait for an election if necessary."""

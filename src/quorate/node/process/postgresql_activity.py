@@ -24,7 +24,7 @@ import msgspec
 
 from quorate.base.common.backend import PostgresqlLoad
 from quorate.base.env import Address, parse_address
-from quorate.kernel import SECOND, NodeId
+from quorate.kernel import SECOND
 from quorate.kernel.errors import QuorateError, Refused, TimedOut, Unreachable
 from quorate.node.process.postgresql_recorder import ActivityRelay, Recorder
 from quorate.node.server import Node
@@ -108,7 +108,7 @@ class Activity:
         record, own = self._stored.last_known() or Record(secret=""), self._node.config.node
         match args:
             case [b"STATEMENTS"]:
-                return await self._last_hour.get("statements", partial(self._statements, record))
+                return await self._last_hour.get("statements", self._statements)
             case [b"HISTORY"]:
                 return await self._last_hour.get("history", self._history)
             case [b"SESSIONS"]:
@@ -134,11 +134,8 @@ class Activity:
         wall_s = self._node.env.clock.wall_ns() / SECOND
         return msgspec.json.encode(self._recorder.last_hour.history(self._recorder.now_s(), wall_s))
 
-    async def _statements(self, record: Record) -> bytes:
-        found = self._recorder.last_hour.statements()
-        if obstacle := self._why_too_old(record.primary):
-            found = msgspec.structs.replace(found, notes=[f"No statements are collected now: {obstacle}."])
-        return msgspec.json.encode(found)
+    async def _statements(self) -> bytes:
+        return msgspec.json.encode(self._recorder.last_hour.statements())
 
     async def _all_sessions(self, record: Record) -> bytes:
         async def of_standby(node: int) -> list[Backend]:
@@ -156,14 +153,7 @@ class Activity:
         on_standbys = [backend for part in parts for backend in part]
         return msgspec.json.encode(msgspec.structs.replace(found, on_standbys=on_standbys, notes=sorted(notes)))
 
-    def _why_too_old(self, node: int) -> str:
-        if 0 < self._node.links.version_of(NodeId(node)) < ActivityRelay.FORMAT:
-            return f"node {node} runs an earlier version of Quorate, which cannot show this; upgrade that node"
-        return ""
-
     async def _ask(self, node: int, args: list[bytes], timeout_s: float = _RELAY_TIMEOUT_S) -> bytes:
-        if obstacle := self._why_too_old(node):
-            raise Refused(obstacle)
         reply: bytes = await self._relay.ask(node, args, timeout_s)
         return reply
 

@@ -39,7 +39,7 @@ _COUNTERS: Final = """SELECT json_build_array(pg_current_wal_lsn() - '0/0', (
 class ActivityRelay(command_relay.CommandRelay):
     """Passes a subcommand of QUORATE.POSTGRESQL ACTIVITY to another node that runs PostgreSQL."""
 
-    REQUEST, REPLY, FORMAT, WORK = Kind.ACTIVITY_REQUEST, Kind.ACTIVITY_REPLY, 6, "show the activity of PostgreSQL"
+    REQUEST, REPLY, WORK = Kind.ACTIVITY_REQUEST, Kind.ACTIVITY_REPLY, "show the activity of PostgreSQL"
 
 
 class _Counters(NamedTuple):
@@ -189,10 +189,10 @@ class Recorder:
         self._send(self.last_hour.add_reading(reading, now_s, self._node.env.rng.getrandbits(62)))
 
     def _peers(self) -> list[NodeId]:
-        """Return the other nodes that run PostgreSQL, and have a link and a version that knows these frames."""
+        """Return the other nodes that run PostgreSQL, and have a link."""
         record, links = self._last_record(), self._node.links
         nodes = map(NodeId, record.nodes if record else ())
-        return [node for node in nodes if links.is_up(node) and links.version_of(node) >= ActivityRelay.FORMAT]
+        return [node for node in nodes if links.is_up(node)]
 
     def _send(self, items: Items) -> None:
         payload = _ITEMS.encode(items)

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final
 from msgspec.structs import replace
 
 from quorate.allocator import return_free_pages, return_large_buffers
+from quorate.base.common.releases import ROLLBACK_FORMAT
 from quorate.base.runtime import (
     STATE_WORKERS,
     Certificates,
@@ -204,6 +205,7 @@ async def _start(config: Config, certificates: Certificates | None, why_not_new:
         node.on_look.append(partial(_require_files, node))
         if not config.audit:  # its nodes do not trust each other
             SuccessorWatch(node, directory, tls.get("dial"))
+            node.on_look.append(node.formats.finalize_if_outdated)
         server = Server(node, tls=tls.get)
         server.tls_numbers = certificates.numbers if certificates else {}
         server.on_stopped = held.close
@@ -437,7 +439,7 @@ def _print_addresses(configs: list[Config], directory: Path, console: "Console")
     login = f"--admin-password {shlex.quote(f'@{secret}')}"
     if secret.exists():  # directories of version 0.1.0 have none
         console.print(f"  administration: {login}", highlight=False, soft_wrap=True)
-    if (number := read_formats(Path(configs[0].data))[1]) < FORMAT:
+    if ROLLBACK_FORMAT <= (number := read_formats(Path(configs[0].data))[1]) < FORMAT:
         console.print(
             f"The cluster keeps format {number}, so that the earlier version can still run it. To get the fixes "
             f"of format {FORMAT}: quorate rollout finalize --at {addresses[0]} {login}",

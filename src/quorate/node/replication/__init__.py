@@ -44,7 +44,7 @@ from quorate.node.replication.requests import (
     StateMachine,
     Vocabulary,
 )
-from quorate.node.replication.snapshots import PIECES, RESUMING_FORMAT, Sink, Snapshots, Source
+from quorate.node.replication.snapshots import PIECES, Sink, Snapshots, Source
 from quorate.node.replication.tentative import TentativeEntries
 from quorate.node.replication.timings import BUCKETS_NS, Histogram, SlowBatch, Timings
 from quorate.node.replication.traced_group import TracedGroup

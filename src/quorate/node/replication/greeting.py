@@ -9,7 +9,7 @@ from quorate.kernel import Codec, NodeId
 
 
 class Versions(NamedTuple):
-    """The formats of a node; see `node/server/formats.py`. The defaults describe version 0.1.0, which sends none."""
+    """The formats of a node; see `node/server/formats.py`."""
 
     newest: int = 1
     initial: int = 1
@@ -44,6 +44,8 @@ class Condition(msgspec.Struct, frozen=True, array_like=True):
     # From its file, or 0 if that has no such table; see `node/server/deleting_settings.py`.
     eviction_digest: int = 0
     keep_s: float = 0
+    # Its version; empty before 0.7.0.
+    release: str = ""
 
     @property
     def is_fit(self) -> bool:
@@ -52,7 +54,7 @@ class Condition(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Origin(msgspec.Struct, frozen=True, array_like=True):
-    """The cluster to which a node belongs; see `server/founding.py`. The defaults describe versions before 0.3.0."""
+    """The cluster to which a node belongs; see `server/founding.py`."""
 
     # None: it belongs to no cluster yet. 0: its cluster was founded before format 4.
     cluster_id: int | None = 0
@@ -67,13 +69,16 @@ class Origin(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True):
-    """The first frame on a connection, from both sides. Older versions ignore fields that are added at the end."""
+    """The first frame on a connection, from both sides. Older versions ignore fields that are added at the end.
+
+    The defaults let a node read the greeting of any release, so that it can refuse an old one with advice.
+    """
 
     version: int
     cluster: str
     node: NodeId
-    # Random number of the sender's data directory; 0: unknown. Only the first release does not send it.
-    directory: int | None = None
+    # Random number of the sender's data directory; 0: unknown.
+    directory: int = 0
     versions: Versions = Versions()
     # Settings that must be equal; see `node/server/formats.py`.
     settings: dict[str, int] = {}

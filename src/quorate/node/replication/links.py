@@ -18,6 +18,7 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import cast
 
+from quorate.base.common.releases import why_too_old
 from quorate.base.env import Address, Env, Listener, Timer
 from quorate.kernel import Instant, Malformed, NodeId, milliseconds, seconds
 from quorate.node.replication.dialing import STEP_TIMEOUT_MAX, Dialing
@@ -44,6 +45,7 @@ from quorate.node.replication.greeting import (
 )
 from quorate.node.replication.links_config import LinksConfig
 from quorate.node.replication.turn import Turn
+from quorate.version import __version__
 
 log = logging.getLogger("quorate.links")
 
@@ -90,6 +92,8 @@ class Links:
         self._logged_at: dict[str, Instant] = {}
         # The peers that refused the latest connection. They greet first, so each attempt looks like a new link.
         self.refused_by: set[NodeId] = set()
+        # The advice for each peer whose last greeting was that of a release that is too old.
+        self._outdated: dict[NodeId, str] = {}
         # Peers with another committed history. They count as down, and only greetings and outlines pass.
         self.estranged: set[NodeId] = set()
         self._dialers: dict[NodeId, asyncio.Task[None]] = {}
@@ -125,7 +129,7 @@ class Links:
         self.on_answer: Callable[[Address, bytes], None] = lambda _address, _payload: None
         # The admissions that this node has stored, and the last reported condition of each node, also of this one.
         self.admissions: dict[NodeId, Admission] = {}
-        self.conditions = {env.node: Condition()}
+        self.conditions = {env.node: Condition(release=__version__)}
         # Frames dropped because the peer was disconnected or too slow; refused greetings.
         self.dropped_count = 0
         self.refused_count = 0
@@ -279,18 +283,12 @@ class Links:
             self.sent_bytes += len(data)
             connection.write(data)
 
-    async def drain(self, to: NodeId) -> bool:
-        """Wait until the link to a peer accepts more data; return False if there is no link."""
-        connection = self._connections.get(to)
-        if connection is None:
-            return False
-        await connection.writable.wait()
-        return self._connections.get(to) is connection
-
     # -- connections --------
 
     def obstacle_to(self, node: NodeId) -> str:
         """Return why this node cannot connect to a peer; "" if there is a link, or the peer is the one to connect."""
+        if advice := self._outdated.get(node):
+            return advice
         dialing = self._dialings.get(node)
         if dialing is None or not dialing.failure or node in self._connections:
             return ""
@@ -386,11 +384,10 @@ class Links:
         reason = self.check_origin(hello)
         if hello.node not in self._addresses and reason != NOT_YET:
             return f"node {hello.node} is not a member" if self._knows_peers else NOT_YET
-        if hello.directory is None:
-            return (
-                f"node {hello.node} runs the first release, which gives some commands another meaning than node "
-                f"{self.env.node}; upgrade node {hello.node}"
-            )
+        self._outdated.pop(hello.node, None)
+        # A petition names no format, so the age of a peer counts only if its origin is accepted.
+        if reason is None and (advice := why_too_old(hello.node, hello.condition.release, hello.versions.newest)):
+            self._outdated[hello.node] = reason = advice
         reason = (
             reason
             or self.check_directory(hello.node, hello.directory)
@@ -478,8 +475,7 @@ class _Connection(asyncio.Protocol):
         self.sent_hello = b""
         self.greeted = asyncio.Event()
         self.closed = asyncio.Event()
-        self.writable = asyncio.Event()
-        self.writable.set()
+        self._is_paused = False
         self.opened_at = self.heard_at = self._busy_at = links.env.clock.now()
         # Bytes of the frames queued in this turn.
         self.queued_bytes = 0
@@ -490,7 +486,7 @@ class _Connection(asyncio.Protocol):
     def is_full(self) -> bool:
         """Whether the unsent data exceeds the limit, so that further frames are dropped."""
         unsent_bytes = self.queued_bytes
-        if not self.writable.is_set() and self._transport is not None:
+        if self._is_paused and self._transport is not None:
             unsent_bytes += self._transport.get_write_buffer_size()
         return unsent_bytes > self.links.config.buffer_bytes_max
 
@@ -576,21 +572,21 @@ class _Connection(asyncio.Protocol):
             self._transport.write(data)
 
     def pause_writing(self) -> None:
-        self.writable.clear()
+        self._is_paused = True
 
     def resume_writing(self) -> None:
-        self.writable.set()
+        self._is_paused = False
 
     def close(self) -> None:
         if self._transport is not None:
             self._transport.abort() if self.is_greeted else self._transport.close()
-        self.writable.set()
+        self._is_paused = False
 
     def eof_received(self) -> None:
         return None
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self.writable.set()
+        self._is_paused = False
         self.closed.set()
         self.greeted.set()  # wakes `_dial`, which then checks is_greeted
         self.links.lost(self)

@@ -8,9 +8,6 @@ between the two finds a checkpoint ahead of its log, and reports it to its machi
 The receiver answers chunks with receipts, and the sender is at most `_WINDOW_COUNT` chunks ahead of them. This bounds
 the memory of both nodes, and the time that other messages wait on the link. A sender without receipts asks for one, and
 repeats the chunks that were lost, so a transfer survives a broken link. It does not survive a restart of either node.
-
-Versions before format 3 know no receipts. They get the chunks as fast as the link takes them, and an interrupted
-transfer starts again.
 """
 
 import asyncio
@@ -36,8 +33,6 @@ from quorate.protocols.ordering import SnapshotMarker, SnapshotReceived, Snapsho
 log = logging.getLogger("quorate.snapshots")
 
 CHUNK_BYTES = 256 << 10
-RESUMING_FORMAT: Final = 3
-"""Nodes that support this format can resume a transfer."""
 _WINDOW_COUNT: Final = 8
 _ASK_AFTER_S: Final = 0.5
 
@@ -251,19 +246,16 @@ class Snapshots:
             begin = Begin(self._host.group, self.env.rng.getrandbits(63), marker, epoch)
             progress = TransferProgress(self.env.clock, f"{self._holds.name}: sending a snapshot to node {to}")
             departure = self._departures[to] = _Departure(begin, self._holds.add(to, marker.index), progress)
-            stream = self._stream if self._links.version_of(to) >= RESUMING_FORMAT else self._stream_without_receipts
-            return self._send_piece(to, begin) and await stream(to, departure, source.chunks(CHUNK_BYTES))
+            return self._send_piece(to, begin) and await self._stream(to, departure, source.chunks(CHUNK_BYTES))
 
     async def _stream(self, to: NodeId, departure: _Departure, chunks: Iterator[bytes]) -> bool:
         """Send the chunks, and wait until the peer has installed them."""
         begin, is_complete, is_silent = departure.begin, False, False
         while departure.status in ("stored", "missing") and self.env.clock.now() < departure.hold.until:
             if is_complete or len(departure.window) == _WINDOW_COUNT:
-                if is_silent and self._links.version_of(to) >= RESUMING_FORMAT:
+                if is_silent and self._links.is_up(to):
                     question = End if is_complete else Inquiry
                     self._send_piece(to, question(begin.group, begin.transfer, departure.chunk_count))
-                elif is_silent and self._links.is_up(to):  # it has restarted with an older version
-                    return False
                 departure.answered.clear()
                 with suppress(TimeoutError):
                     async with asyncio.timeout(_ASK_AFTER_S):
@@ -281,21 +273,6 @@ class Snapshots:
         if departure.status == "refused":  # Raft would ask again at once, and send no heartbeats in between
             await asyncio.sleep(_ASK_AFTER_S)
         return departure.status == "installed"
-
-    async def _stream_without_receipts(self, to: NodeId, departure: _Departure, chunks: Iterator[bytes]) -> bool:
-        begin, hold, clock = departure.begin, departure.hold, self.env.clock
-        for data in chunks:
-            if not self._send_piece(to, self._next_chunk(departure, data)):
-                return False
-            await asyncio.sleep(0)
-            if not await self._links.drain(to) or clock.now() >= hold.until:
-                return False
-            hold.until = Instant(clock.now() + PATIENCE)
-        is_sent = self._send_piece(to, End(begin.group, begin.transfer, departure.chunk_count))
-        # While the peer installs this snapshot, the machine would ask for another one.
-        while is_sent and not hold.is_reached and clock.now() < hold.until and self._links.is_up(to):  # noqa: ASYNC110
-            await asyncio.sleep(_ASK_AFTER_S)
-        return is_sent
 
     def _next_chunk(self, departure: _Departure, data: bytes) -> Chunk:
         self._counts.sent_bytes += len(data)
@@ -350,8 +327,7 @@ class Snapshots:
             self._give_up(sender, cause)
 
     def _answer(self, to: NodeId, piece: Piece, status: _Status, chunk_count: int = 0) -> None:
-        if self._links.version_of(to) >= RESUMING_FORMAT:
-            self._send_piece(to, Receipt(piece.group, piece.transfer, chunk_count, status))
+        self._send_piece(to, Receipt(piece.group, piece.transfer, chunk_count, status))
 
     def _on_begin(self, sender: NodeId, piece: Begin) -> None:
         if self._finishing is not None:

@@ -95,7 +95,7 @@ class BackupDuty:
     def archived_lsn(self, system_id: int) -> int | None:
         """Return how far the archive has the WAL of a PostgreSQL, which may be beyond its last moment; or None."""
         lsn = _archived_lsn(self._members, system_id, "wal")
-        return _archived_lsn(self._members, system_id) if lsn is None else lsn  # a keeper of 0.5.0 reports only that
+        return _archived_lsn(self._members, system_id) if lsn is None else lsn  # 0.5.0 has stored only that
 
     async def note_label(self, repository: str, name: str) -> None:
         """Tell all nodes to which directory this one writes. Repeat the call, because it does not report failures."""

@@ -7,4 +7,4 @@ from quorate.node.server.command_relay import CommandRelay
 class BackupRelay(CommandRelay):
     """The part of one node."""
 
-    REQUEST, REPLY, FORMAT, WORK = Kind.BACKUP_REQUEST, Kind.BACKUP_REPLY, 4, "answer a backup"
+    REQUEST, REPLY, WORK = Kind.BACKUP_REQUEST, Kind.BACKUP_REPLY, "answer a backup"

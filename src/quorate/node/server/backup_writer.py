@@ -32,7 +32,7 @@ _OF_HISTORY: Final = (
 
 
 class Place(msgspec.Struct, frozen=True):
-    """Where a member runs, in its own words. Of a member of an earlier release, only `redis` is known."""
+    """Where a member runs, in its own words. Of a member that has never answered, only `redis` is known."""
 
     node: int
     redis: str

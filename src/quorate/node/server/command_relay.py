@@ -34,10 +34,9 @@ def reply_in(code: str, data: Any) -> Any:
 class CommandRelay:
     """The part of one node. `run` executes a subcommand on it."""
 
-    # The frames, the first format that knows them, and the name of the work in the log.
+    # The frames, and the name of the work in the log.
     REQUEST: ClassVar[Kind]
     REPLY: ClassVar[Kind]
-    FORMAT: ClassVar[int]
     WORK: ClassVar[str]
 
     def __init__(self, env: Env, links: Links, run: Callable[[list[bytes]], Awaitable[Reply]]) -> None:
@@ -60,8 +59,6 @@ class CommandRelay:
 
     async def _ask_peer(self, node: NodeId, args: list[bytes]) -> tuple[str, bytes | int]:
         links, token = self._links, self.env.rng.getrandbits(62)
-        if 0 < links.version_of(node) < self.FORMAT:
-            raise Unreachable(f"node {node} runs an earlier version")
         answer = self._waiting[token] = asyncio.Future[tuple[str, bytes | int]]()
         try:
             is_sent = links.send(node, self.REQUEST, _REQUESTS.encode((token, args)))

@@ -1,11 +1,10 @@
 """The settings by which one node deletes data for all: [eviction] as the leader, and `backups.keep` as the keeper.
 
 Those roles move by themselves, so a mistake in one file would take effect long after it was made, at some failover.
-Nodes therefore tell each other these settings. Earlier releases do not, and count as having the same ones.
+Nodes therefore tell each other these settings.
 """
 
 from collections.abc import Collection, Iterator
-from typing import Final
 from zlib import crc32
 
 import msgspec
@@ -15,8 +14,6 @@ from quorate.kernel import NodeId
 from quorate.node.replication import Condition
 from quorate.node.server.config import Backups
 from quorate.node.server.part import PartContext
-
-_FIRST_FORMAT: Final = 5
 
 
 def report_settings(context: PartContext) -> None:
@@ -28,12 +25,8 @@ def report_settings(context: PartContext) -> None:
 
 
 def _last_reports(context: PartContext, voters: Collection[NodeId]) -> Iterator[Condition]:
-    links = context.links
-    for node in voters:
-        if 0 < links.version_of(node) < _FIRST_FORMAT:
-            yield links.conditions[context.env.node]
-        elif node in links.conditions:
-            yield links.conditions[node]
+    conditions = context.links.conditions
+    return (conditions[node] for node in voters if node in conditions)
 
 
 def is_eviction_shared(context: PartContext, voters: Collection[NodeId]) -> bool:

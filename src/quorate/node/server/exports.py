@@ -92,7 +92,7 @@ class Description(msgspec.Struct, frozen=True):
     needs_cut: bool = False
     # The system identifier of its real PostgreSQL; 0 if it runs none.
     postgresql_id: int = 0
-    # The format that all of its nodes must support; 0 from a node before 0.6.0.
+    # The format that all of its nodes must support; 0 in a backup from before 0.6.0.
     format: int = 0
 
 

@@ -33,7 +33,6 @@ from quorate.node.store import NodeInfo, User, access
 log = logging.getLogger("quorate.access")
 
 _RECORD_FILE: Final = "logins.json"
-_FIRST_FORMAT: Final = 5
 _HTTP_PARTS: Final = ("status", "registry")
 # Sent in place of the rules to a node that is not a member.
 _WITHHELD: Final = ["off"]
@@ -241,7 +240,7 @@ class FileLogins:
         links = self._node.links
         for peer in links.peer_directories():
             # Open nodes only answer, so a cluster without passwords sends nothing.
-            if links.version_of(peer) >= _FIRST_FORMAT and (self._users.is_secured or peer in self._peers.defaults):
+            if self._users.is_secured or peer in self._peers.defaults:
                 notice = self._notice_for(peer)
                 if notice != self._sent.get(peer) and links.send(peer, Kind.LOGINS, _NOTICES.encode(notice)):
                     self._sent[peer] = notice
@@ -258,8 +257,6 @@ class FileLogins:
     def _on_found(self, peer: NodeId) -> None:
         self._sent.pop(peer, None)
         self._peers.on_linked(peer)
-        if self._node.links.version_of(peer) < _FIRST_FORMAT:  # it cannot tell, and must not be waited for
-            self._peers.defaults[peer] = None
         self._update()
 
     def _on_notice(self, sender: NodeId, payload: bytes) -> None:
@@ -300,8 +297,6 @@ class FileLogins:
             info.missing_login_keys = {peer: self._keys_missing_in(one) for peer, one in self._peers.notices.items()}
 
     def _keys_missing_in(self, notice: LoginNotice) -> list[str]:
-        if notice.keys is None:
-            return [] if notice.rules else ["password"]
         return [key for key in _keys_in(self._node.config, self._of_file["default"]) if key not in notice.keys]
 
 

@@ -3,15 +3,18 @@
 A cluster begins with the newest format of the version that created it. Like the first members, this initial format is
 not in the log: founders store it in their directories, and a node that joins takes it from its first peer. Nodes with
 different initial formats would apply the same log differently, so they refuse each other. Only `finalize` raises the
-format, through the log of each group. Until then a new version writes nothing that the old one cannot read.
+format, through the log of each group. Until then a new version writes nothing that the old one cannot read. A
+cluster whose format is older than that of the previous release cannot be rolled back, so its servers finalize it by
+themselves (`base/common/releases.py`). Until all members are up, it serves with its old format.
 
 Some settings also decide what a command means. Nodes compare them when they connect, and refuse each other if they
 differ. A cluster of the first release has one more, which like the initial format is passed to nodes that join.
 
-To change a format, raise `FORMAT` once per release. Declare new commands with `since=`, make new effects depend on
-`store.format`, and ask `links.version_of(peer)` before you send a new frame. Settings that change the meaning of
-commands belong in `Formats.settings`. A changed file gets a new number, a reader for the old one, and a row in
-docs/reference/versions.md. List internal records below. This version reads data with or without each of them.
+To change a format, raise `FORMAT` once per release, and add it to `FIRST_RELEASES`. Declare new commands with `since=`,
+make new effects depend on `store.format`, and ask `links.version_of(peer)` before you send a frame that the previous
+release lacks. Settings that change the meaning of commands belong in `Formats.settings`. A changed file gets a new
+number, a reader for the old one, and a row in docs/reference/versions.md. List internal records below. This version
+reads data with or without each of them.
 
 Commits between the first two releases also used the number 1 with other meanings, so a converted checkpoint has the
 number 0 until the last entry of cf03c0e is applied. HyperLogLogs keep their first format if the system key
@@ -40,8 +43,6 @@ Format 4 (f88801c7) added these:
   its founders. `extent` records where the log begins, and `identity.json` has a checksum of its formats.
 - Admissions have the system key `directories:admitted`, their list and the floors in `founding`, and `/NUMBER` after
   the first nodes of a keyspace in ranges.
-- Only nodes that know this format get the frames of quotas and of the cluster's own backups, and the message `Keep`,
-  by which a backup keeps old versions in ranges.
 
 Format 5 added these:
 
@@ -52,7 +53,6 @@ Format 5 added these:
 Format 6 changes no logged command, so a draft outlasts the step to it. It added this:
 
 - Backups of a cluster with PostgreSQL may give their repository format 5, which 0.5.0 cannot continue.
-- Only nodes that know this format get the frames with the activity of PostgreSQL.
 
 These are written in any format, because earlier releases ignore them:
 
@@ -81,6 +81,7 @@ from collections.abc import Callable, Mapping
 from typing import Final
 
 from quorate.base.common.caller import reply_to
+from quorate.base.common.releases import ROLLBACK_FORMAT
 from quorate.kernel import FORMAT, GroupId, NodeId
 from quorate.kernel.errors import Refused
 from quorate.node.replication import Links, Versions
@@ -91,6 +92,7 @@ from quorate.node.store import RAISE_FORMAT, Answer, Command, FirstRelease
 log = logging.getLogger("quorate.formats")
 
 _FIRST_LIMIT: Final = "first_value_bytes_max"
+_RAISE: Final = Command(SYSTEM_DB, [RAISE_FORMAT, b"%d" % FORMAT])
 
 
 class Formats:
@@ -112,7 +114,8 @@ class Formats:
         self.settings: dict[str, int] = {}
         self._links = links
         self._groups = groups
-        self._ticks: dict[Replica, Answer] = {}
+        # The last entry that this node has proposed by itself in each group.
+        self._proposals: dict[Replica, Answer] = {}
         links.versions = lambda: Versions(FORMAT, self.initial, self.required)
         links.check_versions = self._check_peer
         links.settings, links.check_settings = self._own_settings, self._check_settings
@@ -134,10 +137,21 @@ class Formats:
     def look(self) -> None:
         """Propose an entry in groups of the first release, because the first one of this version raises the format."""
         for group in self._groups.values():
-            is_due = group.state.format == FirstRelease.FORMAT and group.group.is_leader
-            if is_due and (group not in self._ticks or self._ticks[group].reply is not None):
-                self._ticks[group] = Answer()
-                group.group.write(VOCABULARY.tick(), self._ticks[group])
+            if group.state.format == FirstRelease.FORMAT:
+                self._propose(group, VOCABULARY.tick())
+
+    def finalize_if_outdated(self) -> None:
+        """Finalize a cluster that is too old for a rollback, once all members are up. Call it regularly."""
+        for group in self._groups.values():
+            if FirstRelease.FORMAT < group.state.format < ROLLBACK_FORMAT and not self._why_not_final():
+                self._propose(group, _RAISE)
+
+    def _propose(self, group: Replica, command: Command) -> None:
+        """Propose a command if this node leads the group, and its last such proposal has ended."""
+        last = self._proposals.get(group)
+        if group.group.is_leader and (last is None or last.reply is not None):
+            self._proposals[group] = Answer()
+            group.group.write(command, self._proposals[group])
 
     def forget(self) -> None:
         """Take the formats from the next peer, like a node that joins. This node must have applied no entry."""
@@ -200,14 +214,17 @@ class Formats:
         """Raise the cluster to the newest format, and return it. After an indefinite error, call it again."""
         for group in self._groups.values():
             if group.state.format < FORMAT:
-                self._require_upgraded_members()
-                await reply_to(group.group.write, Command(SYSTEM_DB, [RAISE_FORMAT, b"%d" % FORMAT]))
+                if obstacle := self._why_not_final():
+                    raise Refused(obstacle)
+                await reply_to(group.group.write, _RAISE)
         return FORMAT
 
-    def _require_upgraded_members(self) -> None:
+    def _why_not_final(self) -> str:
+        """Return which member may lack the newest format; "" if all support it."""
         members = {node for group in self._groups.values() for node in group.configuration.members}
         for node in sorted(members.union(self._links.peer_directories()) - {self._links.env.node}):
             if not self._links.is_up(node):
-                raise Refused(f"node {node} is not reachable, so its version is unknown; start it or remove it")
+                return f"node {node} is not reachable, so its version is unknown; start it or remove it"
             if self._links.version_of(node) < FORMAT:
-                raise Refused(f"node {node} does not support format {FORMAT}; upgrade it first")
+                return f"node {node} does not support format {FORMAT}; upgrade it first"
+        return ""

@@ -13,7 +13,6 @@ from quorate.node.replication import Kind
 from quorate.node.server.part import PartContext
 from quorate.node.server.tenant_meters import CellsMeter, RangesMeter
 
-_FORMAT: Final = 4
 _LOOK_COST_MAX: Final = 2_000
 _REPEAT_INTERVAL: Final = seconds(1)
 # Bytes by tenant, and whether the sender has counted all its keys.
@@ -74,8 +73,7 @@ class KeyspaceUsage:
         if is_reporting and (before != self._own or now >= self._sent_at + _REPEAT_INTERVAL):
             self._sent_at, payload = now, _REPORTS.encode(self._own)
             for peer in links.peer_directories():
-                if links.version_of(peer) >= _FORMAT:
-                    links.send(peer, Kind.USAGE, payload)
+                links.send(peer, Kind.USAGE, payload)
         self.used_bytes = shared + whole
         for report, _at in self._reports.values():
             self.used_bytes.update(report[0])

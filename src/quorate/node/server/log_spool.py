@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from quorate.base.env import File
 from quorate.kernel import GroupId, LogIndex, Malformed, NodeId, marks, seconds
 from quorate.kernel.errors import StorageError
-from quorate.node.replication import RESUMING_FORMAT, FrameReader, Hold, Kind, LogHolds, frame
+from quorate.node.replication import FrameReader, Hold, Kind, LogHolds, frame
 from quorate.node.server.part import PartContext
 from quorate.protocols.raft import MESSAGES, AppendEntries, Leader, Raft
 
@@ -138,5 +138,4 @@ class LogSpool:
         if not isinstance(old, AppendEntries):
             raise Malformed("a block is damaged")
         message = AppendEntries(self._raft.term, old.prev_index, old.prev_term, old.entries, old.commit_index, 0)
-        kind = Kind.SPOOLED if self._context.links.version_of(to) >= RESUMING_FORMAT else Kind.MESSAGE
-        self._context.links.send(to, kind, self._group.to_bytes(4) + MESSAGES.encode(message))
+        self._context.links.send(to, Kind.SPOOLED, self._group.to_bytes(4) + MESSAGES.encode(message))

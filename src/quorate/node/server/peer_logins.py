@@ -25,7 +25,7 @@ _SILENCE_SPAN: Final = seconds(1)
 
 
 class LoginNotice(msgspec.Struct, frozen=True, array_like=True):
-    """The frame `Kind.LOGINS`. Version 0.4.0 has only the first three fields, and ignores the others."""
+    """The frame `Kind.LOGINS`."""
 
     # The rules of `default` in the sender's file; empty if they are open.
     rules: list[str]
@@ -33,9 +33,9 @@ class LoginNotice(msgspec.Struct, frozen=True, array_like=True):
     # What the receiver last told the sender, perhaps before it lost its disk.
     receiver_needed_password: bool
     # `access.http_login` of the sender.
-    http_login: tuple[str, ...] = ("status", "registry")
+    http_login: tuple[str, ...]
     # The keys of the sender's file that keep strangers out, and those that it has no use for; never their values.
-    keys: tuple[str, ...] | None = None
+    keys: tuple[str, ...]
 
 
 class PeerLogins:

@@ -4,7 +4,7 @@ It has the findings of `/health`, and those rules of `monitoring/alerts.yml` tha
 compare nodes are in `cli/problems.py`. A condition counts at once here, whereas Prometheus waits for it to last.
 
 To add a problem, yield it from `node/doors/http/health.py` if `/health` should name it too, and otherwise from this
-file. The command line also calls `problems_of` for nodes of earlier releases, so any counter or number may be missing.
+file.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -102,7 +102,6 @@ def _of_settings(overview: Overview, numbers: Mapping[str, float], now_s: float)
     info = overview.node
     for alert, _severity, text in deadline_alerts(numbers, now_s):
         yield Problem(text, alert)
-    yield from map(Problem, info.deadlines)  # an earlier release sends these texts, but not all of their numbers
     for text in info.login_problems:
         yield Problem(text, "QuorateLoginsDiffer")
     yield from map(Problem, info.overruled_settings)

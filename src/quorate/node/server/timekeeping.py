@@ -13,7 +13,7 @@ from quorate.node.store import KeyValueStore, NodeInfo, log_time
 
 log = logging.getLogger("quorate.clock")
 
-# Nodes of earlier formats do not tell their time, and their states do not follow a clock that is set back.
+# States of earlier formats do not follow a clock that is set back.
 _SINCE_FORMAT: Final = 3
 
 
@@ -30,8 +30,7 @@ class Timekeeping:
 
     def _voters(self) -> list[NodeId]:
         first = self._replicas.get(GroupId(1))
-        voters = first.configuration.voters if first is not None else ()
-        return [node for node in voters if not 0 < self._links.version_of(node) < _SINCE_FORMAT]
+        return list(first.configuration.voters) if first is not None else []
 
     def start(self, *, is_server: bool) -> None:
         """Begin to stamp the entries of the groups. Call it before any link exists.
@@ -42,16 +41,10 @@ class Timekeeping:
         self.clock.resume(max(time_ms for _index, time_ms in lasts.values()), may_hold=is_server)
         self._links.on_frame(Kind.CLOCK_QUESTION, self.clock.on_question)
         self._links.on_frame(Kind.CLOCK_ANSWER, self.clock.on_answer)
-        self._links.on_found(self._on_found)
+        self._links.on_found(self.clock.ask)
         for group, replica in self._replicas.items():
             self._offsets_ms[group] = replica.state.log_time.offset_ms
             replica.group.stamps = Stamps(partial(self._stamp, replica.state, *lasts[group]), replica.state.needs_entry)
-
-    def _on_found(self, peer: NodeId) -> None:
-        if self._links.version_of(peer) < _SINCE_FORMAT:
-            self.clock.is_checked = True
-        else:
-            self.clock.ask(peer)
 
     def _stamp(self, state: KeyValueStore, last_index: int, last_ms: int) -> int:
         """Return the stamp for a new entry, given the last one from before the start, which may not be applied yet."""

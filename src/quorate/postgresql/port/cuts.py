@@ -4,8 +4,8 @@
     port     a nonce; it closes the connection unless it is the primary's port in that epoch
     backup   the longest hold in ms, and the proof that it has the password of the cluster's own role
     port     ACCEPTED: from now on no reply passes
-    backup   any byte, which ends the hold
-    port     PROGRESS whenever the standbys advance, if that byte was PROGRESS; 0.5.0 would take it for ACCEPTED
+    backup   PROGRESS, which ends the hold
+    port     PROGRESS whenever the standbys advance
     port     ACCEPTED, once a majority has all WAL from before that byte
 
 The port ends a hold that lasts too long, and then closes the connection. So the second ACCEPTED also proves that no
@@ -37,12 +37,11 @@ async def serve_cut(context: Context, primary: Primary, client: Link) -> None:
         async with primary.paused():
             client.write(messages.ACCEPTED)
             async with asyncio.timeout(min(hold_ms / 1_000, _HOLD_S_MAX)):
-                wants_progress = await client.take(1) == messages.PROGRESS
+                await client.take(len(messages.PROGRESS))
 
         def report_progress() -> None:
             postpone(deadline, context.limits.login_s)
-            if wants_progress:
-                client.write(messages.PROGRESS)
+            client.write(messages.PROGRESS)
 
         await primary.wait_for_barrier(report_progress)
         client.write(messages.ACCEPTED)

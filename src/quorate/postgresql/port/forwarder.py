@@ -55,8 +55,6 @@ class Forwarder:
         self._reached = self._address
         self._error = ""
         self._is_closed = False
-        # False once the other port has turned out to be of version 0.5.0.
-        self._understands_greetings = True
         self._attempts: set[asyncio.Timeout] = set()
         self._clients: dict[int, ClientHandle] = {}
         self._probes = context.start(self._probe())
@@ -79,10 +77,6 @@ class Forwarder:
     def is_ready(self) -> bool:
         """Return whether a new connection should be tried now."""
         return not self._error and now_s() < self.usable_at + LEASE_S
-
-    def answers_questions(self) -> bool:
-        """Return whether the other port is ready, and later than version 0.5.0."""
-        return self.is_ready() and self._understands_greetings
 
     async def serve(self, client: ClientHandle, request: Request | None, *, is_reader: bool = False) -> bool:
         """Forward a client until its end, given its request if that was read already. Raise Refusal or OSError.
@@ -109,7 +103,7 @@ class Forwarder:
     async def drain(self) -> None:
         """Have the other port drain the sessions of this one, which cannot read them. This one refuses new ones."""
         await _settle(lambda: not self._attempts)
-        if self._clients and self._understands_greetings and not self._error:
+        if self._clients and not self._error:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(self._context.limits.drain_s + _SETTLE_S):
                     if (remote := await self._connect(Purpose.DRAIN)) is not None:
@@ -153,7 +147,7 @@ class Forwarder:
                 await asyncio.sleep(_PROBE_INTERVAL_S)
 
     async def _read_conditions(self, probe: Link) -> None:
-        with contextlib.suppress(ConnectionError, ValueError):  # a port of version 0.5.0 sends none
+        with contextlib.suppress(ConnectionError, ValueError):
             while True:
                 size_bytes = greetings.condition_size(await probe.take(greetings.LENGTH_BYTES))
                 self._note(greetings.decode_condition(await probe.take(size_bytes)))
@@ -171,9 +165,7 @@ class Forwarder:
         """Return a connection of the owner that the other port has accepted, or None."""
         try:
             async with self._attempt(self._context.limits.hold_s):
-                remote, answer, self._understands_greetings = await greet(
-                    self._context, self._address, self._greeting(purpose), is_understood=self._understands_greetings
-                )
+                remote, answer = await greet(self._context, self._address, self._greeting(purpose))
         except (OSError, UnicodeError) as cause:  # the latter for a malformed name of a host
             self._error = str(cause) or "it does not answer"
             return None
@@ -186,7 +178,7 @@ class Forwarder:
     async def _introduce(self, client: ClientHandle, purpose: Purpose, *, is_reader: bool) -> Greeted | None:
         """Have the relay of a client greet the other port. Return None unless that accepts it. Raise OSError."""
         greeting = replace(self._greeting(purpose), client_host=client.host, number=client.number, is_reader=is_reader)
-        client.order(Greet(self._reached.host, self._reached.port, greeting, self._understands_greetings))
+        client.order(Greet(self._reached.host, self._reached.port, greeting))
         try:
             async with self._attempt(None):  # the relay has the limit, so a slow relay is not held against the primary
                 result = await client.result()

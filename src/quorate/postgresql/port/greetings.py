@@ -1,8 +1,7 @@
 """How a port begins a connection to the primary's port, and the answers. It does no I/O.
 
 A greeting has the form of a client's first packet, with a code that no client of PostgreSQL sends. It is signed with
-the password of the cluster's own role, so no client can claim the address of another. A port of version 0.5.0 answers
-it with an error message, and is then sent `messages.preamble`, which has only the epoch.
+the password of the cluster's own role, so no client can claim the address of another.
 
 A probe stays open until the next one is accepted. The primary's port sends its `Condition` there, at once and after
 each change. So the other ports also hear of a drain when the primary's node stops, and its port no longer listens.
@@ -24,7 +23,6 @@ _CONDITION_BYTES_MAX: Final = 1 << 20
 
 # The answers, besides `messages.ACCEPTED` and `messages.DECLINED`.
 DRAINING: Final = b"D"
-NOT_UNDERSTOOD: Final = b"E"
 
 
 class Purpose(enum.Enum):

@@ -26,12 +26,9 @@ TLS_REQUEST: Final = _PACKET_HEADER.pack(8, 1234 << 16 | 5679)
 GSS_REQUEST: Final = _PACKET_HEADER.pack(8, 1234 << 16 | 5680)
 TLS_HANDSHAKE: Final = b"\x16"
 
-# A port of version 0.5.0 begins a forwarded connection with this header and its epoch; see `greetings`.
-PREAMBLE_HEADER: Final = struct.pack("!I4s", 16, b"QRT1")
-PREAMBLE_BYTES: Final = 16
 ACCEPTED: Final = b"Y"
 DECLINED: Final = b"N"
-# A backup begins with this header instead; see `cuts`.
+# A backup begins with this header and its epoch; see `cuts`.
 CUT_HEADER: Final = struct.pack("!I4s", 16, b"QRTC")
 NONCE_BYTES: Final = 16
 PROGRESS: Final = b"."
@@ -87,11 +84,6 @@ Request: TypeAlias = Startup | CancelKey
 def packet_of(request: Request) -> bytes:
     """Return the bytes of a request."""
     return request.packet if isinstance(request, Startup) else request.request()
-
-
-def preamble(epoch: int) -> bytes:
-    """Return the first bytes of a forwarded connection."""
-    return PREAMBLE_HEADER + epoch.to_bytes(8)
 
 
 def cut_preamble(epoch: int) -> bytes:

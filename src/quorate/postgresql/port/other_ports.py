@@ -10,7 +10,7 @@ from quorate.postgresql.port.link import Link
 
 class _Port(NamedTuple):
     heard_at: float
-    # The digest of its certificate; empty without TLS, and for a port of version 0.5.0.
+    # The digest of its certificate; empty without TLS.
     certificate: bytes
 
 

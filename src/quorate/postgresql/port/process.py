@@ -298,13 +298,11 @@ class _Port:
 
     async def _serve_any(self, client: ClientHandle) -> None:
         async with asyncio.timeout(self._context.limits.login_s):
-            header = await client.peek(len(messages.PREAMBLE_HEADER))
-            is_of_cluster = header in (messages.PREAMBLE_HEADER, messages.CUT_HEADER) or header[4:] == greetings.CODE
+            header = await client.peek(len(messages.CUT_HEADER))
+            is_of_cluster = header == messages.CUT_HEADER or header[4:] == greetings.CODE
             preamble = await client.take(messages.packet_size(header)) if is_of_cluster else b""
         if header[4:] == greetings.CODE:
             await self._serve_port(client, preamble)
-        elif header == messages.PREAMBLE_HEADER:
-            await self._serve_older_port(client, preamble)
         elif header == messages.CUT_HEADER:
             if isinstance(self._target, Primary) and preamble == messages.cut_preamble(self._route.epoch):
                 primary = self._target
@@ -348,19 +346,6 @@ class _Port:
             await self._reads.serve_forwarded(primary, remote, greeting)
         else:
             await primary.sessions.serve(remote, Origin(greeting.client_host, greeting.port, greeting.number))
-
-    async def _serve_older_port(self, remote: ClientHandle, preamble: bytes) -> None:
-        epoch = int.from_bytes(preamble[len(messages.PREAMBLE_HEADER) :])
-        while (primary := await self._ready_primary(epoch, remote.host, b"")) is not None:
-            if primary.is_draining:
-                await self._context.wait_for_change()
-            elif not remote.has_relay:
-                await remote.find_relay()
-            else:
-                remote.write(messages.ACCEPTED)
-                await primary.sessions.serve(remote, Origin(f"unknown, behind {remote.host}", remote.host))
-                return
-        remote.write(messages.DECLINED)
 
     async def _ready_primary(self, epoch: int, port: str, certificate: bytes) -> Primary | None:
         """For another port, return the primary of an epoch when it is ready; None if this node does not have it."""

@@ -216,9 +216,7 @@ class RelayClient:
         context, tls = self._context, self._context.tls
         try:
             async with asyncio.timeout(context.limits.hold_s):
-                remote, answer, _ = await greet(
-                    context, Address(work.host, work.port), work.greeting, is_understood=work.is_understood
-                )
+                remote, answer = await greet(context, Address(work.host, work.port), work.greeting)
                 self._remote = remote
                 if answer == messages.ACCEPTED and link.tls is not None:
                     await open_server(remote, tls)

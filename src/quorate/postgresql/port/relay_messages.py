@@ -131,7 +131,6 @@ class Greet(_Message, frozen=True):
     host: str
     port: int
     greeting: Greeting
-    is_understood: bool
 
 
 class Forward(_Message, frozen=True):

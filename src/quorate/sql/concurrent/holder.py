@@ -16,7 +16,6 @@ from quorate.client import WrongSettings, fork_count
 from quorate.client.transaction import current_work
 from quorate.kernel import SECOND, marks, milliseconds, seconds
 from quorate.kernel.errors import IndefiniteError, QuorateError, Refused, TimedOut, Unreachable
-from quorate.services.sql_activity import explained_sql_refusal
 from quorate.sql.concurrent.limits import DEADLOCK_AFTER_S, StatementClock
 from quorate.sql.concurrent.lines import Line
 from quorate.sql.concurrent.packs import in_parts
@@ -280,8 +279,6 @@ class LockHolder(Attendee):
                 raise ended(self.refusal)
             try:
                 return messages.LOCK_ANSWERS.decode(line.call(runner, args))
-            except Refused as cause:
-                raise explained_sql_refusal(cause) from None
             except WrongSettings:
                 raise
             except PASSING as cause:

@@ -141,29 +141,25 @@ class Work:
         while start < end:
             if not is_reverse:
                 page, start = self.page(start, end, limit)
-            elif (stored := self._stored(start, end, limit, is_reverse=True)) is not None:
+            else:
+                stored = self._stored(start, end, limit, is_reverse=True)
                 last, end = end, next(reversed(stored)) if len(stored) == limit else start
                 page = self._overlaid(stored, end, last, is_reverse=True)
-            else:  # a node is too old
-                yield from (dict(reversed(page.items())) for page in reversed(list(self.pages(start, end))))
-                return
             yield page
             limit = min(limit * 8, _PAGE_COUNT_MAX)
 
     def page(self, start: bytes, end: bytes, limit: int) -> tuple[Page, bytes]:
         """Return the first pairs of a span in order, and where the rest begins."""
-        stored = self._stored(start, end, limit, is_reverse=False) or {}
+        stored = self._stored(start, end, limit, is_reverse=False)
         reached = next(reversed(stored)) + b"\0" if len(stored) == limit else end
         return self._overlaid(stored, start, reached, is_reverse=False), reached
 
-    def _stored(self, start: bytes, end: bytes, limit: int, *, is_reverse: bool) -> Page | None:
+    def _stored(self, start: bytes, end: bytes, limit: int, *, is_reverse: bool) -> Page:
         request = (start, end, limit, is_reverse)
         if (cached := self._cache.get(request)) is not None:
             page: Page = cached[0]
             return page
         pairs = (self.tx.reverse_page if is_reverse else self.tx.page)(start, end, limit)
-        if pairs is None:
-            return None
         self.read_count += 1 + len(pairs)
         page = dict(pairs)
         size_bytes = sum(map(len, (start, end, *page, *page.values()))) + _ITEM_BYTES * (2 + len(page))

@@ -9,7 +9,6 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from quorate.base.sqlcore import messages
-from quorate.client.store_time import store_time_ms
 from quorate.kernel import MILLISECOND, seconds
 from quorate.sql.databases.keys import repeated
 from quorate.sql.databases.sessions import Session
@@ -71,7 +70,5 @@ async def _compare(session: Session) -> _Comparison:
     store = session.store
     before = local_moment(session)
     time_ms = messages.HEARTBEAT_ANSWERS.decode(await store.presence.ask(messages.Heartbeat([]))).time_ms
-    if not time_ms:  # the leader is of an earlier release
-        time_ms = await store_time_ms(store.pages.db, store.pages.layout.prefix)
     after = local_moment(session)
     return _Comparison(after, time_ms * MILLISECOND, after.monotonic_ns - before.monotonic_ns + MILLISECOND)

@@ -11,7 +11,7 @@ import pytest
 
 from tests.contract.test_django import wait_until
 from tests.contract.tickets.faults.rig import JOBS, Rig, end, has_ended
-from tests.releases.trees import FIFTH, FOURTH, SIXTH, environment_of, source_tree
+from tests.releases.trees import PREVIOUS, environment_of, source_tree
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -242,18 +242,10 @@ def test_orders_go_on_without_the_cluster_and_failed_and_cancelled_jobs_stay_so(
     assert rig.sql("SELECT error LIKE '%never again%' FROM quorate_tickets WHERE state = 'failed'") == [(True,)]
 
 
-@pytest.mark.parametrize(
-    ("stack", "release"),
-    [
-        ("django", SIXTH),
-        pytest.param("django", FIFTH, marks=pytest.mark.long),
-        pytest.param("django", FOURTH, marks=pytest.mark.long),
-        pytest.param("django-pgbouncer", FOURTH, marks=pytest.mark.long),
-    ],
-)
-def test_a_rolling_deployment_and_its_rollback_double_no_task(make_rig, stack, release):
+@pytest.mark.parametrize("stack", ["django", pytest.param("django-pgbouncer", marks=pytest.mark.long)])
+def test_a_rolling_deployment_and_its_rollback_double_no_task(make_rig, stack):
     rig = make_rig(stack, lease_s=60)
-    start_old = rig.new_launcher("plain", **environment_of(source_tree(release)))
+    start_old = rig.new_launcher("plain", **environment_of(source_tree(PREVIOUS)))
     rig.start(["order", "first", 5], ["stay"])  # the site sweeps while only old workers run
     worker = start_old(["work"])
     wait_until(lambda: len(rig.orders()) == 5)

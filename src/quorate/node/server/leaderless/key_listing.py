@@ -111,8 +111,7 @@ class KeyListing:
         context, owners = self._context, self._state.owners
         pages = {owners.node: await self._own_page(first, key_count)}
         needs, phase = self._needs_of(level), owners.phase
-        # A peer of an older release does not answer. Until it is upgraded, a scan covers only this node's copies.
-        if _are_met(needs, pages) or any(0 < context.links.version_of(peer) < 3 for peer in owners.peers):
+        if _are_met(needs, pages):
             return list(pages.values())
         token = self._next_token()
         question = self._head + _MESSAGES.encode(_Question(token, first, key_count))

@@ -83,7 +83,6 @@ def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlI
 
 
 def _read_port(config: Config) -> str:
-    """The record does not have it, because a node of version 0.5.0 would drop it with each change."""
     if not (listen := config.postgresql.read_listen):
         return ""
     return f"{config.peers[config.node].rpartition(':')[0]}:{listen.rpartition(':')[2]}"

@@ -15,8 +15,6 @@ from quorate.protocols.ordering import SnapshotMarker
 from quorate.protocols.raft import RaftMessage
 from quorate.protocols.transactions import END, Change, Check, Claim, Get, Rows, Scan, Tagged, Vote, Votes
 
-SURVEY_FORMAT: Final = 3
-"""Older versions close the link when they get a `Survey`."""
 _FRAME_BYTES: Final = 1 << 20
 _AWAKE_COUNT_PER_FACTOR: Final = 50
 

@@ -179,7 +179,7 @@ class Gateway:
 
     @property
     def _reads_latest(self) -> bool:
-        """Whether ranges choose the time of a scan. Older nodes cannot, and with commit wait the clock is enough."""
+        """Whether ranges choose the time of a scan. Older formats do not, and with commit wait the clock is enough."""
         return not self.clock.error_us and self._shared.context.links.versions().required >= decisions.FORMAT
 
     async def _touch(self, span: Span, at: int) -> list[Rows]:

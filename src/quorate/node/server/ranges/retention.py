@@ -11,7 +11,6 @@ from quorate.kernel import NodeId, seconds
 from quorate.node.server.part import PartContext
 from quorate.node.server.ranges.exchange import Exchange, Keep
 
-_FORMAT: Final = 4
 _KEEP_FOR: Final = seconds(150)
 _RENEW_AFTER: Final = seconds(10)
 _COUNT_MAX: Final = 64
@@ -43,8 +42,7 @@ class Retention:
     def inform(self, peer: NodeId) -> None:
         """Send the kept times to a peer."""
         for time, end in self._ends.items():
-            if self._context.links.version_of(peer) >= _FORMAT:
-                self._exchange.send(peer, 0, Keep(time, end - self._clock.now()))
+            self._exchange.send(peer, 0, Keep(time, end - self._clock.now()))
 
     def receive(self, note: Keep) -> None:
         """Note a time that a backup reads."""

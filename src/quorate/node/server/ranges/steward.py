@@ -14,7 +14,7 @@ from msgspec.structs import replace
 from quorate.kernel import NodeId, seconds
 from quorate.node.server.ranges.balancer import plan
 from quorate.node.server.ranges.directory import Report
-from quorate.node.server.ranges.exchange import SURVEY_FORMAT, Survey, Vitals
+from quorate.node.server.ranges.exchange import Survey, Vitals
 from quorate.node.server.ranges.host import Shared
 
 log = logging.getLogger("quorate.ranges")
@@ -73,8 +73,7 @@ class Steward:
         if len(members) > self.replica_count(len(members)) and shared.now() >= self._survey_at:
             self._survey_at = shared.now() + _SURVEY_INTERVAL
             for node in up:
-                if node == self._context.env.node or self._context.links.version_of(node) >= SURVEY_FORMAT:
-                    shared.exchange.send(node, 0, Survey())
+                shared.exchange.send(node, 0, Survey())
         self._judge(up)
         self._rest_count -= 1
         if self._rest_count < 0:
@@ -96,7 +95,7 @@ class Steward:
         if not self._context.cluster.is_leader:
             return "the leader of the cluster decides about them"
         if silent := [one for one in up if one not in answers]:
-            return f"nodes {silent} have not confirmed it, or run an older version"
+            return f"nodes {silent} have not confirmed it"
         if witnesses := [one for one in up if node in answers[one].peers]:
             return f"nodes {witnesses} still reach it"
         return ""

@@ -14,7 +14,7 @@ from itertools import count
 from typing import Final
 
 from quorate.kernel import Instant, NodeId, marks
-from quorate.node.replication import PATIENCE, RESUMING_FORMAT, Hold, TransferCounts, TransferProgress
+from quorate.node.replication import PATIENCE, Hold, TransferCounts, TransferProgress
 from quorate.node.server.ranges.copies import FIRST_INDEX
 from quorate.node.server.ranges.exchange import Piece, Respond
 from quorate.node.server.ranges.host import Shared
@@ -26,9 +26,8 @@ _PIECE_BYTES: Final = 64 << 10
 SENDING_COUNT_MAX: Final = 4
 _RETRY_AFTER_S: Final = 0.2
 _REFUSED: Final = Vote("conflict")
-"""Versions before `RESUMING_FORMAT` refuse a piece with None, which is also the result of a lost one."""
 _NEEDLESS: Final = Vote("conflict", key=b"")
-"""The receiver already has this state, so Raft can continue after it. Older senders take it for a refusal."""
+"""The receiver already has this state, so Raft can continue after it."""
 
 
 @dataclass(slots=True)
@@ -117,7 +116,7 @@ class Transfers:
     async def _deliver(self, replica: RangeReplica, hold: Hold, piece: Piece) -> Vote:
         """Send a piece, again if it or its answer was lost; return `DONE`, `_NEEDLESS` or `_REFUSED`."""
         shared, is_repeated = self._shared, False
-        can_resume = shared.context.links.version_of(hold.peer) >= RESUMING_FORMAT
+        is_linked = shared.context.links.is_up(hold.peer)
         timeout = shared.context.config.request_timeout * (1 + (_bytes_of(piece.rows) >> 20))
         while shared.now() < hold.until:
             result = await shared.exchange.ask(hold.peer, replica.id, 0, piece, timeout)
@@ -129,7 +128,7 @@ class Transfers:
                 return DONE
             if result == _NEEDLESS:
                 return _NEEDLESS
-            if result is not None or not can_resume or not replica.host.is_running:
+            if result is not None or not is_linked or not replica.host.is_running:
                 break
             is_repeated = True
             await asyncio.sleep(_RETRY_AFTER_S)

@@ -41,7 +41,7 @@ class CancelSearch:
         )
         with contextlib.suppress(OSError, UnicodeError):
             async with asyncio.timeout(_TIMEOUT_S):
-                remote, answer, _ = await greet(context, parse_address(port, "a port"), greeting, is_understood=True)
+                remote, answer = await greet(context, parse_address(port, "a port"), greeting)
                 with contextlib.closing(remote):
                     if answer == messages.ACCEPTED:
                         await open_server(remote, context.tls)

@@ -1,12 +1,10 @@
 """The connection on which a standby's port asks the primary's port for barriers. `gate` says what an answer proves.
 
-    standby  a greeting with the purpose QUESTIONS
-    primary  ACCEPTED, if it serves that epoch
-    standby  QUESTION
-    primary  PROGRESS at intervals, while the standbys receive the WAL before the barrier
-    primary  ANSWER and the position; the next question may follow
-
-A port of version 0.5.0 does not understand the greeting. Its standbys then serve no reader.
+standby  a greeting with the purpose QUESTIONS
+primary  ACCEPTED, if it serves that epoch
+standby  QUESTION
+primary  PROGRESS at intervals, while the standbys receive the WAL before the barrier
+primary  ANSWER and the position; the next question may follow
 """
 
 import asyncio
@@ -67,10 +65,10 @@ class Asker:
         context, address = self._context, parse_address(self._route.address, "the address of the primary")
         greeting = Greeting(self._route.epoch, Purpose.QUESTIONS, context.setup.address, "", context.certificate_digest)
         try:
-            link, answer, is_understood = await greet(context, address, greeting, is_understood=True)
+            link, answer = await greet(context, address, greeting)
         except UnicodeError as cause:  # a malformed name of a host
             raise ConnectionError(cause) from cause
-        if answer != messages.ACCEPTED or not is_understood:
+        if answer != messages.ACCEPTED:
             link.abort()
             raise ConnectionError("it does not answer questions")
         return link

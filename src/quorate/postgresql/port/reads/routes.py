@@ -95,7 +95,7 @@ class ReadRoutes:
             self._close_standby()
         elif self._standby is None:
             self._standby = Standby(
-                self._context, self._route, self._relays.read_needs, self._newcomers, target.answers_questions
+                self._context, self._route, self._relays.read_needs, self._newcomers, target.is_ready
             )
 
     def _close_standby(self) -> None:
@@ -192,15 +192,13 @@ class ReadRoutes:
                 await asyncio.sleep(_RETRY_INTERVAL_S)
             elif not client.has_relay:
                 await client.find_relay()
-            elif isinstance(destination, Forwarder) and destination.answers_questions():
+            elif isinstance(destination, Forwarder):
                 if await destination.serve(client, request, is_reader=True):
                     return
             elif request is None:
                 request = await client.read_request(limits.login_s)
-            elif not isinstance(destination, Forwarder):
+            else:
                 await self._serve_here(destination, client, Origin(client.host), request)
-                return
-            elif await destination.serve(client, _read_only(request)):  # a primary of version 0.5.0
                 return
         await self._cancel(client, request)
 
