@@ -10,6 +10,7 @@ import typer
 from rich.table import Column, Table
 
 from quorate.base.common.backend import Problem
+from quorate.base.common.releases import STOP_ADVICE
 from quorate.cli import status_json
 from quorate.cli.access import Access, for_admin, for_clients, is_wrong_login
 from quorate.cli.console import Console
@@ -21,8 +22,6 @@ ASK_TIMEOUT_S = 10.0
 _KILL_TIMEOUT_S = 5.0
 # How often a member is asked, 200 ms apart, whether a new node has told it about its logins.
 _NOTICE_ATTEMPT_COUNT = 15
-# Two releases report the same version. The newest format that they support tells them apart.
-_RELEASES = {("0.2.0", 2): "0.2.0+08a2ed9", ("0.2.0", 3): "0.2.0+b6904740"}
 
 members = typer.Typer(
     help="Show the members of a cluster, and add, replace or remove one.", invoke_without_command=True
@@ -153,39 +152,33 @@ def _ask_each(access: Access) -> tuple[list[dict[str, Any]], dict[str, str]]:
     refusal: Refused | None = None
     for address in access.at.split(","):
         try:
-            infos.append(_ask_status(access._replace(at=address)))
+            infos.append(json.loads(access._replace(at=address).ask(b"STATUS", b"PROBLEMS", timeout=2.0)))
         except (Unreachable, IndefiniteError) as cause:
             silent[address] = str(cause)
         except Refused as cause:
-            if not is_wrong_login(cause):
+            if is_wrong_login(cause):
+                silent[address] = "refuses the login that other nodes accept; compare their files, and reload"
+                refusal = cause
+            elif "wrong number of arguments" in str(cause):
+                silent[address] = f"runs a version that is too old for this command. {STOP_ADVICE}"
+            else:
                 raise
-            silent[address] = "refuses the login that other nodes accept; compare their files, and reload"
-            refusal = cause
     if refusal is not None and not infos:
         raise refusal
     return infos, silent
 
 
-def _ask_status(access: Access) -> Any:
-    try:
-        return json.loads(access.ask(b"STATUS", b"PROBLEMS", timeout=2.0))
-    except Refused as cause:
-        if "wrong number of arguments" not in str(cause):
-            raise
-    return json.loads(access.ask(b"STATUS", timeout=2.0))  # a node before 0.5.0
-
-
 def _versions(infos: list[dict[str, Any]]) -> str:
-    """Return a line for each pair of release and format, with its nodes. Version 0.1.0 reports neither."""
+    """Return a line for each pair of release and format, with its nodes."""
     nodes: dict[tuple[str, str], list[str]] = {}
     for info in infos:
-        version, current, newest = info.get("version", "0.1.0"), info.get("format", 1), info.get("format_max", 1)
+        version, current, newest = info["version"], info["format"], info["format_max"]
         state = f"format {current}{', the upgrade is not finalized' if newest > current else ''}"
         if info["role"] in ("witness", "edge"):  # they apply no entries, so their own format never rises
             state = f"supports format {newest}"
-        if any(other.get("format", 1) > newest for other in infos):
+        if any(other["format"] > newest for other in infos):
             state += ", too old for this cluster: it takes no part until you upgrade it"
-        nodes.setdefault((_RELEASES.get((version, newest), version), state), []).append(str(info["node"]))
+        nodes.setdefault((version, state), []).append(str(info["node"]))
     lines = (f"version {version} (node {' '.join(ids)}); {state}" for (version, state), ids in sorted(nodes.items()))
     return "\n".join(lines)
 
@@ -262,7 +255,7 @@ def _warn_of_missing_logins(access: Access, node: int, redis: str = "") -> None:
         if keys := (by_node or {}).get(str(node)):
             advice = f"copy these from the file of node {status['node']}, and restart node {node}"
             echo(f"warning: the file of node {node} lacks {', '.join(keys)}; {advice}", err=True)
-        elif by_node is None and redis:  # the member is open or of an earlier release, so only the new node may know
+        elif by_node is None and redis:  # the member is open, so only the new node may know
             status = json.loads(access._replace(at=redis).ask(b"STATUS", timeout=2.0))
             for problem in status.get("login_problems", ()):
                 echo(f"warning: node {status['node']}: {problem}", err=True)

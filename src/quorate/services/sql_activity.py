@@ -61,7 +61,8 @@ async def end_sql_transaction(db: Database, database: ListedDatabase, transactio
     if not re.fullmatch(r"[0-9a-f]{16}", transaction):
         raise UsageError(f"the id of a transaction must be 16 hexadecimal digits, got {transaction!r}")
     try:
-        reply = await db.executor.admin([b"SQLINFO", database.turn, messages.encode(messages.Termination(transaction))])
+        request = messages.encode(messages.Termination(transaction))
+        reply: bytes = await db.executor.admin([b"SQLINFO", database.turn, request])
     except Denied as refusal:
         try:
             reply = await db.executor.admin([b"SQLKILL", database.turn, transaction.encode()])

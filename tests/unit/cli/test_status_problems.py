@@ -1,4 +1,4 @@
-"""`quorate status` has words for every alert and every finding of `/health`, also for nodes of earlier releases."""
+"""`quorate status` has words for every alert and every finding of `/health`."""
 
 import json
 import re
@@ -31,7 +31,7 @@ AWAY = msgspec.structs.replace(PEER, reachable=False)
 
 def info_of(**fields):
     plain = {"node": 1, "role": "leader", "leader": 1, "leader_address": None, "term": 1, "peers": [PEER]}
-    return NodeInfo(**plain | {"commit_index": 5, "applied_index": 5, "counters": {}, "version": "9"} | fields)
+    return NodeInfo(**plain | {"commit_index": 5, "applied_index": 5, "counters": {}, "version": "9.0.0"} | fields)
 
 
 def history(count=1, *, falling_bytes=0, **fields):
@@ -109,7 +109,7 @@ CASES = [
     ("ReplicaBehind", "node 2 is not in sync", [status(behind=(2,))]),
     ("ReplicaBehind", "node 2 lacks 10,001", [status(commit_index=10_006, applied_index=10_006)]),
     ("QueueUnattended", "no workers: 1", [status(queue={"ready": 7})]),
-    ("MixedVersions", "different versions", [status(), status(version="8")]),
+    ("MixedVersions", "different versions", [status(), status(version="8.0.0")]),
     ("UpgradeNotFinalized", "rollout finalize", [status(format=4, format_max=5)]),
     ("AccessDenied", "21 logins have failed", [events(failed_logins=21)]),
     ("AccessDenied", "21 requests were denied", [events(requests_denied_total=21)]),
@@ -242,13 +242,9 @@ def test_only_check_fails_for_a_problem(monkeypatch, reply, exit_codes, words):
     assert all(words in result.output for result in results)
 
 
-def test_the_facts_of_an_earlier_release_are_judged_by_the_command(monkeypatch):
-    first = {"node": 1, "role": "candidate", "leader": None, "leader_address": None, "term": 3, "keyspaces": []}
-    first |= {"commit_index": 0, "applied_index": 0, "peers": [], "counters": {}}
-    result = run_status(monkeypatch, first, "--check")
-    assert (result.exit_code, "node 1: no leader is known" in result.output) == (1, True)
-    fourth = status(write_refusal="no space", deadlines=["A certificate expires."], restorable_ms=1)
-    del fourth["problems"]
-    result = run_status(monkeypatch, fourth)
-    assert result.exit_code == 0
-    assert all(words in result.output for words in ("no space", "A certificate expires.", "hours old"))
+@pytest.mark.parametrize(
+    "reply", [status(version="0.5.0", format=5, format_max=5), {"node": 1}], ids=["0.5.0", "older"]
+)
+def test_a_node_that_is_too_old_gets_the_advice_to_stop_the_cluster(monkeypatch, reply):
+    result = run_status(monkeypatch, reply, "--check")
+    assert (result.exit_code, "Stop all nodes, install" in result.output) == (1, True)

@@ -132,7 +132,7 @@ class Scan(Tagged):
     where: tuple[str, bytes] | None = None
     # An older client would take the head of a large collection for its value, and save it without its pages.
     knows_pages: bool = False
-    # Begin with the last key. Older nodes ignore this, so the client must check `Rows.is_reverse`.
+    # Begin with the last key.
     is_reverse: bool = False
 
 
@@ -299,7 +299,7 @@ class Rows(Tagged):
     rows: list[Row]
     # `start` and `resume_after` of the next page of a scan; in reverse, its `end`.
     resume: tuple[bytes, int] = (END, 0)
-    # The range has scanned in reverse. An older gateway drops this field, as it drops that of the request.
+    # The range has scanned in reverse. Clients of 0.6.0 require this confirmation.
     is_reverse: bool = False
 
 
