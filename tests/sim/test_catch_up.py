@@ -140,6 +140,17 @@ def test_one_snapshot_is_enough_although_it_outlasts_checkpoints_and_its_link_br
         run(main())
 
 
+def test_a_node_continues_from_the_spool_after_its_snapshot():
+    async def main():
+        await site.fall_behind()
+        await site.write_until(lambda: site.total("snapshots_received") and site.lag() < 4)
+        assert site.total("snapshots_received") == 1
+        await site.check_copies()
+
+    with running() as (site, run), marks.expect("snapshots: caught up from the spool"):
+        run(main())
+
+
 @pytest.mark.parametrize("options", [{}, {"keyspaces": RANGES}], ids=["raft", "ranges"])
 def test_nothing_is_kept_forever_for_a_node_that_is_cut_off_during_a_transfer(options, monkeypatch):
     async def main():

@@ -11,7 +11,7 @@ import redis
 
 from tests.contract.conftest import ADMIN_PASSWORD
 from tests.contract.test_django import wait_until
-from tests.releases.trees import SIXTH, environment_of, source_tree
+from tests.releases.trees import PREVIOUS, SIXTH, environment_of, source_tree
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
 
@@ -103,10 +103,10 @@ def test_a_late_task_outlasts_more_outages_than_losses_of_only_its_connection(sh
     assert shop.notes() == ["outlasted"]
 
 
-def test_tasks_pass_between_this_release_and_the_last_one(shop):
-    """Release 0.5.0 puts a task whose `eta` has no zone without a delay, and its worker holds that task."""
+def test_the_previous_release_runs_new_tasks_and_this_one_runs_stored_ones(shop):
+    """Release 0.5.0 puts a task whose `eta` has no zone without a delay."""
     new = dict(shop.environment)
-    old = new | environment_of(source_tree(SIXTH))
+    previous, old = (new | environment_of(source_tree(commit)) for commit in (PREVIOUS, SIXTH))
     publish = (
         "import datetime as dt\n"
         "tomorrow = dt.datetime.now(dt.UTC).replace(tzinfo=None) + dt.timedelta(days=1)\n"
@@ -114,7 +114,7 @@ def test_tasks_pass_between_this_release_and_the_last_one(shop):
         "with transaction.atomic(): [record.delay(f'{} {{number}}') for number in range(10)]"
     )
     with shop.queue() as queue:
-        for done_count, name, producer, worker in ((10, "to old", new, old), (21, "to new", old, new)):
+        for done_count, name, producer, worker in ((10, "to old", new, previous), (21, "to new", old, new)):
             shop.environment = producer
             shop.call(publish.format(name))
             shop.environment = worker

@@ -5,7 +5,7 @@ import pytest
 
 from quorate.sim.postgres.installation import USER
 from tests.contract.test_django import wait_until
-from tests.releases.trees import SIXTH, environment_of, source_tree
+from tests.releases.trees import PREVIOUS, environment_of, source_tree
 from tests.timing import expect_in_time
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -42,7 +42,7 @@ def test_a_script_sends_its_bulk_before_it_ends(shop):
 def test_the_last_release_works_beside_this_one_before_and_after_migrate_with_its_grants(shop):
     """Each producer dies after its commit, so only the sweep of the other release can send its tasks."""
     new = shop.environment | {"ROWS": shop.rows_url.replace(f"{USER}@", f"{shop.name}@")}
-    old = new | environment_of(source_tree(SIXTH))
+    old = new | environment_of(source_tree(PREVIOUS))
     owner = shop.environment
 
     def publish_and_die(*calls):

@@ -22,8 +22,7 @@ from quorate.cli.deploy.hosts import Host
 from quorate.cli.deploy.nodes import Wanted, read_nodes
 from quorate.cli.output import echo
 from quorate.cli.postgresql_access import current_info, wait_for, wait_for_standbys, wait_for_tested_backup
-from quorate.client import RemoteExecutor, Rollout
-from quorate.client.rollout import require_rolling_upgrade
+from quorate.client import RemoteExecutor, Rollout, require_rolling_upgrade
 from quorate.kernel import seconds
 from quorate.kernel.errors import QuorateError, Refused, Unreachable, UsageError
 from quorate.postgresql.record import MEMBER_COUNT_MAX
