@@ -66,7 +66,9 @@ def test_each_version_follows_and_replaces_a_primary_of_the_other_and_the_backup
             install(old, first)
             assert versions() == [PREVIOUS_VERSION, quorate.__version__, quorate.__version__]
             lose(first)
-            install(ROOT, first)
+            install(old, second, third)
+            assert versions() == [PREVIOUS_VERSION] * 3
+            install(ROOT, first, second, third)
             rig.cli("quorate rollout finalize")
             load.more()
             moments.append(archive())
