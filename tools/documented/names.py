@@ -203,6 +203,7 @@ def json_output() -> Iterator[str]:
         [backend.Problem("text")],
     )
     node = dict.fromkeys(("node", "role", "term", "commit_index", "applied_index", "leader"), 1) | {"peers": []}
+    node |= {"version": "1", "format": 1}
     yield from fields_of("json status", json.loads(status_json.of_cluster([node], {}, problems)))
     yield from fields_of("json postgresql_status", json.loads(status_json.of_postgresql(info, {1: info}, {}, problems)))
     for name in ("statements", "sessions", "tables", "history"):

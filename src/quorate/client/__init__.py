@@ -23,7 +23,7 @@ from quorate.client.ranges.inner import InnerTransaction
 from quorate.client.ranges.keyspace import Moment, RangeKeyspace, format_time, to_time, transactional
 from quorate.client.ranges.transaction import ISOLATIONS, Isolation, RangeTransaction
 from quorate.client.remote import RemoteExecutor, SessionForgotten
-from quorate.client.rollout import Rollout, require_rolling_upgrade
+from quorate.client.rollout import Rollout
 from quorate.client.tracing import is_tracing, program_span, to_span_context
 from quorate.client.transaction import SqlConnection, Transaction, add_command
 from quorate.client.values import Key, Value, encode_value, to_bytes, value_reader
@@ -90,7 +90,6 @@ __all__ = [
     "new_reader",
     "operation_name",
     "program_span",
-    "require_rolling_upgrade",
     "set_enclosing_blocks",
     "signatures",
     "to_bytes",

@@ -26,18 +26,6 @@ _UPTIME_S_MIN: Final = 2
 """A healthy node has run for this long. Uptimes are whole seconds, so a shorter one would look like a restart."""
 
 
-def require_rolling_upgrade(infos: Iterable[NodeInfo]) -> None:
-    """Raise Refused unless nodes of this release may take the places of these, one at a time."""
-    for info in infos:
-        if advice := why_too_old(info.node, info.version, info.format_max):
-            raise Refused(advice)
-        is_previous = minor_of(info.version) < minor_of(__version__)
-        if is_previous and info.format < ROLLBACK_FORMAT and info.role not in ("witness", "edge"):
-            raise Refused(
-                f"the upgrade of node {info.node} to {info.version} is not finalized; run `quorate rollout finalize`"
-            )
-
-
 class Rollout:
     """Changes a cluster node by node.
 
@@ -78,7 +66,7 @@ class Rollout:
         left = sorted(set(only or self._addresses))
         try:
             await self._until(self._read_statuses)
-            require_rolling_upgrade(self._infos.values())
+            self.require_rolling_upgrade(self._infos.values())
             await self._until_healthy()
             while left:
                 node = min(left, key=self._lateness)
@@ -104,6 +92,17 @@ class Rollout:
             if info.role != "witness":
                 await self._ask(info.node, b"QUORATE.FINALIZE")
         return newest
+
+    @staticmethod
+    def require_rolling_upgrade(infos: Iterable[NodeInfo]) -> None:
+        """Raise Refused unless nodes of this release may take the places of these, one at a time."""
+        for info in infos:
+            if advice := why_too_old(info.node, info.version, info.format_max):
+                raise Refused(advice)
+            is_previous = minor_of(info.version) < minor_of(__version__)
+            if is_previous and info.format < ROLLBACK_FORMAT and info.role not in ("witness", "edge"):
+                remedy = "run `quorate rollout finalize`"
+                raise Refused(f"the upgrade of node {info.node} to {info.version} is not finalized; {remedy}")
 
     def _postgresql(self) -> PostgresqlInfo:
         """Return the newest answer of the last check; one without members if the cluster runs no PostgreSQL yet."""

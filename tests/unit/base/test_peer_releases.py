@@ -8,7 +8,7 @@ from quorate import version
 from quorate.base.common import releases
 from quorate.base.common.backend import NodeInfo
 from quorate.base.common.releases import FIRST_RELEASES, OLDEST_PEER, ROLLBACK_FORMAT, minor_of
-from quorate.client.rollout import require_rolling_upgrade
+from quorate.client import Rollout
 from quorate.kernel import FORMAT
 from quorate.kernel.errors import Refused
 
@@ -44,8 +44,8 @@ def test_a_rolling_upgrade_needs_the_last_one_to_be_finalized():
         return NodeInfo(**fields, commit_index=1, applied_index=1, version=release, format=number)
 
     previous, lower = "{}.{}.0".format(*OLDEST_PEER), ROLLBACK_FORMAT - 1
-    require_rolling_upgrade(
+    Rollout.require_rolling_upgrade(
         [info(previous, ROLLBACK_FORMAT), info(previous, lower, "witness"), info(version.__version__, lower)]
     )
     with pytest.raises(Refused, match="not finalized; run `quorate rollout finalize`"):
-        require_rolling_upgrade([info(previous, lower)])
+        Rollout.require_rolling_upgrade([info(previous, lower)])

@@ -22,7 +22,7 @@ from quorate.cli.deploy.hosts import Host
 from quorate.cli.deploy.nodes import Wanted, read_nodes
 from quorate.cli.output import echo
 from quorate.cli.postgresql_access import current_info, wait_for, wait_for_standbys, wait_for_tested_backup
-from quorate.client import RemoteExecutor, Rollout, require_rolling_upgrade
+from quorate.client import RemoteExecutor, Rollout
 from quorate.kernel import seconds
 from quorate.kernel.errors import QuorateError, Refused, Unreachable, UsageError
 from quorate.postgresql.record import MEMBER_COUNT_MAX
@@ -119,7 +119,7 @@ def _check_releases(running: list[Wanted], access: Access) -> None:
         with contextlib.suppress(QuorateError):  # the rollout waits for that node, and checks it then
             infos.append(msgspec.convert(_status(wanted, access), NodeInfo, str_keys=True))
     try:
-        require_rolling_upgrade(infos)
+        Rollout.require_rolling_upgrade(infos)
     except Refused as cause:
         remedy = "With --allow-downtime, this command restarts all nodes at once"
         raise Refused(f"nothing was changed, because {cause}. {remedy}") from cause
