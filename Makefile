@@ -29,14 +29,14 @@ $(STAMP): requirements.lock pyproject.toml | $(BIN)/python
 DEMO_PACKAGES := annotated-doc annotated-types anycrc apsw asgiref backports-zstd cronsim django django-stubs-ext django-tasks \
   editables google-crc32c greenlet gunicorn h11 hatchling hiredis lmdb lupa markdown-it-py mdurl msgspec packaging \
   pathspec pluggy psycopg psycopg-binary pydantic pydantic-core pygments python-neo-lzf rich shellingham snowballstemmer \
-  sortedcontainers sqlparse tomlkit trove-classifiers typer typing-extensions typing-inspection uvloop \
+  sortedcontainers sqlparse tomli-w tomlkit trove-classifiers typer typing-extensions typing-inspection uvloop \
   xxhash
 
 # The same for the group `test` of pyproject.toml, without those above.
 TEST_PACKAGES := anyio asyncpg attrs blinker certifi cffi charset-normalizer click cryptography \
   djangorestframework dnspython execnet fastapi flask h2 hpack httpcore httpx hyperframe hypothesis idna iniconfig \
   itsdangerous jinja2 markupsafe numpy openfeature-sdk opentelemetry-api psycopg2-binary pycparser pynacl pytest \
-  pytest-django pytest-xdist pyyaml redis requests sqlalchemy starlette urllib3 werkzeug
+  pytest-django pytest-xdist pyyaml redis requests sqlalchemy starlette urllib3 watchfiles werkzeug
 
 # install_locked NAMES: installs Quorate, and only these packages of the lock file.
 define install_locked

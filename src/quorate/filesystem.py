@@ -7,19 +7,18 @@ import errno
 import logging
 import sys
 from collections.abc import Iterator
-from typing import Any, Final
+from typing import Any
 from urllib.parse import urlencode
 
 from fsspec import AbstractFileSystem
 from fsspec.spec import AbstractBufferedFile
 
 from quorate.api import SyncBucket, SyncUpload, parse_url, shared_client
+from quorate.base.common.urls import SCHEME
 from quorate.kernel.errors import UsageError
 from quorate.services import Span, objects
 
 log = logging.getLogger("quorate.objects")
-
-_SCHEME: Final = "quorate://"
 
 
 def _file(bucket: str, info: objects.ObjectInfo) -> dict[str, Any]:
@@ -54,24 +53,24 @@ class QuorateFileSystem(AbstractFileSystem):
         super().__init__(**own)
         if not cluster and "directory" not in options:
             raise UsageError(
-                f"the URL needs addresses, as in {_SCHEME}host:port/bucket/name, or the storage option `directory`; "
+                f"the URL needs addresses, as in {SCHEME}host:port/bucket/name, or the storage option `directory`; "
                 "with an App or a client, pass a file from its objects(bucket).open(name) in place of the URL"
             )
-        self._url = f"{_SCHEME}{cluster.removeprefix(_SCHEME).rstrip('/')}/?{urlencode(options)}"
-        self._cluster = parse_url(self._url).cluster or _SCHEME
+        self._url = f"{SCHEME}{cluster.removeprefix(SCHEME).rstrip('/')}/?{urlencode(options)}"
+        self._cluster = parse_url(self._url).cluster or SCHEME
         self._grace = grace
 
     @classmethod
     def _strip_protocol(cls, path: Any) -> Any:
         if isinstance(path, list):
             return [cls._strip_protocol(one) for one in path]
-        if (text := str(path)).startswith(_SCHEME):
-            text = text.removeprefix(_SCHEME).partition("/")[2]
+        if (text := str(path)).startswith(SCHEME):
+            text = text.removeprefix(SCHEME).partition("/")[2]
         return "/" + text.strip("/")
 
     @staticmethod
     def _get_kwargs_from_urls(path: str) -> dict[str, str]:
-        cluster = path.removeprefix(_SCHEME).partition("/")[0] if path.startswith(_SCHEME) else ""
+        cluster = path.removeprefix(SCHEME).partition("/")[0] if path.startswith(SCHEME) else ""
         return {"cluster": cluster} if cluster else {}
 
     def unstrip_protocol(self, name: str) -> str:
@@ -82,7 +81,7 @@ class QuorateFileSystem(AbstractFileSystem):
         """Return a bucket, its name, and the name in it."""
         bucket, _, name = self._strip_protocol(path)[1:].partition("/")
         if not bucket:
-            raise UsageError(f"a path must begin with a bucket, as in {_SCHEME}host:port/bucket/name, got {path!r}")
+            raise UsageError(f"a path must begin with a bucket, as in {SCHEME}host:port/bucket/name, got {path!r}")
         return shared_client(self._url).objects(bucket, grace=self._grace), bucket, name
 
     def _locate_file(self, path: str) -> tuple[SyncBucket, str]:

@@ -25,7 +25,6 @@ IMPORTED_BY_MODULE = (
         "kernel.annotations",
         "kernel.errors",
         "kernel.exports",
-        "kernel.file_kinds",
         "kernel.missing_programs",
         "lab.demo.rows",
         "lab.demo.run",

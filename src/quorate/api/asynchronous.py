@@ -12,10 +12,10 @@ import weakref
 from collections.abc import AsyncIterator, Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar, cast
-from urllib.parse import unquote
 
 from quorate.api.lease_keeper import LeaseKeeper, renew_remotely
 from quorate.api.process_client import ProcessClient
+from quorate.base.common.urls import SCHEME, split_url
 from quorate.base.env import Address, Env, parse_address
 from quorate.base.runtime import real_env
 from quorate.client import LocalExecutor, Lock, RemoteExecutor
@@ -29,8 +29,6 @@ if TYPE_CHECKING:  # `connect` does not load a server
     from quorate.node.server import Node, Server
 
 M = TypeVar("M", bound="Member")
-
-SCHEME = "quorate://"
 
 
 class Member(ProcessClient):
@@ -255,15 +253,14 @@ def parse_url(url: str) -> tuple[list[Address], dict[str, str]]:
     """
     if not isinstance(url, str):
         raise UsageError(f"the URL must be a string that begins with {SCHEME}, got {type(url).__name__}")
-    login, mark, places = url.removeprefix(SCHEME).rpartition("@")
-    shown = f"…@{places}" if mark else url
+    parts = split_url(url, has_name=False)
+    shown = f"…@{parts.addresses}" if "@" in url else url
     if not url.startswith(SCHEME):
         raise UsageError(f"the URL must begin with {SCHEME}, got {shown!r}")
-    addresses = [parse_address(part.strip(), "url") for part in places.strip("/").split(",") if part]
+    addresses = [parse_address(part.strip(), "url") for part in parts.addresses.strip("/").split(",") if part]
     if not addresses:
         raise UsageError(f"the URL must contain host:port, got {shown!r}")
-    user, _, password = login.partition(":")
-    return addresses, {word: unquote(text) for word, text in (("user", user), ("password", password)) if text}
+    return addresses, parts.credentials
 
 
 def _names(names: Sequence[str]) -> tuple[str, ...]:

@@ -10,11 +10,11 @@ from quorate.api.blocking.database import SyncDatabase
 from quorate.api.blocking.opening import connect_sync, open_sync
 from quorate.api.url_options import CONNECTION_OPTIONS
 from quorate.api.url_parts import with_default_port
+from quorate.base.common.urls import SCHEME, split_url
 from quorate.kernel.errors import UsageError
 from quorate.kernel.processes import hooks, per_process
 from quorate.shutdown import closers
 
-_SCHEME: Final = "quorate://"
 _OPTIONS: Final = ("authority", "certificate", "directory", "key", "keyspace", "password", "request_timeout", "user")
 
 
@@ -45,20 +45,17 @@ class Location(NamedTuple):
 
 def parse_url(url: str) -> Location:
     """Return the parts of "quorate://[user:password@]host:port,host:port/name[?option=value&…]". Raise UsageError."""
-    if not url.startswith(_SCHEME):
-        raise UsageError(f"the URL of a database must be like {_SCHEME}host:port/name, and begin with {_SCHEME}")
-    place, _, query = url.removeprefix(_SCHEME).partition("?")
-    authority, _, name = place.partition("/")
-    login, _, addresses = authority.rpartition("@")
-    pairs, known = parse_qsl(query, keep_blank_values=True), sorted([*_OPTIONS, *CONNECTION_OPTIONS, "node"])
+    if not url.startswith(SCHEME):
+        raise UsageError(f"the URL of a database must be like {SCHEME}host:port/name, and begin with {SCHEME}")
+    parts = split_url(url)
+    pairs, known = parse_qsl(parts.query, keep_blank_values=True), sorted([*_OPTIONS, *CONNECTION_OPTIONS, "node"])
     if unknown := sorted(dict(pairs).keys() - known):
         raise UsageError(f"the URL has the unknown option {unknown[0]!r}; known are: {', '.join(known)}")
     options: dict[str, Any] = {word: text for word, text in pairs if word in _OPTIONS}
     # SQLAlchemy accepts only one address before the path.
-    addresses = ",".join(filter(None, [addresses, *(text for word, text in pairs if word == "node")]))
+    addresses = ",".join(filter(None, [parts.addresses, *(text for word, text in pairs if word == "node")]))
     addresses = ",".join(map(with_default_port, addresses.split(",")))
-    user, _, password = login.partition(":")
-    options |= {word: unquote(text) for word, text in (("user", user), ("password", password)) if text}
+    options |= parts.credentials
     if "request_timeout" in options:
         try:
             options["timeout"] = float(text := options.pop("request_timeout"))
@@ -67,12 +64,12 @@ def parse_url(url: str) -> Location:
     directory, keyspace = options.pop("directory", ""), options.pop("keyspace", "")
     if bool(directory) == bool(addresses) or (directory and (options or keyspace)):
         raise UsageError(
-            f"the URL needs either addresses, as in {_SCHEME}host:port/name, or only a directory, as in "
-            f"{_SCHEME}/name?directory=./data"
+            f"the URL needs either addresses, as in {SCHEME}host:port/name, or only a directory, as in "
+            f"{SCHEME}/name?directory=./data"
         )
     if directory and directory != ":memory:":
         directory = str(Path(directory).resolve())
-    return Location(addresses and _SCHEME + addresses, options, directory, keyspace, unquote(name.rstrip("/")))
+    return Location(addresses and SCHEME + addresses, options, directory, keyspace, unquote(parts.name.rstrip("/")))
 
 
 def shared_client(url: str) -> SyncDatabase:

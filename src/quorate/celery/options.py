@@ -2,15 +2,15 @@
 
 import sys
 from typing import Any, Final, NamedTuple
-from urllib.parse import parse_qsl, quote, unquote, urlencode
+from urllib.parse import parse_qsl, quote, urlencode
 
 from celery.exceptions import ImproperlyConfigured
 
+from quorate.base.common.urls import SCHEME, split_url
 from quorate.celery.broker import KEEP_FAILED, Broker, broker_at
 from quorate.kernel.errors import UsageError
 from quorate.services import postponement, to_seconds
 
-_SCHEME: Final = "quorate://"
 _LEASE_S: Final = 15
 _LEASE_S_MAX: Final = 86_400
 # The default of Kombu for Redis.
@@ -74,30 +74,28 @@ def hide_login(connection: Any) -> None:
     Celery hides only those in its logs and in the reply to `inspect stats`.
     """
     url = connection.hostname or ""
-    if not url.startswith(_SCHEME):
+    if not url.startswith(SCHEME):
         return
-    place, _, query = url.removeprefix(_SCHEME).partition("?")
-    authority, _, name = place.partition("/")
-    login, _, addresses = authority.rpartition("@")
-    user, _, password = map(unquote, login.partition(":"))
-    pairs = parse_qsl(query, keep_blank_values=True)
-    connection.userid = user or dict(pairs).get("user") or connection.userid
-    connection.password = password or dict(pairs).get("password") or connection.password
+    parts = split_url(url)
+    pairs = parse_qsl(parts.query, keep_blank_values=True)
+    given = dict(pairs) | parts.credentials
+    connection.userid = given.get("user") or connection.userid
+    connection.password = given.get("password") or connection.password
     query = urlencode([pair for pair in pairs if pair[0] not in ("user", "password")])
-    connection.hostname = f"{_SCHEME}{addresses}/{name}?{query}".removesuffix("?")
+    connection.hostname = parts._replace(login="", query=query).to_url()
 
 
 def find_broker(connection: Any) -> Broker:
     """Return the broker of a Kombu connection, after `hide_login`."""
     url = connection.hostname or ""
-    if not url.startswith(_SCHEME):
+    if not url.startswith(SCHEME):
         scheme = url.partition("://")[0] if "://" in url else ""
         raise ImproperlyConfigured(
-            f"the broker URL must begin with {_SCHEME}, got the scheme {scheme!r}; for another broker, remove the "
+            f"the broker URL must begin with {SCHEME}, got the scheme {scheme!r}; for another broker, remove the "
             "setting broker_transport"
         )
     if len(connection.alt) > 1:
-        raise ImproperlyConfigured(f"list all nodes in one broker URL, as in {_SCHEME}db1,db2,db3/shop")
+        raise ImproperlyConfigured(f"list all nodes in one broker URL, as in {SCHEME}db1,db2,db3/shop")
     if connection.ssl:
         raise ImproperlyConfigured("Quorate has no broker_use_ssl; for TLS, add ?authority=FILE to the broker URL")
     key_prefix = read_options(connection.transport_options).key_prefix
@@ -112,4 +110,4 @@ def url_with_login(url: str, user: str | None, password: str | None) -> str:
     if not (user or password):
         return url
     login = f"{quote(user or '', safe='')}:{quote(password or '', safe='*')}".removesuffix(":")
-    return f"{_SCHEME}{login}@{url.removeprefix(_SCHEME)}"
+    return f"{SCHEME}{login}@{url.removeprefix(SCHEME)}"

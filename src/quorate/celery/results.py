@@ -18,6 +18,7 @@ from celery.canvas import maybe_signature
 from celery.result import GroupResult, ResultSet
 from celery.utils.functional import _regen
 
+from quorate.base.common.urls import SCHEME, split_url
 from quorate.celery.broker import Broker, broker_at
 from quorate.celery.chord_counts import ChordCount
 from quorate.client import Database
@@ -30,7 +31,6 @@ log = logging.getLogger("quorate.celery")
 T = TypeVar("T")
 _Meta = dict[str, Any]
 
-_SCHEME: Final = "quorate://"
 _OUTAGE_TIMEOUT_S: Final = 30
 # A caller polls again after this share of the time that it has waited, so polling adds at most that share.
 _POLL_SHARE: Final = 0.1
@@ -51,7 +51,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
 
     def __init__(self, app: Any, url: str | None = None, **options: Any) -> None:
         super().__init__(app, url=url, **options)
-        self.url = url or _SCHEME
+        self.url = url or SCHEME
         given = app.conf.get("result_backend_transport_options") or {}
         try:
             self._broker = _broker_of(app, self.url)
@@ -65,7 +65,7 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         """Return the URL for people. Celery's own method cannot parse several addresses."""
         if include_password:
             return str(self.url)
-        return _SCHEME + str(self.url).removeprefix(_SCHEME).partition("?")[0].rpartition("@")[2]
+        return split_url(str(self.url))._replace(login="", query="").to_url()
 
     def __reduce__(self, args: tuple[object, ...] = (), kwargs: dict[str, Any] | None = None) -> Any:
         return super().__reduce__(args, {**(kwargs or {}), "url": self.url, "expires": self.expires})
@@ -288,9 +288,9 @@ async def _within(timeout_s: float, work: Awaitable[T]) -> T:
 
 
 def _broker_of(app: Any, url: str) -> Broker:
-    if url != _SCHEME:
+    if url != SCHEME:
         return broker_at(url)
     broker_url = app.conf.broker_write_url
-    if not (isinstance(broker_url, str) and broker_url.startswith(_SCHEME)):
-        raise UsageError(f"the broker is not Quorate, so the URL needs a cluster and a name: {_SCHEME}host:6380/shop")
+    if not (isinstance(broker_url, str) and broker_url.startswith(SCHEME)):
+        raise UsageError(f"the broker is not Quorate, so the URL needs a cluster and a name: {SCHEME}host:6380/shop")
     return broker_at(broker_url)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, NamedTuple, TypeVar, ca
 import typer
 
 from quorate.cli.output import echo
-from quorate.kernel import BYTE_ORDER_MARK, decode_text
+from quorate.kernel import decode_text
 from quorate.kernel.errors import Denied, QuorateError, UsageError
 
 if TYPE_CHECKING:
@@ -210,11 +210,7 @@ def _with_admin_password(access: Access, text: str) -> Access:
             f"the admin password file cannot be read ({cause.strerror}): "
             "give --admin-password @FILE, or set QUORATE_ADMIN_PASSWORD"
         ) from cause
-    plain = _with_password(access, decode_text(data, text[1:]).strip())
-    if data.startswith(BYTE_ORDER_MARK.encode()) and _is_refused(plain):
-        # Earlier releases took the mark for a part of the password, and a hash that they made still contains it.
-        return _with_password(access, BYTE_ORDER_MARK + decode_text(data, text[1:]).rstrip())
-    return plain
+    return _with_password(access, decode_text(data, text[1:]).strip())
 
 
 def _with_password(access: Access, password: str) -> Access:

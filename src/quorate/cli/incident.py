@@ -7,7 +7,6 @@ import textwrap
 from collections import deque
 from collections.abc import Iterable, Iterator
 from datetime import UTC, datetime, timedelta
-from io import TextIOWrapper
 from itertools import groupby
 from pathlib import Path
 from typing import Annotated, Any, Final
@@ -17,7 +16,6 @@ import typer
 
 from quorate.cli.access import Access, for_admin
 from quorate.cli.output import echo
-from quorate.kernel import encoding_of
 from quorate.kernel.errors import QuorateError, Unreachable, UsageError
 
 _TIMEOUT_S: Final = 3.0
@@ -70,18 +68,21 @@ def incident(
     echo("\n".join([*silent, f"wrote {file} with the reports of nodes {sorted(reports)}"]))
 
 
-def _read_log(path: Path) -> Iterator[Any]:
-    """Yield the last events of a log in text or JSON; ignore other lines."""
+def _read_log(path: Path) -> list[Any]:
+    """Return the last events of a log in text or JSON; ignore other lines."""
     from quorate.node.doors.http import LogEvent
 
-    with path.open("rb") as file:
-        lines = TextIOWrapper(file, encoding_of(file.peek(4)), errors="replace")  # a crash may leave any bytes in a log
+    events = []
+    with path.open(encoding="utf-8", errors="replace") as lines:  # a crash may leave any bytes in a log
         for line in deque(lines, _LINE_COUNT_MAX):
             if (start := line.find('{"time":')) >= 0:
                 with contextlib.suppress(msgspec.DecodeError):
-                    yield msgspec.to_builtins(msgspec.json.decode(line[start:], type=LogEvent))
+                    events.append(msgspec.to_builtins(msgspec.json.decode(line[start:], type=LogEvent)))
             elif found := _TEXT_LINE.search(line):
-                yield found.groupdict() | {"node": f"({path.name})"}
+                events.append(found.groupdict() | {"node": f"({path.name})"})
+    if not events and path.stat().st_size:
+        raise UsageError(f"{path} has no event of a node; give the log of `quorate serve`, saved as UTF-8")
+    return events
 
 
 def _sections(reports: dict[int, Any], silent: list[str], logged: list[Any], since: datetime) -> Iterator[str]:

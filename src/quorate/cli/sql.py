@@ -1,6 +1,7 @@
 """The SQL shell."""
 
 import asyncio
+import io
 import os
 import sys
 from collections.abc import Callable, Iterator
@@ -13,7 +14,7 @@ import typer
 from quorate.cli.access import Access, for_clients
 from quorate.cli.backup_options import BackupKey, Encrypt
 from quorate.cli.output import echo, visible
-from quorate.kernel import BYTE_ORDER_MARK, decode_lines
+from quorate.kernel import BYTE_ORDER_MARK
 from quorate.kernel.errors import UsageError
 
 if TYPE_CHECKING:
@@ -143,10 +144,10 @@ def _run_on_database(open_: "Opener", dialect: str | None, script: str | None, n
 def _run(
     connection: "Connection | Shell", title: str, script: str | None, show: _Show, make: Callable[[str], "Script"]
 ) -> None:
-    from quorate.base.runtime import STANDARD_INPUT, input_lines
+    from quorate.base.runtime import STANDARD_INPUT, input_lines, lines_of
 
     if script is not None:
-        name, lines = _ARGUMENT, decode_lines([os.fsencode(script)], _ARGUMENT, keeps_ends=True)
+        name, lines = _ARGUMENT, lines_of(io.BytesIO(os.fsencode(script)), _ARGUMENT, keeps_ends=True)
     elif sys.stdin.isatty():
         _converse(connection, title, show)
         return

@@ -23,6 +23,7 @@ from django.db.utils import load_backend
 from quorate.api import CONNECTION_OPTIONS, SyncDatabase, parse_url, shared_client
 from quorate.api.url_parts import url_of_parts, with_client_options
 from quorate.base.common.slots import place_of
+from quorate.base.common.urls import SCHEME, split_url
 from quorate.client import Database
 from quorate.client.transaction import key_observers
 from quorate.django import internals, real_keys, reports
@@ -37,7 +38,6 @@ from quorate.shutdown import closers
 REAL_NAME: Final = "QUORATE_REAL_NAME"
 """Under this key the settings of a database keep the NAME that the test runner has replaced."""
 
-_SCHEME: Final = "quorate://"
 _LOGIN: Final = ("user", "password", "certificate", "key", "authority")
 _RUN_MARK: Final = secrets.token_hex(4)
 # Set for the whole process, because other threads deliver the tasks of the one that has the connection.
@@ -114,15 +114,15 @@ def _place_of(name: str, group_count: int) -> int:
 
 def is_url(text: object) -> bool:
     """Return whether a setting is a URL of Quorate."""
-    return isinstance(text, str) and text.startswith(_SCHEME)
+    return isinstance(text, str) and text.startswith(SCHEME)
 
 
 def _parse(url: object) -> Any:
     try:
         if not isinstance(url, str):
-            raise UsageError(f"expected a URL like {_SCHEME}host:port/name, got {url!r}")
+            raise UsageError(f"expected a URL like {SCHEME}host:port/name, got {url!r}")
         if not (parts := parse_url(url)).name:
-            raise UsageError(f"the URL must have a name after the addresses, as in {_SCHEME}host:port/name")
+            raise UsageError(f"the URL must have a name after the addresses, as in {SCHEME}host:port/name")
     except UsageError as cause:
         raise ImproperlyConfigured(f"a NAME or LOCATION for Quorate is invalid: {cause}") from None
     return parts
@@ -135,8 +135,7 @@ def name_in(url: str) -> str:
 
 def renamed(url: str, name: str) -> str:
     """Return a URL with another name."""
-    place, mark, query = url.removeprefix(_SCHEME).partition("?")
-    return f"{_SCHEME}{place.partition('/')[0]}/{quote(name, safe='')}{mark}{query}"
+    return split_url(url)._replace(name=quote(name, safe="")).to_url()
 
 
 def with_options(url: str, options: Mapping[str, Any]) -> str:
@@ -163,7 +162,7 @@ def _location_of(url: str, user: str, password: str, *, is_for_tests: bool) -> L
         address, password = address_of(parts.directory)
     except UsageError as cause:
         raise ImproperlyConfigured(str(cause)) from None
-    location = Location(_SCHEME + address, {"user": "default", "password": password}, "", name)
+    location = Location(SCHEME + address, {"user": "default", "password": password}, "", name)
     closers.append(location.client.close)  # before the store stops
     return location
 
@@ -208,7 +207,7 @@ def locate_database(settings: Mapping[str, Any]) -> Location:
     """Return the location of an entry in DATABASES. This starts an embedded store."""
     if not is_url(url := database_url(settings)):
         raise ImproperlyConfigured(
-            f"without a HOST, NAME must begin with {_SCHEME}; expected a URL like {_SCHEME}host:port/name"
+            f"without a HOST, NAME must begin with {SCHEME}; expected a URL like {SCHEME}host:port/name"
         )
     return _locate(url, settings["USER"], settings["PASSWORD"])
 
@@ -280,7 +279,7 @@ key_observers.append(_note_keys_of_tests)
 
 
 def _addresses_in(cluster: str) -> set[str]:
-    places = cluster.removeprefix(_SCHEME).rpartition("@")[2].strip("/")
+    places = split_url(cluster, has_name=False).addresses.strip("/")
     return {place.strip().replace("localhost:", "127.0.0.1:") for place in places.split(",")}
 
 
@@ -311,7 +310,7 @@ def locate_service(url: str) -> Location:
             return locate_database(settings)
     if not url:
         raise ImproperlyConfigured(
-            f"no entry of DATABASES is in Quorate, so a cache or task backend needs a LOCATION: {_SCHEME}host:port/name"
+            f"no entry of DATABASES is in Quorate, so a cache or task backend needs a LOCATION: {SCHEME}host:port/name"
         )
     is_for_tests = _is_testing()
     location = _locate(url, "", "", is_for_tests=is_for_tests)

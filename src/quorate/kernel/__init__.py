@@ -48,7 +48,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.kernel.outbox import Outbox
     from quorate.kernel.seeds import Seeds
     from quorate.kernel.shell import Shell
-    from quorate.kernel.text import BYTE_ORDER_MARK, BadText, decode_leniently, decode_lines, decode_text, encoding_of
+    from quorate.kernel.text import BYTE_ORDER_MARK, BadText, decode_text
     from quorate.kernel.time import (
         MICROSECOND,
         MILLISECOND,
@@ -109,10 +109,7 @@ __all__ = [
     "Truncated",
     "Undecodable",
     "UnknownVersion",
-    "decode_leniently",
-    "decode_lines",
     "decode_text",
-    "encoding_of",
     "errors",
     "hash_array",
     "hash_key",

@@ -9,6 +9,7 @@ import apsw
 
 import quorate.sql
 from quorate.api import SyncDatabase, urls
+from quorate.base.common.urls import split_url
 from quorate.kernel.errors import UsageError
 from quorate.races.points import has_django
 from quorate.races.simulated_node import has_embedded_tables
@@ -74,7 +75,7 @@ class Fixtures:
 
     def clients_at(self, place: str) -> list[object]:
         """Return the open clients of a directory or of the URL of a cluster."""
-        parts = {place, *place.removeprefix("quorate://").rpartition("@")[2].partition("/")[0].split(",")}
+        parts = {place, *split_url(place, has_name=False).addresses.rstrip("/").split(",")}
         return [self.clients[key] for key, places in self._places.items() if parts.intersection(places)]
 
     def copy(self, db: SyncDatabase, *names: str) -> None:

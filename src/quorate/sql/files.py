@@ -14,7 +14,6 @@ import apsw
 from quorate.base.common.sql_errors import OperationalError
 from quorate.base.sqlcore import formats
 from quorate.kernel.errors import UsageError
-from quorate.kernel.file_kinds import describe_binary
 from quorate.sql import dbapi
 
 Progress = Callable[[int, int], object]
@@ -152,7 +151,10 @@ def _check_header(path: Path) -> None:
     except OSError as cause:
         raise UsageError(f"{path} cannot be read: {cause.strerror}") from cause
     if not header.startswith(_MAGIC):
-        raise UsageError(f"{path} is not an SQLite database: {_kind_of(header)}. Nothing was changed")
+        raise UsageError(
+            f"{path} is not an SQLite database, and nothing was changed. Give the database itself, unpacked and "
+            "without encryption. Run an SQL script with `quorate sql NAME < FILE`"
+        )
     # SQLite would read the missing end of the last page as zeros. The value 1 stands for 65536.
     page_bytes = 65536 if header[16:18] == b"\0\1" else int.from_bytes(header[16:18]) or 1
     # It ignores bytes after the pages that the header counts.
@@ -162,22 +164,6 @@ def _check_header(path: Path) -> None:
             f"{path} is damaged: its {size} bytes are not a whole number of pages. "
             "It may be cut off, or have been copied as text. Nothing was changed"
         )
-
-
-def _kind_of(header: bytes) -> str:
-    if not header:
-        return "it is empty"
-    if (kind := describe_binary(header)) is not None:
-        return f"it is {kind}"
-    if header.startswith(b"\xd9\xd5\x05\xf9"):
-        return "it is a rollback journal; give the file without -journal in its name"
-    if header.startswith(b"** This file contains an SQLite 2"):
-        return "it was written by SQLite 2; dump it with that version"
-    if header[:3] == b"\x37\x7f\x06":
-        return "it is a write-ahead log; give the file without -wal in its name"
-    if header.startswith((b"\xef\xbb\xbf", b"\xff\xfe", b"\xfe\xff")) or (min(header) >= ord("\t") and b"\n" in header):
-        return "it is text; run an SQL script with `quorate sql NAME < FILE`"
-    return "its header is unknown; it may be encrypted"
 
 
 @contextmanager

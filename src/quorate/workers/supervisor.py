@@ -26,7 +26,7 @@ from quorate.base.runtime import kill_children, new_process_mark, report_ready
 from quorate.kernel.errors import QuorateError, UsageError, from_code
 from quorate.services import backlog
 from quorate.workers.freezes import DUMP_SIGNAL, BoardReader, store_hangs
-from quorate.workers.reloading import SourceFiles
+from quorate.workers.reloading import changed_files, require_watchfiles
 from quorate.workers.scaling import Scaling
 
 log = logging.getLogger("quorate.worker")
@@ -124,7 +124,7 @@ class _Supervisor:
             loop.add_signal_handler(number, self._on_signal)
         async with asyncio.TaskGroup() as tasks:
             self._tasks = tasks
-            watcher = tasks.create_task(self._watch(SourceFiles(Path.cwd()))) if self._options.is_reloading else None
+            watcher = tasks.create_task(self._watch()) if self._options.is_reloading else None
             while not self._is_stopping:
                 self._ending.clear()
                 self._failure, self._has_killed = None, False
@@ -205,8 +205,8 @@ class _Supervisor:
         self._is_stopping = True
         self._ending.set()
 
-    async def _watch(self, files: SourceFiles) -> None:
-        async for path in files.changes():
+    async def _watch(self) -> None:
+        async for path in changed_files(Path.cwd()):
             log.info("%s has changed; reloading", path)
             self._ending.set()
 
@@ -382,4 +382,6 @@ def run_workers(options: WorkerOptions) -> int:
         raise UsageError(f"--min-processes must be from 0 to --processes ({options.process_count}), got {count_min}")
     if (lowest := min(options.job_count_max, options.memory_mib_max)) < 0:
         raise UsageError(f"--max-jobs and --max-memory must not be negative, got {lowest}")
+    if options.is_reloading:
+        require_watchfiles()
     return asyncio.run(_Supervisor(options).run())

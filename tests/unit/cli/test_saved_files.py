@@ -14,7 +14,7 @@ from quorate.cli.access import Access
 from quorate.cli.envoy import _pem_source
 from quorate.cli.incident import _read_log
 from quorate.cli.users import _read_password
-from quorate.kernel.errors import ConfigError, Refused
+from quorate.kernel.errors import ConfigError, QuorateError, Refused
 from quorate.lab.jobs.results import open_results
 from quorate.node.process.config_file import load_config
 from quorate.node.process.local_configs import prepare_local_configs
@@ -164,12 +164,6 @@ def test_a_password_file_means_the_same_to_nodes_and_commands(tmp_path, logins, 
     assert quorate("cluster", "members", "remove", 2, "--admin-password", f"@{tmp_path}/secret").exit_code == 0
 
 
-def test_a_password_that_was_stored_with_its_mark_still_logs_in(tmp_path, logins):
-    (tmp_path / "secret").write_text("sesame\n", "utf-8-sig")
-    logins.append("\ufeffsesame")
-    assert quorate("cluster", "members", "remove", 2, "--admin-password", f"@{tmp_path}/secret").exit_code == 0
-
-
 @pytest.mark.parametrize("encoding", ["cp1252", "utf-16"])
 def test_a_password_in_another_encoding_is_refused(tmp_path, encoding):
     (path := tmp_path / "secret").write_text("sésame\n", encoding)
@@ -188,8 +182,8 @@ def test_a_new_password_is_the_first_line_of_the_input_with_its_spaces(save):
 
 @pytest.mark.parametrize(
     "save",
-    [*SAVED.values(), lambda text: text.encode("utf-16"), lambda text: b"Zo\xeb\n" + text.encode()],
-    ids=[*SAVED, "UTF-16", "comment in Latin-1"],
+    [*SAVED.values(), lambda text: b"Zo\xeb\n" + text.encode()],
+    ids=[*SAVED, "comment in Latin-1"],
 )
 def test_certificates_and_keys_are_read_and_renewed(tmp_path, save, monkeypatch):
     monkeypatch.setattr(os, "environ", {})
@@ -209,9 +203,10 @@ def test_no_authority_is_lost_in_joined_files_and_der_is_named(tmp_path):
         texts.append((tmp_path / name / "ca.pem").read_text())
     (path := tmp_path / "both.pem").write_bytes(b"".join(map(SAVED["mark"], texts)))
     assert len(client_context("", "", str(path)).get_ca_certs()) == 2
-    path.write_bytes(ssl.PEM_cert_to_DER_cert(texts[0]))
-    with pytest.raises(ConfigError, match=r"both\.pem is not PEM"):
-        client_context("", "", str(path))
+    for data in (ssl.PEM_cert_to_DER_cert(texts[0]), texts[0].encode("utf-16")):
+        path.write_bytes(data)
+        with pytest.raises(ConfigError, match=r"both\.pem is not PEM.*save it as UTF-8, or convert DER"):
+            client_context("", "", str(path))
 
 
 @each_way
@@ -224,8 +219,10 @@ def test_the_results_of_a_campaign_are_kept(tmp_path, save):
         assert (bytes(results.get("a")), results.repairs) == (b"7", [])
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
-def test_a_log_that_powershell_saved_is_read(tmp_path, encoding):
+def test_a_log_that_powershell_saved_is_read_or_refused_with_the_remedy(tmp_path):
     line = '{"time":"2026-01-01T00:00:00","level":"INFO","node":1,"source":"quorate","message":"é"}\r\n'
-    (path := tmp_path / "log").write_text(line * 2, encoding)
+    (path := tmp_path / "log").write_text(line * 2, "utf-8-sig")
     assert [event["message"] for event in _read_log(path)] == ["é", "é"]
+    path.write_text(line, "utf-16")
+    with pytest.raises(QuorateError, match=r"log has no event .* saved as UTF-8"):
+        _read_log(path)

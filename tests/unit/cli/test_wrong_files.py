@@ -1,4 +1,4 @@
-"""A compressed file is read or named, and no binary file is called text in another encoding."""
+"""An import reads a compressed file, and a wrong file is refused with its name."""
 
 import bz2
 import gzip
@@ -12,8 +12,6 @@ from pathlib import Path
 
 import pytest
 
-from quorate.base.runtime import read_text
-from quorate.kernel import decode_text
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.node.backups.node_files import read_snapshot
 from quorate.node.backups.range_backup import _payloads
@@ -57,11 +55,11 @@ def test_import_reads_a_compressed_file_or_pipe_unless_it_is_cut_off(name, tmp_p
         imported(path)
 
 
-@pytest.mark.parametrize("read", [read_text, read_snapshot, lambda path: list(_payloads(path))])
-def test_every_reader_says_what_a_wrong_file_is(read, tmp_path):
-    for name, data in KINDS.items():
+@pytest.mark.parametrize("read", [read_snapshot, lambda path: list(_payloads(path))])
+def test_a_wrong_file_is_refused_with_its_name_and_a_remedy(read, tmp_path):
+    for data in KINDS.values():
         (path := tmp_path / "file").write_bytes(data)
-        with pytest.raises(QuorateError, match=name):
+        with pytest.raises(QuorateError, match=r"file is not .*packed or encrypted"):
             read(path)
 
 
@@ -69,9 +67,9 @@ def test_every_reader_says_what_a_wrong_file_is(read, tmp_path):
     ("data", "cause"),
     [
         (b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n", "append-only"),
-        (gzip.compress(KINDS["tar archive"]), "tar archive"),
-        (random.Random(1).randbytes(999), "binary data"),
-        (LINE + '{"key":"é'.encode()[:-1], "cut off"),
+        (gzip.compress(KINDS["tar archive"]), "line 1"),
+        (random.Random(1).randbytes(999), "not UTF-8"),
+        (LINE + '{"key":"é'.encode()[:-1], "line 2: the file is not UTF-8"),
     ],
     ids=lambda one: one if isinstance(one, str) else "",
 )
@@ -79,7 +77,3 @@ def test_import_names_the_cause(data, cause, tmp_path):
     (path := tmp_path / "file").write_bytes(data)
     with pytest.raises(UsageError, match=cause):
         imported(path)
-
-
-def test_a_password_may_begin_like_a_binary_file():
-    assert decode_text(b"BZh9secret", "file") == "BZh9secret"

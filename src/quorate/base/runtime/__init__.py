@@ -35,7 +35,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.base.runtime.resolver import Resolver, numeric_host
     from quorate.base.runtime.shipped import shared_files
     from quorate.base.runtime.systemd import extend_timeout, report_ready
-    from quorate.base.runtime.text import STANDARD_INPUT, input_lines, read_lines, read_text
+    from quorate.base.runtime.text import STANDARD_INPUT, input_lines, lines_of, read_lines, read_text
     from quorate.base.runtime.tls import (
         client_context,
         loadable_pem,
@@ -73,6 +73,7 @@ __all__ = [
     "is_directory_in_use",
     "keep_from_children",
     "kill_children",
+    "lines_of",
     "loadable_pem",
     "lock_any_directory",
     "lock_directory",

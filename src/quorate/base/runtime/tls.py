@@ -19,7 +19,10 @@ def loadable_pem(file: str) -> Iterator[str]:
     """Yield the path of a PEM file, or of a plain copy if it needs one; `ssl` reads keys only from files."""
     plain = plain_pem(Path(file))
     if b"-----BEGIN " not in plain:
-        raise ConfigError(f"tls: {file} is not PEM: it has no line -----BEGIN; convert DER and PKCS #12 with openssl")
+        raise ConfigError(
+            f"tls: {file} is not PEM: it has no line -----BEGIN; "
+            "save it as UTF-8, or convert DER and PKCS #12 with openssl"
+        )
     if plain == Path(file).read_bytes():
         yield file
         return

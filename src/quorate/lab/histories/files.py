@@ -26,7 +26,7 @@ from quorate.check import (
     model_named,
     refutes,
 )
-from quorate.kernel import BadText, decode_leniently, errors
+from quorate.kernel import BadText, errors
 from quorate.lab.histories.checkers import LEVEL_DEFAULT, LEVEL_MODELS, JudgeOptions, judge_named
 from quorate.lab.histories.detection import detect_format, detect_model
 from quorate.lab.histories.page import findings_page
@@ -79,13 +79,13 @@ def read_history(path: Path, notation: str | None = None) -> History:
 
 
 def _format_of(path: Path) -> str:
-    head = b""
+    head = ""
     # A pipe can be read only once. Errors are reported when the history is read.
     with suppress(OSError):
         if path.is_file():
-            with path.open("rb") as file:
+            with path.open(encoding="utf-8-sig", errors="replace") as file:
                 head = file.read(_HEAD_BYTES)
-    return detect_format(decode_leniently(head).encode()) or _SUFFIXES.get(path.suffix, "jsonl")
+    return detect_format(head.encode()) or _SUFFIXES.get(path.suffix, "jsonl")
 
 
 def _refuse_too_large(path: Path) -> None:

@@ -27,7 +27,6 @@ from quorate.base.runtime import read_formats, real_env, worker
 from quorate.base.runtime.encryption import KeyRing, created, encrypted
 from quorate.kernel import Codec, GroupId, Malformed, NodeId
 from quorate.kernel.errors import Corrupt, UsageError
-from quorate.kernel.file_kinds import describe_binary
 from quorate.node.backups.founding import CHUNK_BYTES
 from quorate.node.backups.repository import Pair
 from quorate.node.process.maintenance import groups_of, owned
@@ -350,8 +349,8 @@ def _read_sections(name: str, opener: Callable[[], IO[bytes]]) -> tuple[Header |
 
     header, sections = None, list[Section]()
     with opener() as file:
-        if (kind := describe_binary(start := file.read(512))) and not start.startswith(b"QRCH"):
-            raise Corrupt(f"{name} is {kind}")
+        if not b"QRCH".startswith(file.read(4)):
+            raise Corrupt(f"{name} is not a snapshot, or its start is damaged; if it is packed or encrypted, undo that")
         size_bytes = file.seek(0, os.SEEK_END)
         file.seek(0)
         while (offset := file.tell()) < size_bytes:

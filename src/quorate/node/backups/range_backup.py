@@ -33,7 +33,6 @@ from quorate.kernel.errors import (
     UsageError,
     WrongType,
 )
-from quorate.kernel.file_kinds import describe_binary
 from quorate.node.store import ARGUMENT_BYTES_MAX, range_calls
 
 Row: TypeAlias = tuple[bytes, int, bytes | None]
@@ -137,10 +136,7 @@ def _payloads(file: Path) -> Iterator[bytes]:
     """Yield the header and the blocks of rows. Raise Corrupt."""
     with file.open("rb") as source:
         if source.read(len(MAGIC)) not in (MAGIC, PAGED_MAGIC):
-            source.seek(0)
-            if (kind := describe_binary(start := source.read(512))) and not start.startswith(b"quorate"):
-                raise Corrupt(f"{file} is {kind}")
-            raise Corrupt(f"{file} was not written by this version of `quorate backup export`")
+            raise Corrupt(f"{file} is not a file of `quorate backup export`; if it is packed or encrypted, undo that")
         crc = 0
         while len(frame := source.read(_FRAME.size)) == _FRAME.size:
             size_bytes, expected = _FRAME.unpack(frame)

@@ -1,6 +1,5 @@
 """Creates a new cluster from a repository, and tests that this works."""
 
-import json
 import secrets
 import time
 from collections.abc import AsyncIterator, Callable, Container, Iterable, Iterator, Sequence
@@ -8,6 +7,7 @@ from contextlib import asynccontextmanager, closing, contextmanager
 from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any
 
 import msgspec
 from msgspec.structs import asdict, replace
@@ -39,6 +39,7 @@ from quorate.node.process.running import serve_real
 from quorate.node.server import (
     Config,
     Joined,
+    Keyspace,
     Listen,
     Replication,
     RoutingRecord,
@@ -206,7 +207,7 @@ def _check_layout(layout: exports.Layout, configs: Sequence[Config]) -> None:
         raise ConfigError(f"all nodes need group_count = {layout.group_count}, and neither join nor audit")
     for name, saved in layout.keyspaces.items():
         if name not in configs[0].keyspaces or configs[0].keyspaces[name].kind != saved.kind:
-            raise ConfigError(f"the backup has another keyspace; declare keyspaces.{name} = {_to_toml(saved)}")
+            raise ConfigError(f"the backup has another keyspace; declare it so:\n{_declaration(name, saved)}")
         claim = routes_of(layout.keyspaces)[name].claim
         if (
             claim not in (None, routes_of(configs[0].keyspaces)[name].claim)
@@ -214,7 +215,7 @@ def _check_layout(layout: exports.Layout, configs: Sequence[Config]) -> None:
         ):
             raise ConfigError(
                 f"keyspaces.{name}: its keys were saved under {claim}, and would not be found there; "
-                f'declare keyspaces.{name} = {_to_toml(saved)}, or set allow_hidden_keys = ["{name}"]'
+                f'set allow_hidden_keys = ["{name}"], or declare it so:\n{_declaration(name, saved)}'
             )
 
 
@@ -268,8 +269,7 @@ def local_configs(
     for node, path in zip(ids.values(), paths, strict=True):
         tables = {key: value for key, value in asdict(layout).items() if value and isinstance(value, dict)}
         lines = [f"group_count = {layout.group_count}", path.read_text(encoding="utf-8").replace("drills = true\n", "")]
-        for name, table in tables.items():
-            lines += [f"[{name}]", *_assignments(table), ""]
+        lines.append(_to_toml(tables))
         write_secret(path, "\n".join([*lines, keys[node].to_toml() if signs else ""]))
     try:
         if postgresql is not None:
@@ -293,14 +293,16 @@ def _require_empty_or_unfinished(directory: Path) -> None:
         path.unlink()
 
 
-def _assignments(table: dict[object, object]) -> list[str]:
-    return [f"{_to_toml(str(key))} = {_to_toml(value)}" for key, value in table.items()]
+def _declaration(name: str, keyspace: Keyspace) -> str:
+    return _to_toml({"keyspaces": {name: keyspace}})
 
 
-def _to_toml(value: object) -> str:
+def _to_toml(tables: dict[str, Any]) -> str:
+    return msgspec.toml.encode(_without_defaults(tables)).decode()
+
+
+def _without_defaults(value: object) -> object:
     if isinstance(value, msgspec.Struct):
         defaults = {field.name: field.default for field in msgspec.structs.fields(value)}
         value = {key: one for key, one in asdict(value).items() if one not in (defaults[key], {})}
-    return (
-        f"{{ {', '.join(_assignments(value))} }}" if isinstance(value, dict) else json.dumps(value, ensure_ascii=False)
-    )
+    return {key: _without_defaults(one) for key, one in value.items()} if isinstance(value, dict) else value

@@ -8,9 +8,11 @@ import json
 import re
 import secrets
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
+
+import msgspec
 
 from quorate.base.env import parse_address
 from quorate.base.runtime import make_certificates, shared_files, write_secret
@@ -195,7 +197,7 @@ def add_postgresql(directory: Path, port: int) -> None:
             raise UsageError(
                 f"in {path}, port {port + shift} serves the embedded tables; give another --postgresql-port"
             )
-        texts[path] = read_text(path) + "".join(_toml_lines({"postgresql": config["postgresql"]}))
+        texts[path] = read_text(path) + "\n" + msgspec.toml.encode({"postgresql": config["postgresql"]}).decode()
     newest = max(configs.values(), key=lambda config: int(config["node"]))
     _certify_postgresql(directory, newest)
     write_secret(directory / "postgresql-password", password)
@@ -317,17 +319,7 @@ def _write_node(directory: Path, config: Table, host: str) -> None:
 
 
 def _write_config(path: Path, config: Table) -> None:
-    write_secret(path, "# See docs/reference/configuration.md.\n" + "".join(_toml_lines(config)))
-
-
-def _toml_lines(table: Table, prefix: str = "") -> Iterator[str]:
-    for name, value in sorted(table.items(), key=lambda item: isinstance(item[1], dict)):
-        key = name if re.fullmatch(r"[\w-]+", name, re.ASCII) else json.dumps(name, ensure_ascii=False)
-        if isinstance(value, dict):
-            yield f"\n[{prefix}{key}]\n"
-            yield from _toml_lines(value, f"{prefix}{key}.")
-        else:
-            yield f"{key} = {json.dumps(value, ensure_ascii=False)}\n"
+    write_secret(path, "# See docs/reference/configuration.md.\n" + msgspec.toml.encode(config).decode())
 
 
 def _write_env(directory: Path, config: Table) -> None:

@@ -17,20 +17,18 @@ next line continues the key. Bytes that are not UTF-8 are objects with `base64`.
 import os
 from base64 import b64decode, b64encode
 from collections.abc import Iterator
-from functools import partial
 from itertools import chain
 from math import inf, isinf
 from typing import Annotated, Any, BinaryIO, Final, Literal, NamedTuple
 
 import msgspec
 
-from quorate.kernel import decode_lines
+from quorate.base.runtime import lines_of
 from quorate.kernel.errors import UsageError
 from quorate.node.store import rdb
 from quorate.node.transfer.pieces import Name, Piece, pieces_of
 
 _VERSION: Final = 1
-_CHUNK_BYTES: Final = 1 << 16
 # A value of the largest size, with an escape for every byte.
 _LINE_BYTES_MAX: Final = 128 << 20
 _Count = Annotated[int, msgspec.Meta(ge=0, le=(1 << 63) - 1)]
@@ -196,20 +194,19 @@ class JsonFile:
         """The part that was read, from 0 to 1."""
         return self._file.tell() / max(1, self._size_bytes)
 
-    def _chunks(self) -> Iterator[bytes]:
-        line_bytes = self._file.seek(0)
-        for chunk in iter(partial(self._file.read, _CHUNK_BYTES), b""):
-            line_bytes = 0 if b"\n" in chunk or b"\r" in chunk else line_bytes + len(chunk)
-            if line_bytes > _LINE_BYTES_MAX:
+    def _lines(self) -> Iterator[str]:
+        self._file.seek(0)
+        for line in lines_of(self._file, self._title, length_max=_LINE_BYTES_MAX + 1):
+            if len(line) > _LINE_BYTES_MAX:
                 raise UsageError(
                     f"{self._title} has a line of more than {_LINE_BYTES_MAX:,} bytes; split it with `more`"
                 )
-            yield chunk
+            yield line
 
     def _items(self) -> Iterator[Piece | EtcdKey]:
         decode, needs_end, line_count = msgspec.json.Decoder(_Line).decode, False, 0
         continued: Piece | None = None
-        for number, text in enumerate(decode_lines(self._chunks(), self._title), 1):
+        for number, text in enumerate(self._lines(), 1):
             if not text.strip():
                 continue
             try:

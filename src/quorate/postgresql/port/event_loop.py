@@ -1,18 +1,11 @@
 """Runs the event loop of the owner or of a relay."""
 
-import asyncio
 import os
 import traceback
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
 from typing import Any, NoReturn
 
-_new_loop: Callable[[], asyncio.AbstractEventLoop]
-try:
-    import uvloop
-except ImportError:
-    _new_loop = asyncio.new_event_loop
-else:
-    _new_loop = uvloop.new_event_loop
+import uvloop
 
 
 def fail(text: str) -> NoReturn:
@@ -24,6 +17,6 @@ def fail(text: str) -> NoReturn:
 def run(work: Coroutine[Any, Any, None]) -> NoReturn:
     """Run a coroutine that returns only by an exception."""
     try:
-        _new_loop().run_until_complete(work)
+        uvloop.new_event_loop().run_until_complete(work)
     finally:
         fail(f"has failed: {traceback.format_exc()}")

@@ -14,6 +14,7 @@ from typing import Any, Final, Protocol, TypeAlias
 
 import msgspec
 
+from quorate.base.common.urls import split_url
 from quorate.client import Database, RemoteExecutor, Transaction, abandon, fork_count
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.kernel.processes import per_process
@@ -117,7 +118,7 @@ class TicketSource(abc.ABC):
 
     def destination(self, db: Database) -> Destination:
         """Return what this process writes into its tickets, given its client. This does not wait for the cluster."""
-        addresses = db._project_cluster.removeprefix("quorate://").rpartition("@")[2]
+        addresses = split_url(db._project_cluster, has_name=False).addresses
         digest = hashlib.blake2b(addresses.encode(), digest_size=6).hexdigest() if addresses else ""
         return Destination(self.name, known_cluster_id(db), digest)
 

@@ -41,13 +41,8 @@ class Signing(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     def to_toml(self) -> str:
         """Return the table."""
-        lines = ["[signing]"]
-        for name, value in msgspec.structs.asdict(self).items():
-            if isinstance(value, dict):
-                lines += [f'{name}.{node} = "{text}"' for node, text in value.items()]
-            elif value:
-                lines.append(f'{name} = "{value}"')
-        return "\n".join(lines) + "\n"
+        table = {name: value for name, value in msgspec.structs.asdict(self).items() if value}
+        return msgspec.toml.encode({"signing": table}).decode()
 
     @property
     def fingerprint(self) -> str:
