@@ -18,11 +18,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 from benchmarks.writers import _Postgres
+from quorate.base.system.operating_system import processor_s
 from quorate.kernel import NodeId
 from quorate.lab.bench.comparison import start_cluster
 from quorate.lab.processes.supervisor import descendants
 from quorate.lab.systems.process_system import StartedSystem
-from quorate.operating_system import processor_s
 
 _DELAY = "median ms from commit to start"
 # The task, the number of tasks, those in each transaction, and the pause after it.

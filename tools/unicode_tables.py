@@ -12,7 +12,7 @@ from pathlib import Path
 
 import msgspec
 
-TARGET = Path(__file__).parents[1] / "src/quorate/base/sqlvalues/unicode.tables"
+TARGET = Path(__file__).parents[1] / "src/quorate/sqlbase/values/unicode.tables"
 ICU = ctypes.CDLL("libicui18n.so.72")
 BUFFER = ctypes.create_string_buffer(512)
 # By ICU's numbers. letters.py explains the letters.

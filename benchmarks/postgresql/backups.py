@@ -25,11 +25,11 @@ import psycopg
 
 from benchmarks.postgresql.distant_bucket import SECRET, USER, Bucket, distant_bucket
 from quorate.base.runtime.encryption import add_key
+from quorate.base.system.operating_system import core_count
 from quorate.cli.access import Access
 from quorate.kernel.errors import Corrupt, Unreachable
 from quorate.lab.processes import free_address, program
 from quorate.node.backups.compression import LEVEL
-from quorate.operating_system import core_count
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.server import Server
 from quorate.postgresql.versions import find_versions

@@ -19,9 +19,9 @@ import psycopg
 from psycopg.conninfo import make_conninfo
 
 from benchmarks.postgresql.servers import HOST, Cluster, Route, wait_for
+from quorate.base.system.operating_system import is_port_taken
 from quorate.kernel import errors
 from quorate.lab.processes import free_address
-from quorate.operating_system import is_port_taken
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.versions import find_versions, require_runnable
 

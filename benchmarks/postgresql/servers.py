@@ -16,12 +16,12 @@ from psycopg.conninfo import make_conninfo
 
 from quorate.base.common.backend import PostgresqlInfo
 from quorate.base.env import Address, parse_address
+from quorate.base.system.operating_system import is_port_taken
 from quorate.cli.access import Access
 from quorate.kernel import NodeId, errors
 from quorate.lab.processes import Children, free_address
 from quorate.node.process import provisioning
 from quorate.node.process.config_file import load_config
-from quorate.operating_system import is_port_taken
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.server import Server, remove_shared_memory
 from quorate.postgresql.session import OPERATOR_ROLE, Login, Session, password_of

@@ -12,15 +12,8 @@ PACKAGE = HERE.parents[1] / "src" / "quorate"
 
 LEFT_OUT = {
     *("node", "protocols", "postgresql/imports", "postgresql/port", "postgresql/supervisor"),
-    *("django/postgresql", "check", "lab"),
-    *("races/kinds", "races/outside", "races/search", "races/threaded", "races/trial"),
-}
-# Of the embedded tables, only the parser is here, with which the race finder reads statements.
-SQL_PARTS = {
-    *("__init__", "typed", "typed/__init__", "typed/routines", "typed/routines/__init__", "typed/routines/model"),
-    *("typed/schema", "typed/schema/__init__", "typed/schema/model", "typed/schema/texts"),
-    *("typed/bit_strings", "typed/nodes", "typed/parser", "typed/plain_statements", "typed/quotes", "typed/relations"),
-    *("typed/strict_rules", "typed/syntax", "typed/term_parser", "typed/tree_search"),
+    *("django/postgresql", "sql", "check", "lab"),
+    *("races/cluster", "races/kinds", "races/outside", "races/search", "races/threaded", "races/trial"),
 }
 # Of the command line, only `worker` must run in the environment of the application.
 COMMAND_FILES = {"__init__", "app", "console", "output", "verdicts", "worker"}
@@ -35,8 +28,6 @@ PLACEHOLDER = """raise ModuleNotFoundError(
 
 def is_left_out(part: Path) -> bool:
     """Return whether the wheel lacks a package, or a module without its suffix."""
-    if len(part.parts) > 1 and part.parts[0] == "sql":
-        return part.relative_to("sql").as_posix() not in SQL_PARTS
     return part.as_posix() in LEFT_OUT or (part.parent.name == "cli" and part.name not in COMMAND_FILES)
 
 
@@ -56,8 +47,6 @@ def select(folder: Path, scratch: Path) -> Iterator[tuple[Path, Path]]:
             yield from select(source, scratch)
         elif path == Path("__main__.py"):
             yield HERE / "main.py", path
-        elif path == Path("sql/__init__.py"):
-            yield HERE / "sql.py", path
         else:
             yield source, path
 

@@ -9,10 +9,10 @@ import pytest
 from quorate.client import Connection, RemoteExecutor
 from quorate.kernel import seconds
 from quorate.kernel.errors import QuorateError
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD, SimCluster
 from quorate.node.doors.access import passwords
 from quorate.node.server import Keyspace
 from quorate.node.server.config.schema import Access
+from quorate.races.cluster.cluster import ADMIN_PASSWORD, SimCluster
 from quorate.services import Client
 from quorate.sim import World, make_env
 

@@ -7,8 +7,8 @@ from typing import NamedTuple
 import pytest
 from msgspec.structs import replace
 
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.server.config.schema import Limits
+from quorate.races.cluster.cluster import SimCluster
 
 pytestmark = pytest.mark.slow
 WEB = "health/service/web"

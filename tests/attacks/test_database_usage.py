@@ -5,10 +5,10 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import Head, Layout
 from quorate.kernel.errors import DiskFull
 from quorate.node.server import database_usage
 from quorate.node.server.config.quotas import Quotas
+from quorate.sqlbase.core import Head, Layout
 from tests.attacks.conftest import Site
 
 

@@ -5,10 +5,10 @@ import contextlib
 
 import pytest
 
-from quorate.base.sqlcore import Changes, Layout, messages
 from quorate.kernel.errors import Denied, Refused
 from quorate.services.sql_activity import ListedDatabase, end_sql_transaction, sql_activity_of
 from quorate.sql.databases.store import store_of
+from quorate.sqlbase.core import Changes, Layout, messages
 from tests.attacks.test_console import ask
 
 

@@ -9,9 +9,9 @@ import pytest
 from quorate.client import Database, KeyChange, RemoteExecutor
 from quorate.kernel import Duration, GroupId, NodeId, marks, seconds
 from quorate.kernel.errors import ConnectionLost, DiskFull, Refused
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.server import Storage
 from quorate.node.store import place_of
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import World
 from quorate.sim.env import make_env
 

@@ -10,8 +10,8 @@ import pytest
 from quorate.client import Database, LocalExecutor
 from quorate.kernel import seconds
 from quorate.kernel.errors import Refused
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.server import Keyspace, Placement, Replication, Storage
+from quorate.races.cluster.cluster import SimCluster
 from quorate.services import Client
 from quorate.sim import World, make_env
 from tests.contract import database_calls

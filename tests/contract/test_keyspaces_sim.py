@@ -10,8 +10,8 @@ from msgspec.structs import replace
 from quorate.client import Connection, Database, RemoteExecutor
 from quorate.kernel import Duration, NodeId, seconds
 from quorate.kernel.errors import DefiniteError, OperationError, QuorateError, UsageError
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.server import Keyspace, Replication, Storage
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import World
 from quorate.sim.env import make_env
 

@@ -7,10 +7,10 @@ import pytest
 from quorate.kernel import seconds
 from quorate.kernel.errors import ConfigError, Refused, UsageError
 from quorate.lab.campaigns import SimOptions, check_design, run_one
-from quorate.lab.simulated import SimCluster
 from quorate.node.server import Storage
 from quorate.node.server.config import load
 from quorate.protocols.ordering import DESIGNS, Design
+from quorate.races.cluster import SimCluster
 from quorate.sim import ProgramFailed, World, make_env
 
 pytestmark = pytest.mark.slow

@@ -11,8 +11,8 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 HASH_BYTES = 16 << 20
 HOLES = """
-from quorate.allocator import return_free_pages
-from quorate.operating_system import resident_bytes
+from quorate.base.system.allocator import return_free_pages
+from quorate.base.system.operating_system import resident_bytes
 blocks = [b"x" * size for _ in range(400) for size in (100_000, 1_000)]
 del blocks[::2]
 before_bytes = resident_bytes()

@@ -12,9 +12,9 @@ import redis
 
 import quorate.sql
 import quorate.sync
-from quorate.base.sqlcore import BLOCK_BYTES, Layout, page_name
 from quorate.sql.databases import disk_cache
 from quorate.sql.databases.disk_cache import DiskCache
+from quorate.sqlbase.core import BLOCK_BYTES, Layout, page_name
 from tests.contract.conftest import ADMIN_PASSWORD
 from tests.unit.sql.test_reads import Reader, fill, table
 

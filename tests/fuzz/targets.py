@@ -24,9 +24,6 @@ import h2.events
 import h2.exceptions
 import msgspec
 
-from quorate.base.sqlcore import POSTGRESQL, SQLITE, TYPED_SOURCE, lex, split_script
-from quorate.base.sqlvalues.forms import form_of
-from quorate.base.sqlvalues.library import IMPLEMENTATIONS
 from quorate.check import BadHistory, History
 from quorate.check.formats import format_edn, parse_edn, read_etcd_log, read_jepsen, read_jepsen_json
 from quorate.kernel import GroupId, LogIndex, NodeId
@@ -44,7 +41,10 @@ from quorate.node.store import Command, KeyValueStore, MemoryBase, ReplyError, e
 from quorate.node.store.state.checkpoint_format import Meta, encode_meta
 from quorate.node.transfer.importer import open_file
 from quorate.services import Catalog
-from quorate.sql.typed.plain_statements import plain_statements
+from quorate.sqlbase.core import POSTGRESQL, SQLITE, TYPED_SOURCE, lex, split_script
+from quorate.sqlbase.syntax.plain_statements import plain_statements
+from quorate.sqlbase.values.forms import form_of
+from quorate.sqlbase.values.library import IMPLEMENTATIONS
 from tests.costs import assert_linear, assert_within
 from tests.fuzz import postgresql_port
 from tests.fuzz.rdb_samples import JSON_LINES, RDB_FILE, VALUES
@@ -506,8 +506,13 @@ MODULES = {
     "json-gateway": ("node.doors.etcd.gateway", "node.doors.etcd.codec", "node.doors.http.framing", "h11"),
     "edn": ("check.formats",),
     "histories": ("check.formats", "check.history"),
-    "sql-text": ("base.sqlcore.lexer", "base.sqlcore.statement_ends", "sql.typed.plain_statements", "sql.typed.quotes"),
-    "sql-documents": ("base.sqlvalues",),
+    "sql-text": (
+        "sqlbase.core.lexer",
+        "sqlbase.core.statement_ends",
+        "sqlbase.syntax.plain_statements",
+        "sqlbase.syntax.quotes",
+    ),
+    "sql-documents": ("sqlbase.values",),
     "postgresql-port": ("postgresql.port.messages", "postgresql.port.opening", "postgresql.port.link"),
     "rdb": ("node.store.rdb", "node.transfer.rdb_files", "node.transfer.pieces"),
     "restore": ("node.store.rdb", "node.store.commands.dumps"),

@@ -7,12 +7,12 @@ import sqlite3
 import pytest
 
 import quorate.sync
-from quorate.base.sqlvalues import FORMS, SqlType
 from quorate.sim.postgres.backend import message
 from quorate.sql.typed.type_oids import numbers_of
 from quorate.sql.typed.wire.binary_values import binary_form
 from quorate.sql.typed.wire.copy_statements import parse_copy
 from quorate.sql.typed.wire.values import WireColumn, row_reader, row_writer
+from quorate.sqlbase.values import FORMS, SqlType
 from tests.contract.port.test_messages import COPIES, DESCRIBED, SCHEMA, SIMPLE, VALUES, parts
 from tests.contract.port.wire import (
     COPY_DONE,

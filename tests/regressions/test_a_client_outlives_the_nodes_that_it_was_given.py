@@ -7,7 +7,7 @@ import pytest
 from quorate.client import Database, RemoteExecutor
 from quorate.kernel import Duration, seconds
 from quorate.kernel.errors import Unreachable
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD, PEER_PORT, REDIS_PORT, SimCluster
+from quorate.races.cluster.cluster import ADMIN_PASSWORD, PEER_PORT, REDIS_PORT, SimCluster
 from quorate.sim import World
 from quorate.sim.env import make_env
 

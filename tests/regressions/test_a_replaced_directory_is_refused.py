@@ -3,8 +3,8 @@
 import pytest
 
 from quorate.kernel import seconds
-from quorate.lab.simulated import SimCluster
-from quorate.lab.simulated.cluster import SimClient
+from quorate.races.cluster import SimCluster
+from quorate.races.cluster.cluster import SimClient
 from quorate.sim import World
 from quorate.sim.env import make_env
 

@@ -1,9 +1,9 @@
 """Groups of one node share the end of a turn; while they have no leader they must not ask for the next one in turns."""
 
 from quorate.kernel import seconds
-from quorate.lab.simulated import SimCluster
 from quorate.node.replication import Group
 from quorate.node.store import Answer, Command
+from quorate.races.cluster import SimCluster
 from quorate.sim import World
 
 

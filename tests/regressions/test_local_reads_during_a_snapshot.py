@@ -6,7 +6,7 @@ import pytest
 
 from quorate.client import Connection
 from quorate.kernel.errors import Unreachable
-from quorate.lab.simulated import SimCluster
+from quorate.races.cluster import SimCluster
 from quorate.sim import World, make_env
 
 

@@ -11,8 +11,8 @@ import pytest
 from quorate.client import Database, RemoteExecutor
 from quorate.kernel import Duration, NodeId, seconds
 from quorate.kernel.errors import DiskFull
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.server import Storage
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import World
 from quorate.sim.env import make_env
 

@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from quorate.base.sqlcore import Layout, decode
 from quorate.sql.undo.databases import CopyOrigin
+from quorate.sqlbase.core import Layout, decode
 
 
 def test_it_keeps_its_name_and_fields():

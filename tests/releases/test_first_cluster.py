@@ -6,13 +6,13 @@ import random
 import pytest
 
 from quorate.kernel import seconds
-from quorate.lab.simulated import cluster as simulated
 from quorate.node.replication import STAMP, group
 from quorate.node.server import Node, Storage
 from quorate.node.server.formats import Formats
 from quorate.node.store import BATCHES, OK, Answer, Batch, Command, FirstRelease
 from quorate.node.store.state.checkpoint_format import decode_meta
 from quorate.protocols.ordering import Propose
+from quorate.races.cluster import cluster as simulated
 from quorate.sim import World
 from tests.releases import workload
 

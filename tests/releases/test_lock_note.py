@@ -2,8 +2,8 @@
 
 from pathlib import Path
 
-from quorate.base.sqlcore import Layout, decode
 from quorate.sql.concurrent.pinned_sessions import LockNote
+from quorate.sqlbase.core import Layout, decode
 
 
 def test_a_note_of_format_1_is_read():

@@ -4,9 +4,9 @@ import sqlite3
 
 import pytest
 
-from quorate.base.sqlcore import formats
-from quorate.base.sqlvalues import SIGNATURES
 from quorate.cli.cluster import _versions
+from quorate.sqlbase.core import formats
+from quorate.sqlbase.values import SIGNATURES
 from tests.contract.conftest import make_cluster  # noqa: F401  (a fixture)
 from tests.releases.trees import FOURTH, ROOT, run_python, source_tree
 from tests.unit.sql.test_typed_schemas import db, site  # noqa: F401  (fixtures)
@@ -30,13 +30,13 @@ assert untyped.execute("SELECT * FROM quorate_tickets").fetchall() == []
 call_command("quorate_upgrade")
 """
 LEFT_OPEN = """
-import logging, sys, time, quorate.shutdown, quorate.sync
+import logging, sys, time, quorate.base.system.shutdown, quorate.sync
 logging.basicConfig(stream=sys.stdout, level=logging.CRITICAL)
 def wait_for_the_node():
     while not db._inner.node.failed.done():
         time.sleep(0.05)
     print("noticed")
-quorate.shutdown.closers.append(wait_for_the_node)
+quorate.base.system.shutdown.closers.append(wait_for_the_node)
 db = quorate.sync.open(":memory:")
 """
 ADD_LABEL = """

@@ -18,10 +18,10 @@ import quorate
 import quorate.sql
 import quorate.sync
 from quorate.base.runtime import free_address
-from quorate.base.sqlcore import Layout, Record, decode
 from quorate.client import Rollout
 from quorate.kernel import seconds
 from quorate.lab.processes import Children
+from quorate.sqlbase.core import Layout, Record, decode
 from tests.releases import sql_client
 from tests.releases.trees import FIFTH, FOURTH, HERE, ROOT, SIXTH, THIRD, environment_of, run_python, source_tree
 from tests.timing import expect_in_time

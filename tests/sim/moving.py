@@ -5,8 +5,8 @@ import contextlib
 
 from quorate.client import Connection, RemoteExecutor, move_keys
 from quorate.kernel import seconds
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD, SimCluster
 from quorate.node.server import Keyspace, Placement, Storage, Timing
+from quorate.races.cluster.cluster import ADMIN_PASSWORD, SimCluster
 from quorate.services import Client
 from quorate.sim import make_env
 

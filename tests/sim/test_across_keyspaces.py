@@ -7,8 +7,8 @@ import pytest
 from quorate.client import Connection, Database, LocalExecutor
 from quorate.kernel import seconds
 from quorate.kernel.errors import Denied, QuorateError, Refused
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD, PEER_PORT, REDIS_PORT, SimCluster
 from quorate.node.server import Keyspace, Placement
+from quorate.races.cluster.cluster import ADMIN_PASSWORD, PEER_PORT, REDIS_PORT, SimCluster
 from quorate.sim import World, make_env
 from tests.contract.test_database_contract import STORAGE
 from tests.sim.test_ranges import simulated

@@ -13,12 +13,12 @@ from quorate.cli.app import app
 from quorate.client import Database, RemoteExecutor
 from quorate.kernel import seconds
 from quorate.kernel.errors import ConfigError, Refused, TooLarge, UsageError
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.replication import STAMP, Kind
 from quorate.node.server import Config, Keyspace, Signing, Storage
 from quorate.node.server.audit.state import AuditState
 from quorate.node.server.config.loader import check, load
 from quorate.protocols.ordering import Propose
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import World, make_env
 
 KEYS = Signing.dealt((1, 2, 3, 4), b"simulated")

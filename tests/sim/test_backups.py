@@ -13,7 +13,6 @@ from msgspec.structs import replace
 from quorate.client import RangeKeyspace, RemoteExecutor
 from quorate.kernel import NodeId, seconds
 from quorate.kernel.errors import Conflict, Corrupt, Fenced, HistoryCollected, Refused, Unreachable, UsageError
-from quorate.lab.simulated import SimCluster
 from quorate.node.backups import Archiver, Repository, Timeline, archiver, images, range_backup
 from quorate.node.backups.joining import member_addresses
 from quorate.node.backups.pruning import remove_before
@@ -24,6 +23,7 @@ from quorate.node.server import SYSTEM_DB, Keyspace, Placement, Replication, exp
 from quorate.node.server.ranges import retention
 from quorate.node.storage import MemoryBase
 from quorate.node.store import Command
+from quorate.races.cluster import SimCluster
 from quorate.sim import World, make_env
 
 pytestmark = pytest.mark.slow

@@ -9,7 +9,7 @@ import pytest
 
 from quorate.client import Lock, Transaction
 from quorate.kernel.errors import LeaseLost, OperationError, Refused
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services.barriers import PARTY_COUNT_MAX, Barrier
 from quorate.sim import World
 from tests.searches import search, sized

@@ -3,9 +3,9 @@
 import pytest
 
 from quorate.kernel import milliseconds, seconds
-from quorate.lab.simulated import SimCluster
 from quorate.node.server import Storage
 from quorate.node.store import OK, Answer, Command
+from quorate.races.cluster import SimCluster
 from quorate.sim import DiskPolicy, World
 
 WRITE_COUNT = 100

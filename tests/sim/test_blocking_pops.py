@@ -6,8 +6,8 @@ import pytest
 
 from quorate.client import RemoteExecutor
 from quorate.kernel import Duration, NodeId, marks, seconds
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.server import Storage
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import World
 from quorate.sim.env import make_env
 

@@ -9,13 +9,13 @@ import pytest
 from quorate.client import Connection
 from quorate.kernel import marks, milliseconds, seconds
 from quorate.kernel.errors import OperationError
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.doors.http.health import probe
 from quorate.node.replication import log_holds, snapshots
 from quorate.node.server import Keyspace, Placement, Replication, Storage, catch_up, checkpoints, raft_part
 from quorate.node.server.leaderless import part as leaderless_part
 from quorate.node.server.ranges import transfers
 from quorate.node.store import Command
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import LinkPolicy, World, make_env
 from tests.searches import search
 

@@ -10,7 +10,6 @@ import pytest
 from quorate.base.runtime import lock_directory, worker
 from quorate.kernel import NodeId
 from quorate.kernel.errors import Refused, UsageError
-from quorate.lab.simulated import SimCluster
 from quorate.node.backups import Repository, back_up_stopped
 from quorate.node.backups.backup_run import BackupRun
 from quorate.node.backups.range_backup import write_rows
@@ -22,6 +21,7 @@ from quorate.node.server.ranges.gateway import Gateway
 from quorate.node.server.ranges.joint import JointCommit
 from quorate.node.storage import DiskBase, LMDBBase, MemoryBase, restore_chunks
 from quorate.node.store import Command, place_of
+from quorate.races.cluster import SimCluster
 from tests.searches import search, sized
 from tests.sim import test_disasters as disasters
 from tests.sim.test_backups import Memory, simulated

@@ -14,8 +14,8 @@ from quorate.api.blocking import sockets
 from quorate.api.blocking.bridge import Loop
 from quorate.kernel import seconds
 from quorate.kernel.errors import Conflict, DefiniteError, IndefiniteError, Unreachable, UsageError
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.server import Keyspace, Placement, Replication
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import World
 from tests.direct_calls import is_direct, warm_up
 from tests.searches import search

@@ -14,7 +14,6 @@ from quorate.base.runtime import lock_directory, worker
 from quorate.client import Connection
 from quorate.kernel import seconds
 from quorate.kernel.errors import DefiniteError, Unreachable, UsageError
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD, PEER_PORT, SimCluster
 from quorate.node.backups import backup
 from quorate.node.doors.http.server import HttpServer
 from quorate.node.process import maintenance
@@ -25,6 +24,7 @@ from quorate.node.storage import DiskBase, LMDBBase, MemoryBase, inspect_lmdb
 from quorate.protocols.multipaxos.messages import Voted
 from quorate.protocols.ordering import COMMAND, DESIGNS, EMPTY, Design, Entry, Propose
 from quorate.protocols.pbft.messages import Stored
+from quorate.races.cluster.cluster import ADMIN_PASSWORD, PEER_PORT, SimCluster
 from quorate.sim import World, make_env
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

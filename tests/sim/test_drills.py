@@ -12,7 +12,7 @@ from quorate.base.common.queue_messages import HEADER_PREFIX
 from quorate.client import Connection
 from quorate.kernel import seconds
 from quorate.lab.show.stage import outcome
-from quorate.lab.simulated import SimCluster
+from quorate.races.cluster import SimCluster
 from quorate.sim import World, make_env
 
 

@@ -9,10 +9,10 @@ import pytest
 
 from quorate.client import Connection
 from quorate.kernel.errors import ConfigError, QuorateError
-from quorate.lab.simulated import Fleet, SimCluster
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD
 from quorate.node.server.config.loader import load, to_keyspaces
 from quorate.node.store import keys_in_order
+from quorate.races.cluster import Fleet, SimCluster
+from quorate.races.cluster.cluster import ADMIN_PASSWORD
 from quorate.sim import World, make_env
 
 pytestmark = pytest.mark.slow

@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from quorate.kernel import seconds
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.server import Keyspace, Placement, Replication
 from quorate.node.storage import WriteAheadLog
 from quorate.protocols.ordering import DESIGNS, Design
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import World, make_env
 from quorate.sim.running import running_incarnation
 from tests.searches import search

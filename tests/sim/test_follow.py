@@ -7,7 +7,7 @@ import pytest
 from quorate.client import Database, Item, RemoteExecutor
 from quorate.kernel import SECOND, Duration, seconds
 from quorate.kernel.errors import QuorateError
-from quorate.lab.simulated.cluster import SimCluster
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import World
 from quorate.sim.env import make_env
 from tests.searches import search

@@ -11,13 +11,13 @@ from quorate.base.runtime import lock_directory, read_formats, write_identity
 from quorate.client import RemoteExecutor
 from quorate.kernel import FORMAT, RequestKey, seconds
 from quorate.kernel.errors import ForeignData, Refused
-from quorate.lab.simulated import cluster as simulated
 from quorate.node.replication import Links, Versions
 from quorate.node.server import Node
 from quorate.node.server.formats import Formats
 from quorate.node.server.raft_recovery import SYSTEM_DB, open_state
 from quorate.node.store import COMMANDS, RAISE_FORMAT, Command, MemoryBase
 from quorate.node.store.command import command
+from quorate.races.cluster import cluster as simulated
 from quorate.sim import World, make_env
 
 

@@ -9,10 +9,10 @@ from quorate.client import Connection, RemoteExecutor
 from quorate.client.identity import ClusterIdentity
 from quorate.kernel import milliseconds, seconds
 from quorate.kernel.errors import ConnectionLost, ForeignData, Unreachable
-from quorate.lab.simulated import SimCluster
 from quorate.node.replication import Origin
 from quorate.node.server.founding import _read_founding
 from quorate.node.storage import MemoryDisk, replace_all
+from quorate.races.cluster import SimCluster
 from quorate.sim import Atlas, FaultSchedule, Mix, Nemesis, World, make_env
 from tests.searches import search
 

@@ -10,9 +10,9 @@ from quorate.client import Connection
 from quorate.clocks import HybridStamp
 from quorate.kernel import Duration, NodeId
 from quorate.kernel.errors import QuorateError
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD, SimCluster
 from quorate.node.server import Keyspace, Replication
 from quorate.protocols.leaderless import Put, rule_named
+from quorate.races.cluster.cluster import ADMIN_PASSWORD, SimCluster
 from quorate.sim import World
 from quorate.sim.env import make_env
 

@@ -15,9 +15,9 @@ import pytest
 from quorate.client import Database, Keyspace, RemoteExecutor
 from quorate.kernel import Duration, milliseconds, seconds
 from quorate.kernel.errors import DefiniteError, OperationError
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.server import Keyspace as Declared
 from quorate.node.server import Replication, Storage
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import DiskPolicy, World
 from quorate.sim.env import make_env
 

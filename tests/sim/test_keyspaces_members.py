@@ -10,9 +10,9 @@ import pytest
 from quorate.client import Connection, Database, Keyspace, RemoteExecutor
 from quorate.kernel import Duration, NodeId, seconds
 from quorate.kernel.errors import OperationError, QuorateError
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD, PEER_PORT, REDIS_PORT, SimCluster
 from quorate.node.server import Keyspace as Declared
 from quorate.node.server import Replication, Storage
+from quorate.races.cluster.cluster import ADMIN_PASSWORD, PEER_PORT, REDIS_PORT, SimCluster
 from quorate.sim import World
 from quorate.sim.env import make_env
 from tests.searches import search

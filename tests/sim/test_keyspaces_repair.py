@@ -10,8 +10,8 @@ import pytest
 from quorate.client import Connection
 from quorate.kernel import Duration, NodeId
 from quorate.kernel.errors import QuorateError
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD, SimCluster
 from quorate.node.server import Keyspace, Replication
+from quorate.races.cluster.cluster import ADMIN_PASSWORD, SimCluster
 from quorate.sim import World
 from quorate.sim.env import make_env
 

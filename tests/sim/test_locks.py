@@ -10,7 +10,7 @@ from quorate.base.env import Env
 from quorate.client import Database, LocalExecutor, RemoteExecutor
 from quorate.kernel import SECOND, Duration, NodeId
 from quorate.kernel.errors import Conflict, Fenced, LeaseLost, QuorateError
-from quorate.lab.simulated import Fleet, SimCluster
+from quorate.races.cluster import Fleet, SimCluster
 from quorate.services import Client
 from quorate.sim import Host, World
 from quorate.sim.env import make_env

@@ -9,10 +9,10 @@ import pytest
 from quorate.client import Connection
 from quorate.kernel import marks, seconds
 from quorate.kernel.errors import OperationError
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.server import formats, long_commands, raft_recovery
 from quorate.node.store import Limits
 from quorate.node.store.state import slices
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import World, make_env
 from tests.searches import search
 from tests.sim.test_blocking_pops import SMALL

@@ -8,13 +8,13 @@ import pytest
 from quorate.client import Connection
 from quorate.kernel import Malformed, seconds
 from quorate.kernel.errors import Refused, TooLarge
-from quorate.lab.simulated import cluster as simulated
 from quorate.node.replication import FrameReader, frame
 from quorate.node.replication.requests import packed
 from quorate.node.server import Keyspace, Node, Placement, Storage, Timing
 from quorate.node.server.raft_part import VOCABULARY
 from quorate.node.server.raft_recovery import open_state
 from quorate.node.store import Command, Limits, MemoryBase
+from quorate.races.cluster import cluster as simulated
 from quorate.sim import LinkPolicy, World, make_env
 
 pytestmark = pytest.mark.slow

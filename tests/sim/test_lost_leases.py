@@ -6,7 +6,7 @@ import contextlib
 import pytest
 
 from quorate.kernel.errors import LeaseLost
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.sim import World
 
 pytestmark = pytest.mark.slow

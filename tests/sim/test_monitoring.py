@@ -14,11 +14,11 @@ from quorate.client.wire import Connection
 from quorate.kernel import seconds
 from quorate.kernel.errors import OperationError
 from quorate.lab.show.stage import outcome
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.doors.http import HttpConfig, HttpRequest, HttpServer, render_metrics
 from quorate.node.doors.http.metric_names import HELP
 from quorate.node.server import Keyspace
 from quorate.node.server.problems import severity_of
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import World, make_env
 
 ROOT = Path(__file__).parents[2]

@@ -7,10 +7,10 @@ import pytest
 
 from quorate.kernel import LogIndex, marks
 from quorate.kernel.errors import ConfigError, Refused, Unreachable
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD
 from quorate.node.server import Config, Index, check_keyspaces
 from quorate.node.server.moves import copier, mover
 from quorate.node.store import OK, Command, KeyValueStore, Limits, MemoryBase, moves
+from quorate.races.cluster.cluster import ADMIN_PASSWORD
 from quorate.sim import World
 from tests.sim.moving import Moving, shop
 

@@ -11,12 +11,12 @@ from quorate.kernel.errors import ConfigError, QuorateError
 from quorate.lab.campaigns import SimOptions, run_one
 from quorate.lab.compare import CompareOptions, compare_designs, run_plan
 from quorate.lab.compare.card import run_here
-from quorate.lab.simulated import SimCluster
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD, PEER_PORT
 from quorate.node.server import Keyspace, Replication, load
 from quorate.protocols import leaderless as ll
 from quorate.protocols.multi_leader import Changes, Have, MultiLeader
 from quorate.protocols.multi_leader.core import MESSAGE_BYTES, WINDOW_BYTES
+from quorate.races.cluster import SimCluster
+from quorate.races.cluster.cluster import ADMIN_PASSWORD, PEER_PORT
 from quorate.sim import ProgramFailed, World, make_env
 
 pytestmark = pytest.mark.slow

@@ -13,13 +13,13 @@ from quorate.check import Event, History, check
 from quorate.client import Connection, RemoteExecutor
 from quorate.kernel import marks, seconds
 from quorate.kernel.errors import DefiniteError, DiskFull, LeaseLost, OperationError, Refused, TooLarge
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD, SimCluster
 from quorate.node.replication import held
 from quorate.node.server import early_renewals, formats, long_commands, parked_writes, raft_recovery
 from quorate.node.store import Limits
 from quorate.node.store.parking.parking import Parking
 from quorate.node.store.state import slices
 from quorate.node.store.state.space import Space
+from quorate.races.cluster.cluster import ADMIN_PASSWORD, SimCluster
 from quorate.services import Client
 from quorate.sim import World, make_env
 from tests.searches import search

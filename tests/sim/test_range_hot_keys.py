@@ -19,12 +19,12 @@ from quorate.kernel.errors import (
     Unreachable,
     WrongType,
 )
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD
 from quorate.node.server.ranges.claims import Claims
 from quorate.node.server.ranges.gateway import Gateway
 from quorate.node.server.ranges.replica import RangeReplica
 from quorate.node.store import Answer, Command, Limits, ReplyError, range_calls
 from quorate.protocols.transactions import DONE, KEY_BYTES_MAX, STRING, Claim, Commit, Keys
+from quorate.races.cluster.cluster import ADMIN_PASSWORD
 from tests.searches import search
 from tests.sim.test_joint_commits import require_nothing_left
 from tests.sim.test_ranges import add, simulated

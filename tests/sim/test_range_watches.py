@@ -7,12 +7,12 @@ import pytest
 
 from quorate.client import Connection
 from quorate.kernel.errors import Unreachable
-from quorate.lab.simulated.cluster import PEER_PORT, REDIS_PORT
 from quorate.node.server import Move
 from quorate.node.server.ranges import feed
 from quorate.node.server.ranges.subscription import _Stretch
 from quorate.protocols.transactions import RESERVED, Commit, Keys
 from quorate.protocols.transactions.versions import Versions
+from quorate.races.cluster.cluster import PEER_PORT, REDIS_PORT
 from tests.searches import search
 from tests.sim.test_ranges import simulated
 

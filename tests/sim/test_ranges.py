@@ -28,9 +28,9 @@ from quorate.kernel.errors import (
 )
 from quorate.lab.campaigns.options import SimOptions
 from quorate.lab.campaigns.ranges import run_ranges
-from quorate.lab.simulated.cluster import PEER_PORT, REDIS_PORT, SimCluster
 from quorate.node.server import Keyspace, Move, Placement, Storage
 from quorate.protocols.transactions import END, Check, Commit, Commits, Get, Keys, Scan, Votes, make_id
+from quorate.races.cluster.cluster import PEER_PORT, REDIS_PORT, SimCluster
 from quorate.sim import World, make_env
 
 

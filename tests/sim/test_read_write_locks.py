@@ -7,8 +7,8 @@ import random
 import pytest
 
 from quorate.kernel.errors import Conflict, Fenced, LeaseLost, LockCycle, OperationError, Refused
-from quorate.lab.simulated import Fleet
 from quorate.node.server import Keyspace, Placement
+from quorate.races.cluster import Fleet
 from quorate.services import read_write_locks
 from quorate.services.read_write_locks import ReadLock, WriteLock
 from quorate.sim import World

@@ -10,9 +10,9 @@ import pytest
 from quorate.client import Connection, RemoteExecutor, Rollout
 from quorate.kernel import seconds
 from quorate.kernel.errors import ConfigError, QuorateError, Refused, TimedOut, Unreachable
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.process.lifecycle import Lifecycle
 from quorate.node.server import RELOADABLE, Config, Keyspace
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import World, make_env
 
 pytestmark = pytest.mark.slow

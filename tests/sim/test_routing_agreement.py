@@ -8,8 +8,8 @@ from msgspec.structs import replace
 from quorate.client import Connection, RemoteExecutor, Rollout
 from quorate.kernel import seconds
 from quorate.kernel.errors import ConfigError, QuorateError
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.server import Keyspace, Placement, Replication
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import World
 from quorate.sim.env import make_env
 

@@ -7,9 +7,9 @@ import pytest
 from quorate.client import Connection
 from quorate.kernel import seconds
 from quorate.kernel.errors import QuorateError, Unreachable
-from quorate.lab.simulated import SimCluster
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD
 from quorate.node.server import Keyspace, Placement, Replication
+from quorate.races.cluster import SimCluster
+from quorate.races.cluster.cluster import ADMIN_PASSWORD
 from quorate.sim import World, make_env
 
 pytestmark = pytest.mark.slow

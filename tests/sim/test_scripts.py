@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from quorate.kernel.errors import QuorateError
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services import Client
 from quorate.sim import World
 

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from quorate import Refused
-from quorate.lab.simulated.cluster import REDIS_PORT
+from quorate.races.cluster.cluster import REDIS_PORT
 from tests.sim.test_ranges import simulated
 
 

@@ -17,9 +17,9 @@ from quorate.client import Consistency, KeyChange, Keyspace, RemoteExecutor
 from quorate.kernel import SECOND, Duration, milliseconds, seconds
 from quorate.kernel.errors import QuorateError
 from quorate.lab.load.recorder import Recorder
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.server import Keyspace as Declared
 from quorate.node.server import Replication
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import LinkPolicy, World
 from quorate.sim.env import make_env
 

@@ -7,9 +7,9 @@ import pytest
 
 from quorate.kernel import milliseconds
 from quorate.kernel.errors import TimedOut
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.store import Command, KeyValueStore, MemoryBase
 from quorate.node.store.state import core
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import World, make_env
 from quorate.sim.running import running_incarnation
 

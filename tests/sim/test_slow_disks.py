@@ -6,8 +6,8 @@ import itertools
 import pytest
 
 from quorate.kernel import milliseconds, seconds
-from quorate.lab.simulated import SimCluster
 from quorate.node.storage import WriteAheadLog
+from quorate.races.cluster import SimCluster
 from quorate.sim import DiskPolicy, World, make_env
 from tests.searches import search
 

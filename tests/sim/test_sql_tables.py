@@ -13,9 +13,9 @@ from quorate import sql
 from quorate.client.ranges import transaction
 from quorate.kernel import seconds
 from quorate.kernel.errors import Refused
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.server import Keyspace, Placement
 from quorate.protocols.transactions import END, Scan, versions
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import World
 from quorate.sql.tables import commits
 from tests.sim.test_ranges import simulated

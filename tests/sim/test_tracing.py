@@ -15,12 +15,12 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from quorate.base.env import Address, TraceContext, Tracer
 from quorate.client import Connection, LocalExecutor
 from quorate.kernel import seconds
-from quorate.lab.simulated import SimCluster
 from quorate.node.doors.dns import DNSServer
 from quorate.node.doors.http import HttpServer
 from quorate.node.doors.http.request import RequestReader
 from quorate.node.doors.resp.table import DOOR_COMMANDS
 from quorate.node.server.config.schema import Tracing
+from quorate.races.cluster import SimCluster
 from quorate.services import Catalog
 from quorate.sim import World, make_env
 

@@ -10,7 +10,7 @@ from quorate import Conflict, Fenced, Refused, UsageError, transactional
 from quorate.api.blocking.ranges import SyncRangeTransaction
 from quorate.client import RangeTransaction, Transaction
 from quorate.kernel import seconds
-from quorate.lab.simulated.cluster import SimCluster
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import World, make_env
 from tests.sim.test_ranges import simulated
 

@@ -12,7 +12,6 @@ import pytest
 from quorate.client import encode_request
 from quorate.kernel import seconds
 from quorate.kernel.errors import TooLarge
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.server import Keyspace, Placement, Replication
 from quorate.node.store import Limits
 from quorate.node.store.commands import pieces as commands
@@ -27,6 +26,7 @@ from quorate.node.transfer.rdb_files import RdbWriter
 from quorate.node.transfer.redis_source import Changes, Position
 from quorate.node.transfer.report import Report
 from quorate.node.transfer.scratch import Dates, Names
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import World, make_env
 from tests.searches import search
 from tests.sim.test_eviction import admin_of

@@ -13,9 +13,9 @@ from quorate.lab.campaigns import SimOptions, run_one
 from quorate.lab.compare import CompareOptions, parse_design, run_plan
 from quorate.lab.compare.card import make_card
 from quorate.lab.compare.pacelc import derive
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD, PEER_PORT, REDIS_PORT, SimCluster
 from quorate.node.server import Config
 from quorate.node.server.config.loader import check
+from quorate.races.cluster.cluster import ADMIN_PASSWORD, PEER_PORT, REDIS_PORT, SimCluster
 from quorate.sim import World, make_env
 
 pytestmark = pytest.mark.slow

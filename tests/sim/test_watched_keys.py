@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from quorate.client import Connection, LocalExecutor
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.store import KeyValueStore
 from quorate.node.store.state.space import Space
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import World, make_env
 
 WATCHES = {

@@ -9,11 +9,11 @@ import pytest
 from quorate.client import Connection
 from quorate.kernel import SECOND, seconds
 from quorate.kernel.errors import OperationError, Unreachable
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.doors.http import render_metrics
 from quorate.node.doors.http.health import probe
 from quorate.node.server import Keyspace, Placement, Replication
 from quorate.node.store.state.log_time import SET_BACK
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import World, make_env
 
 pytestmark = pytest.mark.slow

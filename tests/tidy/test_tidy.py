@@ -15,7 +15,7 @@ SOURCE = ROOT / "src" / "quorate"
 PURE = ("kernel", "clocks", "crdt", "sketches", "placement", "crypto", "protocols", "check")
 IMPORTED_BY_MODULE = (
     *("api.", "backups.", "common.", "datatypes.", "process.", "sql.pgapi", "sql.typed", "workers."),
-    *("postgresql.", "sqlalchemy."),
+    *("postgresql.", "sqlalchemy.", "sqlbase.syntax", "system."),
     *(
         "client.identity",
         "client.lock_cycles",
@@ -42,7 +42,7 @@ IMPORTED_BY_MODULE = (
         "sim.running",
         "sql.databases",
         "sql.files",
-        "sqlcore.btrees",
+        "sqlbase.core.btrees",
     ),
 )
 """The manual teaches none of their names, or the module itself. A front door would only load more."""

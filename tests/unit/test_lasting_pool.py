@@ -5,11 +5,11 @@ import sys
 
 import pytest
 
-from quorate.shutdown import LastingPool
+from quorate.base.system.shutdown import LastingPool
 
 PROGRAM = """
 import threading
-from quorate.shutdown import LastingPool
+from quorate.base.system.shutdown import LastingPool
 pool = LastingPool()
 pool.submit(int).result()
 def afterwards():

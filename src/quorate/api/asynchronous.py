@@ -18,12 +18,12 @@ from quorate.api.process_client import ProcessClient
 from quorate.base.common.urls import SCHEME, split_url
 from quorate.base.env import Address, Env, parse_address
 from quorate.base.runtime import real_env
+from quorate.base.system.shutdown import closers
 from quorate.client import LocalExecutor, Lock, RemoteExecutor
 from quorate.kernel import NodeId, TimeSpan, parse_span, seconds
 from quorate.kernel.errors import ConfigError, Unreachable, UsageError
 from quorate.kernel.processes import hooks
 from quorate.services import Client
-from quorate.shutdown import closers
 
 if TYPE_CHECKING:  # `connect` does not load a server
     from quorate.node.server import Node, Server

@@ -17,9 +17,9 @@ from typing import Final
 
 from quorate.base.env import Env
 from quorate.base.runtime import new_thread_loop
+from quorate.base.system.shutdown import LastingPool
 from quorate.client import Lock, RemoteExecutor
 from quorate.kernel import seconds
-from quorate.shutdown import LastingPool
 
 log = logging.getLogger("quorate.locks")
 

@@ -11,9 +11,9 @@ from quorate.api.blocking.opening import connect_sync, open_sync
 from quorate.api.url_options import CONNECTION_OPTIONS
 from quorate.api.url_parts import with_default_port
 from quorate.base.common.urls import SCHEME, split_url
+from quorate.base.system.shutdown import closers
 from quorate.kernel.errors import UsageError
 from quorate.kernel.processes import hooks, per_process
-from quorate.shutdown import closers
 
 _OPTIONS: Final = ("authority", "certificate", "directory", "key", "keyspace", "password", "request_timeout", "user")
 

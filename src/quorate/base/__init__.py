@@ -6,6 +6,5 @@ payloads    values as JSON
 env         interfaces to clock, network and disk
 runtime     those interfaces on a real machine
 crypto      signatures and Merkle trees
-sqlcore     lexer, pages and messages of the embedded tables
-sqlvalues   their types and functions
+system      calls of the operating system, and the end of a program
 """

@@ -25,9 +25,9 @@ from typing import Final, NamedTuple
 import msgspec
 
 from quorate.api import shared_client
+from quorate.base.system.operating_system import open_unnamed_file, thread_usage
 from quorate.client import Database, LeaseTerms
 from quorate.kernel.errors import QuorateError
-from quorate.operating_system import open_unnamed_file, thread_usage
 from quorate.services import Seat
 
 log = logging.getLogger("quorate.celery")

@@ -333,8 +333,8 @@ def test(
 ) -> None:
     """Restore to a temporary directory, start a node and compare digests (exit status 1: failed; 2: no room)."""
     from quorate.base.runtime import unblock_output
+    from quorate.base.system.operating_system import die_first_without_memory
     from quorate.node.backups.rehearsal import Unrestored, rehearse
-    from quorate.operating_system import die_first_without_memory
 
     if next_test := _schedule(every) if every else None:
         unblock_output()

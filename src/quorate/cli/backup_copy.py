@@ -110,11 +110,11 @@ def replace_and_report(source: "Database", target: "Database", progress: Callabl
 
 def _copy_database(access: Access, name: str, to: str, keyspace: str, past: _Past | None, *, replaces: bool) -> int:
     from quorate.api import connect_sync
-    from quorate.base.sqlcore import Layout
     from quorate.cli.sql_databases import opened, size_bytes
     from quorate.node import backups
     from quorate.sql import _undo
     from quorate.sql.files import copy_database
+    from quorate.sqlbase.core import Layout
 
     start, progress = Layout(name).prefix, backups.Progress(partial(echo, err=True))
 

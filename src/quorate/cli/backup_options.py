@@ -85,8 +85,8 @@ def open_for_writing(location: str, key_file: str) -> "backups.Repository":
 
 def _open(location: str, key_file: str) -> "backups.Repository":
     """Return a repository that shows its progress on standard error."""
-    from quorate.allocator import reuse_freed_memory
     from quorate.base.runtime.encryption import KeyRing
+    from quorate.base.system.allocator import reuse_freed_memory
     from quorate.node import backups
 
     reuse_freed_memory()

@@ -47,9 +47,9 @@ def undo(
 ) -> None:
     """Bring back tables, or some of their rows, as of a time. It shows the changes first, and sets no id back."""
     from quorate.api import SyncDatabase
-    from quorate.base.sqlcore import Layout, folded
     from quorate.cli.sql_databases import opener, size_bytes
     from quorate.sql import _undo
+    from quorate.sqlbase.core import Layout, folded
 
     if [before, before_index, backup, source].count(None) != 3:
         raise UsageError("give one of --before, --before-index, --backup and --from")

@@ -10,9 +10,9 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
+from quorate.base.system.operating_system import guard_child, raise_file_limit, signal_at_parent_death
 from quorate.cli.envoy import INBOUND, Bootstrap
 from quorate.cli.envoy_reports import FLUSH_S, LINE_FORMAT, Reports
-from quorate.operating_system import guard_child, raise_file_limit, signal_at_parent_death
 
 _POLL_S: Final = 0.1
 _UNFINISHED: Final = f"^http.{INBOUND}.downstream_(rq_active|cx_tx_bytes_buffered)$"

@@ -183,8 +183,8 @@ def _printer(notation: str) -> _Show:
 
 
 def _converse(connection: "Connection | Shell", keyspace: str, show: _Show) -> None:
-    from quorate.base.sqlcore import SQLITE, split_script
     from quorate.sql import Error, Shell
+    from quorate.sqlbase.core import SQLITE, split_script
 
     rules = connection._rules if isinstance(connection, Shell) else SQLITE
     for statement in filter(str.strip, split_script(_prompt(keyspace), rules)):

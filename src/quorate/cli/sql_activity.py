@@ -6,12 +6,12 @@ import msgspec
 from rich.filesize import decimal
 
 from quorate import api
-from quorate.base.sqlcore import messages
 from quorate.cli.access import Access, listing
 from quorate.cli.output import echo
 from quorate.client import Database
 from quorate.kernel.errors import Denied, UsageError
 from quorate.services import sql_activity
+from quorate.sqlbase.core import messages
 
 
 async def show_or_end(access: Access, name: str, keyspace: str | None, ended: str | None, *, is_json: bool) -> None:

@@ -13,13 +13,13 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, TimeR
 
 from quorate import api, sql
 from quorate.base.runtime import encryption
-from quorate.base.sqlcore import formats
 from quorate.cli.access import Access
 from quorate.cli.backup_options import export_keys
 from quorate.cli.console import Console
 from quorate.cli.output import echo
 from quorate.kernel.errors import Denied, Refused, UsageError
 from quorate.sql.files import checked_file, copy_database
+from quorate.sqlbase.core import formats
 
 Opener: TypeAlias = Callable[..., sql.Database]
 """Opens a connection, which ends with the command. Its keywords replace those of the URL."""

@@ -24,6 +24,7 @@ from quorate.api import CONNECTION_OPTIONS, SyncDatabase, parse_url, shared_clie
 from quorate.api.url_parts import url_of_parts, with_client_options
 from quorate.base.common.slots import place_of
 from quorate.base.common.urls import SCHEME, split_url
+from quorate.base.system.shutdown import closers
 from quorate.client import Database
 from quorate.client.transaction import key_observers
 from quorate.django import internals, real_keys, reports
@@ -33,7 +34,6 @@ from quorate.django.shared_store import address_of
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.kernel.processes import hooks
 from quorate.services import scopes
-from quorate.shutdown import closers
 
 REAL_NAME: Final = "QUORATE_REAL_NAME"
 """Under this key the settings of a database keep the NAME that the test runner has replaced."""

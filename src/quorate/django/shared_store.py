@@ -25,8 +25,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+from quorate.base.system.shutdown import closers
 from quorate.kernel.errors import QuorateError, UsageError
-from quorate.shutdown import closers
 
 _STOP_S_MAX: Final = 10.0
 

@@ -61,6 +61,9 @@ MOVED: Final = {
     **_each("node.store.range_pages", "base.datatypes", "plain rows snapshot"),
     "node.store.rdb.orders": "base.datatypes.orders",
     "node.store.untracked": "base.datatypes.untracked",
+    "base.sqlcore": "sqlbase.core",
+    "base.sqlvalues": "sqlbase.values",
+    "lab.simulated": "races.cluster",
 }
 """Old path of a module or class → new path, both below `quorate`. A package takes its modules along.
 

@@ -8,7 +8,6 @@ demo        `quorate demo`: a Django shop under buyers and faults
 bench       `quorate lab bench`: real clusters in comparison
 league      the same trials on every installed system
 histories   `quorate lab check`: files of histories, and all checkers by name
-simulated   SimCluster and Fleet: the shipped server on simulated machines, which `quorate.races` uses too
 clusters    simulated clusters at core level, with the request handling of the product
 campaigns   `quorate lab sim`: many seeds of a simulated cluster
 museum      planted bugs; hunts searches for them (`quorate lab museum`)

@@ -17,7 +17,7 @@ from typing import Final
 from quorate.client import Held
 from quorate.kernel import SECOND, seconds
 from quorate.kernel.errors import LeaseLost
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services import Client
 from quorate.sim import Host, World
 

@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from quorate.base.system.operating_system import backends_die_first
 from quorate.kernel.errors import UsageError
 from quorate.kernel.missing_programs import NotInstalled
-from quorate.operating_system import backends_die_first
 
 # The user and group without rights that Linux distributions have.
 _UNPRIVILEGED_ID: Final = 65_534

@@ -12,8 +12,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import IO, Final, TypeAlias
 
+from quorate.base.system.operating_system import parents_by_process
 from quorate.kernel.errors import Stopped, UsageError
-from quorate.operating_system import parents_by_process
 from quorate.postgresql.programs import Programs
 
 _Process: TypeAlias = subprocess.Popen[bytes]

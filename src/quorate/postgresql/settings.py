@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final
 
 from quorate.base.env import parse_address
-from quorate.operating_system import IS_MACOS
+from quorate.base.system.operating_system import IS_MACOS
 from quorate.postgresql.channel import OPERATOR_SESSION_COUNT, Setup
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE
 from quorate.postgresql.statement_library import TRACKING

@@ -23,6 +23,7 @@ deliveries    the tasks of other queues, which celery_tasks and django_tasks tak
 
 `prove` also interrupts an `async def` at its awaits. docs/testing/prove.md lists its faults.
 
+cluster       SimCluster and Fleet: the shipped server on simulated machines
 source        loads the user's file and makes it report its awaits
 trial         one run: processes, points and faults; threaded adds the points of plain handlers and steps
 outside       carries requests to stand-ins and to the store, and records what they change

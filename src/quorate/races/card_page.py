@@ -28,7 +28,7 @@ pre { white-space: pre-wrap; overflow-wrap: anywhere; }
 
 def render_page(title: str, parts: Iterable[str]) -> str:
     """Return a whole page with some parts in HTML."""
-    style = files("quorate.lab").joinpath("trials/report/page.css").read_text(encoding="utf-8")
+    style = files("quorate.races").joinpath("page.css").read_text(encoding="utf-8")
     lines = [
         '<!doctype html><html lang="en"><head><meta charset="utf-8">',
         '<meta name="viewport" content="width=device-width, initial-scale=1">',

@@ -7,7 +7,6 @@ from typing import Final, TypeVar
 
 import apsw
 
-import quorate.sql
 from quorate.api import SyncDatabase, urls
 from quorate.base.common.urls import split_url
 from quorate.kernel.errors import UsageError
@@ -92,6 +91,8 @@ class Fixtures:
 
     def write_rows(self, db: SyncDatabase) -> None:
         """Create the databases in another store."""
+        import quorate.sql
+
         for name, content in self._databases.items():
             with (
                 contextlib.closing(quorate.sql.open(db, name)) as target,
@@ -110,6 +111,8 @@ class Fixtures:
 
 def _content_of(db: SyncDatabase, name: str) -> bytes:
     """Return a database as a file. Test cases keep their fixtures in an open transaction, so its rows are included."""
+    import quorate.sql
+
     with contextlib.closing(quorate.sql.open(db, name)) as fresh:
         size_bytes = fresh.execute("SELECT page_count * page_size FROM pragma_page_count, pragma_page_size").fetchall()[
             0

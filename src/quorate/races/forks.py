@@ -9,8 +9,8 @@ import warnings
 from collections.abc import Callable
 from typing import Final, TypeVar
 
+from quorate.base.system.operating_system import prepare_forked_child
 from quorate.kernel.errors import UsageError
-from quorate.operating_system import prepare_forked_child
 
 T = TypeVar("T")
 

@@ -10,15 +10,17 @@ import uuid
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from http.cookies import SimpleCookie
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias
 
-import quorate.sql
 from quorate.api import SyncDatabase
-from quorate.base.sqlcore import quoted
 from quorate.races.decoding import decoded
 from quorate.races.fixtures import user_keys
 from quorate.races.simulated_node import sequences_table
 from quorate.races.templates import ID_SHIFT
+from quorate.sqlbase.core import quoted
+
+if TYPE_CHECKING:
+    import quorate.sql
 
 KEY_READS: Final = {
     "string": [b"GET"],
@@ -295,6 +297,8 @@ def shift_sequences(db: SyncDatabase) -> None:
 
 
 def _databases(db: SyncDatabase) -> Iterator[tuple[str, "quorate.sql.Database", list[str]]]:
+    import quorate.sql
+
     for name in quorate.sql.names(db):
         with contextlib.closing(quorate.sql.open(db, name)) as sql:
             sql.execute("BEGIN")

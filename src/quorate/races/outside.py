@@ -19,16 +19,16 @@ import msgspec
 import quorate.sql
 from quorate.api import BorrowedDatabase
 from quorate.base.env import Env
-from quorate.base.sqlcore import quoted
 from quorate.client import Consistency, RemoteExecutor
 from quorate.kernel import SECOND
 from quorate.kernel.errors import Refused, TimedOut, Unreachable
-from quorate.lab.simulated import Fleet
 from quorate.node.store import Command, named_keys, transaction_parts
+from quorate.races.cluster import Fleet
 from quorate.races.outcomes import KEY_READS
 from quorate.races.source import Scenario
 from quorate.services import WRITER_MARK, Client
 from quorate.sim import Host, Incarnation, World
+from quorate.sqlbase.core import quoted
 
 # Values by cell. A cell is a key of the store, an attribute of a stand-in, or an item if the attribute is a dict.
 State: TypeAlias = dict[str, Any]

@@ -16,7 +16,6 @@ from dataclasses import dataclass, field
 from types import FrameType
 from typing import Any, Final, Literal, Protocol, TypeVar
 
-import quorate.sql
 from quorate.api.blocking.bridge import Loop
 from quorate.base.common.sql_errors import CommitUnknown
 from quorate.client import RemoteExecutor
@@ -313,7 +312,9 @@ class Points(contextlib.ExitStack):
             raise self.escape(_FOREIGN)
 
     def _execute(self, call: Callable[[], T], cursor: Any, text: str, values: object = (), *_: object) -> T:
-        if not isinstance(cursor.connection, quorate.sql.Database) or not isinstance(text, str):
+        from quorate.sql import Database
+
+        if not isinstance(cursor.connection, Database) or not isinstance(text, str):
             return call()
         if current_point():
             return call()

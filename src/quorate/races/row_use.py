@@ -7,7 +7,7 @@ from typing import Any, TypeAlias
 
 from quorate.races.row_sets import KnownRows, Possible, RowFilter, RowImage, both, either, merged
 from quorate.races.shapes import KINDS, comparable
-from quorate.sql.typed import nodes
+from quorate.sqlbase.syntax import nodes
 
 _Assigned: TypeAlias = dict[str, frozenset[object] | None]
 """Column → its new value, or None if that is not known."""

@@ -5,9 +5,9 @@ import uuid
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from quorate.base.sqlcore import Tokens
-from quorate.sql.typed.schema.model import ColumnDefinition, IndexDefinition
-from quorate.sql.typed.schema.texts import note_after
+from quorate.sqlbase.core import Tokens
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, IndexDefinition
+from quorate.sqlbase.syntax.schema_texts import note_after
 
 # The types in which equal values are easy to recognize. A condition on any other column may match every row.
 KINDS: Final = {

@@ -1,14 +1,17 @@
 """What a proof needs of the node and of the embedded tables. quorate-client has neither, so they are loaded late."""
 
+import contextlib
 import sys
 
-import quorate.sql  # noqa: F401  (for `has_embedded_tables`)
 from quorate.races.forks import NoVerdict
 from quorate.sim import World
 
+with contextlib.suppress(ModuleNotFoundError):
+    import quorate.sql  # noqa: F401  (before a stage is forked)
+
 
 def has_embedded_tables() -> bool:
-    """Return whether this is quorate-db. There, `quorate.sql` loads them with the parser of statements."""
+    """Return whether this is quorate-db."""
     return "quorate.sql.databases" in sys.modules
 
 
@@ -16,14 +19,14 @@ def load_node() -> None:
     """Import the node before a stage is forked, so that only the first proof has that work. Raise NoVerdict."""
     if not has_embedded_tables():
         raise NoVerdict("the code uses the cluster, and quorate-client cannot simulate one; install quorate-db instead")
-    from quorate.lab.simulated import SimCluster  # noqa: F401
     from quorate.node.server import Storage  # noqa: F401
+    from quorate.races.cluster import SimCluster  # noqa: F401
 
 
 def start_node(world: World) -> None:
     """Start a cluster of one node."""
-    from quorate.lab.simulated import SimCluster
     from quorate.node.server import Storage
+    from quorate.races.cluster import SimCluster
 
     SimCluster(world, node_count=1, storage=Storage(reserve_bytes=4 << 10, free_bytes_min=0)).start()
 

@@ -5,12 +5,12 @@ import re
 from collections.abc import Sequence
 from typing import Any, Final, NamedTuple
 
-from quorate.base.sqlcore import POSTGRESQL, LexicalRules, Tokens, lex
 from quorate.races.statements import Reading
 from quorate.races.templates import ISO_TIME
-from quorate.sql.typed import nodes
-from quorate.sql.typed.syntax import literal
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.core import POSTGRESQL, LexicalRules, Tokens, lex
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import literal
+from quorate.sqlbase.syntax.tree_search import walk
 
 _VALUE_LENGTH_MAX: Final = 42
 _COLUMNS_LENGTH_MAX: Final = 24

@@ -14,16 +14,16 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
-from quorate.base.sqlcore import SQLITE, LexicalRules, Tokens, formats
 from quorate.races.orders import Access
 from quorate.races.row_sets import KnownRows, RowFilter, RowImage
 from quorate.races.row_use import RowUse
 from quorate.races.shapes import TableShape
-from quorate.sql.typed import nodes
-from quorate.sql.typed.parser import Parser
-from quorate.sql.typed.plain_statements import plain_statements
-from quorate.sql.typed.routines.model import FUNCTION_PREFIX
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.core import SQLITE, LexicalRules, Tokens, formats
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.syntax.plain_statements import plain_statements
+from quorate.sqlbase.syntax.routine_model import FUNCTION_PREFIX
+from quorate.sqlbase.syntax.tree_search import walk
 
 # Every statement reads this, so one whose tables are not known writes it.
 ALL_TABLES: Final = "all tables"

@@ -15,9 +15,9 @@ from quorate.api import BorrowedDatabase
 from quorate.kernel import SECOND, seconds
 from quorate.kernel.annotations import annotations_in, signature_of
 from quorate.kernel.errors import ConnectionLost, UsageError
-from quorate.lab.simulated import Fleet
 from quorate.node.server import Timing
 from quorate.races.card import FAULTS, INVARIANT
+from quorate.races.cluster import Fleet
 from quorate.races.outside import Effect, Outside, StandIn, Tap
 from quorate.races.points import current_point, own_place
 from quorate.races.source import Scenario, Source, call_with, describe, run_setup

@@ -18,6 +18,7 @@ from collections.abc import Callable
 from types import SimpleNamespace
 from typing import Any, Final
 
+from quorate.base.system.shutdown import LastingPool
 from quorate.client import Transaction
 from quorate.services import django_connections
 from quorate.services.attempts import WorkAttempt, latest
@@ -25,7 +26,6 @@ from quorate.services.error_reports import ErrorScope
 from quorate.services.running import _threads, raise_instead_of_exit, run_function
 from quorate.services.shrinking_pool import ShrinkingPool
 from quorate.services.stopping import Threads, worker_threads
-from quorate.shutdown import LastingPool
 
 log = logging.getLogger("quorate.workers")
 

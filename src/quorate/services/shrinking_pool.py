@@ -12,9 +12,9 @@ import time
 from collections.abc import Callable
 from typing import Final, NamedTuple, ParamSpec, TypeVar
 
+from quorate.base.system.shutdown import LastingPool
 from quorate.kernel.processes import per_process
 from quorate.services import django_connections
-from quorate.shutdown import LastingPool
 
 P = ParamSpec("P")
 T = TypeVar("T")

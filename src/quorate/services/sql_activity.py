@@ -7,9 +7,9 @@ from typing import NamedTuple
 
 import msgspec
 
-from quorate.base.sqlcore import Head, Layout, database_sizes, decode, messages
 from quorate.client import Database
 from quorate.kernel.errors import Denied, UsageError
+from quorate.sqlbase.core import Head, Layout, database_sizes, decode, messages
 
 
 class ListedDatabase(NamedTuple):

@@ -21,7 +21,7 @@ from quorate.sim.running import outside, refusal
 T = TypeVar("T")
 
 # A plug-in, loaded by name: the simulator does not depend on the store, and can be installed without it.
-CLUSTER: Final = "quorate.lab.simulated:SimCluster"
+CLUSTER: Final = "quorate.races.cluster:SimCluster"
 NODE_COUNT_MAX: Final = 9
 
 

@@ -2,12 +2,12 @@
 
 from quorate.sql.dbapi.statements import words_of
 from quorate.sql.typed.float_literals import FloatLiteral
-from quorate.sql.typed.plain_statements import COMPILED_VERBS
 from quorate.sql.typed.schema.catalog import Catalog, Hints
-from quorate.sql.typed.schema.model import TableDefinition
 from quorate.sql.typed.schema.upgrade import lock_database, untyped_columns, upgrade
 from quorate.sql.typed.schema.upgrade_checks import keeping_generated_values, row_key, unfit_row
-from quorate.sql.typed.syntax import TYPE_NAMES, Reader, literal, unsupported
+from quorate.sqlbase.syntax.plain_statements import COMPILED_VERBS
+from quorate.sqlbase.syntax.reader import TYPE_NAMES, Reader, literal, unsupported
+from quorate.sqlbase.syntax.schema_model import TableDefinition
 
 __all__ = [
     "COMPILED_VERBS",

@@ -74,7 +74,7 @@ def exact_decoder(columns: Sequence[tuple[str, str]]) -> Callable[[Sequence[Any]
 
     Python has no object for an infinite date, and a `timedelta` has no months. Such values keep PostgreSQL's text.
     """
-    from quorate.base.sqlvalues import FORMS, form_of, library  # connections without types do not need them
+    from quorate.sqlbase.values import FORMS, form_of, library  # connections without types do not need them
 
     def decoded(kind: str, value: Any) -> Any:
         if isinstance(value, list):

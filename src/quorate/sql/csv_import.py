@@ -15,7 +15,6 @@ from typing import Any, Final, NamedTuple
 
 from quorate.base.common.sql_errors import SerializationFailure
 from quorate.base.runtime import read_lines
-from quorate.base.sqlcore import SchemaEntry, Tokens, quoted
 from quorate.kernel.errors import UsageError
 from quorate.sql.csv_cells import INFINITY, Reading, is_exact_decimal, keeps_meaning, notations
 from quorate.sql.csv_exact import ExactCell, NotExactError, Numeral, exact_rows, input_text
@@ -23,7 +22,8 @@ from quorate.sql.csv_replacements import TableReplacement
 from quorate.sql.csv_sheets import Sheet, columns_named, line_error
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import ENTRIES
-from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition, listed
+from quorate.sqlbase.core import SchemaEntry, Tokens, quoted
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, TableDefinition, listed
 
 # For a new table, in this order.
 _DECLARATIONS: Final = {

@@ -13,9 +13,9 @@ from contextlib import contextmanager
 from functools import partial
 from typing import Any
 
-from quorate.base.sqlcore import folded, messages, quoted
 from quorate.sql.concurrent.new_ids import as_id
 from quorate.sql.undo.positions import IdPosition, Positions, advance_to, read_positions
+from quorate.sqlbase.core import folded, messages, quoted
 
 
 class TableReplacement:

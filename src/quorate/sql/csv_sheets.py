@@ -9,7 +9,7 @@ from typing import Final
 
 from quorate.base.runtime import read_lines
 from quorate.kernel.errors import UsageError
-from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, TableDefinition
 
 _Row = tuple[int, list[str]]
 _START_LINE_COUNT: Final = 50

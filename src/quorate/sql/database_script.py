@@ -5,9 +5,9 @@ from collections.abc import Callable
 from typing import Any, cast
 
 from quorate.base.common.sql_errors import CommitUnknown, DatabaseError, ProgrammingError
-from quorate.base.sqlcore import lex
 from quorate.sql import dbapi
 from quorate.sql.script import Script
+from quorate.sqlbase.core import lex
 
 
 def reported(error: sqlite3.Error) -> DatabaseError:

@@ -12,9 +12,9 @@ from typing import Final
 import apsw
 
 from quorate.base.common.sql_errors import OperationalError
-from quorate.base.sqlcore import formats
 from quorate.kernel.errors import UsageError
 from quorate.sql import dbapi
+from quorate.sqlbase.core import formats
 
 Progress = Callable[[int, int], object]
 """Gets the number of bytes that are copied, and their total."""

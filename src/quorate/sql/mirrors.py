@@ -17,12 +17,12 @@ from typing import Final
 
 import apsw
 
-from quorate.base.sqlcore import BLOCK_BYTES, FANOUT, Head, block_count, quoted, tag_at
 from quorate.kernel.errors import HistoryCollected, UsageError
 from quorate.sql.databases import Database
 from quorate.sql.files import check_target, snapshot
 from quorate.sql.plain.schema import PlainObject, create, drop, plain_objects
 from quorate.sql.plain.table_pages import Subtree, children, overflow_pages
+from quorate.sqlbase.core import BLOCK_BYTES, FANOUT, Head, block_count, quoted, tag_at
 
 _MARK: Final = b"QuoM"
 # The height of a leaf is 0. Pages that count as a part of a leaf have -1.

@@ -5,10 +5,10 @@ from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from quorate.base.common.sql_errors import CommitUnknown, DataError, NotSupportedError, ProgrammingError
-from quorate.base.sqlcore import SQLITE, LexicalRules, SqlToken, lex, split_script
 from quorate.kernel.errors import IndefiniteError, QuorateError, UsageError
 from quorate.sql.tables.connection import Connection, Cursor
 from quorate.sql.text import is_unfinished, words_of
+from quorate.sqlbase.core import SQLITE, LexicalRules, SqlToken, lex, split_script
 
 # What a dump of SQLite has for its query planner.
 _STATISTICS: Final = re.compile(r'ANALYZE "?SQLITE_(SCHEMA|MASTER)"?|INSERT INTO "?SQLITE_STAT\d"?')

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Iterator
 from typing import Final
 
 from quorate.base.common.sql_errors import ProgrammingError, unsupported
-from quorate.base.sqlcore import SQLITE, LexicalRules, lex, split_script
+from quorate.sqlbase.core import SQLITE, LexicalRules, lex, split_script
 
 # Virtual tables would ignore these, or give them another meaning.
 _REFUSED: Final = re.compile(r"\b(RETURNING|(?:INSERT|UPDATE) OR (?:FAIL|ROLLBACK)|UPDATE OR REPLACE|ON CONFLICT)\b")

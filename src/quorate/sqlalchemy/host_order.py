@@ -7,10 +7,10 @@ from urllib.parse import urlencode
 from sqlalchemy import Engine, event
 from sqlalchemy.util import await_only
 
+from quorate.base.system.tcp_liveness import keep_alive, limit_silence
 from quorate.kernel.errors import UsageError
 from quorate.postgresql.host_order import CONNECT_TIMEOUT_S, PRIMARY_PARAMETER, endpoints_of, order_of
 from quorate.sqlalchemy import internals
-from quorate.tcp_liveness import keep_alive, limit_silence
 
 _DRIVERS: Final = ("psycopg", "psycopg2", "asyncpg")
 _ORDER: Final = "quorate.host_order"

@@ -21,7 +21,7 @@ from collections import defaultdict
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from quorate.operating_system import ThreadUsage, open_unnamed_file, thread_usage
+from quorate.base.system.operating_system import ThreadUsage, open_unnamed_file, thread_usage
 from quorate.services import Client, attempts
 
 DUMP_SIGNAL: Final = signal.SIGVTALRM

@@ -24,7 +24,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from quorate.base.runtime import kill_children
-from quorate.operating_system import resident_bytes
+from quorate.base.system.operating_system import resident_bytes
 from quorate.services import attempts
 from quorate.workers.freezes import LOOK_S, BoardWriter
 from quorate.workers.supervisor import KILL_AFTER_S, WorkerOptions

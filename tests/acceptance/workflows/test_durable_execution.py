@@ -23,7 +23,7 @@ import msgspec
 import pytest
 import yaml
 
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services import Client
 from quorate.services.workflows import AnyWorkflow, Failed, Run
 from quorate.services.workflows.history import Event

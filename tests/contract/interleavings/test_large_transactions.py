@@ -2,8 +2,8 @@
 
 import pytest
 
-from quorate.base.sqlcore import messages
 from quorate.kernel import marks
+from quorate.sqlbase.core import messages
 from tests.contract.interleavings.postgres import RUNS_AGAIN
 from tests.contract.interleavings.scenarios import READ_COMMITTED, written
 from tests.contract.interleavings.test_interleavings import compare_seeds, kinds_of

@@ -4,11 +4,11 @@ import random
 
 import pytest
 
-from quorate.base.sqlcore import messages
 from quorate.kernel import marks
 from quorate.sql.concurrent.branch_rows import BranchRows
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.concurrent.write_scopes import ScopedWrite
+from quorate.sqlbase.core import messages
 from tests.contract.interleavings import migrations, scenarios
 from tests.contract.interleavings.migrations import ADD, NOTE, VISIT, Migration, MigrationComparison
 from tests.contract.interleavings.scenarios import READ_COMMITTED, ROWS, Scenario, filled, interleaved

@@ -4,10 +4,10 @@ import random
 
 import pytest
 
-from quorate.base.sqlcore import messages
 from quorate.sql.concurrent import commits
 from quorate.sql.concurrent.temporary_tables import TemporaryTables
 from quorate.sql.concurrent.writes import LockingStatement
+from quorate.sqlbase.core import messages
 from tests.contract.interleavings.migrations import FUNCTION
 from tests.contract.interleavings.scenarios import READ_COMMITTED, REPEATABLE_READ, ROWS, Scenario, filled, interleaved
 from tests.contract.interleavings.test_interleavings import kinds_of

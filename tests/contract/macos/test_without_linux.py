@@ -85,7 +85,7 @@ def test_a_local_cluster_serves_a_client_psycopg_and_a_worker_whose_children_end
 def test_processes_are_examined_and_end_after_their_killed_parent(tmp_path):
     program = """
         import os, pathlib, signal, socket, sys, time
-        from quorate import operating_system
+        from quorate.base.system import operating_system
         from quorate.lab.processes import Children
         from quorate.lab.processes.supervisor import descendants
         listener, children = socket.create_server(("127.0.0.1", 0)), Children(with_families=True)
@@ -108,9 +108,7 @@ def test_processes_are_examined_and_end_after_their_killed_parent(tmp_path):
 
 
 def test_a_process_above_its_memory_limit_ends():
-    program = (
-        "from quorate.operating_system import *; limit_memory(1 << 40); print(1, flush=True); limit_memory(1 << 20)"
-    )
+    program = "from quorate.base.system.operating_system import *; limit_memory(1 << 40); print(1, flush=True); limit_memory(1 << 20)"
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
 
     assert (done.returncode, done.stdout) == (1, "1\n")

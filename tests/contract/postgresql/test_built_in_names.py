@@ -5,9 +5,9 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from quorate.base.sqlvalues import FORMS
 from quorate.sql.typed.calls import is_built_in
 from quorate.sql.typed.routines import built_in_names
+from quorate.sqlbase.values import FORMS
 from tests.contract.postgresql.server import new_database
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

@@ -11,7 +11,7 @@ import pytest
 
 import quorate.sql
 import quorate.sync
-from quorate.sql.typed.syntax import Reader
+from quorate.sqlbase.syntax.reader import Reader
 from tests.searches import search
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

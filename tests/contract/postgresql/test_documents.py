@@ -9,11 +9,11 @@ import apsw
 import psycopg
 import pytest
 
-from quorate.base.sqlvalues import library, search_words
-from quorate.base.sqlvalues.stop_words import STOP_WORDS
 from quorate.sql.typed.compiler import compile_expression
-from quorate.sql.typed.relations import Relation
-from quorate.sql.typed.syntax import literal
+from quorate.sqlbase.syntax.reader import literal
+from quorate.sqlbase.syntax.relations import Relation
+from quorate.sqlbase.values import library, search_words
+from quorate.sqlbase.values.stop_words import STOP_WORDS
 from tests.contract.postgresql.documents import ELEMENTS, Inputs
 from tests.searches import sized
 

@@ -10,7 +10,7 @@ from decimal import Decimal
 
 import pytest
 
-from quorate.base.sqlvalues import dictionary, letters, search_tokens, shortcuts, zones
+from quorate.sqlbase.values import dictionary, letters, search_tokens, shortcuts, zones
 from tests.contract.postgresql.generator.systems import ExactQuorate, Quorate
 from tests.searches import sized
 

@@ -5,7 +5,7 @@ import random
 import psycopg
 import pytest
 
-from quorate.base.sqlcore import formats
+from quorate.sqlbase.core import formats
 from tests.contract.postgresql.generator import definitions
 from tests.contract.postgresql.generator.scopes import Dice
 from tests.contract.postgresql.outcomes import differences, empty_pair, outcome

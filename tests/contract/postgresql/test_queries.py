@@ -9,7 +9,7 @@ import pytest
 
 import quorate.sql
 import quorate.sync
-from quorate.sql.typed.parser import Parser
+from quorate.sqlbase.syntax.parser import Parser
 
 SCHEMA = """
 CREATE SEQUENCE s;

@@ -121,7 +121,11 @@ def cost_of(pair, text):
 
     def note_call(frame, event, _):
         code = frame.f_code
-        if event == "call" and "sqlvalues" in code.co_filename and code.co_name in ("call", "compare", "compare_texts"):
+        if (
+            event == "call"
+            and "sqlbase/values" in code.co_filename
+            and code.co_name in ("call", "compare", "compare_texts")
+        ):
             counts["calls"] += 1
 
     assert differences(pair, text) == []

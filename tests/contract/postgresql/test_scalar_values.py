@@ -9,12 +9,12 @@ import apsw
 import psycopg
 import pytest
 
-from quorate.base.sqlvalues import letters, library
-from quorate.base.sqlvalues.dictionary import compare_texts, text_key
-from quorate.base.sqlvalues.forms import FORMS
-from quorate.base.sqlvalues.signatures import IMPLEMENTATIONS, SIGNATURES
-from quorate.base.sqlvalues.types import SqlType
 from quorate.sql.typed.compiler import compile_statement
+from quorate.sqlbase.values import letters, library
+from quorate.sqlbase.values.dictionary import compare_texts, text_key
+from quorate.sqlbase.values.forms import FORMS
+from quorate.sqlbase.values.signatures import IMPLEMENTATIONS, SIGNATURES
+from quorate.sqlbase.values.types import SqlType
 from tests.contract.postgresql.samples import LETTERS, ROLES, SAMPLES, joined
 from tests.searches import search, sized
 

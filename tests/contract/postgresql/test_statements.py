@@ -13,7 +13,7 @@ from psycopg.types.json import set_json_loads
 
 import quorate.sql
 import quorate.sync
-from quorate.sql.typed.parser import Parser
+from quorate.sqlbase.syntax.parser import Parser
 
 SCHEMA = """
 CREATE TABLE shelf (id bigint PRIMARY KEY, label varchar(8) NOT NULL);

@@ -18,7 +18,7 @@ import psycopg
 import pytest
 
 from quorate.base.runtime import authority
-from quorate.operating_system import first_ephemeral_port, is_port_taken
+from quorate.base.system.operating_system import first_ephemeral_port, is_port_taken
 from quorate.postgresql.channel import (
     BeginDrain,
     Drained,

@@ -10,7 +10,7 @@ import pytest
 import sqlalchemy
 from sqlalchemy.ext.asyncio import create_async_engine
 
-from quorate.operating_system import is_port_taken
+from quorate.base.system.operating_system import is_port_taken
 from quorate.postgresql.host_order import DECLARE_RECONNECTS
 from quorate.postgresql.port.messages import TLS_REQUEST
 from tests.contract.postgresql_port.rig import (

@@ -8,7 +8,7 @@ import psycopg
 import pytest
 
 from quorate.base.env import Address
-from quorate.operating_system import LEASE_CLOCK_ID
+from quorate.base.system.operating_system import LEASE_CLOCK_ID
 from quorate.postgresql.channel import LEASE_S, Lease
 from quorate.postgresql.reply_hold import ReplyHold
 from tests.contract.postgresql_port.rig import HOST, PASSWORD, PATIENCE_S, cancel_a_commit, wait_until

@@ -10,7 +10,7 @@ import asyncpg
 import psycopg
 import pytest
 
-from quorate.operating_system import is_port_taken
+from quorate.base.system.operating_system import is_port_taken
 from quorate.postgresql.channel import Reach, Route
 from quorate.postgresql.port.greetings import Greeting, Purpose, encode_greeting
 from tests.contract.postgresql_port.rig import (
@@ -92,8 +92,8 @@ def test_it_imports_little():
     allowed = (
         "quorate.kernel",
         "quorate.base.env",
-        "quorate.operating_system",
-        "quorate.tcp_liveness",
+        "quorate.base.system.operating_system",
+        "quorate.base.system.tcp_liveness",
         "quorate.postgresql",
     )
 

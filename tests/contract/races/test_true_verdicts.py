@@ -11,8 +11,8 @@ import pytest
 from sqlalchemy import text
 from sqlalchemy.ext.asyncio import create_async_engine
 
-from quorate.lab.simulated import SimCluster
 from quorate.races import crash, race
+from quorate.races.cluster import SimCluster
 from tests.contract.races.test_drivers import READ, deposit, expect, twice
 from tests.searches import search
 

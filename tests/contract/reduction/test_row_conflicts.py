@@ -6,7 +6,6 @@ The search then chooses among the recorded runs. `test_whole_races.py` does the 
 
 import pytest
 
-from quorate.base.sqlcore import POSTGRESQL
 from quorate.races import row_sets, statements
 from quorate.races.bounds import RaceSearch
 from quorate.races.id_flow import IdFlow
@@ -16,6 +15,7 @@ from quorate.races.points import Point
 from quorate.races.row_use import RowUse
 from quorate.races.shapes import TableShape
 from quorate.races.statements import Reading, Tables
+from quorate.sqlbase.core import POSTGRESQL
 from tests.contract.reduction.programs import CONTENT, FIXTURES, Request, generate, perform
 from tests.searches import sized
 

@@ -17,8 +17,8 @@ import pytest
 import sqlalchemy
 
 from quorate.base.runtime import free_address
+from quorate.base.system.operating_system import is_port_taken
 from quorate.lab.processes.children import die_with_parent
-from quorate.operating_system import is_port_taken
 from quorate.postgresql.programs import Programs
 from tests.contract.supervisor.rig import send, wait_until
 

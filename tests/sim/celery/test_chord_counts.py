@@ -7,7 +7,7 @@ import random
 import pytest
 
 from quorate.celery.chord_counts import ChordCount
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services import OUTAGES
 from quorate.sim import ProgramFailed, World
 from tests.searches import search

@@ -16,7 +16,7 @@ from quorate.celery import consumer, deliveries, endings, feeds, pacing, screeni
 from quorate.celery.deliveries import Ending
 from quorate.celery.revocations import Revocations
 from quorate.kernel.errors import QuorateError
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services import Queue
 from quorate.sim import ProgramFailed, World
 from tests.searches import search

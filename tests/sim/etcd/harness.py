@@ -14,11 +14,11 @@ from grpclib.encoding.base import CodecBase
 from msgspec.structs import replace
 
 from quorate.kernel import NodeId, seconds
-from quorate.lab.simulated import SimCluster
 from quorate.node.doors.etcd.codec import Decoder, to_protobuf
 from quorate.node.server import Config
 from quorate.node.store.etcd import METHODS
 from quorate.node.store.etcd import messages as m
+from quorate.races.cluster import SimCluster
 from quorate.sim import World
 
 PORT = 2379

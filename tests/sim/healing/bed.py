@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from quorate.client import Connection, RemoteExecutor
 from quorate.kernel import milliseconds, seconds
 from quorate.kernel.errors import Corrupt, OperationError
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD, SimCluster
 from quorate.node.server import Keyspace, Placement, Replica, Replication, Timing, petition
+from quorate.races.cluster.cluster import ADMIN_PASSWORD, SimCluster
 from quorate.sim import World, make_env
 
 KEYSPACES = {

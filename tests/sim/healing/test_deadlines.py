@@ -2,8 +2,8 @@
 
 import pytest
 
-from quorate.base.sqlcore import Head, Layout
 from quorate.node.server.config.quotas import Quotas
+from quorate.sqlbase.core import Head, Layout
 from tests.sim.healing.bed import running
 
 

@@ -8,11 +8,11 @@ import pytest
 
 from quorate.client import Connection
 from quorate.kernel.errors import Overloaded, QuorateError
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD
 from quorate.node.doors.access import passwords
 from quorate.node.server import peer_logins
 from quorate.node.server.config.schema import Access
 from quorate.node.server.file_logins import FileLogins
+from quorate.races.cluster.cluster import ADMIN_PASSWORD
 from quorate.sim import World
 from tests.searches import search
 from tests.sim.healing.bed import Bed

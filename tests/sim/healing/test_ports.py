@@ -8,7 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.base.env import Address
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD
+from quorate.races.cluster.cluster import ADMIN_PASSWORD
 from quorate.services import Client
 from tests.sim.healing.bed import Bed, running
 

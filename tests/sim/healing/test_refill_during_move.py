@@ -6,9 +6,9 @@ from contextlib import suppress
 
 import pytest
 
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD
 from quorate.node.server import Keyspace, Replication
 from quorate.node.server.leaderless import refill
+from quorate.races.cluster.cluster import ADMIN_PASSWORD
 from tests.searches import search
 from tests.sim.healing.bed import KEYSPACES, running
 from tests.sim.sql.test_planted_bugs import plant

@@ -6,11 +6,11 @@ import pytest
 
 from quorate.kernel import FORMAT
 from quorate.kernel.errors import OperationError, Unreachable
-from quorate.lab.simulated import cluster as simulated
 from quorate.node.server import Keyspace, Placement, Replication
 from quorate.node.server.healing import rejoin
 from quorate.node.server.part import PartContext
 from quorate.protocols.raft import Raft
+from quorate.races.cluster import cluster as simulated
 from tests.sim.healing.bed import ADMIN_PASSWORD, KEYSPACES, running
 
 pytestmark = pytest.mark.slow

@@ -12,11 +12,11 @@ import random
 from quorate.client import RemoteExecutor
 from quorate.kernel import GroupId, seconds
 from quorate.kernel.errors import IndefiniteError, OperationError
-from quorate.lab.simulated import Fleet
 from quorate.node.server import Index, Keyspace, Move, Placement
 from quorate.node.server.part import PartContext
 from quorate.node.server.ranges.gateway import Gateway
 from quorate.node.store import Command, ReplyError, decisions, place_of
+from quorate.races.cluster import Fleet
 from quorate.services import Client
 from quorate.services.workflows import current_step, step, workflow
 from quorate.sim import World, make_env

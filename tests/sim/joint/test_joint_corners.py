@@ -6,10 +6,10 @@ import pytest
 
 from quorate.kernel import marks
 from quorate.kernel.errors import Conflict, DiskFull, Refused
-from quorate.lab.simulated import Fleet
 from quorate.node.server import Index, Keyspace, Placement
 from quorate.node.server.part import PartContext
 from quorate.node.server.ranges.clients import Clients
+from quorate.races.cluster import Fleet
 from quorate.sim import World
 from tests.sim.test_joint_commits import require_nothing_left
 from tests.sim.test_ranges import simulated

@@ -21,8 +21,8 @@ import quorate
 import quorate.sql
 import quorate.sync
 from quorate.kernel.errors import UsageError
-from quorate.lab.simulated import SimCluster
 from quorate.races import crash, race
+from quorate.races.cluster import SimCluster
 from quorate.races.fixtures import Fixtures
 from quorate.sim import World
 

@@ -6,7 +6,7 @@ import random
 import pytest
 
 from quorate.base.common.queue_messages import parts_prefix
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services.postponement import Postponed
 from quorate.sim import World
 from tests.searches import search

@@ -21,7 +21,7 @@ from quorate.kernel.errors import (
     Unreachable,
     UsageError,
 )
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services import Actor, Client, RemoteError
 from quorate.services.actors import host as hosting
 from quorate.services.actors.caller import caller_of

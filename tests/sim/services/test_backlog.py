@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from quorate.lab.simulated import Fleet
 from quorate.node.server import Timing
+from quorate.races.cluster import Fleet
 from quorate.services import Limit
 from quorate.services.backlog import Backlog, read_backlogs, work_sources
 from quorate.services.workflows import signal, sleep, workflow

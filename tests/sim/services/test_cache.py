@@ -11,7 +11,7 @@ from quorate.check import Operation
 from quorate.check.weak import check_staleness
 from quorate.kernel import seconds
 from quorate.kernel.errors import OperationError
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services import Client, cache
 from quorate.sim import World, make_env
 

@@ -10,7 +10,7 @@ import pytest
 from quorate.check import Operation, check
 from quorate.kernel import seconds
 from quorate.kernel.errors import Conflict
-from quorate.lab.simulated import SimCluster
+from quorate.races.cluster import SimCluster
 from quorate.services import Cells, Client, CustomerTransaction
 from quorate.sim import Host, World, make_env
 

@@ -9,7 +9,7 @@ import pytest
 from quorate.base.env import Address
 from quorate.cli.file_cache import CachedBucket, DiskCache
 from quorate.kernel.errors import Corrupt, QuorateError, UsageError
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services import objects
 from quorate.services.objects import chunks, fetching
 from quorate.services.objects.peers import ShareAt, Swarm

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 import pytest
 
 from quorate.kernel.errors import BadPayload, Conflict, UsageError
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services import Client, FlagRule
 from quorate.sim import World
 

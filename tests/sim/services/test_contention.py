@@ -7,8 +7,8 @@ import pytest
 
 from quorate.client import contention
 from quorate.kernel.errors import Conflict
-from quorate.lab.simulated import Fleet
 from quorate.node.server import Keyspace, Placement
+from quorate.races.cluster import Fleet
 from quorate.services.workflows import Failed, current_step, step, workflow
 from quorate.sim import World
 from tests.searches import search

@@ -7,8 +7,8 @@ from collections import Counter
 import pytest
 
 from quorate.kernel.errors import IndefiniteError, QueueFull, TimedOut, Unreachable
-from quorate.lab.simulated import Fleet
 from quorate.node.store import COMMANDS
+from quorate.races.cluster import Fleet
 from quorate.services.workflows import Failed, Paused, Undo, signal, sleep, step, workflow
 from quorate.sim import World
 from tests.searches import search

@@ -5,9 +5,9 @@ import asyncio
 import pytest
 
 from quorate.client import Connection
-from quorate.lab.simulated import Fleet
-from quorate.lab.simulated import cluster as simulated
 from quorate.node.server import Node
+from quorate.races.cluster import Fleet
+from quorate.races.cluster import cluster as simulated
 from quorate.services.workflows import signal, workflow
 from quorate.sim import World
 

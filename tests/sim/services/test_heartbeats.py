@@ -5,7 +5,7 @@ from datetime import date
 
 import pytest
 
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services.workflows import Failed, Paused, current_step, first, sleep, step, workflow
 from quorate.sim import World
 

@@ -10,8 +10,8 @@ import pytest
 from quorate.client.watch_connection import WatchConnection
 from quorate.kernel import seconds
 from quorate.kernel.errors import OperationError
-from quorate.lab.simulated import Fleet
 from quorate.node.server import Keyspace, Placement
+from quorate.races.cluster import Fleet
 from quorate.services.key_copies import KeyCopies
 from quorate.sim import World
 

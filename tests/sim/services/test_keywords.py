@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from quorate.kernel.errors import BadPayload, UsageError
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services.workflows import Workflow, continue_as_new, step, workflow
 from quorate.sim import World
 

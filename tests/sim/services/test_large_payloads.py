@@ -8,12 +8,12 @@ import random
 import pytest
 
 from quorate.kernel.errors import Conflict, OperationError, QueueFull, Refused, TooLarge
-from quorate.lab.simulated import Fleet
-from quorate.lab.simulated import cluster as simulated
 from quorate.node.server import Keyspace, Node, Placement
 from quorate.node.server.console.display import show
 from quorate.node.store import queue_messages
 from quorate.node.store.queues import jobs
+from quorate.races.cluster import Fleet
+from quorate.races.cluster import cluster as simulated
 from quorate.services import Drop, Job, Paused
 from quorate.services.objects import chunks, payloads
 from quorate.services.queues import acknowledgements, seats

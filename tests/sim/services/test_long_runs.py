@@ -8,9 +8,9 @@ import json
 
 import pytest
 
-from quorate.lab.simulated import Fleet
-from quorate.lab.simulated import cluster as simulated
 from quorate.node.server import Node, raft_recovery
+from quorate.races.cluster import Fleet
+from quorate.races.cluster import cluster as simulated
 from quorate.services.workflows import (
     Paused,
     answer,

@@ -5,7 +5,7 @@ import random
 
 import pytest
 
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services import Client
 from quorate.services.queues.schedules import Schedule
 from quorate.sim import World

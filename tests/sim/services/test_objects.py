@@ -11,8 +11,8 @@ import pytest
 
 from quorate.client import Transaction
 from quorate.kernel.errors import Corrupt, OperationError, Refused, UsageError
-from quorate.lab.simulated import Fleet
 from quorate.node.server import Keyspace, Placement
+from quorate.races.cluster import Fleet
 from quorate.services.objects import bucket as buckets
 from quorate.services.objects import chunks
 from quorate.sim import World

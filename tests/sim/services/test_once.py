@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from quorate.kernel.errors import BadPayload, OperationError, Refused, UsageError
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services import Client, InDoubt
 from quorate.sim import World
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services.workflows import Paused, signal, step, workflow
 from quorate.sim import World
 

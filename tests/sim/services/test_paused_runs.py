@@ -5,8 +5,8 @@ import json
 
 import pytest
 
-from quorate.lab.simulated import Fleet
 from quorate.node.doors.http import render_metrics
+from quorate.races.cluster import Fleet
 from quorate.services.workflows import Failed, Paused, Undo, step, workflow
 from quorate.sim import World
 

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 import pytest
 
 from quorate.kernel.errors import OperationError, Refused, UsageError
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services import Drop, Job, JobFailed, Limit
 from quorate.sim import World
 from tests.searches import search

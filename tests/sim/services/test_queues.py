@@ -14,8 +14,8 @@ from quorate.check import Operation
 from quorate.check.workloads import check_total_queue
 from quorate.kernel import SECOND, Duration, NodeId
 from quorate.kernel.errors import OperationError, QueueFull, TimedOut, TooLarge, UsageError
-from quorate.lab.simulated import Fleet
 from quorate.node.doors.http.metrics import render_metrics
+from quorate.races.cluster import Fleet
 from quorate.services import Client, Drop, Job
 from quorate.services.queues.schedules import Plan
 from quorate.sim import World

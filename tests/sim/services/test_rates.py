@@ -8,7 +8,7 @@ import pytest
 
 from quorate.kernel import SECOND, Duration
 from quorate.kernel.errors import Refused, UsageError
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.resilience import Policy, Rejected, deadline
 from quorate.services import Client, ClusterRate, Job
 from quorate.sim import World

@@ -6,9 +6,9 @@ import pytest
 
 from quorate.client import RemoteExecutor
 from quorate.kernel.errors import QuorateError, Refused, UsageError
-from quorate.lab.simulated import Fleet
 from quorate.node.server import Keyspace, Placement, Replication
 from quorate.node.server.ranges.clients import Clients
+from quorate.races.cluster import Fleet
 from quorate.services import Client, is_final
 from quorate.services.workflows import Failed, current_step, step, workflow
 from quorate.sim import World, make_env

@@ -10,7 +10,7 @@ import pytest
 
 from quorate.client import LocalExecutor
 from quorate.kernel.errors import DefiniteError, IndefiniteError, Unreachable, UsageError
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services import Catalog, Client
 from quorate.services.registry import catalog
 from quorate.sim import World

@@ -10,9 +10,9 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.kernel.errors import Conflict, QuorateError, UsageError
-from quorate.lab.simulated import Fleet
 from quorate.node.doors.dns.zone import SRV, Zone
 from quorate.node.doors.http.discovery import _assignment
+from quorate.races.cluster import Fleet
 from quorate.services import Instance, ReleaseState
 from quorate.services.registry.gateways import GatewayMeter, Roster
 from quorate.services.registry.release import judge

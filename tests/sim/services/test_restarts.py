@@ -6,7 +6,7 @@ import contextlib
 import pytest
 
 from quorate.kernel.errors import Refused
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services.workflows import Failed, Paused, Undo, current_step, parallel, signal, sleep, step, workflow
 from quorate.sim import World
 

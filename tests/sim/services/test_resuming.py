@@ -6,7 +6,7 @@ import random
 import pytest
 
 from quorate.kernel.errors import TimedOut
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services.workflows import Failed, parallel, step, workflow
 from quorate.sim import World
 from tests.searches import search

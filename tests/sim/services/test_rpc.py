@@ -9,7 +9,7 @@ import pytest
 
 from quorate.base.env import Address
 from quorate.kernel import errors
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.resilience import deadline, remaining
 from quorate.services import Client
 from quorate.services.rpc import Call, Channels, EnvClock, Interface, RemoteError, RPCServer

@@ -7,7 +7,7 @@ import random
 import pytest
 
 from quorate.kernel.errors import Refused, UsageError
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services.workflows import (
     Failed,
     answer,

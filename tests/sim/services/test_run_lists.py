@@ -10,8 +10,8 @@ from datetime import UTC, datetime
 import pytest
 
 from quorate.kernel.errors import Denied, IndefiniteError, NotLeader, Unreachable, UsageError
-from quorate.lab.simulated import Fleet
 from quorate.node.doors.http import render_metrics
+from quorate.races.cluster import Fleet
 from quorate.services.workflows import Undo, listing, repair, signal, sleep, workflow
 from quorate.sim import World
 

@@ -9,7 +9,7 @@ import pytest
 
 import quorate.sync
 from quorate.kernel.errors import UsageError
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.sim import World
 
 pytestmark = pytest.mark.slow

@@ -7,7 +7,7 @@ from decimal import Decimal
 
 import pytest
 
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services.workflows import Failed, Paused, Undo, current_step, signal, step, workflow
 from quorate.sim import World
 from tests.searches import search

@@ -8,7 +8,7 @@ from collections import Counter
 import pytest
 
 from quorate.kernel import seconds
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services.workflows import Failed, current_step, parallel, step, workflow
 from quorate.sim import LinkPolicy, World
 from tests.searches import search

@@ -11,7 +11,7 @@ import pytest
 from quorate.check import History, Operation
 from quorate.check.workloads import check_kafka
 from quorate.kernel.errors import Conflict, OperationError, TimedOut, TooLarge, UsageError
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services import Client, Drop, Event
 from quorate.sim import World
 from tests.searches import search

@@ -10,8 +10,8 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from quorate.client import RemoteExecutor
-from quorate.lab.simulated import Fleet
 from quorate.node.doors.http import render_metrics
+from quorate.races.cluster import Fleet
 from quorate.services import Paused, step, tickets, workflow, workflows
 from quorate.services.tickets import duties, jobs, offers, relay
 from quorate.sim import World

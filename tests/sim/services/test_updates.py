@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import pytest
 
 from quorate.kernel.errors import Refused
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services.running import OUTAGES
 from quorate.services.workflows import (
     Failed,

@@ -10,7 +10,7 @@ from zoneinfo import ZoneInfo
 import pytest
 
 from quorate.kernel.errors import UsageError
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services import Actor, Job
 from quorate.services.workflows import Paused, signal, step, workflow
 from quorate.sim import World

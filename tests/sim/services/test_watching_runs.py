@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from quorate.kernel.errors import Refused, UsageError
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services.workflows import Failed, Observer, parallel, signal, sleep, step, workflow
 from quorate.sim import World
 

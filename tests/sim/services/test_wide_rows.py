@@ -6,8 +6,8 @@ import random
 import pytest
 
 from quorate.kernel.errors import OperationError, UsageError
-from quorate.lab.simulated import Fleet
 from quorate.node.server import Keyspace, Placement
+from quorate.races.cluster import Fleet
 from quorate.services import wide_rows
 from quorate.sim import World
 from tests.searches import search

@@ -7,7 +7,7 @@ import logging
 
 import pytest
 
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services.workflows import Failed, Paused, Undo, first, parallel, signal, sleep, step, workflow
 from quorate.sim import World
 

@@ -23,7 +23,7 @@ from quorate.kernel.errors import (
     Unreachable,
     UsageError,
 )
-from quorate.lab.simulated import Fleet
+from quorate.races.cluster import Fleet
 from quorate.services import Client
 from quorate.services.workflows import (
     Failed,

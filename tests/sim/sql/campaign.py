@@ -9,18 +9,18 @@ import time
 
 import quorate.sql
 from quorate.api.blocking.database import BorrowedDatabase
-from quorate.base.sqlcore import layout, versions
 from quorate.check.history import Event, History
 from quorate.check.txn import check_list_append
 from quorate.client import RemoteExecutor
 from quorate.kernel import seconds
 from quorate.kernel.errors import DiskFull, IndefiniteError, OperationError, TimedOut
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.server import Keyspace, Placement, Storage
+from quorate.races.cluster.cluster import SimCluster
 from quorate.services import Client
 from quorate.sim import World, make_env
 from quorate.sql.databases import collector, keys, reads
 from quorate.sql.databases.store import cache_of, store_of
+from quorate.sqlbase.core import layout, versions
 
 LAYOUT = layout.Layout("app")
 CROWDED_SEED = 100

@@ -11,7 +11,6 @@ import time
 import quorate.sql
 import quorate.sync
 from quorate.api.blocking.database import BorrowedDatabase
-from quorate.base.sqlcore import messages, versions
 from quorate.check.history import Event, History
 from quorate.check.txn import check_list_append
 from quorate.kernel import seconds
@@ -19,6 +18,7 @@ from quorate.services import workflows
 from quorate.sim import World
 from quorate.sql.concurrent import commits
 from quorate.sql.databases import collector
+from quorate.sqlbase.core import messages, versions
 from tests.sim.sql.row_bed import RowBed
 
 # Level → what the checker must not refute. Each level has lists of its own, which stronger transactions use too.

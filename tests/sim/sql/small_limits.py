@@ -1,7 +1,7 @@
 """Makes a transaction of a few rows take the paths of one with millions."""
 
-from quorate.base.sqlcore import messages
 from quorate.sql.concurrent import commits, following, key_uses, large_runs, packs, spooled, spooled_rows, transaction
+from quorate.sqlbase.core import messages
 
 
 def lower_limits(monkeypatch, large_row_count=3):

@@ -14,10 +14,10 @@ import pytest
 import quorate.sql
 import quorate.sync
 from quorate.api.blocking.database import BorrowedDatabase
-from quorate.base.sqlcore import without_literals
 from quorate.kernel.errors import Refused
 from quorate.services.sql_activity import ListedDatabase, end_sql_transaction, sql_activity_of
 from quorate.services.workflows import step, workflow
+from quorate.sqlbase.core import without_literals
 from tests.sim.sql.test_databases import simulated
 from tests.sim.sql.test_waits import READ, start_jobs
 

@@ -14,7 +14,7 @@ from quorate.api.blocking.database import BorrowedDatabase
 from quorate.client import Connection
 from quorate.kernel import marks, seconds
 from quorate.kernel.errors import DiskFull, TimedOut
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD
+from quorate.races.cluster.cluster import ADMIN_PASSWORD
 from quorate.services.workflows import step, workflow
 from quorate.sim import World
 from quorate.sql.databases import keys

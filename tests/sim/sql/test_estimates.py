@@ -5,7 +5,7 @@ from functools import partial
 import quorate.sql
 from quorate.api import shared_client
 from quorate.kernel import seconds
-from quorate.lab.simulated import SimCluster
+from quorate.races.cluster import SimCluster
 from quorate.sim import World
 
 TABLE = """CREATE TABLE t (id serial PRIMARY KEY, status int NOT NULL, placed int NOT NULL, writer int, note text);

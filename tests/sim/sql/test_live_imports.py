@@ -123,7 +123,7 @@ async def test_a_replay_that_outlasts_replaced_pages_stops_no_writer(bed, monkey
 
     monkeypatch.setattr(collector, "KEEP_S", 6.0)
     monkeypatch.setattr("quorate.sql.concurrent.commits.BRANCH_ROW_COUNT", 3)
-    monkeypatch.setattr("quorate.base.sqlcore.messages.ROW_COUNT_MAX", 2)
+    monkeypatch.setattr("quorate.sqlbase.core.messages.ROW_COUNT_MAX", 2)
     large = await bed.begin("INSERT INTO child (t) VALUES (2), (2), (2), (2), (2)")
     await bed.begin(ADD(1), "COMMIT")
     slow_down(Workspace, "_replay_all", 10)

@@ -7,8 +7,8 @@ import pytest
 
 from quorate.client import RemoteExecutor, move_keys
 from quorate.kernel import seconds
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD
 from quorate.node.server import Keyspace, Placement
+from quorate.races.cluster.cluster import ADMIN_PASSWORD
 from quorate.services import Client
 from quorate.sim import World
 from tests.sim.sql.campaign import LAYOUT, Bed

@@ -5,7 +5,6 @@ from functools import partial
 
 import pytest
 
-from quorate.base.sqlcore import row_log
 from quorate.node.server.sql.batches import Batches
 from quorate.node.server.sql.coordinator import Coordinator
 from quorate.node.server.sql.replayer import Replayer
@@ -18,6 +17,7 @@ from quorate.sql.concurrent.presence import Presence
 from quorate.sql.concurrent.staging import MergedCommit
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.concurrent.writes import LockingStatement
+from quorate.sqlbase.core import row_log
 from tests.sim.sql import test_row_locks as directed
 from tests.sim.sql.row_campaign import run_row_campaign
 from tests.sim.sql.test_planted_bugs import plant

@@ -11,11 +11,11 @@ import pytest
 
 import quorate.sql
 from quorate.api.blocking.database import BorrowedDatabase
-from quorate.base.sqlcore import messages
 from quorate.kernel import marks, seconds
 from quorate.node.store import Answer, ReplyError
 from quorate.sim import World
 from quorate.sql import IntegrityError, SerializationFailure
+from quorate.sqlbase.core import messages
 from tests.searches import search, sized
 from tests.sim.sql.row_bed import RowBed
 from tests.sim.sql.row_campaign import PROMISES, run_row_campaign

@@ -5,7 +5,7 @@ import pytest
 import quorate.sql
 from quorate.api import shared_client
 from quorate.kernel import milliseconds, seconds
-from quorate.lab.simulated import SimCluster
+from quorate.races.cluster import SimCluster
 from quorate.sim import DiskPolicy, World
 
 STATEMENTS = [

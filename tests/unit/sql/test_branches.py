@@ -6,9 +6,9 @@ import sqlite3
 import pytest
 
 import quorate.sql
-from quorate.base.sqlcore import layout
 from quorate.sql.concurrent import commits, staging
 from quorate.sql.databases import keys
+from quorate.sqlbase.core import layout
 from tests.unit.sql.test_row_locks import db, site  # noqa: F401  (fixtures)
 
 # ruff: noqa: F811

@@ -13,11 +13,11 @@ import pytest
 
 import quorate.sql
 import quorate.sync
-from quorate.base.sqlcore import changes, layout
 from quorate.kernel.errors import Conflict, Denied, QueueFull, UsageError
 from quorate.services import workflows
 from quorate.services.workflows import workflow
 from quorate.sql.databases.errors import to_sqlite
+from quorate.sqlbase.core import changes, layout
 
 pytestmark = pytest.mark.real
 _numbers = itertools.count()

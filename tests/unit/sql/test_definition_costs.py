@@ -10,9 +10,9 @@ import pytest
 
 import quorate.sql
 import quorate.sync
-from quorate.base.sqlcore import SchemaListing
 from quorate.sql.databases.sessions import Session
 from quorate.sql.typed.schema import recreation
+from quorate.sqlbase.core import SchemaListing
 from tests.searches import sized
 
 pytestmark = pytest.mark.slow

@@ -7,10 +7,10 @@ import pytest
 
 import quorate.sql
 import quorate.sync
-from quorate.base.sqlcore import BLOCK_BYTES
 from quorate.kernel.errors import QuorateError
 from quorate.sql.concurrent import estimates
 from quorate.sql.concurrent.tree_samples import sample_trees
+from quorate.sqlbase.core import BLOCK_BYTES
 
 TABLE = """CREATE TABLE t (id serial PRIMARY KEY, status int NOT NULL, placed int NOT NULL, note text);
     CREATE INDEX by_status ON t (status); CREATE INDEX by_placed ON t (placed)"""

@@ -7,7 +7,7 @@ import pytest
 
 import quorate.sql
 import quorate.sync
-from quorate.base.sqlcore import formats
+from quorate.sqlbase.core import formats
 
 
 @pytest.fixture(scope="module")

@@ -2,9 +2,9 @@
 
 import pytest
 
-from quorate.base.sqlcore import messages
 from quorate.sql import LockTimeout, SerializationFailure
 from quorate.sql.concurrent import key_uses, transaction, writes
+from quorate.sqlbase.core import messages
 from tests.unit.sql.test_large_writes import FILL
 from tests.unit.sql.test_row_locks import db, site  # noqa: F401  (fixtures)
 

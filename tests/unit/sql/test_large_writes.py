@@ -7,13 +7,13 @@ import tracemalloc
 import pytest
 
 import quorate.sql
-from quorate.base.sqlcore import RowChange
 from quorate.kernel import marks
 from quorate.node.server.sql import recent_commits
 from quorate.sql import IntegrityError, LockTimeout, SerializationFailure, _undo
 from quorate.sql.concurrent import large_runs, spooled, transaction
 from quorate.sql.concurrent.long_inserts import without_middle_rows
 from quorate.sql.csv_import import import_csv
+from quorate.sqlbase.core import RowChange
 from tests.unit.sql.test_branches import assert_no_page_is_missing_or_left
 from tests.unit.sql.test_row_locks import db, site  # noqa: F401  (fixtures)
 

@@ -9,9 +9,9 @@ import pytest
 from sqlalchemy import create_engine, exc
 
 import quorate.sql
-from quorate.base.sqlcore import changes
 from quorate.sql.databases import vfs
 from quorate.sql.dbapi import rows as spooling
+from quorate.sqlbase.core import changes
 from tests.unit.sql.test_databases import db, name, rows, two  # noqa: F401  (fixtures)
 
 # ruff: noqa: F811

@@ -9,12 +9,12 @@ import pytest
 
 import quorate.sql
 import quorate.sync
-from quorate.base.sqlcore import BLOCK_BYTES, Head, page_name
 from quorate.sql.databases.page_cache import CachedPages, PageCache, Renewals
 from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.read_ahead import ReadAhead
 from quorate.sql.databases.sessions import Session
 from quorate.sql.databases.store import Store
+from quorate.sqlbase.core import BLOCK_BYTES, Head, page_name
 from tests.searches import search
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]

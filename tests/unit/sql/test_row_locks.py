@@ -12,10 +12,10 @@ import pytest
 
 import quorate.sql
 import quorate.sync
-from quorate.base.sqlcore import messages
 from quorate.client import add_command
 from quorate.sql import Deadlock, LockTimeout, SerializationFailure, StatementTimeout
 from quorate.sql.concurrent import commits, lines, presence, spooled
+from quorate.sqlbase.core import messages
 
 SCHEMA = """
 CREATE TABLE t (id INTEGER PRIMARY KEY, n INT, name TEXT UNIQUE COLLATE NOCASE);

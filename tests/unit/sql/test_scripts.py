@@ -8,9 +8,9 @@ import sqlalchemy as sa
 
 import quorate.sql
 import quorate.sync
-from quorate.base.sqlcore import POSTGRESQL, SQLITE, split_script
 from quorate.sql.typed.float_literals import FloatLiteral
-from quorate.sql.typed.syntax import Reader
+from quorate.sqlbase.core import POSTGRESQL, SQLITE, split_script
+from quorate.sqlbase.syntax.reader import Reader
 from tests.costs import assert_linear
 
 FAILING = "INSERT INTO t VALUES ('b'); INSERT INTO t VALUES ('b')"

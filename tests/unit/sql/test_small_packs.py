@@ -5,8 +5,8 @@ from contextlib import closing
 from functools import partial
 
 import quorate.sql
-from quorate.base.sqlcore import messages
 from quorate.sql.concurrent.packs import Packs
+from quorate.sqlbase.core import messages
 from tests.unit.sql.test_row_locks import db  # noqa: F401  (a fixture)
 
 

@@ -7,11 +7,11 @@ from decimal import Decimal
 
 import pytest
 
-from quorate.base.sqlcore import messages
 from quorate.node.server.sql.replayer import Replayer
 from quorate.sql import LockTimeout
 from quorate.sql.concurrent import commits
 from quorate.sql.concurrent.holder import LockHolder
+from quorate.sqlbase.core import messages
 from tests.unit.sql.test_row_locks import NAMES, Site, db  # noqa: F401  (a fixture)
 
 # ruff: noqa: F811

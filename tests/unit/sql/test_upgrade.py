@@ -8,8 +8,8 @@ from uuid import UUID
 import pytest
 
 import quorate.sql
-from quorate.base.sqlcore import Layout
 from quorate.sql.typed.schema.upgrade import untyped_columns, upgrade
+from quorate.sqlbase.core import Layout
 from tests.unit.sql.test_typed_schemas import SHOP, TypedSite, db, site  # noqa: F401  (fixtures)
 
 # ruff: noqa: F811, DTZ001

@@ -5,8 +5,8 @@ import tracemalloc
 
 import pytest
 
-from quorate.base.sqlvalues import sizes
-from quorate.base.sqlvalues.library import IMPLEMENTATIONS
+from quorate.sqlbase.values import sizes
+from quorate.sqlbase.values.library import IMPLEMENTATIONS
 
 START, END = "2020-01-01 00:00:00", "2030-01-01 00:00:00"
 LONG = "x" * 1_000_000

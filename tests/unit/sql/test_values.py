@@ -9,9 +9,9 @@ from decimal import Decimal
 import apsw
 import pytest
 
-from quorate.base.sqlvalues import letters, library
-from quorate.base.sqlvalues.dictionary import text_key
-from quorate.base.sqlvalues.patterns import regexp_like
+from quorate.sqlbase.values import letters, library
+from quorate.sqlbase.values.dictionary import text_key
+from quorate.sqlbase.values.patterns import regexp_like
 from tests.contract.postgresql.samples import LETTERS
 
 

@@ -82,7 +82,7 @@ def peak_object_count(db, name, row_count):
 def test_rows_do_not_stay_in_memory(db, monkeypatch, name):
     monkeypatch.setattr(spooled, "MEMORY_BYTES_MAX", 40_000)
     monkeypatch.setattr("quorate.node.server.sql.packed_locks._BUCKET_COUNT", 64)
-    monkeypatch.setattr("quorate.base.sqlcore.row_log._CHECKED_COUNT_MAX", 100)
+    monkeypatch.setattr("quorate.sqlbase.core.row_log._CHECKED_COUNT_MAX", 100)
     for module, limit in (
         (large_runs, "ROW_COUNT_MIN"),
         (large_runs, "PART_ROW_COUNT"),

@@ -12,11 +12,11 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, get_args
 
 from quorate.api.blocking.sockets import SocketPool
 from quorate.base.runtime import new_thread_loop, no_thread
+from quorate.base.system.shutdown import LastingPool
 from quorate.client import ClosedError, abandon, direct_call, enclosing_blocks, fork_count, set_enclosing_blocks
 from quorate.client import binding as forks
 from quorate.kernel.errors import Stopped, UsageError
 from quorate.services import refuse_in_workflow, running_loop
-from quorate.shutdown import LastingPool
 
 P = ParamSpec("P")
 T = TypeVar("T")

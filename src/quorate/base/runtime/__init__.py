@@ -45,7 +45,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     )
     from quorate.base.runtime.usage import process_usage
     from quorate.base.runtime.workers import STATE_WORKERS, no_thread
-    from quorate.operating_system import raise_file_limit
+    from quorate.base.system.operating_system import raise_file_limit
 
 __all__ = [
     "HANDSHAKE_COUNT_MAX",

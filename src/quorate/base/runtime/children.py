@@ -7,7 +7,7 @@ import signal
 import threading
 from typing import Any, Final
 
-from quorate.operating_system import kill_group_at_end, mark_descendants, marks_by_process
+from quorate.base.system.operating_system import kill_group_at_end, mark_descendants, marks_by_process
 
 _SIGNALS: Final[dict[int, Any]] = {signal.SIGTERM: signal.SIG_DFL, signal.SIGINT: signal.default_int_handler}
 # By descriptor, the device and inode of Quorate's sockets. A number may have been used again since.

@@ -7,9 +7,9 @@ import weakref
 import zlib
 from pathlib import Path
 
+from quorate.base.system.operating_system import sync_file
 from quorate.kernel import FORMAT, NodeId
 from quorate.kernel.errors import Corrupt, ForeignData, StorageError
-from quorate.operating_system import sync_file
 
 IDENTITY = "identity.json"
 _CHECKSUM_FORMAT = 4

@@ -10,8 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from quorate.base.runtime.workers import SYNC_WORKERS
+from quorate.base.system.operating_system import sync_data, sync_file
 from quorate.kernel.errors import DiskError, DiskFull, SyncFailed, UsageError
-from quorate.operating_system import sync_data, sync_file
 
 _FULL = (errno.ENOSPC, errno.EDQUOT)
 # The coarsest times that a file system keeps.

@@ -6,7 +6,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from quorate.operating_system import IS_MACOS, has_fscrypt, mount_of
+from quorate.base.system.operating_system import IS_MACOS, has_fscrypt, mount_of
 
 _ENCRYPTING: Final = ("ecryptfs", "fuse.gocryptfs", "fuse.cryfs", "fuse.encfs")
 _UNSEEN: Final = "encryption by a cloud provider or by the drive cannot be seen from here"

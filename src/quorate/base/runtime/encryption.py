@@ -19,9 +19,9 @@ from types import ModuleType
 from typing import IO, BinaryIO, Final
 
 from quorate.base.runtime import sync_directory
+from quorate.base.system.operating_system import sync_file
 from quorate.kernel import decode_text
 from quorate.kernel.errors import Corrupt, UsageError
-from quorate.operating_system import sync_file
 
 FILE_MAGIC: Final = b"quorate encrypted 1\n"
 KEY_ID_BYTES: Final = 8

@@ -4,8 +4,8 @@ import os
 import resource
 from itertools import islice
 
+from quorate.base.system.operating_system import raise_file_limit
 from quorate.kernel.errors import ConfigError
-from quorate.operating_system import raise_file_limit
 
 _PROGRAM_FILE_COUNT = 512
 """Files that are left for the rest of the program, if the hard limit allows it."""

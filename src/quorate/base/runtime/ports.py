@@ -15,8 +15,8 @@ import random
 import socket
 
 from quorate.base.env import Address
+from quorate.base.system.operating_system import first_ephemeral_port
 from quorate.kernel import errors
-from quorate.operating_system import first_ephemeral_port
 
 _FIRST_PORT = 10_000
 _ATTEMPT_COUNT_MAX = 2_000

@@ -5,7 +5,7 @@ import logging
 import os
 import socket
 
-from quorate.operating_system import unix_address
+from quorate.base.system.operating_system import unix_address
 
 log = logging.getLogger("quorate.process")
 

@@ -10,8 +10,8 @@ from tempfile import NamedTemporaryFile
 
 from quorate.base.runtime.pem import plain_pem
 from quorate.base.runtime.x509 import certificates_in, lists_in
+from quorate.base.system.operating_system import memory_directory
 from quorate.kernel.errors import ConfigError, UsageError
-from quorate.operating_system import memory_directory
 
 
 @contextmanager

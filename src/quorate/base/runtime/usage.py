@@ -3,7 +3,7 @@
 import time
 
 from quorate.base.runtime.outlets import dropped_line_count
-from quorate.operating_system import resident_bytes
+from quorate.base.system.operating_system import resident_bytes
 
 
 def process_usage() -> dict[str, int | float]:

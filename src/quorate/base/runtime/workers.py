@@ -18,7 +18,7 @@ T = TypeVar("T")
 class _SerialExecutor(Executor):
     """Runs its work in order, in one daemon thread. Raises RuntimeError if that cannot be started.
 
-    Unlike a `ThreadPoolExecutor`, it still works after the main thread has returned; see `quorate.shutdown`.
+    Unlike a `ThreadPoolExecutor`, it still works after the main thread has returned; see `base.system.shutdown`.
     """
 
     def __init__(self, name: str) -> None:

@@ -24,8 +24,8 @@ def _storable_order(editor: BaseDatabaseSchemaEditor) -> Iterator[None]:
     if editor.connection.display_name != "Quorate":
         yield
         return
-    from quorate.base.sqlcore import formats
     from quorate.django.postgresql.wrappers import TypedWrapper
+    from quorate.sqlbase.core import formats
 
     assert isinstance(editor.connection, TypedWrapper)
     database = editor.connection._database

@@ -6,7 +6,7 @@ the statement or the transaction fails unless the duplicates are gone at its end
 
 from typing import Final
 
-from quorate.base.sqlcore import quoted
+from quorate.sqlbase.core import quoted
 
 TABLE: Final = "quorate_duplicates"
 _EVENTS: Final = ("insert", "update", "delete")

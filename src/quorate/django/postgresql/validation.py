@@ -24,14 +24,14 @@ from django.db.models import Model
 
 import quorate.sql
 from quorate.api import open_sync
-from quorate.base.sqlcore import POSTGRESQL, split_script
-from quorate.base.sqlvalues import EXTENSION_TYPES
 from quorate.django import internals
 from quorate.django.cluster_wrapper import ClusterWrapper
 from quorate.django.locations import _is_testing
 from quorate.django.postgresql.introspection import DirectIntrospection
 from quorate.sql import _typed
 from quorate.sql.pgapi.placeholders import split_at_placeholders
+from quorate.sqlbase.core import POSTGRESQL, split_script
+from quorate.sqlbase.values import EXTENSION_TYPES
 
 _NOTABLE: Final = re.compile(rb"\.(?:execute|executemany|raw|callproc)\(")
 _VERBS: Final = re.compile(

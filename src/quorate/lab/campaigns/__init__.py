@@ -20,5 +20,5 @@ from quorate.lab.campaigns.display import CampaignDisplay, print_failure, print_
 from quorate.lab.campaigns.options import Level, Outcome, SimOptions
 from quorate.lab.campaigns.runner import run_campaign
 from quorate.lab.campaigns.shrink import schedule_lines
-from quorate.lab.simulated.cluster import SimCluster
-from quorate.lab.simulated.fleet import Fleet
+from quorate.races.cluster.cluster import SimCluster
+from quorate.races.cluster.fleet import Fleet

@@ -5,8 +5,8 @@ A lost write needs an unlucky election too, so the histories of clients would sh
 
 from quorate.kernel import NodeId
 from quorate.lab.campaigns.options import Failed
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.server import Node
+from quorate.races.cluster.cluster import SimCluster
 
 
 class AmnesiaCheck:

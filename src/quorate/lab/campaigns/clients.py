@@ -6,7 +6,7 @@ import random
 from quorate.base.env import Address, Env
 from quorate.client import Connection, Database, RemoteExecutor
 from quorate.kernel import MICROSECOND, SECOND, errors, seconds
-from quorate.lab.simulated.cluster import SimCluster
+from quorate.races.cluster.cluster import SimCluster
 
 
 class ShippedClient:

@@ -13,9 +13,9 @@ from quorate.kernel import NodeId, marks, milliseconds, seconds
 from quorate.kernel.errors import OperationError
 from quorate.lab.campaigns.options import Failed, Outcome, SimOptions
 from quorate.lab.campaigns.server_run import PROGRESS_BOUND, LoopRun, run_loop
-from quorate.lab.simulated.cluster import SimClient, SimCluster
 from quorate.node.server import Storage
 from quorate.node.store import Command
+from quorate.races.cluster.cluster import SimClient, SimCluster
 from quorate.sim import World, make_env
 
 _FOUND: Final = "splits: two committed histories were found"

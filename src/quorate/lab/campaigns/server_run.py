@@ -26,10 +26,10 @@ from quorate.lab.campaigns.outcome import FaultyRun, conclude, require_lineariza
 from quorate.lab.campaigns.paged_collections import TINY_PAGES, PagedCollections
 from quorate.lab.campaigns.views import await_full_views
 from quorate.lab.load import Bucket, Intent, Recorder, Worker, Workload, final_reads
-from quorate.lab.simulated.cluster import SimClient, SimCluster
 from quorate.lab.systems import Client
 from quorate.node.server import Keyspace, Storage
 from quorate.protocols.ordering import Replicator
+from quorate.races.cluster.cluster import SimClient, SimCluster
 from quorate.sim import (
     Nemesis,
     Stream,

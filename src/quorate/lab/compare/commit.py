@@ -14,9 +14,9 @@ from rich.table import Table
 from quorate.client import LocalExecutor, RangeKeyspace
 from quorate.kernel import MICROSECOND, MILLISECOND, Duration, milliseconds, seconds
 from quorate.lab.clusters import commit_cluster
-from quorate.lab.simulated import SimCluster
 from quorate.node.server import Keyspace, Placement, RangesPart
 from quorate.protocols.commit import Begin, Decided
+from quorate.races.cluster import SimCluster
 from quorate.sim import DiskPolicy, LinkPolicy, World
 
 LINK_MS: Final = 10

@@ -20,8 +20,8 @@ from quorate.client import RangeKeyspace, RangeTransaction, RemoteExecutor
 from quorate.kernel import SECOND, Duration, milliseconds, seconds
 from quorate.kernel.errors import UsageError
 from quorate.lab import charts
-from quorate.lab.simulated import SimCluster
 from quorate.node.server import Keyspace, Move, Placement, RangesPart, Storage, Timing
+from quorate.races.cluster import SimCluster
 from quorate.sim import DiskPolicy, LinkPolicy, World, make_env
 
 WORKLOADS: Final = ("own range", "any two ranges")

@@ -21,6 +21,7 @@ from typing import Any
 
 import msgspec
 
+from quorate.base.system.operating_system import sync_data
 from quorate.kernel import (
     SECOND,
     Codec,
@@ -36,7 +37,6 @@ from quorate.kernel import (
     Shell,
     TimerFired,
 )
-from quorate.operating_system import sync_data
 from quorate.protocols.election import (
     BULLY_MESSAGES,
     RING_MESSAGES,

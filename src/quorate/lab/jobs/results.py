@@ -13,11 +13,11 @@ from typing import Final, Literal
 
 import msgspec
 
+from quorate.base.system.operating_system import sync_file
 from quorate.kernel import decode_text
 from quorate.kernel.errors import UsageError
 from quorate.lab.jobs.job import Job
 from quorate.lab.jobs.reply import Lost, Raised, Returned
-from quorate.operating_system import sync_file
 
 VERSION: Final = 1
 HEAD: Final = b'{"quorate":"results",'

@@ -8,10 +8,10 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Final
 
+from quorate.base.system.operating_system import guard_child
 from quorate.kernel import errors
 from quorate.lab.maelstrom.messages import BadMessage, Message, decode, encode
 from quorate.lab.processes.children import die_with_parent
-from quorate.operating_system import guard_child
 
 _LINE_BYTES_MAX: Final = 64 << 20
 # Limit of the buffer for a node that does not read. Further messages are lost, as with a full network buffer.

@@ -10,11 +10,11 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
+from quorate.base.system.operating_system import sync_file
 from quorate.kernel import Codec, Instant, Record, Truncated, Undecodable, errors, seal, unseal
 from quorate.lab.maelstrom.gossip import GOSSIP_WORKLOADS, LEARNED, GossipNode
 from quorate.lab.maelstrom.messages import MALFORMED, BadMessage, Message, decode, encode, failure
 from quorate.lab.maelstrom.node import WORKLOADS, Disk, Node, PlainNode, RaftNode, reply
-from quorate.operating_system import sync_file
 from quorate.protocols.raft import RECORDS
 
 _KIND: Final = "raft-record"

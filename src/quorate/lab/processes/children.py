@@ -11,11 +11,11 @@ import subprocess
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
+from quorate.base.system.operating_system import guard_child, processor_s, signal_at_parent_death
 from quorate.kernel import NodeId, errors
 from quorate.lab.processes.clocks import FakeClocks
 from quorate.lab.processes.sockets import owner_of
 from quorate.lab.processes.supervisor import descendants, pause_descendants
-from quorate.operating_system import guard_child, processor_s, signal_at_parent_death
 
 
 class Children:

@@ -14,9 +14,9 @@ import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
+from quorate.base.system.operating_system import preloading
 from quorate.kernel import NodeId
 from quorate.kernel.missing_programs import NotInstalled
-from quorate.operating_system import preloading
 
 _PLACES = ("/usr/lib/*/faketime", "/usr/lib/faketime", "/usr/lib64/faketime", "/usr/local/lib/faketime")
 _LIBRARY = "libfaketimeMT.so.1"  # the variant for multithreaded programs

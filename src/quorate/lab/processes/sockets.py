@@ -6,9 +6,9 @@ identify the connecting process.
 
 from collections.abc import Mapping
 
+from quorate.base.system.operating_system import has_connection
 from quorate.kernel import NodeId
 from quorate.lab.processes.supervisor import descendants
-from quorate.operating_system import has_connection
 
 
 def owner_of(local_port: int, pids: Mapping[NodeId, int], *, with_families: bool = False) -> NodeId | None:

@@ -10,7 +10,7 @@ import subprocess
 import sys
 from collections.abc import Sequence
 
-from quorate.operating_system import adopt_orphans, parents_by_process, signal_at_parent_death
+from quorate.base.system.operating_system import adopt_orphans, parents_by_process, signal_at_parent_death
 
 
 def supervised(command: Sequence[str], *, user: str = "") -> list[str]:

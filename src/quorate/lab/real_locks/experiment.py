@@ -15,13 +15,13 @@ import time
 from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Any, Final, NamedTuple
 
+from quorate.base.system.operating_system import guard_child
 from quorate.kernel import NodeId, errors
 from quorate.lab.processes import client_library
 from quorate.lab.processes.children import die_with_parent
 from quorate.lab.real_locks.clients import LEASE_S
 from quorate.lab.systems import EtcdSystem, PostgresSystem, QuorateSystem, RedisSystem, StartedSystem, ZooKeeperSystem
 from quorate.lab.trials import find_leader, running, wait_until_served
-from quorate.operating_system import guard_child
 
 WAIT_S: Final = 3 * LEASE_S
 """How long the first holder is paused, or works after a restart, unless the second one gets the lock earlier."""

@@ -10,7 +10,7 @@ from typing import Final
 from quorate.base.runtime import read_text, shared_files
 from quorate.kernel.errors import UsageError
 from quorate.lab.show.stage import simulated, table
-from quorate.lab.simulated import SimCluster
+from quorate.races.cluster import SimCluster
 from quorate.sim import World
 
 _MINUTES: Final = {"s": 1 / 60, "m": 1, "h": 60, "d": 24 * 60}

@@ -8,7 +8,7 @@ from quorate.api import connect
 from quorate.base.env import Span, Tracer
 from quorate.client import Connection
 from quorate.lab.show.stage import outcome, set_round_trip, simulated, start_store, table
-from quorate.lab.simulated import SimCluster
+from quorate.races.cluster import SimCluster
 from quorate.sim import World, make_env
 
 _BAR_WIDTH = 36

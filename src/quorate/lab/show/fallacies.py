@@ -14,7 +14,7 @@ from quorate.crdt import CausalBroadcast
 from quorate.kernel import spacetime
 from quorate.kernel.errors import QuorateError
 from quorate.lab.show.stage import elapsed_ms, outcome, set_round_trip, simulated, start_service, start_store, table
-from quorate.lab.simulated.cluster import ADMIN_PASSWORD
+from quorate.races.cluster.cluster import ADMIN_PASSWORD
 from quorate.services import Client, Job
 from quorate.sim import Observer, World
 

@@ -10,9 +10,9 @@ import msgspec
 from quorate.api import connect
 from quorate.client import Connection
 from quorate.lab.show.stage import outcome, simulated, table
-from quorate.lab.simulated import SimCluster
 from quorate.node.doors.http import probe
 from quorate.node.server import EventLog, Server
+from quorate.races.cluster import SimCluster
 from quorate.sim import World, make_env
 
 

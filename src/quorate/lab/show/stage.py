@@ -49,8 +49,8 @@ def whole_number(word: str, what: str, most: int) -> int:
 
 async def start_store(world: World, node_count: int = 1, **keyspaces: dict[str, Any]) -> list[str]:
     """Start a cluster on the hosts `store-1`, `store-2` and so on; return the URL of each node."""
-    from quorate.lab.simulated import SimCluster
     from quorate.node.server import Keyspace
+    from quorate.races.cluster import SimCluster
 
     declared = msgspec.convert(keyspaces, dict[str, Keyspace])
     SimCluster(world, node_count=node_count, name="store", keyspaces=declared).start()

@@ -7,8 +7,8 @@ from string import ascii_lowercase
 from quorate.api import connect
 from quorate.client import Transaction
 from quorate.lab.show.stage import elapsed_ms, outcome, set_round_trip, simulated, start_store, table, whole_number
-from quorate.lab.simulated import SimCluster
 from quorate.node.server import Index, Keyspace, Placement, RangesPart, group_of
+from quorate.races.cluster import SimCluster
 from quorate.services import workflows
 from quorate.sim import World
 

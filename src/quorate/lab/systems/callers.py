@@ -4,9 +4,9 @@ from collections.abc import Iterator
 from functools import partial
 
 from quorate.base.env import Address
+from quorate.base.system.operating_system import connected_process, parents_by_process
 from quorate.kernel import NodeId
 from quorate.lab.processes import Children, Links
-from quorate.operating_system import connected_process, parents_by_process
 
 
 class Callers:

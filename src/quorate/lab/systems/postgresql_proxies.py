@@ -11,12 +11,12 @@ from typing import Final
 
 from quorate.base.common.backend import PostgresqlInfo
 from quorate.base.env import Address, parse_address
+from quorate.base.system.operating_system import SECOND_LOOPBACK
 from quorate.kernel import NodeId, errors
 from quorate.lab.processes import Children, Links, free_address
 from quorate.lab.systems.base import Leadership
 from quorate.lab.systems.callers import Callers
 from quorate.node.server import Config
-from quorate.operating_system import SECOND_LOOPBACK
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.scram import stored_password
 from quorate.postgresql.versions import find_versions, why_missing

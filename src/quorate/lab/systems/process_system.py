@@ -9,10 +9,10 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from quorate.base.env import Address
+from quorate.base.system.operating_system import SECOND_LOOPBACK
 from quorate.kernel import NodeId, errors
 from quorate.lab.processes import Children, FakeClocks, Links, free_address
 from quorate.lab.systems.base import SIGNALS, Leadership, Signal, System
-from quorate.operating_system import SECOND_LOOPBACK
 
 # Timeout of status requests, seconds. It is short because they are frequent.
 ASK_TIMEOUT_S = 0.4

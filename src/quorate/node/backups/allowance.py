@@ -7,8 +7,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
+from quorate.base.system.operating_system import available_memory_bytes, core_count
 from quorate.kernel.errors import UsageError
-from quorate.operating_system import available_memory_bytes, core_count
 from quorate.postgresql.supervisor.space import margin_bytes, reserve_bytes
 
 # A gentle restore runs freely for a moment, to learn what the link, disk and cores allow. Then it takes a third.

@@ -10,9 +10,9 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from quorate.base.runtime import sync_directory
+from quorate.base.system.operating_system import sync_file
 from quorate.kernel.errors import UsageError
 from quorate.node.backups.bucket import Bucket
-from quorate.operating_system import sync_file
 
 # What other programs read as a bucket, a host, a home directory or a variable.
 _MISTAKEN_FOLDER: Final = re.compile(r"[sS]3:.*|.+:|~|\$.+")

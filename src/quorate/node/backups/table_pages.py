@@ -11,9 +11,9 @@ from typing import Final, NamedTuple
 
 from xxhash import xxh3_128_digest
 
-from quorate.base.sqlcore import BLOCK_BYTES, FANOUT, HEADER_BYTES, Head, Tokens, block_count, find_block, find_tag
-from quorate.base.sqlcore.btrees import INNER, TABLE_INNER, TABLE_LEAF, local_bytes, varint
 from quorate.node.backups.scratch import DiskMap
+from quorate.sqlbase.core import BLOCK_BYTES, FANOUT, HEADER_BYTES, Head, Tokens, block_count, find_block, find_tag
+from quorate.sqlbase.core.btrees import INNER, TABLE_INNER, TABLE_LEAF, local_bytes, varint
 
 _FIXED_BYTES: Final = (0, 1, 2, 3, 4, 6, 8, 8, 0, 0, 0, 0)
 _ENCODINGS: Final = {2: "utf-16-le", 3: "utf-16-be"}

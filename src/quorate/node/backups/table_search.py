@@ -15,7 +15,6 @@ from typing import Final
 
 from msgspec.msgpack import decode
 
-from quorate.base import sqlcore
 from quorate.base.runtime import worker
 from quorate.kernel.errors import Refused, UsageError
 from quorate.node.backups.repository import Backup, Image, is_group, to_date
@@ -26,6 +25,7 @@ from quorate.node.server import apply_tail
 from quorate.node.storage import LMDBBase
 from quorate.node.store import Command, KeyValueStore
 from quorate.protocols.ordering import Entry
+from quorate.sqlbase import core
 
 _REPLAY_BYTES: Final = 32 << 20
 _HEAD: Final = re.compile(rb"quorate:sql:\{([\w.@+\x80-\xff-]{1,200})\}:head")
@@ -38,13 +38,13 @@ class _Database:
     """The versions of one database, whose keys `get` returns."""
 
     def __init__(self, name: str, table: str, get: _Get, head: bytes | None) -> None:
-        self.layout = sqlcore.Layout(name)
+        self.layout = core.Layout(name)
         self._name, self._table, self._get, self._head = name, table, get, head
         self._history: TableHistory | None = None
         self._block = lru_cache(8)(lambda block: get(self.layout.page(block)))
 
     def _file(self, head: bytes | None) -> StoredFile:
-        return StoredFile(sqlcore.decode(head, sqlcore.Head) if head else sqlcore.Head(), self._block)
+        return StoredFile(core.decode(head, core.Head) if head else core.Head(), self._block)
 
     def advance(self, head: bytes | None) -> str:
         """Describe what the commit of a head has done to the table; empty if nothing."""
@@ -64,9 +64,9 @@ class _Database:
         except _UNREADABLE as cause:
             return f"{self._name}  its pages cannot be read ({cause}); was a key of it changed without SQL?"
 
-    def _users(self, head: sqlcore.Head) -> str:
+    def _users(self, head: core.Head) -> str:
         data = self._get(self.layout.record(head.sequence, head.tag))
-        users = sqlcore.decode(data, sqlcore.Record).users if data else {}
+        users = core.decode(data, core.Record).users if data else {}
         names = [name for name, tables in users.items() if self._table.lower() in map(str.lower, tables)] or users
         return f"user {', '.join(names) or 'unknown'}"
 
@@ -77,7 +77,7 @@ class TableSearch:
     def __init__(self, timeline: Timeline, table: str, database: str, since_us: int, show: Callable[[str], None]):
         self.found_count = 0
         self._timeline, self._table, self._since_us, self._show = timeline, table, since_us, show
-        self._prefix = sqlcore.Layout(database).prefix if database else sqlcore.PREFIX
+        self._prefix = core.Layout(database).prefix if database else core.PREFIX
 
     async def run(self, warn: Callable[[str], None]) -> None:
         """Search all parts, and warn of the gaps in their logs."""
@@ -110,7 +110,7 @@ class TableSearch:
     def _names(self, data: bytes) -> Iterator[str]:
         for name in dict.fromkeys(_HEAD.findall(data)):
             try:
-                layout = sqlcore.Layout(name.decode(errors="replace"))
+                layout = core.Layout(name.decode(errors="replace"))
             except UsageError:  # a value that only looks like a head
                 continue
             if layout.prefix.startswith(self._prefix):
@@ -139,7 +139,7 @@ class TableSearch:
             if names := list(self._names(data)):
                 commits[entry.index] = time_us, names
             for name in (one for one in names if one not in databases):
-                databases[name] = _Database(name, self._table, get, get(sqlcore.Layout(name).head))
+                databases[name] = _Database(name, self._table, get, get(core.Layout(name).head))
             if (size_bytes := size_bytes + len(data)) > _REPLAY_BYTES:
                 await apply_tail(state, entries, on_applied=on_applied)
                 entries, size_bytes = [], 0
@@ -154,7 +154,7 @@ class TableSearch:
         saved = ((0, *pair) for pair in self._timeline.repository.pairs(image))
         for time_us, own_key, stored in chain(saved, self._rows(image)):
             # A database that has moved into the keyspace by its prefix is stored without that.
-            key = own_key if own_key.startswith(sqlcore.PREFIX) else prefix.encode() + own_key
+            key = own_key if own_key.startswith(core.PREFIX) else prefix.encode() + own_key
             if time_us and _HEAD.fullmatch(key):
                 heads[time_us.to_bytes(8) + key] = stored[1:]  # the first byte is the type
             elif stored and key.startswith(self._prefix):

@@ -11,11 +11,11 @@ import msgspec
 
 from quorate.base.env import Address, parse_address
 from quorate.base.runtime import free_address, is_directory_in_use, read_identity, write_secret
+from quorate.base.system.operating_system import is_port_taken
 from quorate.kernel.errors import ConfigError, ForeignData
 from quorate.node.process.config_file import checked_config, load_config, read_text
 from quorate.node.process.config_paths import LOCAL_HEADER
 from quorate.node.server import Config, naming_lines, parse_toml
-from quorate.operating_system import is_port_taken
 
 HTTP_PASSWORD_FILE: Final = "http-password"
 ADMIN_PASSWORD_FILE: Final = "admin-password"

@@ -11,11 +11,11 @@ import msgspec
 
 from quorate.base.env import parse_address
 from quorate.base.runtime import write_secret
+from quorate.base.system.operating_system import is_port_taken
 from quorate.kernel.errors import ConfigError, UsageError
 from quorate.node.process.config_file import load_config, read_text
 from quorate.node.process.local_configs import rewrite_config, unused_port
 from quorate.node.server import Config
-from quorate.operating_system import is_port_taken
 from quorate.postgresql.programs import Programs, installed_directories
 from quorate.postgresql.scram import stored_password
 from quorate.postgresql.versions import require_runnable

@@ -13,9 +13,9 @@ from pathlib import Path
 from typing import Final
 
 from quorate.base.runtime import is_directory_in_use
+from quorate.base.system.operating_system import command_lines, has_open_file
 from quorate.kernel.errors import Refused, UsageError
 from quorate.node.process.config_file import load_config
-from quorate.operating_system import command_lines, has_open_file
 
 _QUIET_S: Final = 30
 

@@ -17,12 +17,12 @@ from typing import Any, Final
 
 from quorate.base.common.port_channel import CONNECTION_NAME, NUMBER_BYTES, PortSettings
 from quorate.base.env import Address, parse_address
+from quorate.base.system.operating_system import LOSES_SOCKETS_IN_TRANSIT
 from quorate.kernel.errors import QuorateError
 from quorate.node.doors.access import Login
 from quorate.node.process.backup_process import next_message, send_message
 from quorate.node.server import Server
 from quorate.node.store import NodeInfo, User, access
-from quorate.operating_system import LOSES_SOCKETS_IN_TRANSIT
 
 _SILENCE_S_MAX: Final = 60
 _EXIT_S_MAX: Final = 3

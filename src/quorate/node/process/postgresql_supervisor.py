@@ -15,13 +15,13 @@ from typing import Final
 
 from quorate.base.env import parse_address
 from quorate.base.runtime import extend_timeout
+from quorate.base.system.operating_system import core_count, is_port_taken
 from quorate.kernel.errors import ConfigError, QuorateError, UsageError
 from quorate.node.process.member_addresses import MemberAddresses
 from quorate.node.process.postgresql_activity import Activity
 from quorate.node.process.postgresql_wal import WalRelay
 from quorate.node.server import Config, Node
 from quorate.node.storage import memory_bytes
-from quorate.operating_system import core_count, is_port_taken
 from quorate.postgresql import channel
 from quorate.postgresql.versions import require_runnable
 

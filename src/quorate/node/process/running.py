@@ -19,7 +19,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec.structs import replace
 
-from quorate.allocator import return_free_pages, return_large_buffers
 from quorate.base.common.releases import ROLLBACK_FORMAT
 from quorate.base.runtime import (
     STATE_WORKERS,
@@ -35,6 +34,7 @@ from quorate.base.runtime import (
     replace_file,
     write_identity,
 )
+from quorate.base.system.allocator import return_free_pages, return_large_buffers
 from quorate.kernel import FORMAT, GroupId, seconds
 from quorate.kernel.errors import ConfigError, Corrupt, DiskError, StorageError, UsageError
 from quorate.node.process.config_file import load_config

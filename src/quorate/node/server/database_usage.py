@@ -35,7 +35,7 @@ def stated_bytes(key: bytes, value: object) -> int:
     """Return the size of a database for its head, and 0 for any other key."""
     if not (key.endswith(b":head") and _KEY.fullmatch(key) and isinstance(value, bytes)):
         return 0
-    from quorate.base.sqlcore import Head, decode  # it loads SQLite
+    from quorate.sqlbase.core import Head, decode  # it loads SQLite
 
     try:
         return min(max(decode(value, Head).size_bytes, 0), 1 << 40)

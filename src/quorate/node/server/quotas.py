@@ -201,7 +201,7 @@ class QuotaGuard:
     def _of_database(self, one: access.Addition) -> ReplyError | None:
         if (found := _OF_DATABASE.fullmatch(one.key)) is None:
             return None
-        from quorate.base.sqlcore import BLOCK_BYTES, Head, decode
+        from quorate.sqlbase.core import BLOCK_BYTES, Head, decode
 
         name = found[1].decode(errors="replace")
         if limit_bytes := self._databases.get(name, self._databases.get("*")):

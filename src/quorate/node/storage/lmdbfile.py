@@ -27,6 +27,7 @@ from typing import Final, NoReturn
 
 import lmdb
 
+from quorate.base.system.operating_system import allocate, sync_file
 from quorate.kernel import marks
 from quorate.kernel.errors import Corrupt, DiskError, DiskFull, QuorateError, SyncFailed
 from quorate.node.storage import readahead
@@ -35,7 +36,6 @@ from quorate.node.storage.lmdbrows import open_tables
 from quorate.node.storage.lmdbstate import INLINE_FORMAT, StoredState, is_unwritten
 from quorate.node.storage.lmdbsums import SUMS_NAME, PageSums, sync_path
 from quorate.node.storage.lmdbwalks import check_structure
-from quorate.operating_system import allocate, sync_file
 
 log = logging.getLogger("quorate.state")
 

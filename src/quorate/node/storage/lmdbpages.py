@@ -27,9 +27,9 @@ from typing import Any, Final, NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
+from quorate.base.system.operating_system import prefetch
 from quorate.kernel.errors import Corrupt, ForeignData
 from quorate.node.storage.base import REMEDY, is_device_error
-from quorate.operating_system import prefetch
 
 PAGE: Final = struct.Struct("=Q2xHHH")
 NODE: Final = struct.Struct("=IHH")

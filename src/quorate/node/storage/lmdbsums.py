@@ -29,11 +29,11 @@ from typing import Final, NamedTuple
 
 from xxhash import xxh3_64_digest, xxh3_64_intdigest
 
+from quorate.base.system.operating_system import sync_file
 from quorate.kernel import marks
 from quorate.kernel.errors import SyncFailed
 from quorate.node.storage.lmdbpages import COMMIT_BYTES, FREE, MAIN, NUMBER, CommitRecord, PageFile, Shape, damaged
 from quorate.node.storage.lmdbwalks import read_changes, read_tree
-from quorate.operating_system import sync_file
 
 SUMS_NAME: Final = "data.sums"
 _MAGIC: Final = b"QRSUMS\1"

@@ -9,7 +9,7 @@ from functools import cache
 from pathlib import Path
 from typing import Final
 
-from quorate.operating_system import memory_limits
+from quorate.base.system.operating_system import memory_limits
 
 # The sizes of the open state files of this process.
 _file_bytes: Final[dict[Path, int]] = {}

@@ -16,6 +16,7 @@ from quorate.api.asynchronous import connect
 from quorate.base.env import Address
 from quorate.base.runtime import loadable_pem, sync_directory
 from quorate.base.runtime.encryption import KeyRing, decrypted, encrypting
+from quorate.base.system.operating_system import sync_file
 from quorate.client import RemoteExecutor
 from quorate.kernel.errors import Corrupt, UsageError
 from quorate.node.transfer.cluster import Cluster
@@ -30,7 +31,6 @@ from quorate.node.transfer.redis_source import Login
 from quorate.node.transfer.report import Report
 from quorate.node.transfer.scratch import Names
 from quorate.node.transfer.unpacking import open_unpacked
-from quorate.operating_system import sync_file
 
 _TIMEOUT_S: Final = 60.0
 # Scheme → its usual port, and whether it has TLS.

@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final
 
 from quorate.base.env import Address, parse_address
-from quorate.operating_system import LEASE_CLOCK_ID, raise_file_limit
+from quorate.base.system.operating_system import LEASE_CLOCK_ID, raise_file_limit
 from quorate.postgresql.channel import LogLine, PortSetup
 from quorate.postgresql.port.hosts import Hosts
 from quorate.postgresql.port.limits import Capacity, Limits

@@ -14,8 +14,8 @@ from collections.abc import Callable
 from typing import Final, cast
 
 from quorate.base.env import Address
+from quorate.base.system.tcp_liveness import keep_alive, limit_retry_interval, limit_silence, unanswered_s
 from quorate.postgresql.port.server_settings import TcpSettings
-from quorate.tcp_liveness import keep_alive, limit_retry_interval, limit_silence, unanswered_s
 
 _BUFFER_BYTES_MAX: Final = 16 << 10
 _RECORD_BYTES_MAX: Final = 16 << 10  # of TLS

@@ -11,7 +11,7 @@ import socket
 import time
 from typing import NoReturn, assert_never
 
-from quorate.operating_system import signal_at_parent_death
+from quorate.base.system.operating_system import signal_at_parent_death
 from quorate.postgresql.channel import KnownHosts, PortSetup
 from quorate.postgresql.port import event_loop
 from quorate.postgresql.port.clients import Clients

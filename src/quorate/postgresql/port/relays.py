@@ -19,7 +19,7 @@ import sys
 from collections.abc import Callable
 from typing import Final, NamedTuple, assert_never
 
-from quorate.operating_system import processor_s
+from quorate.base.system.operating_system import processor_s
 from quorate.postgresql.channel import KnownHosts, LogLine, RelayLoad
 from quorate.postgresql.port import relay as relay_program
 from quorate.postgresql.port.context import Context, now_s

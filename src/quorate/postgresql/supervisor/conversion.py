@@ -17,8 +17,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Final
 
+from quorate.base.system.operating_system import command_lines, core_count
 from quorate.kernel.errors import Stopped, UsageError
-from quorate.operating_system import command_lines, core_count
 from quorate.postgresql.collations import PARTITION_CHECK, RANGE_PARTITIONS
 from quorate.postgresql.moves.stream import INWARD
 from quorate.postgresql.programs import Programs

@@ -18,8 +18,8 @@ from typing import Final
 
 import msgspec
 
+from quorate.base.system.operating_system import sync_file
 from quorate.kernel.errors import ForeignData
-from quorate.operating_system import sync_file
 from quorate.postgresql.positions import Position
 from quorate.postgresql.record import Copy
 from quorate.postgresql.supervisor.home import Home

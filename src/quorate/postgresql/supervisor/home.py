@@ -24,8 +24,8 @@ import google_crc32c
 import msgspec
 from msgspec.structs import replace
 
+from quorate.base.system.operating_system import sync_file
 from quorate.kernel.errors import ForeignData
-from quorate.operating_system import sync_file
 from quorate.postgresql.damage_report import DAMAGE_SLOT
 from quorate.postgresql.positions import History, Position
 from quorate.postgresql.programs import Account

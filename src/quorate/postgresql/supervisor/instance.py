@@ -18,8 +18,8 @@ from typing import Final
 import msgspec
 
 from quorate.base.env import Address, parse_address
+from quorate.base.system.operating_system import command_lines, is_port_taken
 from quorate.kernel.errors import TimedOut, UsageError
-from quorate.operating_system import command_lines, is_port_taken
 from quorate.postgresql.addresses import current_addresses
 from quorate.postgresql.channel import Setup, Tuned
 from quorate.postgresql.positions import History, parse_lsn

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from quorate.operating_system import LEASE_CLOCK_ID
+from quorate.base.system.operating_system import LEASE_CLOCK_ID
 from quorate.postgresql.channel import LEASE_S, Lease
 from quorate.postgresql.lease import Progress, lease_start
 from quorate.postgresql.record import Record

@@ -16,7 +16,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from quorate.operating_system import processor_s
+from quorate.base.system.operating_system import processor_s
 from quorate.postgresql.channel import (
     DRAIN_S,
     LEASE_S,

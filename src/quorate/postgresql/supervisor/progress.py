@@ -8,7 +8,7 @@ look. A process on a disk that hangs is never woken.
 from collections.abc import Callable
 from typing import Final
 
-from quorate.operating_system import disk_wait_count, processor_s
+from quorate.base.system.operating_system import disk_wait_count, processor_s
 from quorate.postgresql.supervisor.clock import AwakeClock
 
 _LOOK_S: Final = 0.25

@@ -20,7 +20,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.allocator import return_large_buffers
+from quorate.base.system.allocator import return_large_buffers
 from quorate.kernel.errors import QuorateError, Stopped
 from quorate.postgresql import steps
 from quorate.postgresql.channel import LEASE_S, BeginDrain, Follow, Waiting

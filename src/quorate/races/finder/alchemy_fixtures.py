@@ -7,7 +7,6 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
-from quorate.base.sqlcore import quoted
 from quorate.kernel.errors import UsageError
 from quorate.races.forks import NoVerdict
 from quorate.races.real.footprints import Footprint
@@ -15,6 +14,7 @@ from quorate.races.real.keeper import Keeper
 from quorate.races.real.kept_rows import Control, KeptRows
 from quorate.races.shared_sessions import is_async, sessions, shared_sessions, spawned
 from quorate.races.source import describe
+from quorate.sqlbase.core import quoted
 
 _TABLES: Final = "SELECT oid::regclass::text FROM pg_class WHERE relkind IN ('r', 'p') AND oid >= 16384"
 _WRITERS: Final = "SELECT pid FROM pg_stat_activity WHERE backend_xid IS NOT NULL"

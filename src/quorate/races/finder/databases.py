@@ -10,7 +10,6 @@ import zlib
 from collections.abc import Callable, Collection, Iterator
 from typing import Any, Final, TypeAlias
 
-from quorate.base.sqlcore import quoted
 from quorate.kernel.errors import UsageError
 from quorate.races.finder.alchemy_fixtures import AlchemyFixtures, call_async
 from quorate.races.finder.clients import wrap
@@ -26,6 +25,7 @@ from quorate.races.real.keeper import Keeper
 from quorate.races.real.kept_rows import Control, KeptRows
 from quorate.races.source import describe
 from quorate.services import tickets
+from quorate.sqlbase.core import quoted
 
 # It has the number of each process that searches, from 1.
 PROCESS_VARIABLE: Final = "QUORATE_RACES_PROCESS"

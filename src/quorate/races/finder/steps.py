@@ -10,10 +10,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
-from quorate.base.sqlcore import POSTGRESQL, Tokens
 from quorate.races.statements import Reading, first_change
-from quorate.sql.typed import nodes
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.core import POSTGRESQL, Tokens
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.tree_search import walk
 
 ANY_TABLE: Final = "*"
 _PLACEHOLDER: Final = re.compile(r"%(?:\((\w+)\))?[sbt]|%%")

@@ -4,8 +4,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from quorate.base.sqlcore import quoted
 from quorate.races.real.footprints import Consequences, Footprint
+from quorate.sqlbase.core import quoted
 
 Query: TypeAlias = Callable[[str], list[Any]]
 

@@ -7,7 +7,7 @@ from collections import defaultdict
 from dataclasses import dataclass, field
 from typing import Final
 
-from quorate.base.sqlcore import POSTGRESQL, lex
+from quorate.sqlbase.core import POSTGRESQL, lex
 
 _SCHEMA_VERBS: Final = {"create", "alter", "drop", "grant", "revoke", "refresh", "comment", "cluster", "reassign"}
 # The words after which a statement begins, also in PL/pgSQL.

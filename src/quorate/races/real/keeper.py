@@ -16,8 +16,8 @@ from collections.abc import Callable
 from multiprocessing.connection import Connection, Pipe, wait
 from typing import Any, Final
 
+from quorate.base.system.operating_system import prepare_forked_child
 from quorate.kernel.errors import UsageError
-from quorate.operating_system import prepare_forked_child
 from quorate.races.forks import NoVerdict
 from quorate.races.source import describe
 from quorate.sim.running import outside

@@ -19,7 +19,6 @@ from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator
 from typing import Any, Final, NamedTuple
 
-from quorate.base.sqlcore import quoted
 from quorate.kernel.errors import UsageError
 from quorate.races.fixtures import DATABASE_BYTES_MAX
 from quorate.races.forks import NoVerdict
@@ -27,6 +26,7 @@ from quorate.races.outcomes import Record, row_record
 from quorate.races.real.catalog import Catalog, Relation
 from quorate.races.real.footprints import Consequences, Footprint
 from quorate.races.templates import ID_SHIFT
+from quorate.sqlbase.core import quoted
 
 PATIENCE_S: Final = 10
 _REORDERED_ROW_COUNT_MAX: Final = 1_000

@@ -11,7 +11,6 @@ from dataclasses import dataclass, field, replace
 from typing import Any, Final, TypeVar
 
 from quorate.base.common.sql_errors import CommitUnknown
-from quorate.base.sqlcore import POSTGRESQL, Tokens
 from quorate.kernel.errors import UsageError
 from quorate.races.forks import Missing, NoVerdict
 from quorate.races.orders import Access
@@ -24,6 +23,7 @@ from quorate.races.real.ticket_offers import TicketOffers
 from quorate.races.statement_texts import is_insert_of_arrays
 from quorate.races.statements import ALL_TABLES, Reading
 from quorate.sim.running import outside, running_incarnation
+from quorate.sqlbase.core import POSTGRESQL, Tokens
 
 T = TypeVar("T")
 

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final
 
+from quorate.base.system.operating_system import sync_file
 from quorate.kernel.errors import Corrupt, UsageError
-from quorate.operating_system import sync_file
 from quorate.services.objects.bucket import Bucket, ObjectInfo, ObjectReader
 from quorate.services.objects.chunks import CHUNK_BYTES
 from quorate.services.objects.peers import ShareAt, Swarm

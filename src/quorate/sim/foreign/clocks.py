@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from quorate.operating_system import WALL_CLOCK_IDS
+from quorate.base.system.operating_system import WALL_CLOCK_IDS
 from quorate.sim.foreign.hosted import Make, Replacements, on_host, replace_method
 from quorate.sim.interfaces import HostLoop, HostProcess
 from quorate.sim.running import current, running_incarnation

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Self
 
-from quorate.operating_system import asks_for_unnamed_file
+from quorate.base.system.operating_system import asks_for_unnamed_file
 from quorate.sim.failures import Unsimulated
 from quorate.sim.foreign.files import OpenDirectory, Place
 from quorate.sim.foreign.hosted import Make, Replacements, on_host

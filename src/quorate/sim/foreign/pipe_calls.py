@@ -5,7 +5,7 @@ import os
 from collections.abc import Callable
 from typing import Any, NoReturn
 
-from quorate.operating_system import FULL_SYNC
+from quorate.base.system.operating_system import FULL_SYNC
 from quorate.sim.failures import Unsimulated
 from quorate.sim.foreign.hosted import Make, Replacements, after_import, on_host
 from quorate.sim.interfaces import HostProcess

@@ -21,11 +21,11 @@ from sqlalchemy import (
     types,
 )
 
-from quorate.base.sqlcore import folded
 from quorate.kernel.errors import UsageError
 from quorate.sql.typed.schema.upgrade import lock_database, upgrade
 from quorate.sql.typed.schema.upgrade_checks import keeping_generated_values
 from quorate.sqlalchemy import internals
+from quorate.sqlbase.core import folded
 
 _HIDDEN_TYPES = ("UUID", "INTERVAL", "TIMESTAMP WITH TIME ZONE", "INET")
 _DECLARED_TYPES = ("INTEGER", "SMALLINT", "FLOAT", "REAL", "CHAR", "VARCHAR", "JSON")

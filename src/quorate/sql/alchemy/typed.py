@@ -11,8 +11,8 @@ from quorate.api import parse_isolation
 from quorate.sql.alchemy.compilers import NamePreparer, StatementCompiler
 from quorate.sql.alchemy.engines import QuorateDialect
 from quorate.sql.alchemy.old_tables import TypeHints
-from quorate.sql.typed.syntax import unsupported
 from quorate.sqlalchemy import internals
+from quorate.sqlbase.syntax.reader import unsupported
 
 _LEVELS: Final = ("READ COMMITTED", "REPEATABLE READ", "SERIALIZABLE", "READ UNCOMMITTED", "AUTOCOMMIT")
 

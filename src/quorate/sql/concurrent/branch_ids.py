@@ -7,12 +7,12 @@ import contextlib
 from collections.abc import Container, Iterable
 from functools import partial
 
-from quorate.base.sqlcore import messages
 from quorate.kernel.errors import Refused
 from quorate.sql.concurrent.holder import LockHolder
 from quorate.sql.concurrent.own_sequences import IDS, SequenceName, SequencePosition, read_positions, write_position
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.databases.keys import repeated
+from quorate.sqlbase.core import messages
 
 
 def has_stored_ids(space: Workspace, table: str) -> bool:

@@ -27,13 +27,13 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from quorate.base.sqlcore import Exclusion, ForeignKey, RowChange, Schema, broken_reference, conflicts_of
 from quorate.kernel import marks
 from quorate.sql.concurrent.orphans import Orphans
 from quorate.sql.concurrent.row_keys import key_of_row
 from quorate.sql.concurrent.spooled import KEY_BYTES, RowLog, SpooledList
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.databases.errors import not_serializable
+from quorate.sqlbase.core import Exclusion, ForeignKey, RowChange, Schema, broken_reference, conflicts_of
 
 _COMPARED_COUNT_MAX: Final = 200_000
 

@@ -26,22 +26,6 @@ from typing import Any, Final
 
 import apsw
 
-from quorate.base.sqlcore import (
-    Changes,
-    Exclusion,
-    Head,
-    RowChange,
-    RowDiffersError,
-    Schema,
-    TableFacts,
-    Tokens,
-    View,
-    conflicts_of,
-    folded,
-    messages,
-    pragma_rows,
-    replay,
-)
 from quorate.kernel import marks
 from quorate.kernel.errors import DefiniteError
 from quorate.sql.concurrent.branch_ids import take_over_all_ids, take_over_ids
@@ -58,6 +42,22 @@ from quorate.sql.concurrent.spooled import RowLog
 from quorate.sql.concurrent.staging import MergedCommit, StagedPages
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.databases.errors import ended, not_serializable
+from quorate.sqlbase.core import (
+    Changes,
+    Exclusion,
+    Head,
+    RowChange,
+    RowDiffersError,
+    Schema,
+    TableFacts,
+    Tokens,
+    View,
+    conflicts_of,
+    folded,
+    messages,
+    pragma_rows,
+    replay,
+)
 
 WHOLE_DATABASE: Final = {messages.ALONE: messages.WRITE, messages.DATABASE: messages.WRITE}
 # Other commits are stopped once the branch is at most this many behind, or has tried this often to get there.

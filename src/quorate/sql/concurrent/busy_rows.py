@@ -6,8 +6,8 @@ and no packed ones. A query with LIMIT 1 would then run once for each row that a
 
 from typing import Final
 
-from quorate.base.sqlcore import messages
 from quorate.sql.concurrent.holder import LockHolder
+from quorate.sqlbase.core import messages
 
 _BLOCK_ROW_COUNT: Final = 1_024
 

@@ -10,9 +10,9 @@ from typing import Final, NamedTuple
 
 import apsw
 
-from quorate.base.sqlcore import TableFacts, quoted
 from quorate.client import fork_count
 from quorate.sql.concurrent.new_ids import IdSupply
+from quorate.sqlbase.core import TableFacts, quoted
 
 COUNT_MAX: Final = 1_000
 

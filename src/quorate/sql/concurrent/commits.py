@@ -15,7 +15,6 @@ from itertools import islice
 from typing import Final
 
 from quorate.base.common.sql_errors import SerializationFailure
-from quorate.base.sqlcore import Changes, Head, View, conflicts_of, messages
 from quorate.kernel import marks
 from quorate.sql.concurrent.branches import Branch
 from quorate.sql.concurrent.known_listings import known_listing
@@ -26,6 +25,7 @@ from quorate.sql.databases.commits import Commit
 from quorate.sql.databases.errors import broken_foreign_key, ended, not_serializable
 from quorate.sql.databases.keys import Unexpected
 from quorate.sql.databases.sessions import Session
+from quorate.sqlbase.core import Changes, Head, View, conflicts_of, messages
 
 # Queries that took longer are not repeated while other commits wait.
 _REPEAT_S_MAX: Final = 0.05

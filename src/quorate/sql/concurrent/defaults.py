@@ -9,12 +9,12 @@ from typing import Any, TypeAlias
 
 import apsw
 
-from quorate.base.sqlcore import ColumnFacts, Head, Tokens, folded, pragma_rows
 from quorate.sql.concurrent.foreign_definitions import SchemaDifference, listing_of
 from quorate.sql.concurrent.row_keys import as_stored
 from quorate.sql.concurrent.spooled import RowLog
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.databases.errors import not_serializable
+from quorate.sqlbase.core import ColumnFacts, Head, Tokens, folded, pragma_rows
 
 Defaults: TypeAlias = dict[tuple[str, int], str]
 """Expressions, by table and place of the column."""

@@ -1,6 +1,6 @@
 """The deferrable constraints of a transaction: when it checks them, and which rows are in doubt.
 
-See `base/sqlcore/exclusions.py`. Of two rows that conflict, the triggers report the one that was written later. A row
+See `sqlbase/core/exclusions.py`. Of two rows that conflict, the triggers report the one that was written later. A row
 stays in doubt until the transaction ends, because ROLLBACK TO can bring its conflict back.
 """
 
@@ -10,8 +10,8 @@ from typing import Final
 
 import apsw
 
-from quorate.base.sqlcore import DEFERS, EXCLUSION_PREFIX, Exclusion, ForeignKey, exclusion_of, folded
 from quorate.sql.concurrent.spooled_rows import RowidSet
+from quorate.sqlbase.core import DEFERS, EXCLUSION_PREFIX, Exclusion, ForeignKey, exclusion_of, folded
 
 ALL: Final = ""
 _TRIGGER: Final = "SELECT name, sql FROM main.sqlite_schema WHERE type = 'trigger' AND name = ?"

@@ -13,7 +13,6 @@ from typing import Any, Final, Protocol, TypeVar
 import apsw
 
 from quorate.base.common.sql_errors import NotSupportedError, OperationalError, ProgrammingError, SerializationFailure
-from quorate.base.sqlcore import Head, messages, with_code
 from quorate.client import fork_count
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.sql.concurrent import commits, kept_steps
@@ -36,6 +35,7 @@ from quorate.sql.databases.keys import Step
 from quorate.sql.databases.read_log import ReadLog
 from quorate.sql.dbapi.results import Outcome, SeenResult
 from quorate.sql.dbapi.statements import Statement
+from quorate.sqlbase.core import Head, messages, with_code
 
 T = TypeVar("T")
 

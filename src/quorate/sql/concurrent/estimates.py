@@ -11,12 +11,12 @@ from typing import Final, NamedTuple
 
 import apsw
 
-from quorate.base.sqlcore import BLOCK_BYTES, Head, SchemaEntry, btrees, folded
 from quorate.kernel import seconds
 from quorate.kernel.errors import QuorateError
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.concurrent.tree_samples import TreeSample, sample_trees
 from quorate.sql.concurrent.workspace import Workspace
+from quorate.sqlbase.core import BLOCK_BYTES, Head, SchemaEntry, btrees, folded
 
 # With less content than this, beyond the first page of each table and index, any plan will do.
 _CONTENT_BYTES_MIN: Final = 256 << 10

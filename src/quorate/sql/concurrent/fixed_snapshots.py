@@ -6,7 +6,6 @@ from itertools import chain
 
 import apsw
 
-from quorate.base.sqlcore import Head, messages
 from quorate.sql.concurrent.defaults import defaults_of
 from quorate.sql.concurrent.foreign_definitions import SchemaDifference
 from quorate.sql.concurrent.options import SERIALIZABLE
@@ -15,6 +14,7 @@ from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.concurrent.visits import RunConstraints, Visit, check_shared_keys
 from quorate.sql.databases.errors import not_serializable
+from quorate.sqlbase.core import Head, messages
 
 
 class UnseenCommits:

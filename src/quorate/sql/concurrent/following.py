@@ -21,10 +21,10 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from typing import Final
 
-from quorate.base.sqlcore import NAME_BYTES, ROW_LOGS, Record, RowChange, messages, page_name
 from quorate.sql.databases.commits import records_between
 from quorate.sql.databases.keys import repeated
 from quorate.sql.databases.sessions import Session
+from quorate.sqlbase.core import NAME_BYTES, ROW_LOGS, Record, RowChange, messages, page_name
 
 ROW_COUNT_MIN: Final = 100
 """A shorter log is replayed in less time than it takes to fetch those of others."""

@@ -14,9 +14,9 @@ from typing import Final
 
 import apsw
 
-from quorate.base.sqlcore import TERMS_PREFIX, Head, SchemaListing, Tokens, View, folded, formats
 from quorate.sql.concurrent.side_views import side_view
 from quorate.sql.databases.sessions import Session
+from quorate.sqlbase.core import TERMS_PREFIX, Head, SchemaListing, Tokens, View, folded, formats
 
 STATISTICS: Final = ("sqlite_stat1", "sqlite_stat4")
 """Any definition may change them without a lock."""

@@ -11,7 +11,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.common.sql_errors import LockTimeout
-from quorate.base.sqlcore import TAG_BYTES, Head, messages, without_literals
 from quorate.client import WrongSettings, fork_count
 from quorate.client.transaction import current_work
 from quorate.kernel import SECOND, marks, milliseconds, seconds
@@ -26,6 +25,7 @@ from quorate.sql.databases.keys import PASSING, RETRY_S, repeated
 from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.sessions import Session
 from quorate.sql.databases.turn import WAIT_S_MIN, Busy
+from quorate.sqlbase.core import TAG_BYTES, Head, messages, without_literals
 
 _RETRY_FOR: Final = seconds(30)
 # A coordinator that has just begun makes requests wait briefly, which must not fail one that has no patience.

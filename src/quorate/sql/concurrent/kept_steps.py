@@ -14,7 +14,6 @@ from typing import Protocol
 
 import apsw
 
-from quorate.base.sqlcore import messages
 from quorate.kernel.errors import QuorateError
 from quorate.sql.concurrent.branch_ids import has_stored_ids
 from quorate.sql.concurrent.branches import Branch
@@ -28,6 +27,7 @@ from quorate.sql.concurrent.own_sequences import (
     write_position,
 )
 from quorate.sql.concurrent.workspace import Workspace
+from quorate.sqlbase.core import messages
 
 
 class _Transaction(Protocol):

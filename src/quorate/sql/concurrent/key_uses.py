@@ -5,10 +5,10 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from quorate.base.sqlcore import messages
 from quorate.sql.concurrent.packs import in_parts
 from quorate.sql.concurrent.row_keys import merge
 from quorate.sql.concurrent.spooled import KEY_BYTES, SpooledList
+from quorate.sqlbase.core import messages
 
 # Rows often have the same parents. Among this many keys, each is asked for once.
 _MERGED_COUNT_MAX: Final = 50_000

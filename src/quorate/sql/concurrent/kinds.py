@@ -8,11 +8,11 @@ from typing import Final, NamedTuple
 import apsw
 
 from quorate.base.common.sql_errors import OperationalError
-from quorate.base.sqlcore import Tokens, with_code
 from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, has_clause, without_clauses
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.plans import VERBS, WRITE_VERBS
 from quorate.sql.dbapi.statements import Statement
+from quorate.sqlbase.core import Tokens, with_code
 
 _STORED_PRAGMAS: Final = ("user_version", "application_id", "schema_version", "auto_vacuum", "default_cache_size")
 _WRITING_PRAGMAS: Final = ("optimize", "incremental_vacuum")

@@ -10,9 +10,9 @@ from typing import Final, Protocol
 
 import apsw
 
-from quorate.base.sqlcore import Head, SchemaListing, folded
 from quorate.sql.concurrent.pinned_sessions import PinnedSession
 from quorate.sql.databases.file import DatabaseFile
+from quorate.sqlbase.core import Head, SchemaListing, folded
 
 # For an action that SQLite shows to an authorizer: the argument that names the table.
 _TABLE_PLACES: Final = {

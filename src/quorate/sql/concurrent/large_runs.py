@@ -20,7 +20,6 @@ from typing import Final
 import apsw
 
 from quorate.base.common.sql_errors import SerializationFailure
-from quorate.base.sqlcore import Head, RowDiffersError, View, messages
 from quorate.kernel import marks
 from quorate.sql.concurrent.following import MissingLogError, commits_between
 from quorate.sql.concurrent.foreign_definitions import SchemaDifference, listing_of
@@ -34,6 +33,7 @@ from quorate.sql.concurrent.side_views import side_view
 from quorate.sql.concurrent.transaction import PACK_KEY_COUNT, RowTransaction, current_head
 from quorate.sql.concurrent.visits import RunConstraints
 from quorate.sql.databases.errors import lock_timeout
+from quorate.sqlbase.core import Head, RowDiffersError, View, messages
 
 ROW_COUNT_MIN: Final = 4_000
 PART_ROW_COUNT: Final = 2_500

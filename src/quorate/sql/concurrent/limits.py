@@ -8,8 +8,8 @@ from typing import Final
 import apsw
 
 from quorate.base.common.sql_errors import OperationalError, StatementTimeout
-from quorate.base.sqlcore import with_code
 from quorate.kernel import SECOND
+from quorate.sqlbase.core import with_code
 
 STATEMENT_S: Final = 600.0
 """The default limit. Unlike one that was asked for, it spares changes of the schema, and leaves out waits for locks."""

@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 import apsw
 
 from quorate.base.common.sql_errors import NotSupportedError
-from quorate.base.sqlcore import SchemaEntry, Tokens, quoted
+from quorate.sqlbase.core import SchemaEntry, Tokens, quoted
 
 VIEW_QUERY: Final = "quorate_view"
 """The alias of such a query."""

@@ -17,9 +17,9 @@ from typing import Final, NamedTuple
 import apsw
 
 from quorate.base.common.sql_errors import NotSupportedError, OperationalError
-from quorate.base.sqlcore import Schema, TableFacts, Tokens, messages, quoted
 from quorate.sql.concurrent.locked_views import VIEW_QUERY, LockedView
 from quorate.sql.concurrent.temporary_names import means_temporary, temporary_names
+from quorate.sqlbase.core import Schema, TableFacts, Tokens, messages, quoted
 
 LOCK: Final = "quorate_lock"
 IS_FREE: Final = "quorate_is_free"

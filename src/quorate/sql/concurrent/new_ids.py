@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import apsw
 
-from quorate.base.sqlcore import ROWID_NAMES, Schema, TableFacts, Tokens, folded, messages, quoted
+from quorate.sqlbase.core import ROWID_NAMES, Schema, TableFacts, Tokens, folded, messages, quoted
 
 NEW_ID: Final = "quorate_id"
 

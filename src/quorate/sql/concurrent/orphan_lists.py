@@ -3,8 +3,8 @@
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
-from quorate.base.sqlcore import ForeignKey, Schema, Values, messages
 from quorate.sql.concurrent.spooled_rows import SpooledBytes, TaggedRows
+from quorate.sqlbase.core import ForeignKey, Schema, Values, messages
 
 
 class Orphan(NamedTuple):

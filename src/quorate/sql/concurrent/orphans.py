@@ -16,7 +16,11 @@ from typing import Final, TypeVar
 
 import apsw
 
-from quorate.base.sqlcore import (
+from quorate.sql.concurrent.orphan_lists import ChildSet, Orphan, OrphanList
+from quorate.sql.concurrent.watched_changes import WatchedChanges
+from quorate.sql.concurrent.workspace import Workspace
+from quorate.sql.databases.errors import broken_foreign_key
+from quorate.sqlbase.core import (
     ForeignKey,
     RowChange,
     Schema,
@@ -28,10 +32,6 @@ from quorate.base.sqlcore import (
     quoted,
     removed_parents,
 )
-from quorate.sql.concurrent.orphan_lists import ChildSet, Orphan, OrphanList
-from quorate.sql.concurrent.watched_changes import WatchedChanges
-from quorate.sql.concurrent.workspace import Workspace
-from quorate.sql.databases.errors import broken_foreign_key
 
 T = TypeVar("T")
 

@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
-from quorate.base.sqlcore import Exclusion, Tokens, messages
+from quorate.sqlbase.core import Exclusion, Tokens, messages
 
 _END: Final = 1 << 64
 _ZERO: Final = 1 << 63
@@ -58,8 +58,8 @@ _POSITIONS: Final = _DISCRETE | {"tstzrange": _of_time, "tsrange": _of_time, "nu
 
 def read_overlap(exclusion: Exclusion, index_text: str) -> Overlap | None:
     """The note of the index has the operators, and the query of the trigger has the compiled operands."""
-    from quorate.sql.typed.schema.model import IndexDefinition
-    from quorate.sql.typed.schema.texts import note_after
+    from quorate.sqlbase.syntax.schema_model import IndexDefinition
+    from quorate.sqlbase.syntax.schema_texts import note_after
 
     index = note_after(Tokens(index_text), 2, IndexDefinition)
     parts = [] if index is None else sorted(index.parts, key=lambda one: one.operator not in ("", "="))

@@ -10,8 +10,8 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 import apsw
 
-from quorate.base.sqlcore import messages
 from quorate.sql.concurrent.row_keys import key_of_named_row
+from quorate.sqlbase.core import messages
 
 SEQUENCES: Final = "quorate_sequences"
 IDS: Final = "sqlite_sequence"

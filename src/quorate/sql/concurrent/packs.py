@@ -6,8 +6,8 @@ from typing import Final
 
 import msgspec
 
-from quorate.base.sqlcore import messages
 from quorate.sql.concurrent.spooled import Extent, ScratchFile
+from quorate.sqlbase.core import messages
 
 MEMORY_BYTES_MAX: Final = 64 << 10
 """Of all packs of a transaction. SET CONSTRAINTS packs even a single key, which must not cost a file."""

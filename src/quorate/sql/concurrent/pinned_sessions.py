@@ -6,17 +6,17 @@ from functools import partial
 import msgspec
 
 from quorate.base.common.sql_errors import OperationalError
-from quorate.base.sqlcore import (
-    Changes,
-    Head,
-    View,
-    decode,
-)
 from quorate.kernel.errors import Denied
 from quorate.sql.concurrent.options import DriverOptions
 from quorate.sql.databases.keys import Step, repeated
 from quorate.sql.databases.sessions import Runner, Session
 from quorate.sql.databases.store import Store
+from quorate.sqlbase.core import (
+    Changes,
+    Head,
+    View,
+    decode,
+)
 
 
 class LockNote(msgspec.Struct, array_like=True, frozen=True, gc=False):

@@ -12,7 +12,6 @@ from typing import Any, Final
 import apsw
 
 from quorate.base.common.sql_errors import NotSupportedError
-from quorate.base.sqlcore import Schema, TableFacts, Tokens, folded, messages
 from quorate.sql.concurrent.cached_ids import cache_count_of
 from quorate.sql.concurrent.locked_views import LockedView, with_queries
 from quorate.sql.concurrent.locking_clauses import LockingRewrite, Target, has_clause, without_clauses
@@ -27,6 +26,7 @@ from quorate.sql.concurrent.new_ids import (
 from quorate.sql.concurrent.row_keys import RowKeys
 from quorate.sql.concurrent.temporary_names import means_temporary
 from quorate.sql.concurrent.upserts import rewrite_upsert, tables_of_trigger_upserts
+from quorate.sqlbase.core import Schema, TableFacts, Tokens, folded, messages
 
 WRITE_VERBS: Final = ("insert", "replace", "update", "delete")
 VERBS: Final = (*WRITE_VERBS, "select", "values")

@@ -13,7 +13,6 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.base.env import restarted
-from quorate.base.sqlcore import describe_holder, messages, without_literals
 from quorate.kernel import SECOND, marks, seconds
 from quorate.kernel.errors import Denied, QuorateError, Refused
 from quorate.sql.concurrent.lines import lines_of
@@ -21,6 +20,7 @@ from quorate.sql.concurrent.packs import Packs
 from quorate.sql.databases.keys import PASSING, RETRY_S
 from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.turn import Busy, Grants
+from quorate.sqlbase.core import describe_holder, messages, without_literals
 
 BEAT_S: Final = 0.25
 BLOCKING_IDLE_S: Final = 60.0

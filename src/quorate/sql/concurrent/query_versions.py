@@ -8,7 +8,6 @@ from typing import Any
 
 import apsw
 
-from quorate.base.sqlcore import messages
 from quorate.kernel.errors import Denied, DiskFull
 from quorate.sql.concurrent.branches import Branch
 from quorate.sql.concurrent.holder import LockHolder
@@ -16,6 +15,7 @@ from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.read_locks import is_recently_locked, may_be_locked, reader_keys
 from quorate.sql.concurrent.transaction import RowTransaction, current_head
 from quorate.sql.concurrent.workspace import Workspace
+from quorate.sqlbase.core import messages
 
 
 def show_alone(space: Workspace, new_holder: Callable[[], LockHolder], text: str, parameters: Any) -> None:

@@ -16,12 +16,12 @@ from collections.abc import Iterable
 from functools import partial
 from typing import Final
 
-from quorate.base.sqlcore import decode, encode, messages
 from quorate.sql.concurrent.holder import LockHolder
 from quorate.sql.concurrent.pinned_sessions import LockNote, PinnedSession
 from quorate.sql.databases.errors import not_serializable
 from quorate.sql.databases.keys import Unexpected, Write, repeated
 from quorate.sql.databases.pages import Pages
+from quorate.sqlbase.core import decode, encode, messages
 
 # A wrong clock only causes more requests, or more failed readers.
 _RECENT_MS: Final = 60_000

@@ -4,12 +4,12 @@ from typing import Any
 
 import apsw
 
-from quorate.base.sqlcore import (
-    RowChange,
-)
 from quorate.sql.concurrent.locking_clauses import IS_FREE, LOCK
 from quorate.sql.concurrent.new_ids import NEW_ID
 from quorate.sql.concurrent.spooled import RowLog
+from quorate.sqlbase.core import (
+    RowChange,
+)
 
 
 class Recorder:

@@ -13,7 +13,8 @@ from typing import Any, Final, NamedTuple
 
 import apsw
 
-from quorate.base.sqlcore import (
+from quorate.sql.concurrent.overlap_keys import Overlap, read_overlap
+from quorate.sqlbase.core import (
     TERMS_PREFIX,
     ColumnFacts,
     Exclusion,
@@ -32,7 +33,6 @@ from quorate.base.sqlcore import (
     quoted,
     removed_parents,
 )
-from quorate.sql.concurrent.overlap_keys import Overlap, read_overlap
 
 _PLAIN_LENGTH_MAX: Final = 40
 KEY_SHARERS: Final = messages.REMOVALS + messages.REFERENCES
@@ -274,7 +274,7 @@ def _comparable(value: Any, collation: str) -> str:
     if type(value) is float and value.is_integer():
         value = int(value)
     elif type(value) is str and collation.startswith("pg_"):
-        from quorate.base.sqlvalues import library
+        from quorate.sqlbase.values import library
 
         value = library.equality_key(collation, value)
     elif type(value) is str and collation != "binary":

@@ -12,7 +12,19 @@ from typing import Any, Final
 import apsw
 import msgspec
 
-from quorate.base.sqlcore import (
+from quorate.sql.concurrent.busy_rows import BusyRows
+from quorate.sql.concurrent.holder import LockHolder
+from quorate.sql.concurrent.key_uses import PART_KEY_COUNT, KeyParts
+from quorate.sql.concurrent.new_ids import IdSupply, lowest_new_id
+from quorate.sql.concurrent.orphans import Orphans
+from quorate.sql.concurrent.plans import Plan
+from quorate.sql.concurrent.row_keys import KEY_SHARERS, add_referenced, key_of_row
+from quorate.sql.concurrent.spooled import KEY_BYTES, RowLog, SpooledList
+from quorate.sql.concurrent.spooled_rows import CollectedRows, RowsByNumber, collected, joined
+from quorate.sql.concurrent.temporary_tables import RunUndo
+from quorate.sql.concurrent.workspace import Stop, Workspace, is_about_foreign_key
+from quorate.sql.dbapi.statements import Steps
+from quorate.sqlbase.core import (
     Head,
     RowChange,
     Schema,
@@ -26,18 +38,6 @@ from quorate.base.sqlcore import (
     read_row,
     removed_parents,
 )
-from quorate.sql.concurrent.busy_rows import BusyRows
-from quorate.sql.concurrent.holder import LockHolder
-from quorate.sql.concurrent.key_uses import PART_KEY_COUNT, KeyParts
-from quorate.sql.concurrent.new_ids import IdSupply, lowest_new_id
-from quorate.sql.concurrent.orphans import Orphans
-from quorate.sql.concurrent.plans import Plan
-from quorate.sql.concurrent.row_keys import KEY_SHARERS, add_referenced, key_of_row
-from quorate.sql.concurrent.spooled import KEY_BYTES, RowLog, SpooledList
-from quorate.sql.concurrent.spooled_rows import CollectedRows, RowsByNumber, collected, joined
-from quorate.sql.concurrent.temporary_tables import RunUndo
-from quorate.sql.concurrent.workspace import Stop, Workspace, is_about_foreign_key
-from quorate.sql.dbapi.statements import Steps
 
 _REFUSAL_COUNT_MAX: Final = 20
 _CONFLICTS: Final = msgspec.msgpack.Decoder(list[tuple[int, messages.Keys]])

@@ -4,12 +4,12 @@ from typing import Protocol
 
 import apsw
 
-from quorate.base.sqlcore import Head, Schema, SchemaListing
 from quorate.sql.concurrent.known_listings import known_listing
 from quorate.sql.concurrent.pinned_sessions import PinnedSession
 from quorate.sql.concurrent.plans import Planner
 from quorate.sql.concurrent.temporary_tables import TemporaryTables
 from quorate.sql.databases.file import DatabaseFile
+from quorate.sqlbase.core import Head, Schema, SchemaListing
 
 
 class OpenBranch(Protocol):

@@ -5,10 +5,10 @@ from contextlib import closing, contextmanager
 
 import apsw
 
-from quorate.base.sqlcore import View
 from quorate.sql.databases.file import DatabaseFile
 from quorate.sql.databases.sessions import Session
 from quorate.sql.databases.vfs import open_engine
+from quorate.sqlbase.core import View
 
 
 class _ViewFile(DatabaseFile):

@@ -14,7 +14,7 @@ from typing import IO, Final, Generic, NamedTuple, Self, TypeVar
 
 import msgspec
 
-from quorate.base.sqlcore import ROW_LOGS, RowChange, messages, temporary_failure
+from quorate.sqlbase.core import ROW_LOGS, RowChange, messages, temporary_failure
 
 T = TypeVar("T")
 

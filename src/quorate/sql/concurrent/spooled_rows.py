@@ -7,9 +7,9 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar
 import apsw
 import msgspec
 
-from quorate.base.sqlcore import Values, messages, temporary_failure
 from quorate.sql.concurrent import spooled
 from quorate.sql.concurrent.spooled import SpooledList
+from quorate.sqlbase.core import Values, messages, temporary_failure
 
 T = TypeVar("T", bound=Hashable)
 _Entry: TypeAlias = tuple[int, Values | None, Values | None]

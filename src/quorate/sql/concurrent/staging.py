@@ -8,7 +8,12 @@ from collections.abc import Iterable
 from functools import partial
 from itertools import chain, islice
 
-from quorate.base.sqlcore import (
+from quorate.kernel import marks
+from quorate.sql.concurrent.following import log_pages
+from quorate.sql.databases.commits import Commit
+from quorate.sql.databases.keys import Write, repeated
+from quorate.sql.databases.pages import Pages
+from quorate.sqlbase.core import (
     FANOUT,
     FORMAT,
     LAST_PART,
@@ -22,11 +27,6 @@ from quorate.base.sqlcore import (
     page_name,
     versions,
 )
-from quorate.kernel import marks
-from quorate.sql.concurrent.following import log_pages
-from quorate.sql.databases.commits import Commit
-from quorate.sql.databases.keys import Write, repeated
-from quorate.sql.databases.pages import Pages
 
 
 class StagedPages:

@@ -6,11 +6,11 @@ from hashlib import blake2b
 from itertools import chain
 from typing import Any
 
-from quorate.base.sqlcore import messages
 from quorate.sql.concurrent.runs import StatementRun
 from quorate.sql.concurrent.spooled import ScratchFile
 from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.dbapi.statements import Steps
+from quorate.sqlbase.core import messages
 
 
 class StoredRun:

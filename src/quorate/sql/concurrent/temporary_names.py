@@ -2,7 +2,7 @@
 
 import apsw
 
-from quorate.base.sqlcore import Tokens, folded
+from quorate.sqlbase.core import Tokens, folded
 
 
 def temporary_names(engine: apsw.Connection) -> set[str]:

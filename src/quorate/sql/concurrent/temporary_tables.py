@@ -25,10 +25,10 @@ from typing import Any, Final
 
 import apsw
 
-from quorate.base.sqlcore import Schema, Tokens, folded
 from quorate.kernel import marks
 from quorate.sql.concurrent.locking_clauses import has_clause
 from quorate.sql.concurrent.plans import TEMPORARY, instructions
+from quorate.sqlbase.core import Schema, Tokens, folded
 
 BEGINNING: Final = -1
 """In place of the number of a savepoint."""

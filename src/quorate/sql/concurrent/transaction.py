@@ -7,7 +7,6 @@ from functools import partial
 from itertools import chain, islice
 from typing import Any, Final
 
-from quorate.base.sqlcore import Head, added_references, broken_reference, conflicts_of, messages
 from quorate.kernel import marks, seconds
 from quorate.sql.concurrent import kept_steps
 from quorate.sql.concurrent.branch_ids import take_over_all_ids
@@ -36,6 +35,7 @@ from quorate.sql.databases.keys import Step
 from quorate.sql.databases.read_log import ReadLog
 from quorate.sql.databases.sessions import Session
 from quorate.sql.dbapi.results import SeenResult
+from quorate.sqlbase.core import Head, added_references, broken_reference, conflicts_of, messages
 
 # A write may begin on a version that was current this long ago. Its pages are still stored, and probably cached.
 _YOUNG: Final = seconds(5)

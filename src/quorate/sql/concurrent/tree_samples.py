@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from itertools import groupby
 from typing import Final, NamedTuple, TypeVar
 
-from quorate.base.sqlcore import BLOCK_BYTES, btrees
+from quorate.sqlbase.core import BLOCK_BYTES, btrees
 
 T = TypeVar("T")
 

@@ -9,8 +9,8 @@ from typing import Final, NamedTuple
 
 import apsw
 
-from quorate.base.sqlcore import ColumnFacts, Schema, SchemaEntry, TableFacts, Tokens, folded, messages
 from quorate.sql.concurrent.locking_clauses import LOCK, Target
+from quorate.sqlbase.core import ColumnFacts, Schema, SchemaEntry, TableFacts, Tokens, folded, messages
 
 _AFTER_ACTION: Final = ("on", "returning", ";")
 

@@ -3,7 +3,12 @@
 from collections.abc import Hashable, Iterator
 from typing import NamedTuple
 
-from quorate.base.sqlcore import (
+from quorate.sql.concurrent import following
+from quorate.sql.concurrent.foreign_definitions import SchemaDifference, listing_of
+from quorate.sql.concurrent.runs import StatementRun
+from quorate.sql.concurrent.workspace import Workspace
+from quorate.sql.databases.errors import broken_foreign_key, not_serializable
+from quorate.sqlbase.core import (
     ForeignKey,
     Head,
     RowChange,
@@ -16,11 +21,6 @@ from quorate.base.sqlcore import (
     read_row,
     removed_parents,
 )
-from quorate.sql.concurrent import following
-from quorate.sql.concurrent.foreign_definitions import SchemaDifference, listing_of
-from quorate.sql.concurrent.runs import StatementRun
-from quorate.sql.concurrent.workspace import Workspace
-from quorate.sql.databases.errors import broken_foreign_key, not_serializable
 
 
 class Visit(NamedTuple):

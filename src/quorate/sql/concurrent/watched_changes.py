@@ -6,7 +6,7 @@ from typing import Final
 
 import apsw
 
-from quorate.base.sqlcore import ForeignKey, RowChange, Schema, Values, quoted
+from quorate.sqlbase.core import ForeignKey, RowChange, Schema, Values, quoted
 
 _ROW_BYTES: Final = 250
 WATCHED_BYTES_MAX: Final = 16 << 20

@@ -14,10 +14,10 @@ from typing import Any, Final
 
 import apsw
 
-from quorate.base.sqlcore import messages
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.plans import Plan
 from quorate.sql.concurrent.transaction import RowTransaction
+from quorate.sqlbase.core import messages
 
 FILLING_VERBS: Final = ("create", "insert", "replace", "update", "with")
 """Those of the statements that may copy rows into a table."""

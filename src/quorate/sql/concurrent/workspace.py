@@ -13,20 +13,6 @@ from typing import Any, NamedTuple
 
 import apsw
 
-from quorate.base.sqlcore import (
-    Changes,
-    ForeignKey,
-    Head,
-    RowChange,
-    RowDiffersError,
-    Schema,
-    View,
-    broken_reference,
-    conflicts_of,
-    folded,
-    messages,
-    replay,
-)
 from quorate.kernel import marks
 from quorate.sql.concurrent import following
 from quorate.sql.concurrent.cached_ids import CachedIds
@@ -42,6 +28,20 @@ from quorate.sql.concurrent.temporary_tables import BEGINNING
 from quorate.sql.databases.errors import broken_foreign_key, ended, not_serializable
 from quorate.sql.databases.file import DatabaseFile
 from quorate.sql.databases.sessions import Session
+from quorate.sqlbase.core import (
+    Changes,
+    ForeignKey,
+    Head,
+    RowChange,
+    RowDiffersError,
+    Schema,
+    View,
+    broken_reference,
+    conflicts_of,
+    folded,
+    messages,
+    replay,
+)
 
 _FOREIGN_KEYS, _TRIGGERS = apsw.SQLITE_DBCONFIG_ENABLE_FKEY, apsw.SQLITE_DBCONFIG_ENABLE_TRIGGER
 

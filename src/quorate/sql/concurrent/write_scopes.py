@@ -5,7 +5,6 @@ from enum import Enum, auto
 from functools import partial
 from typing import Any
 
-from quorate.base.sqlcore import Tokens, messages
 from quorate.kernel import marks
 from quorate.sql.concurrent.branches import Branch, table_keys
 from quorate.sql.concurrent.estimates import Estimates
@@ -28,6 +27,7 @@ from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.concurrent.writes import LockingStatement
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement
+from quorate.sqlbase.core import Tokens, messages
 
 
 class WriteScope(Enum):

@@ -13,7 +13,6 @@ from typing import Any, Final
 
 import apsw
 
-from quorate.base.sqlcore import Head, TableFacts, View, messages
 from quorate.kernel import marks
 from quorate.kernel.errors import HistoryCollected
 from quorate.sql.concurrent import following
@@ -36,6 +35,7 @@ from quorate.sql.concurrent.workspace import is_about_foreign_key
 from quorate.sql.databases.errors import lock_timeout
 from quorate.sql.dbapi.parameters import kept
 from quorate.sql.dbapi.statements import Steps
+from quorate.sqlbase.core import Head, TableFacts, View, messages
 
 _WAIT, _SKIP = messages.Patience.WAIT, messages.Patience.SKIP
 _NOWAIT: Final = messages.Patience.NOWAIT

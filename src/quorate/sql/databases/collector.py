@@ -17,12 +17,12 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from quorate.base.env import restarted
-from quorate.base.sqlcore import FORMAT, NAME_BYTES, Head, ReaderNote, Record, decode, encode
 from quorate.kernel import MILLISECOND, SECOND, marks
 from quorate.kernel.errors import Denied, DiskFull, QuorateError
 from quorate.sql.databases.keys import Unexpected, Write, span_of
 from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.turn import turn_name
+from quorate.sqlbase.core import FORMAT, NAME_BYTES, Head, ReaderNote, Record, decode, encode
 
 log = logging.getLogger("quorate.sql")
 

@@ -10,7 +10,11 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from quorate.base.sqlcore import (
+from quorate.kernel import marks, seconds
+from quorate.kernel.errors import IndefiniteError, QuorateError, TimedOut
+from quorate.sql.databases.keys import PASSING, RETRY_S, Step, Unexpected, Write, repeated, span_of
+from quorate.sql.databases.pages import Pages
+from quorate.sqlbase.core import (
     FORMAT,
     LAST_PART,
     NO_TAG,
@@ -20,10 +24,6 @@ from quorate.base.sqlcore import (
     Record,
     decode,
 )
-from quorate.kernel import marks, seconds
-from quorate.kernel.errors import IndefiniteError, QuorateError, TimedOut
-from quorate.sql.databases.keys import PASSING, RETRY_S, Step, Unexpected, Write, repeated, span_of
-from quorate.sql.databases.pages import Pages
 
 _RECORD_COUNT: Final = 256
 _RESOLVE_FOR: Final = seconds(30)

@@ -13,7 +13,6 @@ import apsw
 from quorate.api import parse_isolation
 from quorate.base.common.commands import needs_format
 from quorate.base.common.sql_errors import OperationalError, ProgrammingError
-from quorate.base.sqlcore import SQLITE, formats, split_script
 from quorate.kernel.errors import Conflict, QuorateError, UsageError
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.options import READ_COMMITTED, DriverOptions
@@ -29,6 +28,7 @@ from quorate.sql.databases.writers import EARLIER_FAILED, Ticket
 from quorate.sql.dbapi.connection import Connection
 from quorate.sql.dbapi.results import SeenResult
 from quorate.sql.dbapi.statements import Statement, words_of
+from quorate.sqlbase.core import SQLITE, formats, split_script
 from quorate.workers.app import App
 
 # For statements that SQLite has marked as not read-only.

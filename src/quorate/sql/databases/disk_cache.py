@@ -20,8 +20,8 @@ from pathlib import Path
 from typing import Final
 
 from quorate.base.runtime import RealClock
-from quorate.base.sqlcore import BLOCK_BYTES, TAG_BYTES
 from quorate.client import Database, RemoteExecutor
+from quorate.sqlbase.core import BLOCK_BYTES, TAG_BYTES
 
 # The number is that of the format.
 _FILE_NAME: Final = "sql-pages-1"

@@ -16,9 +16,9 @@ from quorate.base.common.sql_errors import (
     SerializationFailure,
     add_sqlstate,
 )
-from quorate.base.sqlcore import ForeignKey, with_code
 from quorate.kernel.errors import Conflict, Denied, DiskFull, IndefiniteError, QuorateError, UsageError
 from quorate.sql.databases.turn import Busy
+from quorate.sqlbase.core import ForeignKey, with_code
 
 _RULES: Final = "; a user needs +@read +@write database=NAME to change a database, and %R~quorate:sql:* to list them"
 

@@ -19,7 +19,6 @@ from typing import Any, Final, NoReturn, Protocol
 import apsw
 
 from quorate.base.common.sql_errors import NotSupportedError
-from quorate.base.sqlcore import HEADER_BYTES, SCHEMA_COOKIE, Changes, Head, View, formats, read_blocks, write_blocks
 from quorate.kernel.errors import QuorateError
 from quorate.sql.databases.engine_cache import EngineCache
 from quorate.sql.databases.errors import stale_snapshot, to_sqlite
@@ -27,6 +26,7 @@ from quorate.sql.databases.keys import Step
 from quorate.sql.databases.pragmas import Pragmas
 from quorate.sql.databases.read_log import ReadLog
 from quorate.sql.databases.sessions import Session
+from quorate.sqlbase.core import HEADER_BYTES, SCHEMA_COOKIE, Changes, Head, View, formats, read_blocks, write_blocks
 
 _COUNTER: Final = slice(24, 28)
 _COUNTER_COPY: Final = slice(92, 96)
@@ -111,7 +111,7 @@ class DatabaseFile(Plain):
     def install_library(self) -> None:
         """Give the engine the functions and collations of format 2, unless it has them."""
         if not self.has_library:
-            from quorate.base.sqlvalues import library
+            from quorate.sqlbase.values import library
 
             library.install(self.engine)
             if self.on_library is not None:

@@ -11,7 +11,6 @@ import weakref
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from quorate.base.sqlcore import Changes, Head, View
 from quorate.client import Transaction
 from quorate.client.lock_cycles import enclosing_names
 from quorate.kernel import marks
@@ -23,6 +22,7 @@ from quorate.sql.databases.sessions import Runner, Session
 from quorate.sql.databases.store import Store
 from quorate.sql.databases.turn import Busy, turn_name
 from quorate.sql.databases.writers import Ticket
+from quorate.sqlbase.core import Changes, Head, View
 
 OVER: Final = (
     "the transaction of this connection has ended, timed out or was cancelled; use the connection only inside its "

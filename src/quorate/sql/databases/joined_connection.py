@@ -12,7 +12,6 @@ import apsw
 
 from quorate.api import parse_isolation
 from quorate.base.common.sql_errors import OperationalError
-from quorate.base.sqlcore import with_code
 from quorate.kernel.errors import QuorateError
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.locking_clauses import MAY_HAVE_CLAUSE, without_clauses
@@ -26,6 +25,7 @@ from quorate.sql.databases.shared_transaction import ENTANGLED, Share, SharedTra
 from quorate.sql.dbapi.connection import Connection
 from quorate.sql.dbapi.results import SeenResult
 from quorate.sql.dbapi.statements import Statement, words_of
+from quorate.sqlbase.core import with_code
 
 # SQLite refuses these inside a transaction, or they do not belong to one.
 _OUTSIDE: Final = frozenset(["vacuum", "attach", "detach", "journal_mode", "wal_checkpoint", "auto_vacuum"])

@@ -10,7 +10,6 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from quorate.base.common.sql_errors import Deadlock, LockTimeout, StatementTimeout
-from quorate.base.sqlcore import messages
 from quorate.client import Database
 from quorate.kernel.errors import Denied, UsageError
 from quorate.services import attempts
@@ -20,6 +19,7 @@ from quorate.sql.concurrent.participant import RowParticipant
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.databases.joined_connection import JoinedDatabase
 from quorate.sql.databases.sessions import Runner
+from quorate.sqlbase.core import messages
 
 joined_attempt: Final[contextvars.ContextVar[attempts.WorkAttempt | None]] = contextvars.ContextVar(
     "quorate_joined_attempt", default=None

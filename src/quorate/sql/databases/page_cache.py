@@ -8,7 +8,7 @@ from collections import OrderedDict
 from collections.abc import Iterator
 from typing import Final
 
-from quorate.base.sqlcore import BLOCK_BYTES, FANOUT, NO_TAG, TAG_BYTES, page_name
+from quorate.sqlbase.core import BLOCK_BYTES, FANOUT, NO_TAG, TAG_BYTES, page_name
 
 CACHE_BYTES: Final = 64 << 20
 _REPLACED_SHARE: Final = 16

@@ -5,7 +5,13 @@ from functools import cached_property, partial
 from itertools import chain, islice
 from typing import Final
 
-from quorate.base.sqlcore import (
+from quorate.client import Database
+from quorate.client.store_time import store_time_ms
+from quorate.kernel.errors import HistoryCollected
+from quorate.sql.databases.disk_cache import DiskCache, disk_cache_of
+from quorate.sql.databases.keys import Keys, repeated
+from quorate.sql.databases.page_cache import CachedPages, PageCache, Renewals
+from quorate.sqlbase.core import (
     EMPTY_NODE,
     FANOUT,
     NO_TAG,
@@ -19,12 +25,6 @@ from quorate.base.sqlcore import (
     find_tag,
     page_name,
 )
-from quorate.client import Database
-from quorate.client.store_time import store_time_ms
-from quorate.kernel.errors import HistoryCollected
-from quorate.sql.databases.disk_cache import DiskCache, disk_cache_of
-from quorate.sql.databases.keys import Keys, repeated
-from quorate.sql.databases.page_cache import CachedPages, PageCache, Renewals
 
 _NO_HEAD: Final = Head()
 _REACH_COUNT_MAX: Final = 16

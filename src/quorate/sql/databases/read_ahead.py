@@ -21,7 +21,10 @@ from functools import partial
 from itertools import chain, islice
 from typing import Any, Final
 
-from quorate.base.sqlcore import (
+from quorate.kernel.errors import HistoryCollected
+from quorate.sql.databases.disk_cache import no_block
+from quorate.sql.databases.pages import Pages
+from quorate.sqlbase.core import (
     BLOCK_BYTES,
     HEADER_BYTES,
     NO_TAG,
@@ -33,9 +36,6 @@ from quorate.base.sqlcore import (
     free_pages,
     page_name,
 )
-from quorate.kernel.errors import HistoryCollected
-from quorate.sql.databases.disk_cache import no_block
-from quorate.sql.databases.pages import Pages
 
 _FETCHED_COUNT_MAX: Final = 480
 # Most transactions miss fewer blocks than this, and spend no time on guesses.

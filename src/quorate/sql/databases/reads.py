@@ -15,11 +15,11 @@ from typing import Final
 
 import apsw
 
-from quorate.base.sqlcore import FANOUT, View
 from quorate.kernel import marks
 from quorate.sql.databases.file import DatabaseFile
 from quorate.sql.databases.pages import Pages
 from quorate.sql.dbapi.results import SeenResult
+from quorate.sqlbase.core import FANOUT, View
 
 _SLOW_S: Final = 0.1
 # The part of the header from the schema cookie on, without the counter of commits.

@@ -6,7 +6,6 @@ from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
-from quorate.base.sqlcore import Changes, Head, View, messages
 from quorate.client import fork_count
 from quorate.kernel.errors import Refused, UsageError
 from quorate.sql.databases.attendance import Attendance
@@ -16,6 +15,7 @@ from quorate.sql.databases.read_ahead import ReadAhead
 from quorate.sql.databases.store import Store, store_of
 from quorate.sql.databases.turn import Busy
 from quorate.sql.databases.writers import Ticket
+from quorate.sqlbase.core import Changes, Head, View, messages
 
 T = TypeVar("T")
 

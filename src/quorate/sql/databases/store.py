@@ -6,7 +6,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from quorate.base.sqlcore import Changes, Head, SchemaListing, database_sizes
 from quorate.client import Database, fork_count
 from quorate.sql.concurrent.plans import Planner
 from quorate.sql.concurrent.presence import Presence
@@ -17,6 +16,7 @@ from quorate.sql.databases.page_cache import PageCache
 from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.turn import Busy
 from quorate.sql.databases.writers import Writers
+from quorate.sqlbase.core import Changes, Head, SchemaListing, database_sizes
 
 _KEPT_COUNT: Final = 1_000
 

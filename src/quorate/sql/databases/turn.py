@@ -14,11 +14,11 @@ from typing import Final
 
 from quorate.base.common.keys import GRANTED_PREFIX
 from quorate.base.env import restarted
-from quorate.base.sqlcore import Head, holder_name, messages
 from quorate.client import KeyChange, Transaction
 from quorate.kernel.errors import Overloaded, QuorateError
 from quorate.sql.databases.keys import PASSING, RETRY_S, repeated
 from quorate.sql.databases.pages import Pages
+from quorate.sqlbase.core import Head, holder_name, messages
 
 LEASE_MS: Final = 3_000
 """How long a dead writer blocks the others. It is below the default `busy_timeout`."""

@@ -15,9 +15,9 @@ from typing import Any, BinaryIO, Final
 import apsw
 
 from quorate.base.common.sql_errors import NotSupportedError
-from quorate.base.sqlcore import DEFERS, temporary_failure
 from quorate.sql.databases import old_decimals
 from quorate.sql.databases.file import NOT_ATOMIC, DatabaseFile, Plain, committing, retrying
+from quorate.sqlbase.core import DEFERS, temporary_failure
 
 _NAME: Final = "quorate"
 _ROOT: Final = "/quorate-database/"

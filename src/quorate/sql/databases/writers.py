@@ -14,13 +14,13 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from quorate.base.sqlcore import Changes, Head, View
 from quorate.kernel import marks
 from quorate.kernel.errors import Conflict, DiskFull, Refused, Stopped
 from quorate.sql.databases.commits import Commit
 from quorate.sql.databases.keys import Step, Unexpected
 from quorate.sql.databases.pages import Pages
 from quorate.sql.databases.turn import WAIT_S_MIN, Busy, Grants, Turn
+from quorate.sqlbase.core import Changes, Head, View
 
 # A busy client queues again after about 50 commits, within these bounds; sooner if a round of all writers is long.
 _TURN_COMMIT_COUNT: Final = 50

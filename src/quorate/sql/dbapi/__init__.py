@@ -27,12 +27,12 @@ from typing import Any
 
 import apsw
 
-from quorate.base.sqlcore import with_code
 from quorate.sql.dbapi.asynchronous import AsyncConnection, AsyncCursor
 from quorate.sql.dbapi.base import LEGACY_TRANSACTION_CONTROL
 from quorate.sql.dbapi.blob import Blob
 from quorate.sql.dbapi.connection import Connection
 from quorate.sql.dbapi.cursor import Cursor
+from quorate.sqlbase.core import with_code
 
 apilevel, threadsafety, paramstyle = "2.0", 3, "qmark"
 sqlite_version = apsw.sqlite_lib_version()

@@ -10,12 +10,12 @@ from weakref import WeakSet
 import apsw
 
 from quorate.base.common.sql_errors import ProgrammingError
-from quorate.base.sqlcore import POSTGRESQL, SQLITE, LexicalRules
 from quorate.sql.dbapi.callbacks import Function
 from quorate.sql.dbapi.errors import translated
 from quorate.sql.dbapi.results import SeenResult
 from quorate.sql.dbapi.rows import Scratch
 from quorate.sql.dbapi.statements import Columns, Statement, StatementWatch
+from quorate.sqlbase.core import POSTGRESQL, SQLITE, LexicalRules
 
 LEGACY_TRANSACTION_CONTROL = -1
 

@@ -8,7 +8,7 @@ from typing import Any
 import apsw
 
 from quorate.base.common.sql_errors import DataError, OperationalError
-from quorate.base.sqlcore import with_code
+from quorate.sqlbase.core import with_code
 
 Function = Callable[..., Any]
 

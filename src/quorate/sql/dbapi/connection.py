@@ -10,7 +10,6 @@ from typing import Any, Literal, Self, TypeVar, cast
 import apsw
 
 from quorate.base.common.sql_errors import OperationalError, ProgrammingError
-from quorate.base.sqlcore import formats
 from quorate.sql.dbapi import backup, callbacks
 from quorate.sql.dbapi.base import LEGACY_TRANSACTION_CONTROL, BaseConnection
 from quorate.sql.dbapi.blob import Blob
@@ -18,6 +17,7 @@ from quorate.sql.dbapi.callbacks import Function
 from quorate.sql.dbapi.cursor import Cursor
 from quorate.sql.dbapi.errors import CLOSED
 from quorate.sql.dbapi.statements import Statement
+from quorate.sqlbase.core import formats
 
 _LEVELS = ("", "DEFERRED", "IMMEDIATE", "EXCLUSIVE")
 _new_cursor = partial(Cursor.__new__, Cursor)

@@ -11,7 +11,7 @@ from quorate.base.common.sql_errors import (
     OperationalError,
     ProgrammingError,
 )
-from quorate.base.sqlcore import with_code
+from quorate.sqlbase.core import with_code
 
 CLOSED = "Cannot operate on a closed database."
 

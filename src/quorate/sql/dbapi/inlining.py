@@ -12,7 +12,7 @@ from typing import Any, Final
 
 import apsw
 
-from quorate.base.sqlcore import SQLITE, LexicalRules, SqlToken, lex
+from quorate.sqlbase.core import SQLITE, LexicalRules, SqlToken, lex
 
 # A result has at most this many columns, so those that are parameters keep their names.
 _BOUND_COUNT: Final = 2_000

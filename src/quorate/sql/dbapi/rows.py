@@ -9,8 +9,8 @@ from contextlib import suppress
 from functools import lru_cache
 from typing import Any, NamedTuple
 
-from quorate.base.sqlcore import temporary_failure
 from quorate.sql.dbapi.statements import Columns
+from quorate.sqlbase.core import temporary_failure
 
 Description = tuple[tuple[str, Any, None, None, None, None, None], ...]
 Converters = list[tuple[int, Callable[[bytes], Any]]]

@@ -7,7 +7,7 @@ from typing import Any, Protocol
 import apsw
 
 from quorate.base.common.sql_errors import DataError, ProgrammingError
-from quorate.base.sqlcore import SQLITE, LexicalRules, lex, split_script
+from quorate.sqlbase.core import SQLITE, LexicalRules, lex, split_script
 
 Columns = tuple[tuple[str, str | None], ...]
 """The name and the declared type of each column of a result."""

@@ -4,17 +4,17 @@ from collections.abc import Callable, Container, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, Protocol
 
-from quorate.base.sqlcore import quoted
 from quorate.kernel.errors import UsageError
 from quorate.sql.moving.drift import PrintedSchema, describe_drift, owners_with_more
 from quorate.sql.moving.server import in_their_spelling
 from quorate.sql.typed.routines.sources import SWITCHES
 from quorate.sql.typed.schema.identities import ids_name
-from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.schema.resolution import column_in
-from quorate.sql.typed.schema.texts import shortened
 from quorate.sql.typed.sequences import Run, SequenceRow, new_sequence
-from quorate.sql.typed.syntax import literal
+from quorate.sqlbase.core import quoted
+from quorate.sqlbase.syntax.reader import literal
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, TableDefinition
+from quorate.sqlbase.syntax.schema_texts import shortened
 
 PROGRESS_TABLE: Final = "quorate_import"
 # Migrations write these tables themselves, so their rows are not a sign that a database is in use.

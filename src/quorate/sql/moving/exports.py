@@ -8,7 +8,6 @@ import apsw
 import psycopg
 
 from quorate.base.common.sql_errors import CommitUnknown
-from quorate.base.sqlcore import quoted
 from quorate.kernel.errors import UsageError
 from quorate.sql.databases import Database
 from quorate.sql.files import snapshot
@@ -20,7 +19,8 @@ from quorate.sql.moving.rows import RowCodec, RowDigest, chunks, their_value
 from quorate.sql.moving.sequence_names import name_their_sequence
 from quorate.sql.moving.server import PostgresServer, connected, in_their_spelling
 from quorate.sql.moving.their_schema import row_sources, their_blueprint
-from quorate.sql.typed.schema.model import ColumnDefinition
+from quorate.sqlbase.core import quoted
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition
 
 # Statements that take the foreign keys and triggers of some tables out of the way, and those that put them back.
 # Foreign keys act in the order of their creation.

@@ -6,12 +6,12 @@ whose ids were given by hand, such as 2147483647 for a deleted user. So a table 
 
 from collections.abc import Callable, Iterator
 
-from quorate.base.sqlcore import quoted
 from quorate.sql.moving.blueprints import Blueprint
 from quorate.sql.typed.schema.columns import INTEGER_BITS
 from quorate.sql.typed.schema.identities import rowid_column
-from quorate.sql.typed.schema.model import TableDefinition
 from quorate.sql.typed.sequences import Run
+from quorate.sqlbase.core import quoted
+from quorate.sqlbase.syntax.schema_model import TableDefinition
 
 
 def keep_position(

@@ -6,7 +6,6 @@ from functools import partial
 from typing import Any, Final
 
 from quorate.base.common.sql_errors import DatabaseError
-from quorate.base.sqlcore import TYPED_SOURCE, Tokens, quoted
 from quorate.kernel.errors import UsageError
 from quorate.sql.databases import Database
 from quorate.sql.moving.blueprints import PROGRESS_TABLE, Blueprint, MoveReport, SchemaBuilder
@@ -20,8 +19,9 @@ from quorate.sql.moving.server import PostgresServer, connected
 from quorate.sql.moving.table_loads import CREATE_PROGRESS, TableLoad, writing
 from quorate.sql.moving.their_schema import row_sources, stored_functions, their_blueprint
 from quorate.sql.typed import sequences
-from quorate.sql.typed.schema.model import ColumnDefinition
 from quorate.sql.undo.positions import advance_to, read_positions
+from quorate.sqlbase.core import TYPED_SOURCE, Tokens, quoted
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition
 
 _CACHE_KIB: Final = 65_536
 _IS_FAR: Final = "isfinite({0}) AND {0} NOT BETWEEN '0001-01-01' AND '9999-12-31 23:59:59.999999'"

@@ -11,12 +11,12 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import quoted
-from quorate.base.sqlvalues import DEFAULT_CONFIGURATION, form_of
 from quorate.sql.moving.blueprints import Blueprint
-from quorate.sql.typed.schema.model import ColumnDefinition
 from quorate.sql.typed.sequences import Run
 from quorate.sql.typed.terms import known_collation
+from quorate.sqlbase.core import quoted
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition
+from quorate.sqlbase.values import DEFAULT_CONFIGURATION, form_of
 
 _SAMPLE_ROW_COUNT: Final = 10_000
 _SAMPLE_LENGTH: Final = 100

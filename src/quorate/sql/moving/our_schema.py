@@ -5,26 +5,26 @@ import sqlite3
 
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import TERMS_PREFIX, SchemaEntry, folded, quoted
-from quorate.base.sqlvalues import DYNAMIC, SqlType
 from quorate.sql.moving.blueprints import PROGRESS_TABLE, Blueprint, Definition, fits_serial, sequence_options, zoned
-from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_statement
-from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.routines.sources import function_source, trigger_source
 from quorate.sql.typed.schema.catalog import IS_JSON_CHECK, Catalog
 from quorate.sql.typed.schema.editor import ENTRIES
 from quorate.sql.typed.schema.identities import first_id, rowid_column, sequence_of
 from quorate.sql.typed.schema.index_texts import HELPER
-from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition, listed
 from quorate.sql.typed.schema.resolution import with_column
 from quorate.sql.typed.schema.sequence_owners import owned_sequences
-from quorate.sql.typed.schema.texts import chosen_name
 from quorate.sql.typed.sequences import TABLE, Run, SequenceRow, all_sequences
 from quorate.sql.typed.stored_views import zone_of_literals
-from quorate.sql.typed.syntax import Reader, literal
 from quorate.sql.typed.system.view_texts import query_text
 from quorate.sql.typed.system.view_trees import stored_text
+from quorate.sqlbase.core import TERMS_PREFIX, SchemaEntry, folded, quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.syntax.reader import Reader, literal
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, TableDefinition, listed
+from quorate.sqlbase.syntax.schema_texts import chosen_name
+from quorate.sqlbase.values import DYNAMIC, SqlType
 
 
 def our_catalog(run: Run, other: Blueprint) -> Catalog:

@@ -6,10 +6,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final, NamedTuple
 
 from quorate.base.common.sql_errors import DatabaseError
-from quorate.base.sqlcore import quoted
-from quorate.base.sqlvalues import DYNAMIC, FORMS, Converter, converter
 from quorate.sql.typed.schema.columns import typed_column
-from quorate.sql.typed.schema.model import ColumnDefinition, listed
+from quorate.sqlbase.core import quoted
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, listed
+from quorate.sqlbase.values import DYNAMIC, FORMS, Converter, converter
 
 _CHUNK_BYTES: Final = 1 << 18
 _NULL: Final = "\\N"

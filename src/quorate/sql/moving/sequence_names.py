@@ -2,11 +2,11 @@
 
 from collections.abc import Callable
 
-from quorate.base.sqlcore import quoted
 from quorate.sql.typed.schema.editor import DefinitionSite, Editor
 from quorate.sql.typed.schema.identities import rename_ids, rowid_column, sequence_of, tables_with_ids
 from quorate.sql.typed.sequences import Run, all_sequences
-from quorate.sql.typed.syntax import literal
+from quorate.sqlbase.core import quoted
+from quorate.sqlbase.syntax.reader import literal
 
 
 def _rename(attempt: Callable[[str], str], spelled: str | None, name: str) -> None:

@@ -8,8 +8,8 @@ from typing import Any, Final
 import psycopg
 
 from quorate.base.common.sql_errors import DatabaseError
-from quorate.base.sqlcore import TYPED_SOURCE, Tokens
 from quorate.kernel.errors import UsageError
+from quorate.sqlbase.core import TYPED_SOURCE, Tokens
 
 # These decide how values are printed, and keep the user's limits from ending or filtering a long copy.
 _SETTINGS: Final = """SET TimeZone = UTC; SET DateStyle = ISO; SET IntervalStyle = postgres; SET extra_float_digits = 3;

@@ -16,14 +16,14 @@ from typing import Final
 
 import apsw
 
-from quorate.base.sqlcore import folded, formats, quoted
 from quorate.sql.databases import Database
 from quorate.sql.moving.blueprints import PROGRESS_TABLE, MoveReport
 from quorate.sql.moving.rows import RowCodec, RowDigest, chunks
 from quorate.sql.moving.server import PostgresServer
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.index_texts import HELPER
-from quorate.sql.typed.schema.model import TableDefinition
+from quorate.sqlbase.core import folded, formats, quoted
+from quorate.sqlbase.syntax.schema_model import TableDefinition
 
 FIRST_ROW_COUNT: Final = 20_000
 CREATE_PROGRESS: Final = f"""CREATE TABLE IF NOT EXISTS {PROGRESS_TABLE}

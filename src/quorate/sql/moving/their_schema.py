@@ -7,12 +7,12 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import quoted
-from quorate.base.sqlvalues import DYNAMIC, TEXT, SqlType
 from quorate.sql.moving.blueprints import Blueprint, Definition, fits_serial, sequence_options
-from quorate.sql.typed.schema.model import EXTENSIONS, ColumnDefinition, ConstraintDefinition, TableDefinition
 from quorate.sql.typed.sequences import Run, SequenceRow
-from quorate.sql.typed.syntax import TYPE_NAMES, Reader, literal
+from quorate.sqlbase.core import quoted
+from quorate.sqlbase.syntax.reader import TYPE_NAMES, Reader, literal
+from quorate.sqlbase.syntax.schema_model import EXTENSIONS, ColumnDefinition, ConstraintDefinition, TableDefinition
+from quorate.sqlbase.values import DYNAMIC, TEXT, SqlType
 
 _INTERVAL_FIELDS: Final = re.compile(r"(?<=^interval) [a-z ]++")
 _SEARCH_PATH: Final = re.compile(r"\n SET search_path TO .*")

@@ -11,12 +11,12 @@ from psycopg.adapt import AdaptersMap
 from psycopg.conninfo import make_conninfo
 from psycopg.pq import ConnStatus, PipelineStatus, TransactionStatus
 
-from quorate.base.sqlvalues import zone_named
 from quorate.sql import databases
 from quorate.sql.pgapi.cursor import PgCursor
 from quorate.sql.pgapi.errors import as_psycopg_error
 from quorate.sql.pgapi.options import SessionOptions
 from quorate.sql.pgapi.session import PgSession
+from quorate.sqlbase.values import zone_named
 
 
 class PgConnection(PgSession):

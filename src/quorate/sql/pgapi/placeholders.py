@@ -13,9 +13,9 @@ from functools import lru_cache
 from itertools import accumulate
 from typing import Any, Final, NamedTuple
 
-from quorate.base.sqlcore import POSTGRESQL, SqlToken, lex
-from quorate.base.sqlvalues import form_of, library, sql_error
 from quorate.sql import _typed, dbapi
+from quorate.sqlbase.core import POSTGRESQL, SqlToken, lex
+from quorate.sqlbase.values import form_of, library, sql_error
 
 # psycopg refuses any other percent sign. Here it stands for itself.
 _PLACEHOLDER: Final = re.compile(r"%(%|s|\([^()]+\)s)")

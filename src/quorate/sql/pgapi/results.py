@@ -11,9 +11,9 @@ from psycopg import pq
 
 from quorate.sql.pgapi.session import unconnected
 from quorate.sql.port.statements import PortStatement
-from quorate.sql.typed.plain_statements import COMPILED_VERBS, plain_statements
 from quorate.sql.typed.prepared import parse
 from quorate.sql.typed.wire.values import WireColumn
+from quorate.sqlbase.syntax.plain_statements import COMPILED_VERBS, plain_statements
 
 
 @dataclass(slots=True)

@@ -11,12 +11,12 @@ from psycopg import IsolationLevel, pq
 from psycopg.adapt import AdaptersMap
 from psycopg.rows import tuple_row
 
-from quorate.base.sqlcore import quoted
 from quorate.sql.databases import Database
 from quorate.sql.databases.keys import Step
 from quorate.sql.pgapi.errors import as_psycopg_error
 from quorate.sql.pgapi.values import session_adapters
 from quorate.sql.typed.settings import SessionSettings
+from quorate.sqlbase.core import quoted
 
 
 def unconnected() -> Any:

@@ -5,9 +5,9 @@ import sys
 from collections.abc import Iterator
 from typing import Any, Final
 
-from quorate.base.sqlcore import POSTGRESQL, lex
 from quorate.client import program_span
 from quorate.sql.dbapi.statements import words_of
+from quorate.sqlbase.core import POSTGRESQL, lex
 
 _API: Final = "opentelemetry.trace"
 _NO_SPAN: Final = contextlib.nullcontext()

@@ -17,9 +17,9 @@ from psycopg.adapt import AdaptersMap, Dumper, PyFormat, Transformer
 from psycopg.pq import Format
 from psycopg.types.string import TextLoader
 
-from quorate.base.sqlvalues import DYNAMIC, SqlType, array_text, form_of, library, zone_named
 from quorate.sql.typed.type_oids import type_with_oid
 from quorate.sql.typed.wire.values import WireColumn
+from quorate.sqlbase.values import DYNAMIC, SqlType, array_text, form_of, library, zone_named
 
 
 class _ByteaDumper(Dumper):

@@ -8,13 +8,13 @@ from typing import Final
 
 import apsw
 
-from quorate.base.sqlcore import TERMS_PREFIX, formats, quoted
-from quorate.base.sqlvalues import library
 from quorate.kernel.errors import UsageError
 from quorate.sql.plain.schema import PlainObject, as_number, catalog_of, create, plain_objects
 from quorate.sql.typed.exported_decimals import EXACT
-from quorate.sql.typed.schema.model import TableDefinition, listed
 from quorate.sql.typed.sequences import set_last_id
+from quorate.sqlbase.core import TERMS_PREFIX, formats, quoted
+from quorate.sqlbase.syntax.schema_model import TableDefinition, listed
+from quorate.sqlbase.values import library
 
 _DEFINITIONS: Final = """SELECT iif(type = 'table' AND NOT rootpage, 'virtual', type), name, sql FROM sqlite_schema
 WHERE name NOT GLOB 'sqlite_*' ORDER BY rowid"""

@@ -7,14 +7,14 @@ from typing import Any, Final, NamedTuple
 import apsw
 from apsw.ext import query_info
 
-from quorate.base.sqlcore import ROWID_NAMES, TERMS_PREFIX, SchemaEntry, Tokens, folded, quoted
 from quorate.sql.plain.views import plain_view
 from quorate.sql.typed.exported_decimals import EXACT
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import OF_SQLITE
 from quorate.sql.typed.schema.editor import ENTRIES
 from quorate.sql.typed.schema.identities import rowid_column
-from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition, listed
+from quorate.sqlbase.core import ROWID_NAMES, TERMS_PREFIX, SchemaEntry, Tokens, folded, quoted
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, TableDefinition, listed
 
 _AS_NUMBER: Final = {"numeric": "CAST({0} AS NUMERIC)", "interval": "pg_date_part('epoch', {0}, 'interval')"}
 

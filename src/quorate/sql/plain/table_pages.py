@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
-from quorate.base.sqlcore.btrees import TABLE_INNER, TABLE_LEAF, cell_offsets, local_bytes, varint
+from quorate.sqlbase.core.btrees import TABLE_INNER, TABLE_LEAF, cell_offsets, local_bytes, varint
 
 
 class Subtree(NamedTuple):

@@ -7,17 +7,17 @@ import contextlib
 import sqlite3
 from typing import Final
 
-from quorate.base.sqlcore import Tokens
-from quorate.base.sqlvalues import SqlType
-from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_statement
 from quorate.sql.typed.operands import INTEGERS, Value
-from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.queries import compile_query
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.stored import read_view
 from quorate.sql.typed.scopes import Scope, Unit
 from quorate.sql.typed.terms import compile_term
+from quorate.sqlbase.core import Tokens
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.values import SqlType
 
 # The float for 2.675 is slightly less than that, and would be rounded down.
 _ROUND: Final = "round({0} * (1 + 4e-16), {1})"

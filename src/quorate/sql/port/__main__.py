@@ -14,8 +14,8 @@ import msgspec
 
 from quorate.base.common.port_channel import NUMBER_BYTES, PortSettings
 from quorate.base.runtime import Certificates
+from quorate.base.system.operating_system import LOSES_SOCKETS_IN_TRANSIT
 from quorate.kernel.errors import ConfigError
-from quorate.operating_system import LOSES_SOCKETS_IN_TRANSIT
 from quorate.sql.port.node_link import LoginClients, NodeLink
 from quorate.sql.port.resources import adjust_limits, prepare_process
 from quorate.sql.port.sessions import PortSession, PortShared

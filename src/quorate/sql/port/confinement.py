@@ -12,9 +12,9 @@ from typing import Final, NoReturn
 
 import apsw
 
-from quorate.base.sqlvalues import sql_error
-from quorate.sql.typed.plain_statements import PlainStatement
-from quorate.sql.typed.syntax import Reader, unsupported
+from quorate.sqlbase.syntax.plain_statements import PlainStatement
+from quorate.sqlbase.syntax.reader import Reader, unsupported
+from quorate.sqlbase.values import sql_error
 
 # Statements of PostgreSQL that the engine runs, or refuses with its own advice.
 _VERBS: Final = frozenset([

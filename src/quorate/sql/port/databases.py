@@ -7,15 +7,15 @@ from contextlib import ExitStack, closing
 from typing import Any, Final, NamedTuple
 
 from quorate.api import SyncDatabase
-from quorate.base.sqlcore import formats
-from quorate.base.sqlvalues import sql_error
 from quorate.kernel.errors import Denied
 from quorate.sql.databases.connection import Database
 from quorate.sql.databases.opening import Source, drop, open_, open_empty
 from quorate.sql.files import copy_database
 from quorate.sql.port.confinement import confine
 from quorate.sql.port.messages import SessionEnd
-from quorate.sql.typed.syntax import Reader, unsupported
+from quorate.sqlbase.core import formats
+from quorate.sqlbase.syntax.reader import Reader, unsupported
+from quorate.sqlbase.values import sql_error
 
 _ALWAYS_THERE: Final = ("postgres", "template1")
 """Tools connect to them in order to create another one."""

@@ -7,9 +7,9 @@ from decimal import Decimal
 from typing import Any, Final
 
 from quorate.api import SyncDatabase
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.databases.connection import Database
-from quorate.sql.typed.syntax import Reader
+from quorate.sqlbase.syntax.reader import Reader
+from quorate.sqlbase.values import sql_error
 
 # The arguments of `put_in`, each with the SQL that gives it its type.
 _ARGUMENTS: Final = {

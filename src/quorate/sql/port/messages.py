@@ -10,11 +10,11 @@ from typing import Final
 
 import apsw
 
-from quorate.base.sqlvalues import sql_error
+from quorate.base.system.operating_system import has_peer_left
 from quorate.kernel.errors import QuorateError
-from quorate.operating_system import has_peer_left
 from quorate.sql.databases.errors import to_sqlite
 from quorate.sql.typed.wire.fields import WireReader
+from quorate.sqlbase.values import sql_error
 
 log = logging.getLogger("quorate.postgresql")
 

@@ -5,12 +5,12 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any, Final, Generic, NamedTuple, TypeVar
 
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.port.statements import PortStatement
-from quorate.sql.typed.syntax import Reader
 from quorate.sql.typed.wire.declared_parameters import StoredParameters
 from quorate.sql.typed.wire.statements import NO_PARAMETERS, StatementShape
 from quorate.sql.typed.wire.values import WireColumn
+from quorate.sqlbase.syntax.reader import Reader
+from quorate.sqlbase.values import sql_error
 
 T = TypeVar("T")
 

@@ -14,21 +14,21 @@ from itertools import islice
 from typing import Final
 
 from quorate.base.common.sql_errors import CommitUnknown
-from quorate.base.sqlcore import POSTGRESQL, lex
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.port.databases import SessionLogin, size_of
 from quorate.sql.port.messages import MessageSocket, terminated
 from quorate.sql.port.portals import Portal
 from quorate.sql.port.runner import StatementRunner
 from quorate.sql.port.signals import SessionSignals
 from quorate.sql.port.statements import EMPTY, PortStatement, classified
-from quorate.sql.typed.plain_statements import plain_statements
-from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.transaction_commands import refuse_if_aborted
 from quorate.sql.typed.utility_syntax import check_syntax
 from quorate.sql.typed.wire.copying import CopyIn, start_copy
 from quorate.sql.typed.wire.fields import WireReader, packed_row
 from quorate.sql.typed.wire.values import row_reader, row_writer
+from quorate.sqlbase.core import POSTGRESQL, lex
+from quorate.sqlbase.syntax.plain_statements import plain_statements
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.values import sql_error
 
 _CHANGING_SETTINGS: Final = ("application_name", "client_encoding", "default_transaction_read_only", "TimeZone")
 _FIXED_SETTINGS: Final = (

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from quorate.base.common.port_channel import PortSettings
-from quorate.operating_system import die_first_without_memory, limit_memory
+from quorate.base.system.operating_system import die_first_without_memory, limit_memory
 
 _STACK_BYTES: Final = 16 << 20
 _SPARE_THREAD_COUNT: Final = 4

@@ -6,8 +6,6 @@ from operator import attrgetter
 from types import SimpleNamespace
 from typing import Any
 
-from quorate.base.sqlcore import quoted
-from quorate.base.sqlvalues import TEXT, sql_error
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.dbapi.rows import Spool
 from quorate.sql.port.confinement import allowing_vacuum
@@ -15,14 +13,16 @@ from quorate.sql.port.databases import SessionLogin, create_database, drop_datab
 from quorate.sql.port.jobs import put_job
 from quorate.sql.port.portals import PORTALS, STATEMENTS, CursorMove, DescribedStatement, NamedItems, Portal
 from quorate.sql.port.statements import PortStatement, classified, cursor_head, rest_of
-from quorate.sql.typed.plain_statements import PlainStatement
 from quorate.sql.typed.prepared import parse
 from quorate.sql.typed.settings import SessionSettings
-from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sql.typed.transaction_commands import command_of, refuse_if_aborted
 from quorate.sql.typed.wire.binary_values import OBJECT_TYPES
 from quorate.sql.typed.wire.statements import NO_PARAMETERS, StatementShape, describe, run_stored
 from quorate.sql.typed.wire.values import WireColumn
+from quorate.sqlbase.core import quoted
+from quorate.sqlbase.syntax.plain_statements import PlainStatement
+from quorate.sqlbase.syntax.reader import Reader, unsupported
+from quorate.sqlbase.values import TEXT, sql_error
 
 
 class StatementRunner:

@@ -14,13 +14,13 @@ from typing import Final
 
 from quorate.base.common.port_channel import PortSettings
 from quorate.base.runtime import Certificates
+from quorate.base.system.tcp_liveness import keep_alive
 from quorate.sql.port.databases import SessionLogin
 from quorate.sql.port.messages import LOGIN_BYTES_MAX, MessageSocket, SessionEnd, terminated
 from quorate.sql.port.node_link import LoginClients, NodeLink
 from quorate.sql.port.protocol import Conversation
 from quorate.sql.port.signals import SessionSignals
 from quorate.sql.typed.wire.fields import WireReader
-from quorate.tcp_liveness import keep_alive
 
 _LOGIN_S_MAX: Final = 30
 _CANCEL: Final = 80877102

@@ -4,9 +4,9 @@ import threading
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.port.messages import SessionEnd
+from quorate.sqlbase.values import sql_error
 
 
 class SessionSignals:

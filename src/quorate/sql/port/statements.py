@@ -4,11 +4,11 @@ from typing import Final, NamedTuple
 
 from quorate.sql.port.confinement import check_statement
 from quorate.sql.port.jobs import query_of_arguments
-from quorate.sql.typed import nodes
-from quorate.sql.typed.plain_statements import COMPILED_VERBS, PlainStatement
 from quorate.sql.typed.prepared import Parsed, parse
-from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sql.typed.transaction_commands import command_of
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.plain_statements import COMPILED_VERBS, PlainStatement
+from quorate.sqlbase.syntax.reader import Reader, unsupported
 
 # The statements that the port runs itself.
 _OWN: Final = (

@@ -11,7 +11,6 @@ import apsw
 
 from quorate.api import SyncRangeKeyspace, SyncRangeTransaction
 from quorate.base.common import sql_errors as errors
-from quorate.base.sqlcore import quoted
 from quorate.kernel.errors import Conflict, IndefiniteError, OperationError, TooLarge
 from quorate.sql.databases.keys import Step
 from quorate.sql.tables import migration
@@ -21,6 +20,7 @@ from quorate.sql.tables.joined_tables import joined_tables
 from quorate.sql.tables.schema import Row
 from quorate.sql.tables.work import Work
 from quorate.sql.text import words_of
+from quorate.sqlbase.core import quoted
 
 T = TypeVar("T")
 Parameters: TypeAlias = Sequence[Any] | Mapping[str, Any]

@@ -9,12 +9,12 @@ from typing import Any, Final, NamedTuple
 import apsw
 
 from quorate.base.common.sql_errors import IntegrityError, unsupported
-from quorate.base.sqlcore import quoted
 from quorate.sql.dbapi.inlining import inlined
 from quorate.sql.tables.plans import NUMERIC_AFFINITIES, Plan, choose_plan, read_rows
 from quorate.sql.tables.schema import Row, Schema, Table, tables_of
 from quorate.sql.tables.work import Work
 from quorate.sql.text import words_of
+from quorate.sqlbase.core import quoted
 
 # The cast has numeric affinity, so the comparison converts the text, but only if all of it is a number.
 _TO_NUMBER: Final = "SELECT iif(CAST(?1 AS NUMERIC) = ?1, CAST(?1 AS NUMERIC), ?1)"

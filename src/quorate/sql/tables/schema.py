@@ -24,8 +24,8 @@ from msgspec import msgpack
 from quorate.base.common.range_messages import KEY_BYTES_MAX, Span
 from quorate.base.common.range_values import encode_ordered
 from quorate.base.common.sql_errors import IntegrityError, InternalError, unsupported
-from quorate.base.sqlcore import quoted
 from quorate.sql.tables.work import Work
+from quorate.sqlbase.core import quoted
 
 Row: TypeAlias = tuple[Any, ...]
 

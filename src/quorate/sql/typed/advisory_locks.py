@@ -14,7 +14,6 @@ from collections import Counter
 from typing import Final, NamedTuple
 
 from quorate.base.env import restarted
-from quorate.base.sqlcore import messages
 from quorate.client import Database, Held, Lock, Transaction, fork_count, set_enclosing_blocks
 from quorate.kernel import SECOND
 from quorate.kernel.errors import Conflict, LockCycle, QuorateError
@@ -22,6 +21,7 @@ from quorate.sql.concurrent.holder import LockHolder
 from quorate.sql.concurrent.limits import StatementClock
 from quorate.sql.databases.errors import deadlock, lock_timeout, to_sqlite
 from quorate.sql.databases.sessions import Session
+from quorate.sqlbase.core import messages
 
 LEASE_S: Final = 10.0
 """How long the advisory locks of a dead process stay."""

@@ -4,8 +4,8 @@ import re
 from collections.abc import Sequence
 from typing import Final
 
-from quorate.base.sqlvalues import SIGNATURES, Signature
 from quorate.sql.typed.operands import Value
+from quorate.sqlbase.values import SIGNATURES, Signature
 
 _OF_CASE: Final = {"lower": "lower({0})", "upper": "upper({0})", "initcap": "pg_ascii_initcap({0})"}
 # A literal without classes, codes and references, whose characters are all in ASCII.

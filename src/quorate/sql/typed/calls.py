@@ -4,28 +4,7 @@ import sqlite3
 from collections.abc import Sequence
 from typing import Final
 
-from quorate.base.sqlcore import folded, quoted
-from quorate.base.sqlvalues import (
-    BOOL,
-    DYNAMIC,
-    FLOAT8,
-    INT4,
-    INT8,
-    SIGNATURES,
-    TEXT,
-    UNKNOWN,
-    Signature,
-    SqlType,
-    enum_collation,
-    labels_of,
-    library,
-    needs_postgresql,
-    sql_error,
-    uncertain,
-)
-from quorate.sql.typed import nodes
 from quorate.sql.typed.ascii_letters import ascii_call
-from quorate.sql.typed.bit_strings import BITS, refused_bits
 from quorate.sql.typed.enum_casts import check_labels
 from quorate.sql.typed.facts import Mark, Role, volatility_of
 from quorate.sql.typed.fast.aggregates import fast_aggregate
@@ -49,10 +28,31 @@ from quorate.sql.typed.operands import (
 from quorate.sql.typed.overloads import choose, is_ambiguous
 from quorate.sql.typed.own_functions import OWN_FUNCTIONS
 from quorate.sql.typed.scopes import Scope
-from quorate.sql.typed.strict_rules import has_strict_rules
-from quorate.sql.typed.syntax import REFUSED_TYPES, literal, unsupported
 from quorate.sql.typed.system.values import begins_at_zero, type_of, vector_call
 from quorate.sql.typed.wire.announced_types import announced_result, common_varchar, note_generic_uses
+from quorate.sqlbase.core import folded, quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.bit_strings import BITS, refused_bits
+from quorate.sqlbase.syntax.reader import REFUSED_TYPES, literal, unsupported
+from quorate.sqlbase.syntax.strict_rules import has_strict_rules
+from quorate.sqlbase.values import (
+    BOOL,
+    DYNAMIC,
+    FLOAT8,
+    INT4,
+    INT8,
+    SIGNATURES,
+    TEXT,
+    UNKNOWN,
+    Signature,
+    SqlType,
+    enum_collation,
+    labels_of,
+    library,
+    needs_postgresql,
+    sql_error,
+    uncertain,
+)
 
 RANKINGS: Final = {
     "row_number": INT8,

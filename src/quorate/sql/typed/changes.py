@@ -4,25 +4,26 @@ import re
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from quorate.base.sqlcore import ROWID_NAMES, TERMS_PREFIX, folded, quoted
-from quorate.base.sqlvalues import DYNAMIC, sql_error
-from quorate.sql.typed import nodes, sequences
+from quorate.sql.typed import sequences
 from quorate.sql.typed.fast.casts import fast_assigned
 from quorate.sql.typed.fast.columns import table_source
 from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import Value, assigned
 from quorate.sql.typed.pushdown import push_conditions
 from quorate.sql.typed.queries import compile_common
-from quorate.sql.typed.relations import Effects, Relation, TypedColumn
 from quorate.sql.typed.returning import compile_returning, reads_changed_table
 from quorate.sql.typed.row_notes import DUPLICATE_ID, IS_UNTOUCHED
 from quorate.sql.typed.scopes import MARK, Scope
 from quorate.sql.typed.sources import compile_origin, stored_table
 from quorate.sql.typed.spelled_json import unless_unchanged
-from quorate.sql.typed.strict_rules import has_strict_rules
-from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.terms import at_most_one, compile_filter
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.core import ROWID_NAMES, TERMS_PREFIX, folded, quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import literal, unsupported
+from quorate.sqlbase.syntax.relations import Effects, Relation, TypedColumn
+from quorate.sqlbase.syntax.strict_rules import has_strict_rules
+from quorate.sqlbase.syntax.tree_search import walk
+from quorate.sqlbase.values import DYNAMIC, sql_error
 
 _INTERNAL_TABLE: Final = re.compile(rf"{sequences.TABLE}|{TERMS_PREFIX}\d+_.+")
 _PLAIN_SEQUENCE: Final = re.compile(r"""\bpg_nextval\('(?:public\.)?"?(\w{1,63})"?'\)""", re.ASCII)

@@ -8,10 +8,10 @@ is, so that `now()` is never before a time that the application has read earlier
 from functools import partial
 from typing import Final, NamedTuple
 
-from quorate.base.sqlcore import messages
 from quorate.kernel import MILLISECOND, seconds
 from quorate.sql.databases.keys import repeated
 from quorate.sql.databases.sessions import Session
+from quorate.sqlbase.core import messages
 
 _VALID_FOR: Final = seconds(30)
 _TOLERANCE_NS: Final = 20 * MILLISECOND

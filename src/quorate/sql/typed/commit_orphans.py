@@ -8,13 +8,13 @@ from operator import attrgetter
 
 import apsw
 
-from quorate.base.sqlcore import SCHEMA_COOKIE, Changes, ForeignKey, Schema, View, broken_reference, folded
 from quorate.sql.concurrent.orphans import orphans_query
 from quorate.sql.concurrent.side_views import side_view
 from quorate.sql.concurrent.watched_changes import WatchedChanges
 from quorate.sql.databases.errors import broken_foreign_key
 from quorate.sql.databases.file import DatabaseFile
 from quorate.sql.typed.schema.stored import read_table
+from quorate.sqlbase.core import SCHEMA_COOKIE, Changes, ForeignKey, Schema, View, broken_reference, folded
 
 
 def _allows_orphans(schema: Schema) -> bool:

@@ -3,20 +3,20 @@
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from quorate.base.sqlvalues import TEXT, UNKNOWN, SqlType
-from quorate.sql.typed import nodes
 from quorate.sql.typed.changes import StepPlan, compile_change
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.fast.columns import wants_fast_forms
 from quorate.sql.typed.namespaces import ROW_PLACE, Source
 from quorate.sql.typed.operands import Value, assigned
-from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.queries import compile_query
-from quorate.sql.typed.relations import Effects, Relation, Relations, TypedColumn
 from quorate.sql.typed.scopes import MARK, Scope, StoredFunctions, Unit
-from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_term
 from quorate.sql.typed.whole_rows import refuse_rows
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.relations import Effects, Relation, Relations, TypedColumn
+from quorate.sqlbase.values import TEXT, UNKNOWN, SqlType
 
 
 class Compiled(NamedTuple):

@@ -16,8 +16,6 @@ from typing import Any, Final
 
 import apsw
 
-from quorate.base.sqlcore import Schema, SchemaEntry, messages, quoted
-from quorate.base.sqlvalues import library, sql_error
 from quorate.kernel import SECOND
 from quorate.sql.concurrent import commits
 from quorate.sql.concurrent.driver import Driver
@@ -37,13 +35,15 @@ from quorate.sql.typed.schema.columns import INTEGER_BITS
 from quorate.sql.typed.schema.editor import ENTRIES
 from quorate.sql.typed.schema.identities import ids_name, rowid_column, sequence_of, table_of_ids
 from quorate.sql.typed.schema.sequence_owners import owned_sequences
-from quorate.sql.typed.schema.texts import shortened
 from quorate.sql.typed.sequence_connection import SequenceConnection
 from quorate.sql.typed.settings import SessionSettings
-from quorate.sql.typed.syntax import Reader
 from quorate.sql.typed.system.virtual_table import CatalogSource, install_catalog
 from quorate.sql.typed.temporary_sequences import TemporarySequences
 from quorate.sql.typed.wire.copied_rows import CopiedRows
+from quorate.sqlbase.core import Schema, SchemaEntry, messages, quoted
+from quorate.sqlbase.syntax.reader import Reader
+from quorate.sqlbase.syntax.schema_texts import shortened
+from quorate.sqlbase.values import library, sql_error
 
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _SLEEP_STEP_S: Final = 0.05

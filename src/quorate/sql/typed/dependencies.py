@@ -11,24 +11,24 @@ from collections.abc import Callable, Iterator
 from functools import cached_property, partial
 from typing import Final, TypeVar
 
-from quorate.base.sqlcore import Tokens, folded
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.foreign_definitions import SchemaDifference
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.transaction import RowTransaction, current_head
 from quorate.sql.concurrent.workspace import SchemaChangedError
 from quorate.sql.databases.errors import not_serializable
-from quorate.sql.typed import nodes
 from quorate.sql.typed.effects import written_tables
 from quorate.sql.typed.outdated_definitions import has_other_query, is_view_replaced, outdated_tables
 from quorate.sql.typed.prepared import Parsed, Prepared, TypedSchema
 from quorate.sql.typed.routines.grammar import program_of
-from quorate.sql.typed.routines.model import FUNCTION_PREFIX
 from quorate.sql.typed.routines.reach import reach_of
 from quorate.sql.typed.schema.catalog import Catalog
-from quorate.sql.typed.schema.texts import INTERNAL, QUERY_PREFIX
-from quorate.sql.typed.syntax import Reader
-from quorate.sql.typed.tree_search import named_tables, walk
+from quorate.sqlbase.core import Tokens, folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import Reader
+from quorate.sqlbase.syntax.routine_model import FUNCTION_PREFIX
+from quorate.sqlbase.syntax.schema_texts import INTERNAL, QUERY_PREFIX
+from quorate.sqlbase.syntax.tree_search import named_tables, walk
 
 T = TypeVar("T")
 

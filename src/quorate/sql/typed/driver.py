@@ -16,8 +16,6 @@ from typing import Any, Final, Protocol, TypeVar, cast
 import apsw
 
 from quorate.base.common.sql_errors import ProgrammingError
-from quorate.base.sqlcore import messages
-from quorate.base.sqlvalues import SqlType, needs_postgresql, sql_error
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.kinds import StatementKind, kind_of
 from quorate.sql.concurrent.known_listings import keep_listing, known_listing
@@ -31,7 +29,6 @@ from quorate.sql.dbapi.parameters import bindable
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.rows import spooled
 from quorate.sql.dbapi.statements import Statement, StatementWatch, check_text, words_of
-from quorate.sql.typed import nodes
 from quorate.sql.typed.connection_functions import ConnectionFunctions, NeedsTableError
 from quorate.sql.typed.dependencies import StatementDependencies
 from quorate.sql.typed.explanations import with_analysis
@@ -42,7 +39,6 @@ from quorate.sql.typed.loose_names import refuse_loose_names
 from quorate.sql.typed.maintenance import maintenance_statements
 from quorate.sql.typed.own_functions import with_own_functions
 from quorate.sql.typed.path_checks import check_utility
-from quorate.sql.typed.plain_statements import COMPILED_VERBS, PlainStatement, plain_statements
 from quorate.sql.typed.prepared import NeedsEngineError, Parsed, Prepared, TypedSchema, parse_for
 from quorate.sql.typed.routines.runtime import RoutineRuntime
 from quorate.sql.typed.schema.catalog import Catalog, Hints
@@ -56,8 +52,6 @@ from quorate.sql.typed.sequences import TABLE, all_sequences, exhausted
 from quorate.sql.typed.setting_statements import run_setting
 from quorate.sql.typed.spelled_json import with_spellings
 from quorate.sql.typed.steps import SteppedWrite
-from quorate.sql.typed.strict_rules import with_strict_rules
-from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sql.typed.table_locks import run_lock
 from quorate.sql.typed.transaction_commands import (
     StrictConnection,
@@ -66,6 +60,12 @@ from quorate.sql.typed.transaction_commands import (
     run_command,
 )
 from quorate.sql.typed.wire.declared_parameters import StoredParameters
+from quorate.sqlbase.core import messages
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.plain_statements import COMPILED_VERBS, PlainStatement, plain_statements
+from quorate.sqlbase.syntax.reader import Reader, unsupported
+from quorate.sqlbase.syntax.strict_rules import with_strict_rules
+from quorate.sqlbase.values import SqlType, needs_postgresql, sql_error
 
 T = TypeVar("T")
 

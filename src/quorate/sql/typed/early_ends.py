@@ -7,14 +7,14 @@ from collections.abc import Iterator
 from enum import Enum
 from typing import Final
 
-from quorate.base.sqlcore import folded
-from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import role_of
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.scopes import Scope
-from quorate.sql.typed.strict_rules import has_strict_rules
-from quorate.sql.typed.syntax import unsupported
-from quorate.sql.typed.tree_search import children_of, walk
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.strict_rules import has_strict_rules
+from quorate.sqlbase.syntax.tree_search import children_of, walk
 
 # PostgreSQL knows that these only grow, so it ends a partition at the first row above a bound.
 _GROWING: Final = ("row_number", "rank", "dense_rank", "count")

@@ -11,15 +11,15 @@ from collections.abc import Iterable, Iterator
 from graphlib import CycleError, TopologicalSorter
 from typing import NamedTuple
 
-from quorate.base.sqlcore import ROWID_NAMES, SchemaEntry, folded
-from quorate.sql.typed import nodes
-from quorate.sql.typed.relations import Effects
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.index_texts import HELPER, names_in
-from quorate.sql.typed.schema.model import TableDefinition
-from quorate.sql.typed.strict_rules import has_strict_rules
-from quorate.sql.typed.tree_search import named_tables
 from quorate.sql.typed.trigger_bodies import TriggerBody, body_of
+from quorate.sqlbase.core import ROWID_NAMES, SchemaEntry, folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.relations import Effects
+from quorate.sqlbase.syntax.schema_model import TableDefinition
+from quorate.sqlbase.syntax.strict_rules import has_strict_rules
+from quorate.sqlbase.syntax.tree_search import named_tables
 
 
 class _Event(NamedTuple):

@@ -6,12 +6,12 @@ Without the strict rules, such a text equals no label. The check of a column sti
 from collections.abc import Callable, Sequence
 from functools import lru_cache
 
-from quorate.base.sqlvalues import UNKNOWN, SqlType, are_labels, form_of, labels_of, sql_error
-from quorate.sql.typed import nodes
 from quorate.sql.typed.operands import Value
 from quorate.sql.typed.scopes import Unit
-from quorate.sql.typed.strict_rules import has_strict_rules
-from quorate.sql.typed.syntax import literal
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import literal
+from quorate.sqlbase.syntax.strict_rules import has_strict_rules
+from quorate.sqlbase.values import UNKNOWN, SqlType, are_labels, form_of, labels_of, sql_error
 
 
 def check_labels(values: Sequence[Value], unit: Unit) -> None:

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.sql.dbapi.results import Outcome
-from quorate.sql.typed.syntax import Reader, unsupported
+from quorate.sqlbase.syntax.reader import Reader, unsupported
 
 _ANALYZE: Final = ("analyze", "analyse")
 # They ask for more or less detail of the plan, which has only one form.

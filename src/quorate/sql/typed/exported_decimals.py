@@ -5,8 +5,8 @@ from typing import Final
 
 import apsw
 
-from quorate.base.sqlcore import folded, quoted
-from quorate.sql.typed.relations import TypedColumn
+from quorate.sqlbase.core import folded, quoted
+from quorate.sqlbase.syntax.relations import TypedColumn
 
 EXACT: Final = ":exact"
 """After the name of a column whose text does not sort as its values do. The name alone has the nearest number."""

@@ -8,12 +8,12 @@ from collections.abc import Callable, Sequence
 from enum import Flag, auto
 from typing import Any, Final, NamedTuple
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import library, same
-from quorate.sql.typed import nodes
 from quorate.sql.typed.namespaces import Origin
 from quorate.sql.typed.operands import Value
-from quorate.sql.typed.tree_search import children_of, walk
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.tree_search import children_of, walk
+from quorate.sqlbase.values import library, same
 
 
 class Role(Flag):

@@ -8,10 +8,10 @@ from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any, Final
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import DYNAMIC, SqlType, library
-from quorate.sql.typed import nodes
-from quorate.sql.typed.relations import Relations
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.relations import Relations
+from quorate.sqlbase.values import DYNAMIC, SqlType, library
 
 _FLOAT: Final = SqlType("float8")
 _DECIMAL: Final = SqlType("numeric")

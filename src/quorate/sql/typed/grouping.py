@@ -2,12 +2,12 @@
 
 from collections.abc import Sequence
 
-from quorate.base.sqlvalues import sql_error
-from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Facts, Role
 from quorate.sql.typed.namespaces import Origin
 from quorate.sql.typed.scopes import Scope
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.tree_search import walk
+from quorate.sqlbase.values import sql_error
 
 
 def _is_among(term: object, keys: Sequence[nodes.Term], facts: Facts) -> bool:

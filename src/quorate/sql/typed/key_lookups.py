@@ -2,13 +2,13 @@
 
 from typing import Final
 
-from quorate.base.sqlcore import Tokens, folded, quoted
-from quorate.base.sqlvalues import TEXT, library
-from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.operands import Value, common_name, unified
-from quorate.sql.typed.relations import StoredKey
 from quorate.sql.typed.scopes import Scope
+from quorate.sqlbase.core import Tokens, folded, quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.relations import StoredKey
+from quorate.sqlbase.values import TEXT, library
 
 _SWAPPED: Final = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 # A lookup repeats its parameters, and their number in a statement is limited.

@@ -7,9 +7,9 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple
 
-from quorate.base.sqlvalues import DEFAULT_CONFIGURATION, configuration_named, setting_of_zone, sql_error
 from quorate.sql.concurrent.options import LEVELS
-from quorate.sql.typed.syntax import Reader, unsupported
+from quorate.sqlbase.syntax.reader import Reader, unsupported
+from quorate.sqlbase.values import DEFAULT_CONFIGURATION, configuration_named, setting_of_zone, sql_error
 
 SEARCH: Final = "default_text_search_config"
 IDLE_TIMEOUT: Final = "idle_in_transaction_session_timeout"

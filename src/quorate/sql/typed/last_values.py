@@ -7,12 +7,12 @@ statement has generated an id for each row, and has stored each. After any other
 from collections import Counter
 from typing import NamedTuple
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import sql_error, uncertain
-from quorate.sql.typed import nodes
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.identities import ids_name, rowid_column
-from quorate.sql.typed.schema.texts import shortened
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.schema_texts import shortened
+from quorate.sqlbase.values import sql_error, uncertain
 
 
 class IdUse(NamedTuple):

@@ -10,18 +10,18 @@ import sqlite3
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import BOOL, TEXT
-from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.namespaces import Origin
 from quorate.sql.typed.operands import Value
-from quorate.sql.typed.parser import Parser
-from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.scopes import Scope
-from quorate.sql.typed.syntax import Reader
-from quorate.sql.typed.tree_search import walk
 from quorate.sql.typed.volatility import relations_below
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.syntax.reader import Reader
+from quorate.sqlbase.syntax.relations import Relation
+from quorate.sqlbase.syntax.tree_search import walk
+from quorate.sqlbase.values import BOOL, TEXT
 
 _ARITHMETIC: Final = ("+", "-", "*", "/", "%", "^")
 _NEVER_FAILING: Final = (

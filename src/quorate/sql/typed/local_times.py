@@ -5,8 +5,8 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
-from quorate.base.sqlvalues import INT4, SIGNATURES, TEXT, Signature, SqlType, library, pictures
-from quorate.sql.typed.syntax import literal
+from quorate.sqlbase.syntax.reader import literal
+from quorate.sqlbase.values import INT4, SIGNATURES, TEXT, Signature, SqlType, library, pictures
 
 ZONE: Final = ContextVar("zone", default="")
 """That of the statement that is being compiled, as SQL. Empty for UTC."""

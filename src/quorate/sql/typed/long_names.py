@@ -8,10 +8,10 @@ from collections.abc import Callable
 from functools import lru_cache
 from typing import Final
 
-from quorate.base.sqlcore import POSTGRESQL, folded, lex, quoted
 from quorate.sql.typed.schema.catalog import Catalog
-from quorate.sql.typed.schema.texts import shortened
-from quorate.sql.typed.syntax import Reader
+from quorate.sqlbase.core import POSTGRESQL, folded, lex, quoted
+from quorate.sqlbase.syntax.reader import Reader
+from quorate.sqlbase.syntax.schema_texts import shortened
 
 _KEPT_LENGTH_MAX: Final = 16_384
 _SHORT_AND_ASCII: Final = re.compile(

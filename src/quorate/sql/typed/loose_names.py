@@ -7,12 +7,12 @@ compiler only records such a name, and a strict session raises the error.
 import sqlite3
 from typing import NamedTuple
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import sql_error
-from quorate.sql.typed import nodes
 from quorate.sql.typed.scopes import Unit
-from quorate.sql.typed.syntax import unsupported
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.tree_search import walk
+from quorate.sqlbase.values import sql_error
 
 
 class LooseName(NamedTuple):

@@ -2,10 +2,10 @@
 
 from typing import Final
 
-from quorate.base.sqlcore import folded, quoted
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.typed.schema.catalog import Catalog
-from quorate.sql.typed.syntax import Reader
+from quorate.sqlbase.core import folded, quoted
+from quorate.sqlbase.syntax.reader import Reader
+from quorate.sqlbase.values import sql_error
 
 _BARE_OPTIONS: Final = ("full", "freeze", "verbose", "analyze", "analyse")
 _OPTIONS: Final = (

@@ -2,9 +2,9 @@
 
 from collections.abc import Sequence
 
-from quorate.base.sqlvalues import TEXT, UNKNOWN
-from quorate.sql.typed import nodes
 from quorate.sql.typed.operands import ASCII, NAME, Value, coerced
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.values import TEXT, UNKNOWN
 
 
 def _shortened(value: Value) -> Value:

@@ -6,11 +6,11 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple, TypeAlias
 
-from quorate.base.sqlcore import ROWID_NAMES, folded, quoted
-from quorate.base.sqlvalues import DYNAMIC, INT8, SqlType
-from quorate.sql.typed import nodes
 from quorate.sql.typed.operands import Value, column_value
-from quorate.sql.typed.relations import Relation
+from quorate.sqlbase.core import ROWID_NAMES, folded, quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.relations import Relation
+from quorate.sqlbase.values import DYNAMIC, INT8, SqlType
 
 ROW_PLACE = "ctid"
 """Statements use it to find a row again, for which the rowid serves as well."""

@@ -9,12 +9,12 @@ import sqlite3
 from functools import lru_cache
 from typing import Final
 
-from quorate.base.sqlvalues import sql_error
-from quorate.sql.typed import nodes
-from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.scopes import Rows
-from quorate.sql.typed.tree_search import walk
 from quorate.sql.typed.volatility import nodes_of_source
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.syntax.tree_search import walk
+from quorate.sqlbase.values import sql_error
 
 NESTED_JOINS: Final = "/* USING applies to its own join */"
 """A comment in the stored text of a view that `has_nested_using`, if a later release has compiled it."""

@@ -5,15 +5,15 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final, Literal, NamedTuple, TypeAlias
 
-from quorate.base.sqlcore import folded, quoted
-from quorate.base.sqlvalues import DYNAMIC, FLOAT8, TEXT, UNKNOWN, Signature, SqlType, library, sql_error
 from quorate.sql.typed.exported_decimals import is_edited
 from quorate.sql.typed.fast.natives import Native
 from quorate.sql.typed.local_times import local_cast
-from quorate.sql.typed.nodes import SortKey
-from quorate.sql.typed.relations import StoredForm, TypedColumn
-from quorate.sql.typed.syntax import literal
 from quorate.sql.typed.wire.declared_parameters import DeclaredType
+from quorate.sqlbase.core import folded, quoted
+from quorate.sqlbase.syntax.nodes import SortKey
+from quorate.sqlbase.syntax.reader import literal
+from quorate.sqlbase.syntax.relations import StoredForm, TypedColumn
+from quorate.sqlbase.values import DYNAMIC, FLOAT8, TEXT, UNKNOWN, Signature, SqlType, library, sql_error
 
 Context: TypeAlias = Literal["implicit", "assignment", "explicit"]
 INTEGERS: Final = ("int2", "int4", "int8")

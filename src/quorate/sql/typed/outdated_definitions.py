@@ -7,14 +7,14 @@ such as an index or a check do not count, because the replay of the rows heeds t
 
 from collections.abc import Iterator
 
-from quorate.base.sqlcore import Tokens
-from quorate.base.sqlvalues import SqlType
-from quorate.sql.typed import nodes
 from quorate.sql.typed.effects import written_tables
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import INTEGER_BITS
-from quorate.sql.typed.schema.model import TableDefinition
 from quorate.sql.typed.schema.stored import read_view
+from quorate.sqlbase.core import Tokens
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.schema_model import TableDefinition
+from quorate.sqlbase.values import SqlType
 
 
 def is_view_replaced(name: str, old: Catalog, new: Catalog) -> bool:

@@ -2,9 +2,9 @@
 
 from typing import Final
 
-from quorate.base.sqlvalues import SqlType
-from quorate.sql.typed.nodes import Cast, Constant, FunctionCall, Operation, Term
-from quorate.sql.typed.syntax import unsupported
+from quorate.sqlbase.syntax.nodes import Cast, Constant, FunctionCall, Operation, Term
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.values import SqlType
 
 RANGES: Final = {"tstzrange": "timestamptz", "tsrange": "timestamp", "numrange": "numeric"}
 DISCRETE_RANGES: Final = {"daterange": "date", "int4range": "int4", "int8range": "int8"}

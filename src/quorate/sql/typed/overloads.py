@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from quorate.base.sqlvalues import DYNAMIC, EXTENSION_TYPES, SIGNATURES, TEXT, UNKNOWN, Signature
 from quorate.sql.typed.operands import Value, common_name, is_convertible
+from quorate.sqlbase.values import DYNAMIC, EXTENSION_TYPES, SIGNATURES, TEXT, UNKNOWN, Signature
 
 _OPEN: Final = (UNKNOWN.name, DYNAMIC.name)
 _ARITHMETIC: Final = ("+", "-", "*", "/", "sum", "avg")

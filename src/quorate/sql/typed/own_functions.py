@@ -5,7 +5,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import Final
 
-from quorate.base.sqlcore import Tokens
+from quorate.sqlbase.core import Tokens
 
 # The parser tells `current_user()` and its relatives from the keywords by their parentheses.
 _NAMES: Final = """

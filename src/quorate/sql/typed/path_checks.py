@@ -10,19 +10,19 @@ from collections.abc import Iterator
 from itertools import pairwise
 from typing import Final
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import sql_error
-from quorate.sql.typed import nodes
 from quorate.sql.typed.routines.bindings import Bindings
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.class_constants import class_constants
-from quorate.sql.typed.schema.texts import QUERY_PREFIX
 from quorate.sql.typed.scopes import Unit
 from quorate.sql.typed.search_paths import SearchPath
-from quorate.sql.typed.syntax import TYPE_NAMES, Reader
-from quorate.sql.typed.tree_search import children_of, walk
 from quorate.sql.typed.trigram_thresholds import TRIGRAM_TESTS
 from quorate.sql.typed.volatility import nodes_of_view, relations_below
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import TYPE_NAMES, Reader
+from quorate.sqlbase.syntax.schema_texts import QUERY_PREFIX
+from quorate.sqlbase.syntax.tree_search import children_of, walk
+from quorate.sqlbase.values import sql_error
 
 _QUALIFY: Final = "write public. before the name"
 _EXTENSION_TYPES: Final = frozenset(("citext", "hstore"))

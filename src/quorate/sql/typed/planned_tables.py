@@ -1,9 +1,9 @@
 """Finds the tables whose statistics may decide the plan of a statement."""
 
-from quorate.base.sqlcore import Tokens, folded
-from quorate.sql.typed import nodes
 from quorate.sql.typed.schema.catalog import Catalog
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.core import Tokens, folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.tree_search import walk
 
 
 def planned_tables(tree: nodes.Query | nodes.Change, catalog: Catalog) -> frozenset[str]:

@@ -7,11 +7,8 @@ from typing import Any, Final, NamedTuple
 import apsw
 
 from quorate.base.common.sql_errors import ProgrammingError
-from quorate.base.sqlcore import folded, quoted
-from quorate.base.sqlvalues import DYNAMIC, SqlType, library
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement
-from quorate.sql.typed import nodes
 from quorate.sql.typed.changes import StepPlan
 from quorate.sql.typed.compiler import Compiled, compile_tree
 from quorate.sql.typed.effects import effects_of
@@ -22,11 +19,9 @@ from quorate.sql.typed.last_values import IdUse, id_use
 from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.loose_names import loose_names_of
 from quorate.sql.typed.own_functions import LATER_FUNCTIONS, with_own_functions
-from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.path_checks import check_statement
 from quorate.sql.typed.planned_tables import planned_tables
 from quorate.sql.typed.referential_actions import SchemaLinks
-from quorate.sql.typed.relations import Effects, Relation, TypedColumn
 from quorate.sql.typed.routines.bindings import Bindings
 from quorate.sql.typed.routines.compiling import RoutinePlan, compile_with_routines, needs_routines
 from quorate.sql.typed.routines.row_checks import RowCheck, unseen_checks
@@ -35,10 +30,15 @@ from quorate.sql.typed.schema.local_defaults import with_local_defaults
 from quorate.sql.typed.schema.stored import NO_COLUMN
 from quorate.sql.typed.search_paths import USUAL_PATH, SearchPath
 from quorate.sql.typed.spelled_json import spelled_parameters
-from quorate.sql.typed.strict_rules import with_strict_rules
-from quorate.sql.typed.term_parser import refuse_bit_string
 from quorate.sql.typed.wire.declared_parameters import StoredParameters
 from quorate.sql.typed.wire.values import WireColumn, text_column, wire_column
+from quorate.sqlbase.core import folded, quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.syntax.relations import Effects, Relation, TypedColumn
+from quorate.sqlbase.syntax.strict_rules import with_strict_rules
+from quorate.sqlbase.syntax.term_parser import refuse_bit_string
+from quorate.sqlbase.values import DYNAMIC, SqlType, library
 
 _PARSED_LENGTH_MAX: Final = 8_000
 _BATCH_LENGTH_MAX: Final = 200_000

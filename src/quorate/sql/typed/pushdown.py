@@ -7,13 +7,13 @@ is kept from looking into such a subquery, so the compiler adds the condition to
 from copy import deepcopy
 from dataclasses import replace
 
-from quorate.base.sqlcore import folded
-from quorate.sql.typed import nodes
 from quorate.sql.typed.early_ends import refuse_bounded_window
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.restrictions import restrictions_of
 from quorate.sql.typed.scopes import Scope
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.tree_search import walk
 
 
 def push_conditions(origin: nodes.FromItem | nodes.Join | None, where: nodes.Term | None, scope: Scope) -> bool:

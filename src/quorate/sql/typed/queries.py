@@ -5,9 +5,6 @@ import sqlite3
 from collections.abc import Callable
 from dataclasses import replace
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import sql_error
-from quorate.sql.typed import nodes
 from quorate.sql.typed.early_ends import has_bounded_numbers, is_partly_read, partial_reading
 from quorate.sql.typed.facts import Mark, Role
 from quorate.sql.typed.fast.clauses import fast_order
@@ -16,11 +13,14 @@ from quorate.sql.typed.scopes import UNLIMITED, Output, Rows, Scope, Unit
 from quorate.sql.typed.selects import compile_outputs, compile_select
 from quorate.sql.typed.sorting import compile_key, sorted_rows
 from quorate.sql.typed.sources import with_names
-from quorate.sql.typed.strict_rules import has_strict_rules
-from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import row_count
-from quorate.sql.typed.tree_search import walk
 from quorate.sql.typed.volatility import is_union_all, keeps_unions_apart, may_be_copied
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.strict_rules import has_strict_rules
+from quorate.sqlbase.syntax.tree_search import walk
+from quorate.sqlbase.values import sql_error
 
 _PART_COUNT_MAX = 400
 

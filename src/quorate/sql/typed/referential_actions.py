@@ -9,14 +9,14 @@ from typing import NamedTuple, TypeAlias
 
 import apsw
 
-from quorate.base.sqlcore import ColumnFacts, ForeignKey, Values, picked, quoted
 from quorate.sql.concurrent.spooled_rows import CallQueue, TaggedRows
 from quorate.sql.databases.errors import broken_foreign_key
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import typed_column
 from quorate.sql.typed.schema.errors import translated
-from quorate.sql.typed.schema.model import ConstraintDefinition, TableDefinition, listed
 from quorate.sql.typed.schema.resolution import column_in
+from quorate.sqlbase.core import ColumnFacts, ForeignKey, Values, picked, quoted
+from quorate.sqlbase.syntax.schema_model import ConstraintDefinition, TableDefinition, listed
 
 
 def _facts(table: TableDefinition, names: Sequence[str]) -> tuple[ColumnFacts, ...]:

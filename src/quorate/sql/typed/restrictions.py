@@ -3,9 +3,9 @@
 from collections.abc import Iterator
 from typing import Final
 
-from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Facts, Role
 from quorate.sql.typed.scopes import Scope
+from quorate.sqlbase.syntax import nodes
 
 # They give NULL if an operand is NULL.
 _STRICT: Final = (

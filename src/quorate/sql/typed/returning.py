@@ -8,17 +8,17 @@ import sqlite3
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from quorate.base.sqlcore import quoted
-from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import Value, column_value
 from quorate.sql.typed.queries import compile_items
-from quorate.sql.typed.relations import Effects, Relation, TypedColumn
 from quorate.sql.typed.row_notes import NOTE_MATCH, NOTE_ROW, NOTED_NUMBERS, NOTED_VALUE, RESULT
 from quorate.sql.typed.scopes import Scope
-from quorate.sql.typed.syntax import unsupported
-from quorate.sql.typed.tree_search import named_tables, walk
+from quorate.sqlbase.core import quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.relations import Effects, Relation, TypedColumn
+from quorate.sqlbase.syntax.tree_search import named_tables, walk
 
 
 class Returning(NamedTuple):

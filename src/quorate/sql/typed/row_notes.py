@@ -6,9 +6,9 @@ from typing import Any, Final
 import apsw
 
 from quorate.base.common.sql_errors import IntegrityError
-from quorate.base.sqlcore import with_code
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.concurrent.spooled_rows import CollectedRows, RowsByNumber, SpooledRows
+from quorate.sqlbase.core import with_code
+from quorate.sqlbase.values import sql_error
 
 IS_UNTOUCHED: Final = "quorate_is_untouched"
 """Takes the rowid that an upsert is about to update. It fails if the statement has already written that row."""

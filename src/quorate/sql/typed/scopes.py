@@ -11,15 +11,15 @@ from typing import Any, Final, NamedTuple, Protocol
 
 import apsw
 
-from quorate.base.sqlcore import folded, quoted
-from quorate.base.sqlvalues import SqlType, library, same, sql_error, uncertain
-from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Facts, Mark, Role
 from quorate.sql.typed.namespaces import JoinAlias, Namespace, Source, Visible
 from quorate.sql.typed.operands import Value
-from quorate.sql.typed.relations import Relation, Relations
-from quorate.sql.typed.syntax import literal, require_spelling, unsupported
 from quorate.sql.typed.wire.declared_parameters import DeclaredType
+from quorate.sqlbase.core import folded, quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import literal, require_spelling, unsupported
+from quorate.sqlbase.syntax.relations import Relation, Relations
+from quorate.sqlbase.values import SqlType, library, same, sql_error, uncertain
 
 MARK: Final = "\0"
 """Stands before and after the number of a parameter in compiled text. No statement can contain it."""

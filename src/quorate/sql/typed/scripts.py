@@ -19,13 +19,13 @@ from typing import Final, Protocol
 from quorate.sql.concurrent.driver import Driven
 from quorate.sql.concurrent.kinds import control_of
 from quorate.sql.dbapi.results import Outcome
-from quorate.sql.typed import nodes
-from quorate.sql.typed.plain_statements import COMPILED_VERBS, PlainStatement
 from quorate.sql.typed.prepared import parse
-from quorate.sql.typed.syntax import Reader
 from quorate.sql.typed.transaction_commands import command_of
 from quorate.sql.typed.transaction_statements import needs_transaction
 from quorate.sql.typed.utility_syntax import check_syntax
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.plain_statements import COMPILED_VERBS, PlainStatement
+from quorate.sqlbase.syntax.reader import Reader
 
 _CONTROL_VERBS: Final = ("begin", "start", "commit", "end", "rollback", "savepoint", "release")
 _ROW_VERBS: Final = ("insert", "replace", "update", "delete")

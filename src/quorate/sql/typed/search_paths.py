@@ -4,7 +4,7 @@ import sqlite3
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from quorate.sql.typed.syntax import Reader, unsupported
+from quorate.sqlbase.syntax.reader import Reader, unsupported
 
 
 class SearchPath(NamedTuple):

@@ -2,8 +2,6 @@
 
 from contextlib import closing
 
-from quorate.base.sqlvalues import INT8, sql_error
-from quorate.sql.typed import nodes
 from quorate.sql.typed.early_ends import refuse_limited_window
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.fast.clauses import fast_group, fast_order, merges_by_index
@@ -16,9 +14,11 @@ from quorate.sql.typed.scopes import ONLY_ROW, UNLIMITED, Output, Rows, Scope
 from quorate.sql.typed.sorting import QueryKey, compile_key, first_of_each, sorted_rows
 from quorate.sql.typed.sources import compile_origin
 from quorate.sql.typed.stages import Stages, from_clause
-from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_filter, names_one_row, row_count
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.tree_search import walk
+from quorate.sqlbase.values import INT8, sql_error
 
 
 def compile_outputs(items: nodes.Items, scope: Scope) -> list[Output]:

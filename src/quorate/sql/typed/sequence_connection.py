@@ -5,7 +5,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-from quorate.base.sqlcore import RowChange, messages
 from quorate.client import fork_count
 from quorate.sql.concurrent import commits
 from quorate.sql.concurrent.branch_ids import has_stored_ids
@@ -17,7 +16,8 @@ from quorate.sql.concurrent.workspace import Workspace
 from quorate.sql.databases.errors import deadlock
 from quorate.sql.typed import sequences
 from quorate.sql.typed.schema.sequence_owners import stored_cache_count
-from quorate.sql.typed.schema.texts import INTERNAL
+from quorate.sqlbase.core import RowChange, messages
+from quorate.sqlbase.syntax.schema_texts import INTERNAL
 
 T = TypeVar("T")
 

@@ -6,10 +6,10 @@ A definition locks only that row. The steps of the other sequences go on, and it
 from collections.abc import Callable, Container
 from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.concurrent.own_sequences import SEQUENCES
 from quorate.sql.concurrent.row_keys import key_of_named_row
-from quorate.sql.typed.syntax import Reader
+from quorate.sqlbase.syntax.reader import Reader
+from quorate.sqlbase.values import sql_error
 
 TABLE: Final = SEQUENCES
 Run: TypeAlias = Callable[..., list[Any]]

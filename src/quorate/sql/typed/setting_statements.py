@@ -2,12 +2,12 @@
 
 from typing import Final
 
-from quorate.base.sqlvalues import FORMS, TEXT, quote_ident, sql_error
 from quorate.sql.concurrent.options import LEVELS
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.typed.known_settings import KNOWN_SETTINGS
 from quorate.sql.typed.settings import SessionSettings
-from quorate.sql.typed.syntax import Reader
+from quorate.sqlbase.syntax.reader import Reader
+from quorate.sqlbase.values import FORMS, TEXT, quote_ident, sql_error
 
 _PHRASES: Final = {
     "time zone": "timezone",

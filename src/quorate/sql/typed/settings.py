@@ -5,13 +5,13 @@ import re
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.base.sqlvalues import DEFAULT_CONFIGURATION, sql_error, uncertain, zone_of_setting
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.limits import STATEMENT_S
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.typed.known_settings import IDLE_TIMEOUT, KNOWN_SETTINGS, SEARCH, amount_of, span_text
 from quorate.sql.typed.search_paths import USUAL_PATH, SearchPath, read_path
-from quorate.sql.typed.syntax import unsupported
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.values import DEFAULT_CONFIGURATION, sql_error, uncertain, zone_of_setting
 
 _OWN_NAME: Final = re.compile(r"[^\W\d][\w$]*+(?:\.[^\W\d][\w$]*+)++")
 _OWN_COUNT_MAX: Final = 1_000

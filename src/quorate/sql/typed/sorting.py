@@ -3,13 +3,13 @@
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import DYNAMIC, sql_error
-from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.key_lookups import as_indexed
 from quorate.sql.typed.operands import Value, sort_key
 from quorate.sql.typed.scopes import Output, Rows, Scope
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.values import DYNAMIC, sql_error
 
 
 class QueryKey(NamedTuple):

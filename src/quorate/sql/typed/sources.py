@@ -2,10 +2,7 @@
 
 import sqlite3
 
-from quorate.base.sqlcore import folded, quoted
-from quorate.base.sqlvalues import INT8, sql_error
 from quorate.sql.concurrent.locked_views import VIEW_QUERY
-from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import applied, is_left_to_sqlite, role_of, set_columns
 from quorate.sql.typed.facts import Mark, Role
 from quorate.sql.typed.fast.columns import passed_on, table_source
@@ -16,8 +13,6 @@ from quorate.sql.typed.namespaces import JoinAlias, Joined, Namespace, Source, V
 from quorate.sql.typed.old_views import is_misparsed, is_misread, outdated_view, with_stored_names
 from quorate.sql.typed.operands import INTEGERS, Value, comparable, for_comparison, unified
 from quorate.sql.typed.own_functions import foreign_calls, with_own_functions
-from quorate.sql.typed.parser import Parser
-from quorate.sql.typed.relations import Relation, Relations
 from quorate.sql.typed.scopes import UNLIMITED, Rows, Scope, Unit
 from quorate.sql.typed.stored_views import (
     depends_on_session,
@@ -27,10 +22,8 @@ from quorate.sql.typed.stored_views import (
     with_announced_types,
     zone_of_literals,
 )
-from quorate.sql.typed.syntax import require_spelling, unsupported
 from quorate.sql.typed.system.layouts import SYSTEM_SCHEMAS, system_tables
 from quorate.sql.typed.terms import compile_filter
-from quorate.sql.typed.tree_search import walk
 from quorate.sql.typed.volatility import (
     is_union_all,
     keeps_unions_apart,
@@ -39,6 +32,13 @@ from quorate.sql.typed.volatility import (
     relations_below,
     volatility_of_view,
 )
+from quorate.sqlbase.core import folded, quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.syntax.reader import require_spelling, unsupported
+from quorate.sqlbase.syntax.relations import Relation, Relations
+from quorate.sqlbase.syntax.tree_search import walk
+from quorate.sqlbase.values import INT8, sql_error
 
 
 def stored_table(item: nodes.FromItem, scope: Scope) -> tuple[Relation, str]:

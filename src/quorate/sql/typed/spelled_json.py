@@ -7,10 +7,10 @@ typed connection, they find its rows only if it stores what `json.dumps` has wri
 from collections.abc import Iterator, Sequence
 from typing import Any, Final
 
-from quorate.base.sqlcore import folded, quoted
-from quorate.base.sqlvalues import library
-from quorate.sql.typed import nodes
-from quorate.sql.typed.relations import Relations, TypedColumn
+from quorate.sqlbase.core import folded, quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.relations import Relations, TypedColumn
+from quorate.sqlbase.values import library
 
 _AS_JSONB: Final = "'explicit dynamic jsonb'"
 

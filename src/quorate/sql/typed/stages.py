@@ -7,12 +7,12 @@ computes some nodes of the tree, and the later stages see those as plain columns
 
 from collections.abc import Sequence
 
-from quorate.base.sqlvalues import INT4
-from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.operands import Value
 from quorate.sql.typed.scopes import UNLIMITED, Rows, Scope
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.tree_search import walk
+from quorate.sqlbase.values import INT4
 
 
 def from_clause(origin: str, scope: Scope) -> str:

@@ -14,7 +14,6 @@ from typing import Any, Final
 
 import apsw
 
-from quorate.base.sqlcore import TERMS_PREFIX, RowChange, folded, replay
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.spooled import RowLog
 from quorate.sql.concurrent.spooled_rows import CollectedRows, SpooledRows, collected
@@ -26,9 +25,10 @@ from quorate.sql.typed.referential_actions import ActionQueue, SchemaLinks
 from quorate.sql.typed.routines.row_checks import RowCheck
 from quorate.sql.typed.row_notes import RESULT
 from quorate.sql.typed.scopes import MARK
-from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.trigger_runs import TriggerRuns
 from quorate.sql.typed.trigger_stand_ins import StandIns
+from quorate.sqlbase.core import TERMS_PREFIX, RowChange, folded, replay
+from quorate.sqlbase.syntax.reader import unsupported
 
 _FOREIGN_KEYS: Final = apsw.SQLITE_DBCONFIG_ENABLE_FKEY
 

@@ -5,17 +5,17 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from quorate.base.sqlcore import Tokens, folded
-from quorate.sql.typed import nodes
 from quorate.sql.typed.local_times import ZONE, in_zone
 from quorate.sql.typed.operands import Value
 from quorate.sql.typed.own_functions import foreign_calls, with_own_functions
-from quorate.sql.typed.parser import Parser
-from quorate.sql.typed.relations import Relation, Relations
 from quorate.sql.typed.scopes import Rows, Scope, Unit
-from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.trigram_thresholds import TRIGRAM_TESTS
 from quorate.sql.typed.volatility import nodes_of_source
+from quorate.sqlbase.core import Tokens, folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.relations import Relation, Relations
 
 
 def _columns_in(tokens: Tokens) -> Counter[tuple[str, str]]:

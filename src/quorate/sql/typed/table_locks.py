@@ -8,16 +8,16 @@ For its readers, see `concurrent/read_locks.py`.
 from collections.abc import Callable
 from typing import Final
 
-from quorate.base.sqlcore import folded, messages
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.concurrent.holder import describe_wait
 from quorate.sql.concurrent.transaction import RowTransaction
 from quorate.sql.databases.errors import lock_timeout
 from quorate.sql.typed.dependencies import note_later_definitions
 from quorate.sql.typed.schema.catalog import Catalog
-from quorate.sql.typed.syntax import Reader
 from quorate.sql.typed.volatility import relations_below
+from quorate.sqlbase.core import folded, messages
+from quorate.sqlbase.syntax.reader import Reader
+from quorate.sqlbase.values import sql_error
 
 _WRITERS: Final = ""
 # It looks like the key of a row, but no row has it.

@@ -10,13 +10,13 @@ import json
 from functools import lru_cache
 from typing import Final, NamedTuple
 
-from quorate.base.sqlcore import Tokens, quoted
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.concurrent.workspace import Workspace
-from quorate.sql.typed.schema.model import NamedDefinition
-from quorate.sql.typed.schema.texts import INTERNAL, note_after, noted
 from quorate.sql.typed.sequences import SequenceRow, exhausted
-from quorate.sql.typed.syntax import unsupported
+from quorate.sqlbase.core import Tokens, quoted
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.schema_model import NamedDefinition
+from quorate.sqlbase.syntax.schema_texts import INTERNAL, note_after, noted
+from quorate.sqlbase.values import sql_error
 
 _PREFIX: Final = f"{INTERNAL}temporary_sequence_"
 

@@ -3,14 +3,14 @@
 from collections.abc import Container
 from typing import Final
 
-from quorate.base.sqlcore import Tokens, quoted
-from quorate.base.sqlvalues import SIGNATURES, statements
 from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import Value
-from quorate.sql.typed.relations import TermIndex
 from quorate.sql.typed.scopes import Scope
-from quorate.sql.typed.syntax import literal
 from quorate.sql.typed.trigram_thresholds import TRIGRAM_TESTS, threshold_of
+from quorate.sqlbase.core import Tokens, quoted
+from quorate.sqlbase.syntax.reader import literal
+from quorate.sqlbase.syntax.relations import TermIndex
+from quorate.sqlbase.values import SIGNATURES, statements
 
 # The operators that each kind serves when the indexed value is on their left, each with the one for the other order.
 _OPERATORS: Final = {

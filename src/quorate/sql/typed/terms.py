@@ -5,20 +5,6 @@ from collections.abc import Callable, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import (
-    BOOL,
-    DYNAMIC,
-    INT8,
-    RECORD,
-    TEXT,
-    UNKNOWN,
-    SqlType,
-    enum_collation,
-    library,
-    sql_error,
-)
-from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import aggregated, applied, compile_call, set_columns
 from quorate.sql.typed.enum_casts import check_labels, with_checked_labels
 from quorate.sql.typed.facts import Role
@@ -28,7 +14,6 @@ from quorate.sql.typed.fast.terms import with_fast_form
 from quorate.sql.typed.key_lookups import key_lookups
 from quorate.sql.typed.late_terms import delayed, late_terms, needs_protection
 from quorate.sql.typed.name_values import cast_to_name, with_literals_as_names
-from quorate.sql.typed.nodes import Operation, Term
 from quorate.sql.typed.operands import (
     ASCII,
     ASCII_NAMES,
@@ -42,16 +27,31 @@ from quorate.sql.typed.operands import (
 )
 from quorate.sql.typed.overlaps import overlap_of
 from quorate.sql.typed.scopes import MARK, Rows, Scope
-from quorate.sql.typed.strict_rules import has_strict_rules
-from quorate.sql.typed.syntax import literal, missing_type, unsupported
 from quorate.sql.typed.system.values import begins_at_zero, cast_target, vector_as_array
 from quorate.sql.typed.term_lookups import with_term_index
-from quorate.sql.typed.term_parser import ONE_BYTE
 from quorate.sql.typed.trigram_thresholds import with_threshold
 from quorate.sql.typed.volatility import in_turn, short_circuit, unsafe_operands, with_operands_first
 from quorate.sql.typed.whole_rows import anonymous_row, compared_rows, star_fields, whole_row
 from quorate.sql.typed.wire.announced_types import common_varchar
 from quorate.sql.typed.wire.declared_parameters import DeclaredType
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.nodes import Operation, Term
+from quorate.sqlbase.syntax.reader import literal, missing_type, unsupported
+from quorate.sqlbase.syntax.strict_rules import has_strict_rules
+from quorate.sqlbase.syntax.term_parser import ONE_BYTE
+from quorate.sqlbase.values import (
+    BOOL,
+    DYNAMIC,
+    INT8,
+    RECORD,
+    TEXT,
+    UNKNOWN,
+    SqlType,
+    enum_collation,
+    library,
+    sql_error,
+)
 
 _COMPARISONS: Final = ("=", "<>", "<", "<=", ">", ">=", "is", "is not")
 _BYTEWISE: Final = re.compile(r"c(\.utf-?8)?|posix|ucs_basic", re.IGNORECASE)

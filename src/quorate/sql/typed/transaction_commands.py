@@ -9,13 +9,13 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final, NamedTuple, Protocol
 
-from quorate.base.sqlcore import quoted
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.concurrent.options import LEVELS
 from quorate.sql.databases.errors import in_failed_transaction
-from quorate.sql.typed.plain_statements import PlainStatement
 from quorate.sql.typed.settings import SessionSettings
-from quorate.sql.typed.syntax import Reader, unsupported
+from quorate.sqlbase.core import quoted
+from quorate.sqlbase.syntax.plain_statements import PlainStatement
+from quorate.sqlbase.syntax.reader import Reader, unsupported
+from quorate.sqlbase.values import sql_error
 
 _SYNONYMS: Final = {"start transaction": "begin", "end": "commit", "abort": "rollback"}
 _VERBS: Final = ("begin", "commit", "rollback", "savepoint", "release", "set transaction", *_SYNONYMS)

@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from quorate.base.sqlcore import SQLITE, LexicalRules
 from quorate.sql.dbapi.statements import words_of
+from quorate.sqlbase.core import SQLITE, LexicalRules
 
 # SQLite refuses or ignores these inside a transaction.
 _OUTSIDE: Final = frozenset(["BEGIN", "COMMIT", "END", "ROLLBACK", "VACUUM", "ATTACH", "DETACH", "PRAGMA"])

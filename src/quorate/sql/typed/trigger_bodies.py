@@ -5,9 +5,9 @@ from functools import lru_cache
 from itertools import pairwise
 from typing import NamedTuple
 
-from quorate.base.sqlcore import SchemaEntry, Tokens, folded
-from quorate.sql.typed.schema.model import TableDefinition
-from quorate.sql.typed.schema.texts import name_place, note_after
+from quorate.sqlbase.core import SchemaEntry, Tokens, folded
+from quorate.sqlbase.syntax.schema_model import TableDefinition
+from quorate.sqlbase.syntax.schema_texts import name_place, note_after
 
 
 class TriggerStatement(NamedTuple):

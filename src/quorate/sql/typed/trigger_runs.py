@@ -11,12 +11,12 @@ from typing import Any
 
 import apsw
 
-from quorate.base.sqlcore import Values, folded
 from quorate.sql.concurrent.spooled_rows import RowsByNumber
 from quorate.sql.typed.referential_actions import ActionQueue, RemovedKeys
 from quorate.sql.typed.row_notes import affected_twice
 from quorate.sql.typed.trigger_bodies import TriggerBody, TriggerStatement, single_spaced
 from quorate.sql.typed.trigger_stand_ins import CONFLICT, StandIns
+from quorate.sqlbase.core import Values, folded
 
 
 @dataclass

@@ -14,12 +14,12 @@ from typing import Final
 
 import apsw
 
-from quorate.base.sqlcore import ROWID_NAMES, Schema, Tokens, Values, folded, quoted
-from quorate.sql.typed.relations import Effects
 from quorate.sql.typed.row_notes import NOTED_VALUE, REPORT, RowNotes
-from quorate.sql.typed.schema.model import listed
-from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.trigger_bodies import TriggerBody, TriggerStatement, body_of
+from quorate.sqlbase.core import ROWID_NAMES, Schema, Tokens, Values, folded, quoted
+from quorate.sqlbase.syntax.reader import literal, unsupported
+from quorate.sqlbase.syntax.relations import Effects
+from quorate.sqlbase.syntax.schema_model import listed
 
 CONFLICT: Final = "conflict"
 """After this first argument, REPORT takes a folded table, the text of an upsert and a rowid."""

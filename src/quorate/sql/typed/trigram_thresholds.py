@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from quorate.base.sqlvalues import BOOL
 from quorate.sql.typed.operands import Value
+from quorate.sqlbase.values import BOOL
 
 # For each operator, its function and the order of its operands.
 TRIGRAM_TESTS: Final = {

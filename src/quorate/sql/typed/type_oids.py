@@ -5,8 +5,8 @@ from collections.abc import Iterable, Mapping
 from enum import IntEnum
 from typing import Final, NamedTuple
 
-from quorate.base.sqlvalues import TEXT, SqlType, labels_of
-from quorate.sql.typed.relations import TypedColumn
+from quorate.sqlbase.syntax.relations import TypedColumn
+from quorate.sqlbase.values import TEXT, SqlType, labels_of
 
 
 class PgType(NamedTuple):

@@ -8,13 +8,13 @@ import sqlite3
 from functools import partial
 from typing import Final
 
-from quorate.sql.typed.plain_statements import COMPILED_VERBS, PlainStatement
 from quorate.sql.typed.schema.grammar import DefinitionParser
-from quorate.sql.typed.schema.model import ColumnDefinition, IndexDefinition
 from quorate.sql.typed.sequences import new_sequence
 from quorate.sql.typed.setting_statements import read_assignment
 from quorate.sql.typed.table_locks import parse_lock
 from quorate.sql.typed.wire.copy_statements import parse_copy
+from quorate.sqlbase.syntax.plain_statements import COMPILED_VERBS, PlainStatement
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, IndexDefinition
 
 _ADJECTIVES: Final = ("or replace", "unique", "global", "local", "temp", "temporary", "unlogged", "materialized")
 # The first word of each kind of object in PostgreSQL 15, also of those that are refused later. And SQLite's "virtual".

@@ -5,15 +5,15 @@ import sqlite3
 from collections.abc import Callable, Iterator
 from functools import lru_cache
 
-from quorate.base.sqlcore import folded
-from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role, volatility_of
 from quorate.sql.typed.operands import Value
 from quorate.sql.typed.overlaps import overlap_of
-from quorate.sql.typed.parser import Parser
-from quorate.sql.typed.relations import Relation, Relations
 from quorate.sql.typed.scopes import UNLIMITED, Rows, Scope, Unit
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.syntax.relations import Relation, Relations
+from quorate.sqlbase.syntax.tree_search import walk
 
 
 def volatility_of_view(view: Relation, relations: Relations) -> Role:

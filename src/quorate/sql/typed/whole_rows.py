@@ -3,16 +3,16 @@
 import json
 from collections.abc import Sequence
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import BOOL, RECORD, sql_error
-from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.local_times import ZONE
 from quorate.sql.typed.namespaces import Source, Visible
 from quorate.sql.typed.operands import Value, unified
 from quorate.sql.typed.restrictions import rejects_null
 from quorate.sql.typed.scopes import Scope
-from quorate.sql.typed.syntax import literal, unsupported
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import literal, unsupported
+from quorate.sqlbase.values import BOOL, RECORD, sql_error
 
 
 def _record(fields: Sequence[Value]) -> Value:

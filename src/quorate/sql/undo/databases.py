@@ -10,8 +10,6 @@ import msgspec
 
 from quorate import client
 from quorate.api import BorrowedLoop
-from quorate.base.sqlcore import Head, decode, encode
-from quorate.base.sqlvalues import library
 from quorate.kernel.errors import QuorateError
 from quorate.services import sql_activity
 from quorate.sql import dbapi
@@ -21,6 +19,8 @@ from quorate.sql.databases.sessions import Session
 from quorate.sql.databases.store import store_of
 from quorate.sql.files import Progress, copy_database, snapshot
 from quorate.sql.undo.positions import Positions, advance_to, noted_ids, read_positions, reserve_ids, skip_ahead
+from quorate.sqlbase.core import Head, decode, encode
+from quorate.sqlbase.values import library
 
 LOCK_TIMEOUT_S: Final = 60
 

@@ -9,9 +9,9 @@ from typing import Any, Final, NamedTuple
 
 import apsw
 
-from quorate.base.sqlcore import folded
 from quorate.sql.plain.schema import catalog_of
 from quorate.sql.undo.tables import StoredRow, TableVersion, check_defaults, restored_columns
+from quorate.sqlbase.core import folded
 
 _EXAMPLE_COUNT: Final = 5
 _SHOWN_LENGTH_MAX: Final = 60

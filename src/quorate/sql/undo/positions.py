@@ -5,11 +5,11 @@ from typing import NamedTuple
 
 import apsw
 
-from quorate.base.sqlcore import Schema, TableFacts, Tokens, folded, quoted
 from quorate.sql.plain.schema import catalog_of
 from quorate.sql.typed import sequences
 from quorate.sql.typed.schema.columns import INTEGER_BITS
 from quorate.sql.typed.sequences import SequenceRow
+from quorate.sqlbase.core import Schema, TableFacts, Tokens, folded, quoted
 
 
 class IdPosition(NamedTuple):

@@ -13,7 +13,6 @@ from typing import Any, Final
 
 import apsw
 
-from quorate.base.sqlcore import ForeignKey, folded, pragma_rows, quoted
 from quorate.kernel.errors import Conflict, UsageError
 from quorate.sql.concurrent.options import READ_COMMITTED, DriverOptions
 from quorate.sql.concurrent.pinned_sessions import PinnedSession
@@ -22,10 +21,11 @@ from quorate.sql.databases import Database
 from quorate.sql.dbapi.statements import Statement
 from quorate.sql.files import snapshot
 from quorate.sql.plain.schema import catalog_of
-from quorate.sql.typed.schema.model import listed
 from quorate.sql.undo.plans import RowAction, TablePlan, UndoOptions, packed
 from quorate.sql.undo.positions import Positions, advance_to, is_behind, read_positions
 from quorate.sql.undo.tables import StoredRow, TableVersion, create_again
+from quorate.sqlbase.core import ForeignKey, folded, pragma_rows, quoted
+from quorate.sqlbase.syntax.schema_model import listed
 
 # Django's backend for SQL format 1 has a row here for each violation of a deferrable unique constraint.
 _DUPLICATES: Final = "quorate_duplicates"

@@ -6,21 +6,21 @@ from typing import Any, Final, TypeAlias
 
 import apsw
 
-from quorate.base.sqlcore import Schema, SchemaEntry, Tokens, folded, formats, quoted
-from quorate.base.sqlvalues import BOOL, DYNAMIC
 from quorate.kernel.errors import UsageError
 from quorate.sql.plain.schema import catalog_of
 from quorate.sql.typed import sequences
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.routines.fragments import expression
-from quorate.sql.typed.routines.model import FUNCTION_PREFIX
 from quorate.sql.typed.routines.reach import reach_of
 from quorate.sql.typed.schema.columns import INTEGER_BITS, typed_column
 from quorate.sql.typed.schema.index_texts import HELPER, names_in
-from quorate.sql.typed.schema.model import ColumnDefinition
 from quorate.sql.typed.schema.sequence_owners import owned_sequences, owner_view
-from quorate.sql.typed.schema.texts import INTERNAL
-from quorate.sql.typed.syntax import Reader
+from quorate.sqlbase.core import Schema, SchemaEntry, Tokens, folded, formats, quoted
+from quorate.sqlbase.syntax.reader import Reader
+from quorate.sqlbase.syntax.routine_model import FUNCTION_PREFIX
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition
+from quorate.sqlbase.syntax.schema_texts import INTERNAL
+from quorate.sqlbase.values import BOOL, DYNAMIC
 
 StoredRow: TypeAlias = tuple[Any, ...]
 """The values of all columns, and then those of `TableFacts.identity`."""

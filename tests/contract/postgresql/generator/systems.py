@@ -12,7 +12,8 @@ from psycopg.types.json import set_json_loads
 
 import quorate.sql
 import quorate.sync
-from quorate.sql.typed import compiler, syntax
+from quorate.sql.typed import compiler
+from quorate.sqlbase.syntax import reader as syntax
 from tests.contract.postgresql.generator.fragments import is_ordered, text_of
 from tests.contract.postgresql.generator.scripts import Role, Step
 

@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from quorate import operating_system
+from quorate.base.system import operating_system
 
 
 @pytest.fixture

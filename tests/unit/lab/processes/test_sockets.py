@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from quorate import operating_system
+from quorate.base.system import operating_system
 from quorate.kernel import NodeId
 from quorate.lab.processes import sockets
 

@@ -6,7 +6,8 @@ import random
 import apsw
 import pytest
 
-from quorate.base.sqlcore import (
+from quorate.node.backups import table_pages
+from quorate.sqlbase.core import (
     BLOCK_BYTES,
     NO_TAG,
     BlockIndex,
@@ -17,7 +18,6 @@ from quorate.base.sqlcore import (
     find_block,
     page_name,
 )
-from quorate.node.backups import table_pages
 from tests.searches import search
 
 pytestmark = pytest.mark.slow

@@ -14,8 +14,8 @@ from typing import Final
 from quorate.client import ISOLATIONS, Isolation, RangeKeyspace, RangeTransaction, RemoteExecutor
 from quorate.kernel import Duration, milliseconds, seconds
 from quorate.kernel.errors import Conflict
-from quorate.lab.simulated.cluster import SimCluster
 from quorate.node.server import Keyspace, Placement, Storage
+from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import Host, LinkPolicy, World, make_env
 
 CLOCK_ERROR_MS: Final = 5

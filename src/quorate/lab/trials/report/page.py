@@ -22,14 +22,14 @@ def write_report(result: TrialResult, texts: dict[str, str] | None = None) -> No
 def render_report(result: TrialResult, texts: dict[str, str] | None = None) -> str:
     """Return the page as HTML. `texts` replace the words and counts that assume a trial of keys."""
     texts = texts or {}
-    parts = {name: _read(name) for name in ("page.html", "page.css", "page.js")}
+    parts = {name: _read(name) for name in ("page.html", "page.js")}
     # "</script>" in the data would end the script element, so "<" is escaped.
     data = msgspec.json.encode(report_data(result) | {"texts": texts}).decode().replace("<", "\\u003c")
     title = texts.get("title", f"Trial of {result.system}, seed {result.options.seed}") + f": {result.verdict}"
     return (
         parts["page.html"]
         .replace("{{title}}", html.escape(title))
-        .replace("{{style}}", parts["page.css"])
+        .replace("{{style}}", resources.files("quorate.races").joinpath("page.css").read_text(encoding="utf-8"))
         .replace("{{script}}", parts["page.js"])
         .replace("{{data}}", data)
     )

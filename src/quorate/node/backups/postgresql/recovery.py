@@ -16,6 +16,7 @@ import msgspec
 
 from quorate.base.env import Address
 from quorate.base.runtime import free_address
+from quorate.base.system.operating_system import IS_MACOS
 from quorate.kernel.errors import Corrupt, UsageError
 from quorate.node.backups.allowance import Allowance
 from quorate.node.backups.postgresql import attempts
@@ -28,7 +29,6 @@ from quorate.node.backups.postgresql.tickets import open_databases
 from quorate.node.backups.postgresql.unpacking import Unpacking
 from quorate.node.backups.postgresql.wal_feed import RESTORE_COMMAND, Wal, WalFeed
 from quorate.node.backups.repository import Backup, Repository, to_date
-from quorate.operating_system import IS_MACOS
 from quorate.postgresql.positions import lsn_text
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.scram import stored_password

@@ -6,7 +6,7 @@ from collections.abc import Callable, Generator, Iterable
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Final, TypeVar
 
-from quorate.operating_system import core_count, idle_processor_s
+from quorate.base.system.operating_system import core_count, idle_processor_s
 
 T = TypeVar("T")
 R = TypeVar("R")

@@ -14,13 +14,13 @@ from typing import IO
 
 import msgspec
 
+from quorate.base.system.operating_system import begin_writeback
 from quorate.node.backups.allowance import Allowance
 from quorate.node.backups.objects import naming_file
 from quorate.node.backups.postgresql.blocks import read_blocks
 from quorate.node.backups.postgresql.formats import BaseBackup
 from quorate.node.backups.postgresql.tar_stream import Checksums, Kind, Part, Place, parts_of
 from quorate.node.backups.repository import Repository
-from quorate.operating_system import begin_writeback
 from quorate.postgresql.programs import Account
 
 

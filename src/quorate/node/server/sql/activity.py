@@ -5,10 +5,10 @@ from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
-from quorate.base.sqlcore import CLIENT_BYTES, describe_holder, messages
 from quorate.node.server.sql.locks import Locker, LockTable
 from quorate.node.server.sql.site import HOLDER, Site
 from quorate.node.store import Reply
+from quorate.sqlbase.core import CLIENT_BYTES, describe_holder, messages
 
 _SHOWN_COUNT_MAX: Final = 200
 _BLOCKER_COUNT_MAX: Final = 5

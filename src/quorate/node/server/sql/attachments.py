@@ -3,9 +3,9 @@
 from typing import Any
 
 from quorate.base.common.reply import plain
-from quorate.base.sqlcore import messages
 from quorate.node.server.sql.activity import OpenTransaction
 from quorate.node.store import Command, Hold, KeyValueStore, commands, transaction
+from quorate.sqlbase.core import messages
 
 
 class Attachments:

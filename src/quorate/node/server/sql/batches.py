@@ -6,7 +6,6 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from quorate.base.sqlcore import TAG_BYTES, NewVersion, messages
 from quorate.kernel import marks
 from quorate.kernel.errors import DefiniteError, Fenced, QuorateError, StorageError, UsageError
 from quorate.node.server.sql.activity import OpenTransaction
@@ -16,6 +15,7 @@ from quorate.node.server.sql.replayer import Replayer
 from quorate.node.server.sql.shared_turn import SharedTurn
 from quorate.node.server.sql.site import Site
 from quorate.node.store import Answer
+from quorate.sqlbase.core import TAG_BYTES, NewVersion, messages
 
 _BYTES_MAX: Final = 1 << 20
 _RESERVED_POLL_S: Final = 0.05

@@ -15,7 +15,6 @@ from typing import Final
 
 import msgspec
 
-from quorate.base.sqlcore import TAG_BYTES, messages
 from quorate.kernel import marks, milliseconds
 from quorate.kernel.errors import QuorateError
 from quorate.node.server.sql.activity import OpenTransaction, Waits
@@ -26,6 +25,7 @@ from quorate.node.server.sql.recent_commits import GivenIds
 from quorate.node.server.sql.shared_turn import SharedTurn
 from quorate.node.server.sql.site import Site
 from quorate.node.store import Reply, ReplyError
+from quorate.sqlbase.core import TAG_BYTES, messages
 
 # In looks of 200 ms: the lease of a transaction, and the idle times after which the engine and the coordinator go.
 LEASE_COUNT: Final = 15

@@ -11,7 +11,7 @@ from typing import Any, Final
 
 import apsw
 
-from quorate.base.sqlvalues import collations, library, supply_collation
+from quorate.sqlbase.values import collations, library, supply_collation
 
 _LINEAR: Final = re.compile(
     r"pg_(?:cast|int[248]|float4|abs|(?:integer|float|real|interval|timestamp|date|time|make|tsvector)_\w+|extract"

@@ -5,13 +5,13 @@ import heapq
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.base.sqlcore import Head, decode, page_name
 from quorate.client import Database, LocalExecutor
 from quorate.kernel.errors import QuorateError, Refused, Unreachable, from_code
 from quorate.node.server.sql.recent_commits import RecentCommits
 from quorate.node.server.sql.replayer import LocalPages
 from quorate.node.server.sql.site import Site
 from quorate.node.store import Command, ReplyError
+from quorate.sqlbase.core import Head, decode, page_name
 
 _PAGE_COUNT_MAX: Final = 8
 

@@ -16,8 +16,8 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Final, Generic, TypeVar
 
-from quorate.base.sqlcore import messages
 from quorate.node.server.sql.packed_locks import PackedLocks
+from quorate.sqlbase.core import messages
 
 RECLAIMS: Final = "\2reclaims"
 """No transaction holds it. A request for it waits while clients take the locks of an earlier coordinator again."""

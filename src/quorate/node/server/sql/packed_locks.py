@@ -12,7 +12,7 @@ import struct
 from collections import defaultdict
 from typing import Final
 
-from quorate.base.sqlcore import messages
+from quorate.sqlbase.core import messages
 
 _HASH: Final = struct.Struct("<q")
 # A hash, a mode, and the number of a pack.

@@ -7,7 +7,7 @@ turn, or comes from a restore. Nothing is known about what it has changed, so th
 from dataclasses import dataclass, field
 from typing import Final, TypeAlias
 
-from quorate.base.sqlcore import TAG_BYTES, Head, messages
+from quorate.sqlbase.core import TAG_BYTES, Head, messages
 
 KEY_COUNT_MAX: Final = 50_000
 """Of each half of the history. Greater: old snapshots stay usable for longer, at about 150 bytes per key."""

@@ -13,7 +13,10 @@ from typing import Any, Final
 
 import apsw
 
-from quorate.base.sqlcore import (
+from quorate.kernel.errors import HistoryCollected, StorageError
+from quorate.node.server.sql.site import Site
+from quorate.node.store import Command
+from quorate.sqlbase.core import (
     BLOCK_BYTES,
     EMPTY_NODE,
     HEADER_BYTES,
@@ -33,9 +36,6 @@ from quorate.base.sqlcore import (
     replay,
     write_blocks,
 )
-from quorate.kernel.errors import HistoryCollected, StorageError
-from quorate.node.server.sql.site import Site
-from quorate.node.store import Command
 
 _VFS_NAME: Final = "quorate-node"
 # Work is counted in units of about ten microseconds: a row, a page, or this many instructions of SQLite.

@@ -11,12 +11,12 @@ new coordinator answers, no commit of an earlier one can still happen.
 from collections.abc import Callable
 from typing import Final
 
-from quorate.base.sqlcore import messages
 from quorate.kernel import marks, milliseconds, seconds
 from quorate.node.server.sql.activity import OpenTransaction
 from quorate.node.server.sql.locks import LockTable
 from quorate.node.server.sql.site import HOLDER, Site
 from quorate.node.store import Answer, Command, Hold, transaction
+from quorate.sqlbase.core import messages
 
 # A dead coordinator delays no client for this long, because the next leader gives up the turn when one waits.
 _LEASE_MS: Final = b"60000"

@@ -9,9 +9,6 @@ SQLite's limit for a text, which is a gigabyte. So only a statement that can run
 
 from typing import Final
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import TEXT, SqlType, intervals, shortcuts
-from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.fast.arrays import PLAIN_ELEMENTS
 from quorate.sql.typed.fast.casts import converted
@@ -20,8 +17,11 @@ from quorate.sql.typed.fast.decimals import of_units, units_of
 from quorate.sql.typed.fast.natives import Native, Units, unless
 from quorate.sql.typed.operands import INTEGERS, Value
 from quorate.sql.typed.scopes import MARK, Scope, Unit
-from quorate.sql.typed.tree_search import walk
 from quorate.sql.typed.wire.announced_types import common_varchar
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.tree_search import walk
+from quorate.sqlbase.values import TEXT, SqlType, intervals, shortcuts
 
 _NUMERIC: Final = SqlType("numeric")
 _TYPES: Final = {"sum": ("int8", "numeric"), "avg": (*INTEGERS, "numeric")}

@@ -5,13 +5,13 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Final
 
-from quorate.base.sqlvalues import Converter, SqlType, converter, forms
 from quorate.sql.typed.fast import arrays, documents, texts, times  # noqa: F401  (they add their rules)
 from quorate.sql.typed.fast.decimals import as_float
 from quorate.sql.typed.fast.natives import Native, Peek, plain
 from quorate.sql.typed.fast.rules import RULES, Application
 from quorate.sql.typed.operands import Context, Value, assigned, coerced, template_of
-from quorate.sql.typed.relations import TypedColumn
+from quorate.sqlbase.syntax.relations import TypedColumn
+from quorate.sqlbase.values import Converter, SqlType, converter, forms
 
 # Each level of an expression may repeat the levels below it.
 _LENGTH_MAX: Final = 12_000

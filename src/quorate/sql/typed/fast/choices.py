@@ -2,12 +2,12 @@
 
 from typing import Final
 
-from quorate.base.sqlvalues import SqlType, library
-from quorate.sql.typed import nodes
 from quorate.sql.typed.fast.casts import converted
 from quorate.sql.typed.fast.decimals import of_units, one_of, rescaled, units_of
 from quorate.sql.typed.fast.natives import Native, merged
 from quorate.sql.typed.operands import Value
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.values import SqlType, library
 
 _NUMERIC: Final = SqlType("numeric")
 

@@ -2,13 +2,13 @@
 
 from typing import Final
 
-from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.fast.comparisons import may_be_indexed
 from quorate.sql.typed.fast.keys import equality_keys, order_keys, table_column
 from quorate.sql.typed.scopes import Scope
 from quorate.sql.typed.sorting import QueryKey
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.tree_search import walk
 
 _FEW_ROWS_MAX: Final = 1000
 

@@ -4,17 +4,17 @@ import contextlib
 import sqlite3
 from typing import Final
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import DYNAMIC
-from quorate.sql.typed import nodes
 from quorate.sql.typed.fast.decimals import of_float
 from quorate.sql.typed.fast.natives import plain
 from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import Value
-from quorate.sql.typed.parser import Parser
-from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.scopes import Scope, Unit
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.syntax.relations import Relation
+from quorate.sqlbase.syntax.tree_search import walk
+from quorate.sqlbase.values import DYNAMIC
 
 # A write with more has values for each of its rows, and costs more to compile than to run.
 _PARAMETER_COUNT_MAX: Final = 200

@@ -3,9 +3,6 @@
 from collections.abc import Sequence
 from typing import Final
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import SqlType
-from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.fast.casts import converted
 from quorate.sql.typed.fast.decimals import rescaled, units_of
@@ -14,7 +11,10 @@ from quorate.sql.typed.fast.natives import Native, derived, merged
 from quorate.sql.typed.local_times import ZONE
 from quorate.sql.typed.operands import EQUALITIES, INTEGERS, Value, common_name, for_comparison
 from quorate.sql.typed.scopes import Scope, Unit
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.tree_search import walk
+from quorate.sqlbase.values import SqlType
 
 SWAPPED: Final = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 # Some forms of IN have an OR for each item.

@@ -2,12 +2,12 @@
 
 from typing import Final
 
-from quorate.base.sqlvalues import SqlType
-from quorate.sql.typed import nodes
 from quorate.sql.typed.fast.casts import converted
 from quorate.sql.typed.fast.comparisons import SWAPPED
 from quorate.sql.typed.operands import Value
 from quorate.sql.typed.scopes import Scope
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.values import SqlType
 
 _BRANCH_COUNT_MAX: Final = 16
 

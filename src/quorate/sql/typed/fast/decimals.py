@@ -2,10 +2,10 @@
 
 from typing import Final
 
-from quorate.base.sqlvalues import SqlType
 from quorate.sql.typed.fast.natives import Native, Units, merged
 from quorate.sql.typed.fast.numbers import BOUNDS, ROUNDER, is_beyond
 from quorate.sql.typed.fast.rules import Application, rule
+from quorate.sqlbase.values import SqlType
 
 SCALE_MAX: Final = 18
 # A float keeps 15 digits. Reading a text may cost one more bit.

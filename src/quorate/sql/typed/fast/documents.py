@@ -9,11 +9,11 @@ from collections.abc import Iterator
 from decimal import Decimal
 from typing import Any, Final
 
-from quorate.base.sqlvalues import array_text, json_queries, json_text
 from quorate.sql.typed.fast.natives import Native, derived, merged
 from quorate.sql.typed.fast.numbers import BOUNDS, is_beyond
 from quorate.sql.typed.fast.rules import Application, rule
-from quorate.sql.typed.syntax import literal
+from quorate.sqlbase.syntax.reader import literal
+from quorate.sqlbase.values import array_text, json_queries, json_text
 
 _IS_PLAIN_KEY: Final = re.compile(r'[^"\\\x00-\x1f]+').fullmatch
 _IS_WORD: Final = re.compile(r'true|false|null|"[a-zA-Z0-9 _.-]*"').fullmatch

@@ -2,13 +2,13 @@
 
 from collections.abc import Sequence
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import BOOL
-from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.fast.casts import converted
 from quorate.sql.typed.operands import Value, coerced
 from quorate.sql.typed.scopes import Scope
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.values import BOOL
 
 
 def with_fast_casts(arguments: list[Value], wanted: Sequence[Value]) -> list[Value]:

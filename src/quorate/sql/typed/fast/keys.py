@@ -2,16 +2,16 @@
 
 from typing import NamedTuple
 
-from quorate.base.sqlvalues import sort_keys
-from quorate.sql.typed import nodes
 from quorate.sql.typed.fast.comparisons import may_be_indexed
 from quorate.sql.typed.fast.decimals import units_of
 from quorate.sql.typed.fast.documents import identity_of
 from quorate.sql.typed.fast.natives import unless
 from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import Value
-from quorate.sql.typed.relations import IndexOutline
 from quorate.sql.typed.scopes import Scope
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.relations import IndexOutline
+from quorate.sqlbase.values import sort_keys
 
 
 class TableColumn(NamedTuple):

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from quorate.base.sqlvalues import SqlType, same
 from quorate.sql.typed.fast.natives import Native
+from quorate.sqlbase.values import SqlType, same
 
 
 class Application(NamedTuple):

@@ -5,9 +5,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import SIGNATURES, SqlType, library, same
-from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import applied
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.fast.casts import attempted, calls_python, completed, converted, exactly
@@ -19,6 +16,9 @@ from quorate.sql.typed.fast.quotients import cut_quotient, whole_quotient
 from quorate.sql.typed.fast.rules import RULES, Application
 from quorate.sql.typed.operands import Value, common_name
 from quorate.sql.typed.scopes import MARK, Scope, Unit
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.values import SIGNATURES, SqlType, library, same
 
 _COMPARISONS: Final = (*SWAPPED, "is", "is not", "in")
 _NUMERIC: Final = SqlType("numeric")

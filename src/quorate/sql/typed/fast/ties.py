@@ -3,9 +3,6 @@
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
-from quorate.base.sqlcore import quoted
-from quorate.base.sqlvalues import BOOL, DYNAMIC, RECORD
-from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.fast.comparisons import may_be_indexed
 from quorate.sql.typed.fast.keys import table_column
@@ -13,7 +10,10 @@ from quorate.sql.typed.late_terms import IMMOVABLE, may_fail
 from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import INTEGERS, common_name, for_comparison, unified
 from quorate.sql.typed.scopes import Scope
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.core import quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.tree_search import walk
+from quorate.sqlbase.values import BOOL, DYNAMIC, RECORD
 
 
 class _Tie(NamedTuple):

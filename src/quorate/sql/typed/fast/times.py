@@ -4,12 +4,12 @@ import re
 from itertools import groupby
 from typing import Final
 
-from quorate.base.sqlvalues import intervals, shortcuts, zones
 from quorate.sql.typed.fast.decimals import as_float, of_units
 from quorate.sql.typed.fast.natives import Native, Units, derived, merged, unless
 from quorate.sql.typed.fast.numbers import is_beyond
 from quorate.sql.typed.fast.rules import Application, rule
 from quorate.sql.typed.local_times import ZONE
+from quorate.sqlbase.values import intervals, shortcuts, zones
 
 _INSTANT: Final = "timestamptz"
 _DAY_FIELDS: Final = {

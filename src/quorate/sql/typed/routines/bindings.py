@@ -6,19 +6,19 @@ from dataclasses import replace
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
-from quorate.base.sqlcore import Values, folded
-from quorate.base.sqlvalues import FLOAT8, UNKNOWN, sql_error
 from quorate.sql.concurrent.spooled_rows import FEW_COUNT, SpooledRows
-from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import Value, coerced
-from quorate.sql.typed.relations import TypedColumn
 from quorate.sql.typed.routines.fragments import Fragment, rewritten
 from quorate.sql.typed.routines.state import TRANSITION_PART
 from quorate.sql.typed.routines.variables import Cell, TransitionTable, Variables, value_of
 from quorate.sql.typed.scopes import MARK, Rows, Scope
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.core import Values, folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.relations import TypedColumn
+from quorate.sqlbase.syntax.tree_search import walk
+from quorate.sqlbase.values import FLOAT8, UNKNOWN, sql_error
 
 # Unlike ROW(...), whole rows take two NULLs for equal.
 _ROW_COMPARISONS: Final = {"=": "is", "<>": "is not", "is": "is", "is not": "is not"}

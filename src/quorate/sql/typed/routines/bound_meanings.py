@@ -2,12 +2,12 @@
 
 from collections.abc import Iterator
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import SqlType
-from quorate.sql.typed import nodes
 from quorate.sql.typed.routines.fragments import Fragment, expression
 from quorate.sql.typed.schema.catalog import Catalog
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.tree_search import walk
+from quorate.sqlbase.values import SqlType
 
 
 def bound_meanings(catalog: Catalog) -> dict[str, set[tuple[str, str]]]:

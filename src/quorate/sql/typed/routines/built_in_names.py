@@ -7,10 +7,10 @@ Each line of `built_in_names.txt` has a name from pg_proc of PostgreSQL 15, and 
 from functools import cache
 from pathlib import Path
 
-from quorate.base.sqlvalues import TEXT, UNKNOWN, sql_error
-from quorate.sql.typed import nodes
 from quorate.sql.typed.operands import is_convertible
-from quorate.sql.typed.syntax import unsupported
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.values import TEXT, UNKNOWN, sql_error
 
 
 @cache

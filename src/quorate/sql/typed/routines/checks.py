@@ -11,21 +11,16 @@ from typing import Final
 
 import apsw
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import BOOL, INT4, TEXT, sql_error
 from quorate.sql.concurrent.locking_clauses import without_clauses
-from quorate.sql.typed import nodes
 from quorate.sql.typed.operands import template_of
 from quorate.sql.typed.path_checks import check_declaration, check_statement
 from quorate.sql.typed.prepared import NeedsEngineError, TypedSchema
-from quorate.sql.typed.relations import TypedColumn
 from quorate.sql.typed.routines import program
 from quorate.sql.typed.routines.bindings import bind
 from quorate.sql.typed.routines.compiling import compile_with_routines
 from quorate.sql.typed.routines.firing import TriggerEvent, condition_of, function_of, row_variables, trigger_variables
 from quorate.sql.typed.routines.fragments import Fragment
 from quorate.sql.typed.routines.grammar import program_of
-from quorate.sql.typed.routines.model import FunctionDefinition, TriggerDefinition
 from quorate.sql.typed.routines.reach import parts_of
 from quorate.sql.typed.routines.runtime import argument_variables
 from quorate.sql.typed.routines.site import DEFINING_VERBS
@@ -39,8 +34,13 @@ from quorate.sql.typed.routines.variables import (
 )
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.search_paths import USUAL_PATH, SearchPath
-from quorate.sql.typed.syntax import Reader, unsupported
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import Reader, unsupported
+from quorate.sqlbase.syntax.relations import TypedColumn
+from quorate.sqlbase.syntax.routine_model import FunctionDefinition, TriggerDefinition
+from quorate.sqlbase.syntax.tree_search import walk
+from quorate.sqlbase.values import BOOL, INT4, TEXT, sql_error
 
 # The beginnings of names that only PostgreSQL's own functions have.
 _BUILT_IN: Final = ("pg_", "txid_", "inet_", "json_", "jsonb_", "current_", "lo_", "dblink")

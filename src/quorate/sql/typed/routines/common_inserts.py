@@ -9,19 +9,19 @@ from collections.abc import Iterator
 from dataclasses import replace
 from itertools import tee
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import needs_postgresql
-from quorate.sql.typed import nodes
 from quorate.sql.typed.changes import compile_change
 from quorate.sql.typed.effects import effects_of, read_tables, written_tables
 from quorate.sql.typed.queries import compile_common
-from quorate.sql.typed.relations import Effects
 from quorate.sql.typed.routines.grammar import program_of
 from quorate.sql.typed.routines.reach import reach_of
 from quorate.sql.typed.routines.write_plans import WritePlan, plan_write
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.scopes import Scope
-from quorate.sql.typed.tree_search import named_tables, walk
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.relations import Effects
+from quorate.sqlbase.syntax.tree_search import named_tables, walk
+from quorate.sqlbase.values import needs_postgresql
 
 
 def plan_with_insert(change: nodes.Change, outer: Scope, catalog: Catalog, marks: Iterator[str]) -> WritePlan:

@@ -5,23 +5,23 @@ from contextlib import nullcontext
 from itertools import count
 from typing import Any, NamedTuple
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import SqlType
-from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import Compiled, compile_in
 from quorate.sql.typed.effects import effects_of
 from quorate.sql.typed.local_times import with_literals_in
 from quorate.sql.typed.queries import compile_query
-from quorate.sql.typed.relations import Relations
 from quorate.sql.typed.routines.bindings import Bindings, WholeRows, add_variables, late_mark, refuse_ambiguous
 from quorate.sql.typed.routines.common_inserts import plan_with_insert
 from quorate.sql.typed.routines.function_calls import EarlyCall, FunctionCalls
 from quorate.sql.typed.routines.write_plans import WritePlan, plan_write, triggers_of
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.scopes import Scope, Unit
-from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import compile_term
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.relations import Relations
+from quorate.sqlbase.syntax.tree_search import walk
+from quorate.sqlbase.values import SqlType
 
 
 class RoutinePlan(NamedTuple):

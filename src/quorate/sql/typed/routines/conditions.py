@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from types import SimpleNamespace
 from typing import Final
 
-from quorate.base.sqlvalues import sql_error
+from quorate.sqlbase.values import sql_error
 
 _LIST: Final = """
 feature_not_supported 0A000 triggered_action_exception 09000 case_not_found 20000 cardinality_violation 21000

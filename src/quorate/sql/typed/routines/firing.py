@@ -6,19 +6,19 @@ from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import NamedTuple
 
-from quorate.base.sqlcore import Values, folded, quoted
-from quorate.base.sqlvalues import INT4, TEXT, sql_error
 from quorate.sql.concurrent.spooled_rows import TaggedRows
-from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.routines.bindings import bind
 from quorate.sql.typed.routines.fragments import TRIGGER_ARGUMENTS, Fragment, expression
 from quorate.sql.typed.routines.grammar import program_of
 from quorate.sql.typed.routines.interpreter import Interpreter
-from quorate.sql.typed.routines.model import SEARCH_TRIGGER, FunctionDefinition, StoredRoutines, TriggerDefinition
 from quorate.sql.typed.routines.reach import Reach, reach_of
 from quorate.sql.typed.routines.site import Services
 from quorate.sql.typed.routines.variables import Cell, RowVariable, TransitionTable
-from quorate.sql.typed.syntax import literal
+from quorate.sqlbase.core import Values, folded, quoted
+from quorate.sqlbase.syntax.reader import literal
+from quorate.sqlbase.syntax.relations import Relation
+from quorate.sqlbase.syntax.routine_model import SEARCH_TRIGGER, FunctionDefinition, StoredRoutines, TriggerDefinition
+from quorate.sqlbase.values import INT4, TEXT, sql_error
 
 
 class TriggerEvent(NamedTuple):

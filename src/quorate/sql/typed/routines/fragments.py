@@ -4,13 +4,13 @@ from collections.abc import Callable
 from dataclasses import fields, is_dataclass, replace
 from typing import Any, Final
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import sql_error
-from quorate.sql.typed import nodes
-from quorate.sql.typed.parser import Parser
-from quorate.sql.typed.strict_rules import with_strict_rules
-from quorate.sql.typed.syntax import unsupported
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.strict_rules import with_strict_rules
+from quorate.sqlbase.syntax.tree_search import walk
+from quorate.sqlbase.values import sql_error
 
 # The parser makes a call of `($1).name`.
 _FIELD: Final = " of a record"

@@ -10,27 +10,27 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import ALIAS_TYPES, INT4, TEXT, SqlType, sql_error
-from quorate.sql.typed import nodes
 from quorate.sql.typed.effects import read_tables
 from quorate.sql.typed.enum_casts import require_labels
 from quorate.sql.typed.facts import Mark, Role
 from quorate.sql.typed.local_times import with_literals_in
 from quorate.sql.typed.operands import BYTEWISE, Value, coerced, is_convertible
-from quorate.sql.typed.parser import Parser
-from quorate.sql.typed.relations import TypedColumn
 from quorate.sql.typed.routines.built_in_names import refuse_built_in
 from quorate.sql.typed.routines.grammar import program_of
-from quorate.sql.typed.routines.model import FunctionDefinition
 from quorate.sql.typed.routines.reach import Reach, reach_of
 from quorate.sql.typed.routines.state import CALL, DEPTH, PACK
 from quorate.sql.typed.routines.variables import column_for, in_collation, value_of
 from quorate.sql.typed.routines.visibility import check_visibility, has_set, volatility_with_views
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.scopes import Scope
-from quorate.sql.typed.syntax import literal, unsupported
-from quorate.sql.typed.tree_search import children_of, named_tables, walk
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.syntax.reader import literal, unsupported
+from quorate.sqlbase.syntax.relations import TypedColumn
+from quorate.sqlbase.syntax.routine_model import FunctionDefinition
+from quorate.sqlbase.syntax.tree_search import children_of, named_tables, walk
+from quorate.sqlbase.values import ALIAS_TYPES, INT4, TEXT, SqlType, sql_error
 
 _ADVICE: Final = "call it in a statement of its own, in VALUES, or as a whole column of a plain SELECT"
 _VOID: Final = TypedColumn("", TEXT, announced=SqlType("void"))

@@ -7,23 +7,23 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import folded, messages, quoted
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.typed.calls import is_built_in
 from quorate.sql.typed.local_times import ZONE
 from quorate.sql.typed.routines.bound_meanings import bound_meanings
 from quorate.sql.typed.routines.checks import check_function, check_trigger
 from quorate.sql.typed.routines.firing import condition_of
 from quorate.sql.typed.routines.fragments import expression
-from quorate.sql.typed.routines.model import FUNCTION_PREFIX, FunctionDefinition
 from quorate.sql.typed.routines.trigger_definitions import remove_trigger, store_trigger
 from quorate.sql.typed.routines.variables import read_type, without_modifiers
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.grammar import DefinitionParser
-from quorate.sql.typed.schema.model import ColumnDefinition
-from quorate.sql.typed.schema.texts import noted
 from quorate.sql.typed.schema.views import refuse_dependent
-from quorate.sql.typed.syntax import require_spelling, unsupported
+from quorate.sqlbase.core import folded, messages, quoted
+from quorate.sqlbase.syntax.reader import require_spelling, unsupported
+from quorate.sqlbase.syntax.routine_model import FUNCTION_PREFIX, FunctionDefinition
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition
+from quorate.sqlbase.syntax.schema_texts import noted
+from quorate.sqlbase.values import sql_error
 
 # What follows the first word of a type, and never the name of an argument.
 _IN_TYPES: Final = (",", ")", "(", "[", ".", "=", "default", "precision", "varying", "with", "without", "array")

@@ -7,19 +7,19 @@ from contextlib import contextmanager
 from functools import lru_cache
 from typing import Final
 
-from quorate.base.sqlcore import POSTGRESQL, folded, lex, quoted
-from quorate.base.sqlvalues import sql_error
-from quorate.sql.typed import nodes
-from quorate.sql.typed.bit_strings import without_bit_literals
-from quorate.sql.typed.parser import Parser
-from quorate.sql.typed.plain_statements import plain_statements
 from quorate.sql.typed.routines import program
 from quorate.sql.typed.routines.conditions import OPTIONS, UNCAUGHT, code_of
 from quorate.sql.typed.routines.fragments import TRIGGER_ARGUMENTS, Fragment, expression
-from quorate.sql.typed.routines.model import FunctionDefinition
 from quorate.sql.typed.routines.program import Block, Instruction, Place
-from quorate.sql.typed.syntax import Reader, literal, require_spelling, unsupported
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.core import POSTGRESQL, folded, lex, quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.bit_strings import without_bit_literals
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.syntax.plain_statements import plain_statements
+from quorate.sqlbase.syntax.reader import Reader, literal, require_spelling, unsupported
+from quorate.sqlbase.syntax.routine_model import FunctionDefinition
+from quorate.sqlbase.syntax.tree_search import walk
+from quorate.sqlbase.values import sql_error
 
 ROW_VERBS: Final = ("select", "with", "values", "insert", "update", "delete", "(")
 _UTILITIES: Final = (

@@ -9,19 +9,13 @@ from typing import Any, Final
 
 import apsw
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import BOOL, INT4, INT8, TEXT, SqlType, is_uncertain, sql_error
-from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.path_checks import check_declaration
-from quorate.sql.typed.plain_statements import plain_statements
-from quorate.sql.typed.relations import TypedColumn
 from quorate.sql.typed.routines import program
 from quorate.sql.typed.routines.bindings import bind
 from quorate.sql.typed.routines.conditions import error_of, is_caught, report_of
 from quorate.sql.typed.routines.fragments import Fragment
 from quorate.sql.typed.routines.grammar import ROW_VERBS, program_of, utility
-from quorate.sql.typed.routines.model import FunctionDefinition
 from quorate.sql.typed.routines.reach import reach_of
 from quorate.sql.typed.routines.site import FragmentResult, Services
 from quorate.sql.typed.routines.variables import (
@@ -36,7 +30,13 @@ from quorate.sql.typed.routines.variables import (
     new_variable,
 )
 from quorate.sql.typed.routines.visibility import check_loop
-from quorate.sql.typed.syntax import unsupported
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.plain_statements import plain_statements
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.relations import TypedColumn
+from quorate.sqlbase.syntax.routine_model import FunctionDefinition
+from quorate.sqlbase.values import BOOL, INT4, INT8, TEXT, SqlType, is_uncertain, sql_error
 
 _ELEMENTS: Final = Fragment("SELECT unnest($1)")
 

@@ -3,13 +3,13 @@
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 
-from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role, volatility_of
 from quorate.sql.typed.routines import program
 from quorate.sql.typed.routines.fragments import Fragment, expression
 from quorate.sql.typed.routines.grammar import program_of
-from quorate.sql.typed.routines.model import StoredRoutines
-from quorate.sql.typed.tree_search import children_of, walk
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.routine_model import StoredRoutines
+from quorate.sqlbase.syntax.tree_search import children_of, walk
 
 
 @dataclass(slots=True)

@@ -11,8 +11,6 @@ from typing import NamedTuple
 
 import apsw
 
-from quorate.base.sqlcore import Values, folded, quoted
-from quorate.sql.typed import nodes
 from quorate.sql.typed.effects import effects_of, updated_columns
 from quorate.sql.typed.local_times import ZONE, in_zone, with_literals_in
 from quorate.sql.typed.own_functions import foreign_calls, with_own_functions
@@ -20,10 +18,12 @@ from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import relation_of
 from quorate.sql.typed.schema.errors import violation
 from quorate.sql.typed.schema.index_texts import condition_sql
-from quorate.sql.typed.schema.model import ConstraintDefinition, TableDefinition
 from quorate.sql.typed.schema.null_assumptions import outdated_keys, outdated_texts
 from quorate.sql.typed.stored_views import zone_of_literals
-from quorate.sql.typed.syntax import unsupported
+from quorate.sqlbase.core import Values, folded, quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.schema_model import ConstraintDefinition, TableDefinition
 
 
 class RowCheck(NamedTuple):

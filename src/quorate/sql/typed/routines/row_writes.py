@@ -6,7 +6,6 @@ from typing import Any, NamedTuple
 
 import apsw
 
-from quorate.base.sqlcore import TERMS_PREFIX, RowChange, View, messages
 from quorate.sql.concurrent.kinds import StatementKind, kind_of
 from quorate.sql.concurrent.new_ids import lowest_new_id
 from quorate.sql.concurrent.side_views import side_view
@@ -17,6 +16,7 @@ from quorate.sql.dbapi.statements import Statement
 from quorate.sql.typed.routines.site import Services
 from quorate.sql.typed.scopes import MARK
 from quorate.sql.typed.sequences import set_last_id
+from quorate.sqlbase.core import TERMS_PREFIX, RowChange, View, messages
 
 _FOREIGN_KEYS = apsw.SQLITE_DBCONFIG_ENABLE_FKEY
 

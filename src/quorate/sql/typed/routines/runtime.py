@@ -6,8 +6,6 @@ from typing import Any
 
 from msgspec import msgpack
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.concurrent.workspace import SchemaChangedError
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.typed.dependencies import StatementDependencies, note_later_definitions
@@ -15,14 +13,16 @@ from quorate.sql.typed.prepared import TypedSchema
 from quorate.sql.typed.routines.compiling import RoutinePlan
 from quorate.sql.typed.routines.firing import TriggerEvent, fire, is_deferred, is_due, pending_kinds
 from quorate.sql.typed.routines.interpreter import Interpreter
-from quorate.sql.typed.routines.model import FunctionDefinition
 from quorate.sql.typed.routines.row_writes import run_query, transaction_of
 from quorate.sql.typed.routines.site import RoutineSite, Services
 from quorate.sql.typed.routines.triggered_writes import TriggerQueue
 from quorate.sql.typed.routines.variables import Cell, RowVariable, column_for, in_collation
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.search_paths import USUAL_PATH, SearchPath
-from quorate.sql.typed.syntax import Reader, unsupported
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax.reader import Reader, unsupported
+from quorate.sqlbase.syntax.routine_model import FunctionDefinition
+from quorate.sqlbase.values import sql_error
 
 
 def argument_variables(

@@ -5,23 +5,23 @@ from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import Any, Final, NamedTuple, Protocol
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import ALIAS_TYPES, TEXT, quote_ident, sql_error
 from quorate.sql.concurrent.driver import Driver
 from quorate.sql.dbapi.results import Outcome
 from quorate.sql.dbapi.statements import Statement
 from quorate.sql.typed.connection_functions import ConnectionFunctions
-from quorate.sql.typed.plain_statements import PlainStatement, plain_statements
 from quorate.sql.typed.prepared import Parsed, TypedSchema
-from quorate.sql.typed.relations import TypedColumn
 from quorate.sql.typed.routines.bindings import Bindings
 from quorate.sql.typed.routines.fragments import Fragment
-from quorate.sql.typed.routines.model import FunctionDefinition
 from quorate.sql.typed.routines.variables import Cell, RowVariable, conversion
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.identities import table_of_ids
 from quorate.sql.typed.sequences import TABLE, all_sequences
-from quorate.sql.typed.syntax import unsupported
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax.plain_statements import PlainStatement, plain_statements
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.relations import TypedColumn
+from quorate.sqlbase.syntax.routine_model import FunctionDefinition
+from quorate.sqlbase.values import ALIAS_TYPES, TEXT, quote_ident, sql_error
 
 CALL_DEPTH_MAX: Final = 24
 """Each level takes some 25 of Python's 1,000 frames."""

@@ -3,10 +3,10 @@
 from collections.abc import Callable
 from typing import Final
 
-from quorate.base.sqlcore import quoted
-from quorate.sql.typed.routines.model import DEFAULT_COST, FunctionDefinition, TriggerDefinition
-from quorate.sql.typed.schema.model import ColumnDefinition
-from quorate.sql.typed.syntax import literal
+from quorate.sqlbase.core import quoted
+from quorate.sqlbase.syntax.reader import literal
+from quorate.sqlbase.syntax.routine_model import DEFAULT_COST, FunctionDefinition, TriggerDefinition
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition
 
 SWITCHES: Final = {
     "enable trigger": "O",

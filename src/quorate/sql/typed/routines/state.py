@@ -8,8 +8,8 @@ from typing import Any, Final
 import apsw
 from msgspec import msgpack
 
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.concurrent.spooled_rows import SpooledRows
+from quorate.sqlbase.values import sql_error
 
 CALL: Final = "quorate_call"
 """Takes the name of a function that only reads, a value that it ignores, and the arguments."""

@@ -5,12 +5,9 @@ from itertools import count
 
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import TYPED_SOURCE, Tokens, folded, quoted
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.typed.local_times import ZONE
 from quorate.sql.typed.routines.checks import check_trigger
 from quorate.sql.typed.routines.firing import condition_of, pending_kinds
-from quorate.sql.typed.routines.model import FUNCTION_PREFIX, ROW_EVENTS, TriggerDefinition
 from quorate.sql.typed.routines.sources import SWITCHES
 from quorate.sql.typed.routines.state import GUARD
 from quorate.sql.typed.routines.triggered_writes import require_plain_rows
@@ -18,9 +15,12 @@ from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.index_texts import HELPER
 from quorate.sql.typed.schema.resolution import column_in
-from quorate.sql.typed.schema.texts import noted
 from quorate.sql.typed.schema.views import refuse_dependent
-from quorate.sql.typed.syntax import literal, unsupported
+from quorate.sqlbase.core import TYPED_SOURCE, Tokens, folded, quoted
+from quorate.sqlbase.syntax.reader import literal, unsupported
+from quorate.sqlbase.syntax.routine_model import FUNCTION_PREFIX, ROW_EVENTS, TriggerDefinition
+from quorate.sqlbase.syntax.schema_texts import noted
+from quorate.sqlbase.values import sql_error
 
 
 def store_trigger(editor: Editor, trigger: TriggerDefinition) -> None:

@@ -12,8 +12,6 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from typing import Any, Final, NamedTuple
 
-from quorate.base.sqlcore import RowChange, Values, folded, quoted
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.concurrent.spooled import RowLog
 from quorate.sql.concurrent.spooled_rows import CallQueue, CollectedRows, RowsByNumber, SpooledRows
 from quorate.sql.dbapi.results import Outcome
@@ -23,7 +21,6 @@ from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.referential_actions import KeyLink
 from quorate.sql.typed.routines.bindings import late_mark, transition_table
 from quorate.sql.typed.routines.firing import EventKind, TriggerEvent, fire, is_deferred, is_due, reaches_of, watches
-from quorate.sql.typed.routines.model import TriggerDefinition
 from quorate.sql.typed.routines.row_checks import checks_of, given_row
 from quorate.sql.typed.routines.row_writes import (
     RowSteps,
@@ -40,9 +37,12 @@ from quorate.sql.typed.routines.write_plans import NEXT_ID, ROWID, WritePlan
 from quorate.sql.typed.row_notes import affected_twice
 from quorate.sql.typed.schema.errors import violation
 from quorate.sql.typed.schema.identities import rowid_column
-from quorate.sql.typed.schema.model import TableDefinition, listed
-from quorate.sql.typed.schema.texts import mentioned
-from quorate.sql.typed.syntax import unsupported
+from quorate.sqlbase.core import RowChange, Values, folded, quoted
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.routine_model import TriggerDefinition
+from quorate.sqlbase.syntax.schema_model import TableDefinition, listed
+from quorate.sqlbase.syntax.schema_texts import mentioned
+from quorate.sqlbase.values import sql_error
 
 _BATCH_COUNT: Final = 1_000
 # In PostgreSQL, foreign keys are triggers too. This name gives them their place among the others.

@@ -7,19 +7,19 @@ from typing import Any, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import folded, quoted
-from quorate.base.sqlvalues import ALIAS_TYPES, TEXT, UNKNOWN, SqlType, enum_collation, labels_of, sql_error
-from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import applied
 from quorate.sql.typed.compiler import compile_statement
 from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.operands import ASCII, EQUALITIES, Value, assigned, template_of
-from quorate.sql.typed.relations import TypedColumn
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import typed_column
 from quorate.sql.typed.schema.grammar import DefinitionParser
-from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
-from quorate.sql.typed.syntax import literal, unsupported
+from quorate.sqlbase.core import folded, quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import literal, unsupported
+from quorate.sqlbase.syntax.relations import TypedColumn
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, TableDefinition
+from quorate.sqlbase.values import ALIAS_TYPES, TEXT, UNKNOWN, SqlType, enum_collation, labels_of, sql_error
 
 
 @dataclass(slots=True)

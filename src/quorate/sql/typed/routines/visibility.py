@@ -7,22 +7,22 @@ new values of all rows are computed before the first change, and RETURNING and O
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from quorate.base.sqlcore import folded
-from quorate.sql.typed import nodes
 from quorate.sql.typed.calls import role_of
 from quorate.sql.typed.effects import read_tables, written_tables
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.routines import program
 from quorate.sql.typed.routines.fragments import Fragment, expression
 from quorate.sql.typed.routines.grammar import program_of
-from quorate.sql.typed.routines.model import FunctionDefinition, TriggerDefinition
 from quorate.sql.typed.routines.reach import Reach, parts_of, reach_of
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.scopes import Scope
-from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.terms import names_one_row
-from quorate.sql.typed.tree_search import walk
 from quorate.sql.typed.volatility import volatility_of_view
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.routine_model import FunctionDefinition, TriggerDefinition
+from quorate.sqlbase.syntax.tree_search import walk
 
 
 class _TableUses(NamedTuple):

@@ -8,18 +8,14 @@ from dataclasses import replace
 from itertools import tee
 from typing import NamedTuple
 
-from quorate.base.sqlcore import folded, quoted
-from quorate.base.sqlvalues import sql_error
-from quorate.sql.typed import changes, nodes
+from quorate.sql.typed import changes
 from quorate.sql.typed.effects import read_tables, written_tables
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import Value, assigned
 from quorate.sql.typed.queries import compile_common, compile_items
-from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.returning import reads_changed_table
 from quorate.sql.typed.routines.grammar import program_of
-from quorate.sql.typed.routines.model import TriggerDefinition
 from quorate.sql.typed.routines.reach import reach_of
 from quorate.sql.typed.routines.row_checks import RowCheck, unseen_checks
 from quorate.sql.typed.routines.variables import value_of
@@ -29,9 +25,14 @@ from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.identities import rowid_column
 from quorate.sql.typed.scopes import UNLIMITED, Scope
 from quorate.sql.typed.sources import stored_table
-from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.terms import at_most_one, compile_filter
-from quorate.sql.typed.tree_search import named_tables
+from quorate.sqlbase.core import folded, quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import literal, unsupported
+from quorate.sqlbase.syntax.relations import Relation, TypedColumn
+from quorate.sqlbase.syntax.routine_model import TriggerDefinition
+from quorate.sqlbase.syntax.tree_search import named_tables
+from quorate.sqlbase.values import sql_error
 
 ROWID = "_rowid_"
 NEXT_ID = "next id"

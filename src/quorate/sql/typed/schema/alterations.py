@@ -4,8 +4,6 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import folded, messages, quoted
-from quorate.base.sqlvalues import needs_postgresql, sql_error, uncertain
 from quorate.sql.typed.loose_names import misspelled
 from quorate.sql.typed.routines import trigger_definitions
 from quorate.sql.typed.routines.sources import SWITCHES
@@ -16,7 +14,6 @@ from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.errors import violation
 from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.indexes import add_index, drop_index, find_index, relabel_index
-from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinition, TableDefinition
 from quorate.sql.typed.schema.native_changes import drop_field, rename_column, rename_table
 from quorate.sql.typed.schema.new_values import NewValues
 from quorate.sql.typed.schema.resolution import (
@@ -37,7 +34,6 @@ from quorate.sql.typed.schema.sequence_owners import (
     sequence_users,
 )
 from quorate.sql.typed.schema.tables import drop_reference, rebuild, separate_ids, validate, without_constraint
-from quorate.sql.typed.schema.texts import columns_of, mentioned, renamed
 from quorate.sql.typed.schema.views import (
     drop_key_users,
     drop_users,
@@ -47,7 +43,11 @@ from quorate.sql.typed.schema.views import (
     users_of,
 )
 from quorate.sql.typed.sequences import all_sequences
-from quorate.sql.typed.syntax import unsupported
+from quorate.sqlbase.core import folded, messages, quoted
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, ConstraintDefinition, TableDefinition
+from quorate.sqlbase.syntax.schema_texts import columns_of, mentioned, renamed
+from quorate.sqlbase.values import needs_postgresql, sql_error, uncertain
 
 FILLED_ROW_COUNT_MAX: Final = 1_000
 """In a larger table, DROP DEFAULT leaves SQLite the default of a required column, for the rows that lack the column."""

@@ -10,11 +10,7 @@ from typing import Final, TypeAlias
 import apsw
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import SchemaEntry, SchemaListing, Tokens, folded, quoted
-from quorate.base.sqlvalues import library
 from quorate.sql.typed.late_terms import computed_columns
-from quorate.sql.typed.relations import IndexOutline, Relation
-from quorate.sql.typed.routines.model import StoredRoutines
 from quorate.sql.typed.schema.columns import old_type, relation_of
 from quorate.sql.typed.schema.index_texts import (
     HELPER,
@@ -23,7 +19,12 @@ from quorate.sql.typed.schema.index_texts import (
     null_target,
     stored_targets,
 )
-from quorate.sql.typed.schema.model import (
+from quorate.sql.typed.schema.stored import read_index, read_table, read_view
+from quorate.sql.typed.schema.stored_keys import stored_keys
+from quorate.sqlbase.core import SchemaEntry, SchemaListing, Tokens, folded, quoted
+from quorate.sqlbase.syntax.relations import IndexOutline, Relation
+from quorate.sqlbase.syntax.routine_model import StoredRoutines
+from quorate.sqlbase.syntax.schema_model import (
     ColumnDefinition,
     ConstraintDefinition,
     IndexDefinition,
@@ -32,9 +33,8 @@ from quorate.sql.typed.schema.model import (
     TableDefinition,
     listed,
 )
-from quorate.sql.typed.schema.stored import read_index, read_table, read_view
-from quorate.sql.typed.schema.stored_keys import stored_keys
-from quorate.sql.typed.schema.texts import INTERNAL, QUERY_PREFIX, note_after, with_renamed_columns
+from quorate.sqlbase.syntax.schema_texts import INTERNAL, QUERY_PREFIX, note_after, with_renamed_columns
+from quorate.sqlbase.values import library
 
 Hints: TypeAlias = Callable[[str, str], str | None]
 """Returns the type that the model of an ORM has for a column of a table."""

@@ -3,10 +3,10 @@
 from collections.abc import Iterator
 from typing import Final
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import quote_ident
-from quorate.sql.typed.schema.texts import with_words_replaced
-from quorate.sql.typed.syntax import Reader, literal
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax.reader import Reader, literal
+from quorate.sqlbase.syntax.schema_texts import with_words_replaced
+from quorate.sqlbase.values import quote_ident
 
 _CASTS: Final = (":: regclass", "as regclass", ":: pg_catalog . regclass", "as pg_catalog . regclass")
 _CALLS: Final = tuple(f"{name} ({rest}" for name in ("nextval", "currval", "setval") for rest in (" cast (", " (", ""))

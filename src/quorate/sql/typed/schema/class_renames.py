@@ -6,9 +6,9 @@ from quorate.sql.typed.schema.alterations import Alteration
 from quorate.sql.typed.schema.class_constants import class_constants, with_printed_classes
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.stored import read_view
-from quorate.sql.typed.schema.texts import INTERNAL, QUERY_PREFIX, with_note
 from quorate.sql.typed.schema.views import recompile
-from quorate.sql.typed.syntax import Reader
+from quorate.sqlbase.syntax.reader import Reader
+from quorate.sqlbase.syntax.schema_texts import INTERNAL, QUERY_PREFIX, with_note
 
 
 def _names(source: str) -> set[str]:

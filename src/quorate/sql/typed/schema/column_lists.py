@@ -4,10 +4,10 @@ import contextlib
 import sqlite3
 from collections.abc import Callable
 
-from quorate.base.sqlcore import folded, quoted
-from quorate.sql.typed import nodes
-from quorate.sql.typed.parser import Parser
-from quorate.sql.typed.schema.model import listed
+from quorate.sqlbase.core import folded, quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.syntax.schema_model import listed
 
 
 class _ItemParser(Parser):

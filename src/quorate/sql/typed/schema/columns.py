@@ -6,13 +6,13 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import folded, quoted
-from quorate.base.sqlvalues import DYNAMIC, SIGNATURES, SqlType, enum_collation, library
 from quorate.sql.typed.operands import ASCII, ASCII_NAMES
-from quorate.sql.typed.relations import Relation, StoredForm, TypedColumn
-from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.schema.old_forms import DURATION_FORM, JSON_FORM, JSONB_FORM, decimal_reading
-from quorate.sql.typed.syntax import Reader, literal
+from quorate.sqlbase.core import folded, quoted
+from quorate.sqlbase.syntax.reader import Reader, literal
+from quorate.sqlbase.syntax.relations import Relation, StoredForm, TypedColumn
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, TableDefinition
+from quorate.sqlbase.values import DYNAMIC, SIGNATURES, SqlType, enum_collation, library
 
 FITS: Final = "quorate_fits "
 """Before the name of a type: that of the check which keeps other values out of a column."""

@@ -5,9 +5,6 @@ from collections.abc import Mapping
 
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import folded, messages, quoted
-from quorate.base.sqlvalues import DYNAMIC
-from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.effects import read_tables
 from quorate.sql.typed.local_times import ZONE, in_zone, with_literals_in
@@ -19,7 +16,6 @@ from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.identities import sequence_of, with_identities
 from quorate.sql.typed.schema.index_texts import index_statements
 from quorate.sql.typed.schema.indexes import add_index, drop_index, helpers_of
-from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.schema.null_assumptions import outdated_keys, outdated_texts
 from quorate.sql.typed.schema.resolution import (
     column_in,
@@ -30,10 +26,14 @@ from quorate.sql.typed.schema.resolution import (
 )
 from quorate.sql.typed.schema.stored import read_view
 from quorate.sql.typed.schema.tables import rebuild, validate
-from quorate.sql.typed.schema.texts import columns_of, mentioned
 from quorate.sql.typed.schema.views import follow_nullable_column, recompile_users, users_of
 from quorate.sql.typed.stored_views import zone_of_literals
-from quorate.sql.typed.syntax import unsupported
+from quorate.sqlbase.core import folded, messages, quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, TableDefinition
+from quorate.sqlbase.syntax.schema_texts import columns_of, mentioned
+from quorate.sqlbase.values import DYNAMIC
 
 
 def _is_wider(old: ColumnDefinition, new: ColumnDefinition) -> bool:

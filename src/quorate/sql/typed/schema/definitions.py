@@ -6,8 +6,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import folded, quoted
-from quorate.base.sqlvalues import needs_postgresql, sql_error
 from quorate.sql.concurrent.deferrals import ALL, reference_name
 from quorate.sql.concurrent.options import READ_COMMITTED
 from quorate.sql.concurrent.transaction import current_head
@@ -26,9 +24,11 @@ from quorate.sql.typed.schema.materialized_views import (
 from quorate.sql.typed.schema.namesakes import refuse_namesakes
 from quorate.sql.typed.schema.resolution import column_in, with_column
 from quorate.sql.typed.schema.sequence_owners import protect_ids_names
-from quorate.sql.typed.schema.texts import QUERY_PREFIX, with_note
 from quorate.sql.typed.schema.upgrade import run_upgrade
-from quorate.sql.typed.syntax import unsupported
+from quorate.sqlbase.core import folded, quoted
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.schema_texts import QUERY_PREFIX, with_note
+from quorate.sqlbase.values import needs_postgresql, sql_error
 
 _NAMED: Final = ("type", "collation", "extension")
 _OF_ROUTINES: Final = {

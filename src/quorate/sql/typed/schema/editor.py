@@ -13,7 +13,16 @@ from typing import Any, Final, Protocol, TypeVar
 import apsw
 
 from quorate.base.common.commands import needs_format
-from quorate.base.sqlcore import (
+from quorate.sql.concurrent.driver import Driver
+from quorate.sql.concurrent.known_listings import DefinitionWatch, current_listing
+from quorate.sql.concurrent.temporary_tables import BEGINNING, writes_only_temporary
+from quorate.sql.concurrent.workspace import Workspace
+from quorate.sql.typed.schema.catalog import Catalog, Hints
+from quorate.sql.typed.schema.later_forms import form_of_format_3
+from quorate.sql.typed.schema.recreation import SchemaEdits, is_large, maybe_recreate
+from quorate.sql.typed.schema.stored import read_table, table_text
+from quorate.sql.typed.temporary_sequences import TemporarySequences
+from quorate.sqlbase.core import (
     DEFERS,
     SchemaListing,
     Tokens,
@@ -22,19 +31,10 @@ from quorate.base.sqlcore import (
     messages,
     quoted,
 )
-from quorate.base.sqlvalues import UNSTORABLE, sql_error, uncertain
-from quorate.sql.concurrent.driver import Driver
-from quorate.sql.concurrent.known_listings import DefinitionWatch, current_listing
-from quorate.sql.concurrent.temporary_tables import BEGINNING, writes_only_temporary
-from quorate.sql.concurrent.workspace import Workspace
-from quorate.sql.typed.routines.model import unstorable_call
-from quorate.sql.typed.schema.catalog import Catalog, Hints
-from quorate.sql.typed.schema.later_forms import form_of_format_3
-from quorate.sql.typed.schema.model import TableDefinition
-from quorate.sql.typed.schema.recreation import SchemaEdits, is_large, maybe_recreate
-from quorate.sql.typed.schema.stored import read_table, table_text
-from quorate.sql.typed.schema.texts import with_note
-from quorate.sql.typed.temporary_sequences import TemporarySequences
+from quorate.sqlbase.syntax.routine_model import unstorable_call
+from quorate.sqlbase.syntax.schema_model import TableDefinition
+from quorate.sqlbase.syntax.schema_texts import with_note
+from quorate.sqlbase.values import UNSTORABLE, sql_error, uncertain
 
 T = TypeVar("T")
 

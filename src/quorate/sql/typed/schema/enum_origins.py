@@ -6,13 +6,13 @@ compiled once more, for a schema in which each type has its own name as an addit
 
 from msgspec.structs import replace
 
-from quorate.base.sqlvalues import labels_of
 from quorate.sql.typed.prepared import TypedSchema
-from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.schema.columns import relation_of
 from quorate.sql.typed.schema.editor import Editor
-from quorate.sql.typed.schema.model import ColumnDefinition
 from quorate.sql.typed.schema.views import compiled_for
+from quorate.sqlbase.syntax.relations import Relation
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition
+from quorate.sqlbase.values import labels_of
 
 
 class _TracingSchema(TypedSchema):

@@ -8,11 +8,11 @@ from typing import Final, TypeVar
 
 import apsw
 
-from quorate.base.sqlcore import ForeignKey, folded, with_code
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import FITS
 from quorate.sql.typed.schema.index_texts import NULLS_PREFIX, WRONG_BOUNDS
+from quorate.sqlbase.core import ForeignKey, folded, with_code
+from quorate.sqlbase.values import sql_error
 
 E = TypeVar("E", bound=BaseException)
 

@@ -4,17 +4,17 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.base.sqlvalues import DYNAMIC, sql_error
-from quorate.sql.typed import nodes
-from quorate.sql.typed.parser import Parser
-from quorate.sql.typed.schema.model import (
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.syntax.reader import Reader, unsupported
+from quorate.sqlbase.syntax.schema_model import (
     DECLARED_C,
     ColumnDefinition,
     ConstraintDefinition,
     IndexDefinition,
     IndexPart,
 )
-from quorate.sql.typed.syntax import Reader, unsupported
+from quorate.sqlbase.values import DYNAMIC, sql_error
 
 _CONSTRAINTS: Final = ("constraint", "primary", "unique", "check", "foreign")
 _AFTER_TYPE: Final = (*_CONSTRAINTS, "references", "not", "null", "default", "collate", "generated", "as", ",", ")", "")

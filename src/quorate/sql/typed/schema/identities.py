@@ -5,18 +5,18 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import folded, quoted
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.concurrent.own_sequences import IDS, SequenceName
 from quorate.sql.typed import sequences
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import INTEGER_BITS
 from quorate.sql.typed.schema.editor import Editor
-from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.schema.resolution import column_in, with_column, with_compiled_values
-from quorate.sql.typed.schema.texts import chosen_name
 from quorate.sql.typed.sequences import IdsChange, SequenceRow, all_sequences
-from quorate.sql.typed.syntax import Reader, literal, unsupported
+from quorate.sqlbase.core import folded, quoted
+from quorate.sqlbase.syntax.reader import Reader, literal, unsupported
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, TableDefinition
+from quorate.sqlbase.syntax.schema_texts import chosen_name
+from quorate.sqlbase.values import sql_error
 
 _CACHE: Final = re.compile(r"\bcache\s++\d++", re.IGNORECASE)
 # The options that ids of rows can follow.

@@ -2,7 +2,7 @@
 
 NULLS NOT DISTINCT      a second unique index, which has a placeholder for NULL
 GIN and GiST            a table of terms for each part, and triggers that keep it current
-EXCLUDE and DEFERRABLE  triggers; see `base/sqlcore/exclusions.py`
+EXCLUDE and DEFERRABLE  triggers; see `sqlbase/core/exclusions.py`
 """
 
 import contextlib
@@ -12,16 +12,16 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache, partial
 from typing import Final
 
-from quorate.base.sqlcore import DEFERS, EXCLUSION_PREFIX, TERMS_PREFIX, SchemaEntry, Tokens, folded, quoted
-from quorate.base.sqlvalues import BOOL, DYNAMIC, UNKNOWN, library, sql_error
-from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.overlaps import DISCRETE_RANGES, RANGES
-from quorate.sql.typed.relations import Relation, TermIndex, TypedColumn
 from quorate.sql.typed.schema.grammar import DefinitionParser
-from quorate.sql.typed.schema.model import IndexDefinition, IndexPart
-from quorate.sql.typed.schema.texts import mentioned, noted
-from quorate.sql.typed.syntax import literal, unsupported
+from quorate.sqlbase.core import DEFERS, EXCLUSION_PREFIX, TERMS_PREFIX, SchemaEntry, Tokens, folded, quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import literal, unsupported
+from quorate.sqlbase.syntax.relations import Relation, TermIndex, TypedColumn
+from quorate.sqlbase.syntax.schema_model import IndexDefinition, IndexPart
+from quorate.sqlbase.syntax.schema_texts import mentioned, noted
+from quorate.sqlbase.values import BOOL, DYNAMIC, UNKNOWN, library, sql_error
 
 NULLS_PREFIX: Final = "quorate_nulls_"
 HELPER: Final = re.compile(r"quorate_(?:nulls|guard|(?:terms|exclude|bounds)_[^_]+)_(.*)", re.DOTALL)

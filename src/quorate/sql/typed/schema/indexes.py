@@ -5,20 +5,20 @@ from collections.abc import Container
 import apsw
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import TERMS_PREFIX, SchemaEntry, Tokens, folded, quoted
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.typed.routines.fragments import Fragment
-from quorate.sql.typed.routines.model import unstorable_call
 from quorate.sql.typed.schema.columns import relation_of
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.errors import error_for, violation
 from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.index_texts import HELPER, index_statements, names_in
-from quorate.sql.typed.schema.model import IndexDefinition
 from quorate.sql.typed.schema.resolution import column_in, require_immutable
-from quorate.sql.typed.schema.texts import chosen_name, with_note
-from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sql.typed.term_lookups import without_lookups
+from quorate.sqlbase.core import TERMS_PREFIX, SchemaEntry, Tokens, folded, quoted
+from quorate.sqlbase.syntax.reader import Reader, unsupported
+from quorate.sqlbase.syntax.routine_model import unstorable_call
+from quorate.sqlbase.syntax.schema_model import IndexDefinition
+from quorate.sqlbase.syntax.schema_texts import chosen_name, with_note
+from quorate.sqlbase.values import sql_error
 
 
 def create_index(editor: Editor, parser: DefinitionParser, *, is_unique: bool = False) -> None:

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from quorate.base.sqlcore import Tokens
+from quorate.sqlbase.core import Tokens
 
 TYPES_OF_FORMAT_3: Final = ("citext", "hstore", "jsonpath", "record")
 # How their names begin after `pg_`.

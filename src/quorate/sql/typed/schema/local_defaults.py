@@ -5,14 +5,14 @@ import sqlite3
 from functools import lru_cache
 from typing import Final
 
-from quorate.base.sqlcore import Tokens, folded
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.local_times import ZONE, in_zone, with_literals_in
 from quorate.sql.typed.own_functions import foreign_calls, with_own_functions
-from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.schema.columns import typed_column
-from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.stored_views import zone_of_literals
+from quorate.sqlbase.core import Tokens, folded
+from quorate.sqlbase.syntax.relations import Relation
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, TableDefinition
 
 # An instant in quotes, with its offset. It is the same in whichever zone it is read.
 _HAS_OFFSET: Final = re.compile(r":\d\d(?:\.\d+)? ?(?:[-+]\d\d?(?::?\d\d)?|z|utc)'\Z").search

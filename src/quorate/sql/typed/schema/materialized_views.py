@@ -10,18 +10,18 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import folded, formats, quoted
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.concurrent.options import READ_COMMITTED
-from quorate.sql.typed.routines.model import ROW_EVENTS
 from quorate.sql.typed.routines.state import VIEW_GUARD
 from quorate.sql.typed.schema import tables, views
 from quorate.sql.typed.schema.alterations import Alteration
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.grammar import DefinitionParser
-from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
-from quorate.sql.typed.schema.texts import QUERY_PREFIX, with_note
 from quorate.sql.typed.table_locks import lock_out_writers
+from quorate.sqlbase.core import folded, formats, quoted
+from quorate.sqlbase.syntax.routine_model import ROW_EVENTS
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, TableDefinition
+from quorate.sqlbase.syntax.schema_texts import QUERY_PREFIX, with_note
+from quorate.sqlbase.values import sql_error
 
 
 def find_materialized(editor: Editor, name: str) -> TableDefinition:

@@ -7,24 +7,31 @@ from collections.abc import Iterator
 
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import SchemaEntry, Tokens, quoted
-from quorate.base.sqlvalues import flattened, needs_postgresql, read_literal, sql_error
-from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_expression
-from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.routines.function_definitions import drop_functions
 from quorate.sql.typed.schema.alterations import Alteration
 from quorate.sql.typed.schema.conversions import change_type, convert
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.indexes import relabel_index
-from quorate.sql.typed.schema.model import EXTENSIONS, ColumnDefinition, NamedDefinition
 from quorate.sql.typed.schema.resolution import collation_named
 from quorate.sql.typed.schema.stored import read_view
-from quorate.sql.typed.schema.texts import INTERNAL, QUERY_PREFIX, noted, type_places, with_note, with_words_replaced
 from quorate.sql.typed.schema.views import drop_views, recompile, refuse_dependent, users_of
-from quorate.sql.typed.syntax import TYPE_NAMES, literal, unsupported
 from quorate.sql.typed.volatility import nodes_of_source
+from quorate.sqlbase.core import SchemaEntry, Tokens, quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import TYPE_NAMES, literal, unsupported
+from quorate.sqlbase.syntax.relations import Relation
+from quorate.sqlbase.syntax.schema_model import EXTENSIONS, ColumnDefinition, NamedDefinition
+from quorate.sqlbase.syntax.schema_texts import (
+    INTERNAL,
+    QUERY_PREFIX,
+    noted,
+    type_places,
+    with_note,
+    with_words_replaced,
+)
+from quorate.sqlbase.values import flattened, needs_postgresql, read_literal, sql_error
 
 
 def _view(kind: str, name: str) -> str:

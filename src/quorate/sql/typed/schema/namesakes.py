@@ -3,15 +3,15 @@
 from collections.abc import Iterator
 from typing import Final
 
-from quorate.base.sqlcore import folded
 from quorate.sql.typed.long_names import is_defined
 from quorate.sql.typed.loose_names import misspelled
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import DefinitionSite, Editor
-from quorate.sql.typed.schema.texts import shortened
 from quorate.sql.typed.sequences import TABLE, all_sequences
-from quorate.sql.typed.syntax import Reader, require_spelling, unsupported
 from quorate.sql.typed.system.layouts import system_tables
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax.reader import Reader, require_spelling, unsupported
+from quorate.sqlbase.syntax.schema_texts import shortened
 
 _RELATIONS: Final = ("table", "unlogged table", "view", "materialized view", "index", "unique index")
 

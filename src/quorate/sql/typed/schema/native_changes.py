@@ -11,14 +11,14 @@ from typing import Final
 
 import apsw
 
-from quorate.base.sqlcore import SchemaEntry, SchemaListing, folded, quoted
-from quorate.base.sqlvalues import library
 from quorate.sql.concurrent.own_sequences import IDS, SequenceName
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import Editor, current_notes
 from quorate.sql.typed.schema.index_texts import names_in
 from quorate.sql.typed.schema.recreation import create_entry
-from quorate.sql.typed.syntax import unsupported
+from quorate.sqlbase.core import SchemaEntry, SchemaListing, folded, quoted
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.values import library
 
 _LEGACY: Final = apsw.SQLITE_DBCONFIG_LEGACY_ALTER_TABLE
 

@@ -8,14 +8,14 @@ from collections.abc import Iterator
 from itertools import product
 from typing import NamedTuple
 
-from quorate.base.sqlcore import quoted
-from quorate.sql.typed import nodes
-from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.identities import ids_name
-from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
-from quorate.sql.typed.syntax import Reader, unsupported
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.core import quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.syntax.reader import Reader, unsupported
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, TableDefinition
+from quorate.sqlbase.syntax.tree_search import walk
 
 
 class _SequenceCall(NamedTuple):

@@ -11,10 +11,10 @@ from typing import Literal, NamedTuple
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.local_times import in_zone, with_literals_in
 from quorate.sql.typed.own_functions import foreign_calls, with_own_functions
-from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.schema.columns import relation_of, typed_column
-from quorate.sql.typed.schema.model import IndexDefinition, TableDefinition
 from quorate.sql.typed.stored_views import handles_more_nulls, without_nulls, zone_of_literals
+from quorate.sqlbase.syntax.relations import Relation, TypedColumn
+from quorate.sqlbase.syntax.schema_model import IndexDefinition, TableDefinition
 
 
 class OutdatedText(NamedTuple):

@@ -8,8 +8,8 @@ of functions that every release with SQL format 2 has.
 import re
 from typing import Final
 
-from quorate.sql.typed.relations import StoredForm
-from quorate.sql.typed.schema.model import ColumnDefinition
+from quorate.sqlbase.syntax.relations import StoredForm
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition
 
 ALCHEMY_DECIMAL: Final = re.compile(r"(?:NUMERIC|DECIMAL)(?:\(\d++(?:, (?P<scale>\d++))?\))?")
 ALCHEMY_DEFAULT_SCALE: Final = 10

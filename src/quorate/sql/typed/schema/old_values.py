@@ -13,9 +13,9 @@ from decimal import Decimal
 from typing import Any, Final
 from uuid import UUID
 
-from quorate.base.sqlvalues import form_of
-from quorate.sql.typed.schema.model import ColumnDefinition
 from quorate.sql.typed.schema.old_forms import ALCHEMY_DECIMAL, ALCHEMY_DEFAULT_SCALE
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition
+from quorate.sqlbase.values import form_of
 
 _HALF_EVEN: Final = decimal.Context(prec=decimal.MAX_PREC, rounding=decimal.ROUND_HALF_EVEN)
 

@@ -9,9 +9,9 @@ from typing import Final, TypeAlias
 
 import apsw
 
-from quorate.base.sqlcore import SchemaEntry, folded, quoted
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.stored import read_table
+from quorate.sqlbase.core import SchemaEntry, folded, quoted
 
 SchemaEdits: TypeAlias = Mapping[SchemaEntry, SchemaEntry]
 """Entries of a schema, each with the one that replaces it."""

@@ -5,24 +5,24 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import Tokens, folded, messages, quoted
-from quorate.base.sqlvalues import DYNAMIC, EXTENSION_TYPES, TEXT, sql_error
-from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.loose_names import keyword_refusal
-from quorate.sql.typed.parser import Parser
-from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.schema.class_constants import with_printed_classes
 from quorate.sql.typed.schema.columns import INTEGER_BITS, OF_SQLITE, laid_out, relation_of, type_check, typed_column
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.index_texts import condition_sql
 from quorate.sql.typed.schema.later_forms import TYPES_OF_FORMAT_3
 from quorate.sql.typed.schema.local_defaults import converts_time, reads_local_time
-from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinition, TableDefinition
-from quorate.sql.typed.schema.texts import chosen_name, mentioned
-from quorate.sql.typed.syntax import literal, missing_type, unsupported
 from quorate.sql.typed.terms import known_collation
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.core import Tokens, folded, messages, quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.syntax.reader import literal, missing_type, unsupported
+from quorate.sqlbase.syntax.relations import Relation
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, ConstraintDefinition, TableDefinition
+from quorate.sqlbase.syntax.schema_texts import chosen_name, mentioned
+from quorate.sqlbase.syntax.tree_search import walk
+from quorate.sqlbase.values import DYNAMIC, EXTENSION_TYPES, TEXT, sql_error
 
 _CLOCKS: Final = ("date", "time", "datetime", "strftime", "julianday", "unixepoch")
 _VOLATILE: Final = re.compile(

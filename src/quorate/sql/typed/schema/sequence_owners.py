@@ -12,8 +12,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import SchemaEntry, Tokens, folded, quoted
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.concurrent.own_sequences import SequenceName
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.editor import DefinitionSite, Editor
@@ -26,10 +24,8 @@ from quorate.sql.typed.schema.identities import (
     sequence_of,
     tables_with_ids,
 )
-from quorate.sql.typed.schema.model import ColumnDefinition, NamedDefinition, TableDefinition
 from quorate.sql.typed.schema.resolution import column_in, with_column, with_compiled_values
 from quorate.sql.typed.schema.stored import read_view
-from quorate.sql.typed.schema.texts import INTERNAL, note_after, noted, shortened, with_note, with_words_replaced
 from quorate.sql.typed.schema.views import recompile
 from quorate.sql.typed.sequences import (
     DEFINITION,
@@ -42,7 +38,11 @@ from quorate.sql.typed.sequences import (
     define_sequence,
     key_of_sequence,
 )
-from quorate.sql.typed.syntax import Reader, literal, unsupported
+from quorate.sqlbase.core import SchemaEntry, Tokens, folded, quoted
+from quorate.sqlbase.syntax.reader import Reader, literal, unsupported
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, NamedDefinition, TableDefinition
+from quorate.sqlbase.syntax.schema_texts import INTERNAL, note_after, noted, shortened, with_note, with_words_replaced
+from quorate.sqlbase.values import sql_error
 
 _KIND: Final = "sequence_owner"
 _CALLS: Final = tuple(f"{name} ({rest}" for name in ("nextval", "currval") for rest in (" cast (", " (", ""))

@@ -2,14 +2,12 @@
 
 from msgspec.structs import replace
 
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.typed.last_values import LastValues
 from quorate.sql.typed.schema import views
 from quorate.sql.typed.schema.alterations import Alteration
 from quorate.sql.typed.schema.class_renames import follow_rename
 from quorate.sql.typed.schema.editor import DefinitionSite, Editor
 from quorate.sql.typed.schema.identities import TemporaryStore, rowid_column, table_of_ids
-from quorate.sql.typed.schema.model import ColumnDefinition
 from quorate.sql.typed.schema.sequence_owners import (
     nextval_places,
     run_sequence_definition,
@@ -18,9 +16,11 @@ from quorate.sql.typed.schema.sequence_owners import (
 )
 from quorate.sql.typed.schema.stored import read_view
 from quorate.sql.typed.schema.tables import separate_ids
-from quorate.sql.typed.schema.texts import chosen_name
 from quorate.sql.typed.sequences import all_sequences
-from quorate.sql.typed.syntax import Reader, unsupported
+from quorate.sqlbase.syntax.reader import Reader, unsupported
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition
+from quorate.sqlbase.syntax.schema_texts import chosen_name
+from quorate.sqlbase.values import sql_error
 
 
 def run_for_sequence(site: DefinitionSite, text: str, last_values: LastValues) -> None:

@@ -5,9 +5,9 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import Tokens, folded, quoted
 from quorate.sql.typed.schema.columns import FITS, type_check
-from quorate.sql.typed.schema.model import (
+from quorate.sqlbase.core import Tokens, folded, quoted
+from quorate.sqlbase.syntax.schema_model import (
     ColumnDefinition,
     ConstraintDefinition,
     IndexDefinition,
@@ -16,7 +16,7 @@ from quorate.sql.typed.schema.model import (
     TableDefinition,
     listed,
 )
-from quorate.sql.typed.schema.texts import chosen_name, mentioned, name_place, note_after, noted, renamed
+from quorate.sqlbase.syntax.schema_texts import chosen_name, mentioned, name_place, note_after, noted, renamed
 
 _OF_TABLE: Final = ("constraint", "primary", "unique", "check", "foreign")
 _OF_COLUMN: Final = (*_OF_TABLE, "references", "not", "null", "default", "collate", "generated", "as")

@@ -9,11 +9,11 @@ import sqlite3
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from quorate.base.sqlcore import TYPED_SOURCE, SchemaEntry, Tokens, folded
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.operands import ASCII, Value
-from quorate.sql.typed.relations import Relation, StoredKey
-from quorate.sql.typed.schema.model import IndexDefinition
+from quorate.sqlbase.core import TYPED_SOURCE, SchemaEntry, Tokens, folded
+from quorate.sqlbase.syntax.relations import Relation, StoredKey
+from quorate.sqlbase.syntax.schema_model import IndexDefinition
 
 # They were left to SQLite, whose results have no type.
 _FORMER_NAMESAKES: Final = frozenset(("atanh", "sinh", "cosh", "unistr", "json"))

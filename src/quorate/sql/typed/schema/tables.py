@@ -5,8 +5,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import folded, quoted
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.typed.changes import refuse_internal_table
 from quorate.sql.typed.routines.trigger_definitions import refuse_pending_events
 from quorate.sql.typed.schema import identities
@@ -16,14 +14,16 @@ from quorate.sql.typed.schema.enum_origins import enum_types_of
 from quorate.sql.typed.schema.errors import violation
 from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.indexes import add_index, drop_index, helpers_of
-from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinition, TableDefinition, listed
 from quorate.sql.typed.schema.native_changes import set_aside
 from quorate.sql.typed.schema.resolution import with_column, with_compiled_values, with_constraint, with_resolved_type
 from quorate.sql.typed.schema.sequence_owners import drop_owned, owned_sequences
 from quorate.sql.typed.schema.stored import table_text
 from quorate.sql.typed.schema.views import check_new_query, compiled_query, drop_users, refuse_dependent, running_text
 from quorate.sql.typed.sequences import all_sequences
-from quorate.sql.typed.syntax import unsupported
+from quorate.sqlbase.core import folded, quoted
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, ConstraintDefinition, TableDefinition, listed
+from quorate.sqlbase.values import sql_error
 
 _OLD: Final = "quorate_old_rows"
 

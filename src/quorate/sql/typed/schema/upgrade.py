@@ -7,20 +7,20 @@ from typing import Any, Final
 import apsw
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import Schema, folded, formats, messages, quoted, without_literals
-from quorate.base.sqlvalues import DYNAMIC, SqlType, sql_error
 from quorate.sql.typed.compiler import compile_expression
-from quorate.sql.typed.relations import Relation
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.columns import INTEGER_BITS, OF_SQLITE, laid_out, typed_column
 from quorate.sql.typed.schema.conversions import convert, keeps_form, untyped_user, with_typed_expressions
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.errors import translated
-from quorate.sql.typed.schema.model import ColumnDefinition, TableDefinition
 from quorate.sql.typed.schema.old_forms import JSONB_FORM
 from quorate.sql.typed.schema.resolution import with_column, with_resolved_type
 from quorate.sql.typed.schema.upgrade_checks import check_conversion
-from quorate.sql.typed.syntax import Reader, literal
+from quorate.sqlbase.core import Schema, folded, formats, messages, quoted, without_literals
+from quorate.sqlbase.syntax.reader import Reader, literal
+from quorate.sqlbase.syntax.relations import Relation
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, TableDefinition
+from quorate.sqlbase.values import DYNAMIC, SqlType, sql_error
 
 _NOW: Final = re.compile(
     r"\(*(?:current_(?:timestamp|date|time)|strftime\('%Y-%m-%d %H:%M:%f', 'now'\))\)*", re.IGNORECASE

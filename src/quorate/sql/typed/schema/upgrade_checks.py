@@ -9,16 +9,16 @@ from decimal import Decimal
 from functools import partial
 from typing import Any
 
-from quorate.base.sqlcore import folded, quoted
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.schema.columns import relation_of, typed_column
 from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.index_texts import condition_sql
-from quorate.sql.typed.schema.model import ColumnDefinition, IndexDefinition, IndexPart, TableDefinition
 from quorate.sql.typed.schema.old_values import is_same_value
 from quorate.sql.typed.schema.resolution import column_in
-from quorate.sql.typed.schema.texts import columns_of
+from quorate.sqlbase.core import folded, quoted
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, IndexDefinition, IndexPart, TableDefinition
+from quorate.sqlbase.syntax.schema_texts import columns_of
+from quorate.sqlbase.values import sql_error
 
 
 def row_key(table: TableDefinition) -> list[str]:

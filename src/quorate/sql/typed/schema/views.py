@@ -9,9 +9,6 @@ from typing import Final, TypeVar
 import apsw
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import TYPED_SOURCE, SchemaEntry, Tokens, folded, quoted
-from quorate.base.sqlvalues import TEXT, UNKNOWN, labels_of, sql_error
-from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import Compiled, compile_statement, compile_tree
 from quorate.sql.typed.local_times import in_zone, with_literals_in
 from quorate.sql.typed.loose_names import loose_names_of, refuse_loose_names
@@ -26,12 +23,9 @@ from quorate.sql.typed.old_views import (
 )
 from quorate.sql.typed.operands import ASCII, BYTEWISE
 from quorate.sql.typed.own_functions import foreign_calls, with_own_functions
-from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.prepared import NeedsEngineError, TypedSchema
 from quorate.sql.typed.queries import compile_query
-from quorate.sql.typed.relations import Relation, TypedColumn
 from quorate.sql.typed.routines.fragments import Fragment
-from quorate.sql.typed.routines.model import unstorable_call
 from quorate.sql.typed.routines.variables import as_announced
 from quorate.sql.typed.schema.class_constants import with_printed_classes
 from quorate.sql.typed.schema.column_lists import with_column_lists
@@ -40,9 +34,7 @@ from quorate.sql.typed.schema.editor import Editor
 from quorate.sql.typed.schema.grammar import DefinitionParser
 from quorate.sql.typed.schema.index_texts import HELPER
 from quorate.sql.typed.schema.indexes import drop_index
-from quorate.sql.typed.schema.model import DECLARED_C, ColumnDefinition, StoredColumn, TableDefinition, listed
 from quorate.sql.typed.schema.stored import read_view
-from quorate.sql.typed.schema.texts import INTERNAL, QUERY_PREFIX, mentioned, noted, renamed, with_note
 from quorate.sql.typed.scopes import Unit
 from quorate.sql.typed.stored_views import (
     EarlierTables,
@@ -51,10 +43,18 @@ from quorate.sql.typed.stored_views import (
     refuse_captured_names,
     zone_of_literals,
 )
-from quorate.sql.typed.syntax import literal, unsupported
 from quorate.sql.typed.system.values import storable_type
 from quorate.sql.typed.terms import compile_term
 from quorate.sql.typed.volatility import nodes_of_source
+from quorate.sqlbase.core import TYPED_SOURCE, SchemaEntry, Tokens, folded, quoted
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.syntax.reader import literal, unsupported
+from quorate.sqlbase.syntax.relations import Relation, TypedColumn
+from quorate.sqlbase.syntax.routine_model import unstorable_call
+from quorate.sqlbase.syntax.schema_model import DECLARED_C, ColumnDefinition, StoredColumn, TableDefinition, listed
+from quorate.sqlbase.syntax.schema_texts import INTERNAL, QUERY_PREFIX, mentioned, noted, renamed, with_note
+from quorate.sqlbase.values import TEXT, UNKNOWN, labels_of, sql_error
 
 T = TypeVar("T")
 

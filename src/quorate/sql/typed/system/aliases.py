@@ -6,15 +6,15 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import FORMS, SqlType, alias_form, dumped, mapped, quote_ident, read_literal, sql_error
 from quorate.sql.typed.long_names import is_defined
-from quorate.sql.typed.schema.texts import shortened
-from quorate.sql.typed.syntax import TYPE_NAMES, Reader
 from quorate.sql.typed.system.objects import NAMESPACES, PUBLIC, TEMPORARY
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, catalog_function
 from quorate.sql.typed.system.type_names import modifiers_of, type_text
 from quorate.sql.typed.type_oids import PG_TYPES
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax.reader import TYPE_NAMES, Reader
+from quorate.sqlbase.syntax.schema_texts import shortened
+from quorate.sqlbase.values import FORMS, SqlType, alias_form, dumped, mapped, quote_ident, read_literal, sql_error
 
 _PART: Final = r'\s*+(?:"((?:[^"]|"")++)"|([^\s."][^\s.]*+))\s*+'
 _SEARCHED: Final = (TEMPORARY, PUBLIC, "pg_catalog")

@@ -5,13 +5,13 @@ from fnmatch import fnmatchcase
 from functools import cache
 from typing import Final
 
-from quorate.base.sqlvalues import EXTENSION_TYPES, SIGNATURES, SqlType, dumped
 from quorate.sql.typed.calls import OF_OTHER_ROWS, RANKINGS
 from quorate.sql.typed.facts import volatility_of
-from quorate.sql.typed.routines.model import SEARCH_TRIGGER
 from quorate.sql.typed.system.database_rows import CODEC_OIDS
 from quorate.sql.typed.system.objects import LANGUAGES, NAMESPACES, PUBLIC, Row
 from quorate.sql.typed.type_oids import OidKind, assigned_oids, numbers_of
+from quorate.sqlbase.syntax.routine_model import SEARCH_TRIGGER
+from quorate.sqlbase.values import EXTENSION_TYPES, SIGNATURES, SqlType, dumped
 
 # These are lists of names with wildcards. In PostgreSQL, the first ones are syntax.
 _HIDDEN: Final = "current_catalog current_role user *subscript *array_slice json*_op pg_is_json array_of*"

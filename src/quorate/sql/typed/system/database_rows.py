@@ -7,16 +7,16 @@ from datetime import datetime, timedelta
 from functools import cache
 from typing import Final
 
-from quorate.base.sqlvalues import VECTOR_TYPES, alias_form, intervals
 from quorate.kernel import SECOND
 from quorate.kernel.errors import Denied, Refused
 from quorate.sql.databases.store import list_names
 from quorate.sql.typed.known_settings import KNOWN_SETTINGS, amount_of
-from quorate.sql.typed.schema.model import EXTENSIONS
 from quorate.sql.typed.system.objects import COLLATIONS, DEFAULT_COLLATION, NAMESPACES, OWNER_OID, PUBLIC, Row
 from quorate.sql.typed.system.relation_rows import comment_row, storage_of
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, database_rows
 from quorate.sql.typed.type_oids import PG_TYPES, OidKind, PgType, assigned_oids
+from quorate.sqlbase.syntax.schema_model import EXTENSIONS
+from quorate.sqlbase.values import VECTOR_TYPES, alias_form, intervals
 
 # The version in PostgreSQL 15, and the comment.
 _EXTENSIONS: Final = {

@@ -7,17 +7,17 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
-from quorate.base.sqlvalues import TEXT, labels_of, quote_ident
-from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_expression
 from quorate.sql.typed.local_times import with_literals_in
-from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.schema.columns import relation_of
-from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinition, IndexDefinition, IndexPart
 from quorate.sql.typed.stored_views import zone_of_literals
-from quorate.sql.typed.syntax import literal
 from quorate.sql.typed.system.expressions import expression_text
 from quorate.sql.typed.system.objects import PgRelation, SchemaObjects
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.syntax.reader import literal
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, ConstraintDefinition, IndexDefinition, IndexPart
+from quorate.sqlbase.values import TEXT, labels_of, quote_ident
 
 
 def _names(names: Iterable[str]) -> str:

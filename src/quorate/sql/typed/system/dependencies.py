@@ -3,12 +3,8 @@
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import EXTENSION_TYPES
 from quorate.sql.typed.routines.fragments import expression
-from quorate.sql.typed.schema.model import ColumnDefinition
 from quorate.sql.typed.schema.sequence_owners import sequence_users
-from quorate.sql.typed.schema.texts import mentioned, type_places
 from quorate.sql.typed.system.built_in_functions import built_in_functions
 from quorate.sql.typed.system.definitions import DefinitionTexts
 from quorate.sql.typed.system.layouts import system_tables
@@ -27,6 +23,10 @@ from quorate.sql.typed.system.objects import (
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, database_rows, relation_rows
 from quorate.sql.typed.system.view_trees import view_tree
 from quorate.sql.typed.type_oids import PG_TYPES
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition
+from quorate.sqlbase.syntax.schema_texts import mentioned, type_places
+from quorate.sqlbase.values import EXTENSION_TYPES
 
 _NORMAL, _AUTOMATIC, _INTERNAL, _MEMBER = "n", "a", "i", "e"
 

@@ -10,18 +10,18 @@ from decimal import Decimal
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from quorate.base.sqlvalues import BOOL, DYNAMIC, FORMS, TEXT, UNKNOWN, SqlType, labels_of, quote_ident, session_times
-from quorate.sql.typed import nodes
 from quorate.sql.typed.local_times import ZONE_OF_LITERALS, in_zone
 from quorate.sql.typed.namespaces import Source
 from quorate.sql.typed.operands import INTEGERS, common_name
-from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.queries import compile_query
-from quorate.sql.typed.relations import Relation, Relations
 from quorate.sql.typed.scopes import Scope, Unit
-from quorate.sql.typed.syntax import Reader, literal, unsupported
 from quorate.sql.typed.system.type_names import type_text
 from quorate.sql.typed.terms import compile_term
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.syntax.reader import Reader, literal, unsupported
+from quorate.sqlbase.syntax.relations import Relation, Relations
+from quorate.sqlbase.values import BOOL, DYNAMIC, FORMS, TEXT, UNKNOWN, SqlType, labels_of, quote_ident, session_times
 
 LINE: Final = "\0"
 """Stands for a new line until a text is complete, because those in literals must not be indented."""

@@ -2,18 +2,18 @@
 
 from functools import partial
 
-from quorate.base.sqlcore import quoted
-from quorate.base.sqlvalues import dumped, sql_error
 from quorate.sql.databases.store import store_of
 from quorate.sql.typed.schema.index_texts import HELPER
-from quorate.sql.typed.schema.model import IndexPart
-from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.system.aliases import is_hidden
 from quorate.sql.typed.system.definitions import DefinitionTexts
 from quorate.sql.typed.system.layouts import system_tables
 from quorate.sql.typed.system.objects import NAMESPACES, OWNER_OID, PUBLIC, TABLE, TEMPORARY, PgRelation
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, catalog_function
 from quorate.sql.typed.system.view_texts import view_text
+from quorate.sqlbase.core import quoted
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.schema_model import IndexPart
+from quorate.sqlbase.values import dumped, sql_error
 
 
 @catalog_function("pg_table_is_visible")

@@ -4,9 +4,9 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
-from quorate.base.sqlvalues import FORMS, TEXT, SqlType
 from quorate.sql.typed.operands import ASCII
-from quorate.sql.typed.relations import Relation, TypedColumn
+from quorate.sqlbase.syntax.relations import Relation, TypedColumn
+from quorate.sqlbase.values import FORMS, TEXT, SqlType
 
 SYSTEM_SCHEMAS: Final = ("pg_catalog", "information_schema")
 

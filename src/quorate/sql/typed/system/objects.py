@@ -7,24 +7,24 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import folded, quoted
-from quorate.base.sqlvalues import DYNAMIC, TEXT, SqlType, quote_ident
-from quorate.sql.typed.relations import Relation
-from quorate.sql.typed.routines.model import FunctionDefinition, TriggerDefinition
 from quorate.sql.typed.schema.catalog import Catalog
 from quorate.sql.typed.schema.identities import rowid_column, sequence_of
-from quorate.sql.typed.schema.model import (
+from quorate.sql.typed.sequences import Run, SequenceRow, new_sequence
+from quorate.sql.typed.system.layouts import system_tables
+from quorate.sql.typed.type_oids import PG_TYPES, OidKind, TypeNumbers, assigned_oids, enum_types, numbers_of
+from quorate.sqlbase.core import folded, quoted
+from quorate.sqlbase.syntax.reader import Reader
+from quorate.sqlbase.syntax.relations import Relation
+from quorate.sqlbase.syntax.routine_model import FunctionDefinition, TriggerDefinition
+from quorate.sqlbase.syntax.schema_model import (
     ColumnDefinition,
     ConstraintDefinition,
     IndexDefinition,
     IndexPart,
     TableDefinition,
 )
-from quorate.sql.typed.schema.texts import chosen_name
-from quorate.sql.typed.sequences import Run, SequenceRow, new_sequence
-from quorate.sql.typed.syntax import Reader
-from quorate.sql.typed.system.layouts import system_tables
-from quorate.sql.typed.type_oids import PG_TYPES, OidKind, TypeNumbers, assigned_oids, enum_types, numbers_of
+from quorate.sqlbase.syntax.schema_texts import chosen_name
+from quorate.sqlbase.values import DYNAMIC, TEXT, SqlType, quote_ident
 
 Row: TypeAlias = dict[str, Any]
 """See `CatalogSource.rows`."""

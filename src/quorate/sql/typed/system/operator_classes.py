@@ -4,10 +4,10 @@ from collections.abc import Iterator
 from functools import lru_cache
 from typing import Final
 
-from quorate.sql.typed.schema.model import ColumnDefinition, IndexPart
 from quorate.sql.typed.system.objects import Row, SchemaObjects
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, database_rows
 from quorate.sql.typed.type_oids import PG_TYPES, OidKind, assigned_oids
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, IndexPart
 
 METHODS: Final = {
     "heap": 2,

@@ -2,11 +2,11 @@
 
 from typing import Final
 
-from quorate.base.sqlvalues import sql_error
 from quorate.kernel.errors import Denied
-from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.system.objects import OWNER_OID, PUBLIC, TEMPORARY
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, catalog_function
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.values import sql_error
 
 _OF_READERS: Final = frozenset(("select", "usage", "connect", "execute"))
 _OF_WRITERS: Final = frozenset(

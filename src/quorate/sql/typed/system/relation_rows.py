@@ -4,10 +4,7 @@ from collections.abc import Iterator
 from functools import cache, partial
 from typing import Final
 
-from quorate.base.sqlcore import folded, quoted
-from quorate.base.sqlvalues import BOOL, INT8, alias_form, dumped
 from quorate.sql.typed import sequences
-from quorate.sql.typed.schema.model import ColumnDefinition, IndexPart
 from quorate.sql.typed.schema.sequence_owners import stored_cache_count
 from quorate.sql.typed.system.definitions import DefinitionTexts, expression_cell, index_columns
 from quorate.sql.typed.system.layouts import system_tables
@@ -27,6 +24,9 @@ from quorate.sql.typed.system.operator_classes import METHODS, operator_class_oi
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, relation_rows
 from quorate.sql.typed.system.view_texts import view_text
 from quorate.sql.typed.type_oids import PG_TYPES
+from quorate.sqlbase.core import folded, quoted
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, IndexPart
+from quorate.sqlbase.values import BOOL, INT8, alias_form, dumped
 
 _KINDS: Final = {"primary key": "p", "unique": "u", "foreign key": "f", "check": "c", "exclude": "x", "trigger": "t"}
 _ACTIONS: Final = {"no action": "a", "restrict": "r", "cascade": "c", "set null": "n", "set default": "d"}

@@ -6,19 +6,19 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import dumped, quote_ident
-from quorate.sql.typed.routines.model import ROW_EVENTS, FunctionDefinition, TriggerDefinition
 from quorate.sql.typed.routines.sources import option_lines, trigger_source
 from quorate.sql.typed.schema.columns import relation_of
-from quorate.sql.typed.schema.model import ColumnDefinition
-from quorate.sql.typed.syntax import literal
 from quorate.sql.typed.system.built_in_functions import built_in_functions
 from quorate.sql.typed.system.expressions import expression_text
 from quorate.sql.typed.system.objects import LANGUAGES, NAMESPACES, PUBLIC, PgRelation, Row, SchemaObjects
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, catalog_function, database_rows, relation_rows
 from quorate.sql.typed.system.standard_rows import full_name, standard_type
 from quorate.sql.typed.type_oids import PG_TYPES
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax.reader import literal
+from quorate.sqlbase.syntax.routine_model import ROW_EVENTS, FunctionDefinition, TriggerDefinition
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition
+from quorate.sqlbase.values import dumped, quote_ident
 
 _TYPE_BITS: Final = {"row": 1, "before": 2, "insert": 4, "delete": 8, "update": 16, "truncate": 32}
 

@@ -44,7 +44,7 @@ def database_rows(table: str) -> Callable[[F], F]:
 
 
 def catalog_function(*names: str) -> Callable[[F], F]:
-    """Register functions that `base/sqlvalues/catalog_types.py` declares. NULL as an argument gives NULL."""
+    """Register functions that `sqlbase/values/catalog_types.py` declares. NULL as an argument gives NULL."""
 
     def register(compute: F) -> F:
         _FUNCTIONS.update(dict.fromkeys(names, compute))

@@ -4,15 +4,15 @@ from collections.abc import Iterator
 from functools import cache, partial
 from typing import Final
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import SqlType
 from quorate.sql.typed.schema.columns import INTEGER_BITS
-from quorate.sql.typed.schema.model import ColumnDefinition, ConstraintDefinition
 from quorate.sql.typed.system.definitions import DefinitionTexts
 from quorate.sql.typed.system.objects import NAMESPACES, PUBLIC, TABLE, TEMPORARY, VIEW, PgRelation, Row, has_default
 from quorate.sql.typed.system.snapshot import CatalogSnapshot, database_rows, relation_rows
 from quorate.sql.typed.system.view_texts import view_text
 from quorate.sql.typed.type_oids import PG_TYPES
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax.schema_model import ColumnDefinition, ConstraintDefinition
+from quorate.sqlbase.values import SqlType
 
 _BITS: Final = INTEGER_BITS | {"float4": 24, "float8": 53}
 _CHARACTER_BYTES_MAX: Final = 4

@@ -2,8 +2,8 @@
 
 from typing import Final
 
-from quorate.base.sqlvalues import SqlType, quote_ident
 from quorate.sql.typed.type_oids import PG_TYPES
+from quorate.sqlbase.values import SqlType, quote_ident
 
 _HEADER_BYTES: Final = 4
 

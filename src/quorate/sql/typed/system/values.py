@@ -3,12 +3,12 @@
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from quorate.base.sqlvalues import ALIAS_TYPES, DYNAMIC, INT4, INT8, TEXT, VECTOR_TYPES, SqlType, labels_of
-from quorate.sql.typed.nodes import ARRAY_START
 from quorate.sql.typed.operands import Value, coerced
-from quorate.sql.typed.relations import Relations, TypedColumn
-from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.type_oids import numbers_of_column
+from quorate.sqlbase.syntax.nodes import ARRAY_START
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.relations import Relations, TypedColumn
+from quorate.sqlbase.values import ALIAS_TYPES, DYNAMIC, INT4, INT8, TEXT, VECTOR_TYPES, SqlType, labels_of
 
 _FROM_ZERO: Final = (0,)
 """The modifiers of an array that was a vector, and therefore begins at 0. Its elements have no modifiers."""

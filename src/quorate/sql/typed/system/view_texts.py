@@ -6,21 +6,21 @@ from contextlib import suppress
 from itertools import chain, count
 from typing import Final
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import BOOL, TEXT, UNKNOWN, quote_ident
-from quorate.sql.typed import nodes
 from quorate.sql.typed.compiler import compile_statement
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.local_times import in_zone, with_literals_in
 from quorate.sql.typed.schema.catalog import Catalog
-from quorate.sql.typed.schema.model import TableDefinition
 from quorate.sql.typed.scopes import Output, Scope, Unit
 from quorate.sql.typed.stored_views import zone_of_literals
-from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sql.typed.system.expressions import LINE, Piece, Shape, TermPrinter, common_type, indented, with_lines
 from quorate.sql.typed.system.objects import PgRelation
 from quorate.sql.typed.system.view_trees import ViewTree, stored_text, view_tree
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.reader import Reader, unsupported
+from quorate.sqlbase.syntax.schema_model import TableDefinition
+from quorate.sqlbase.syntax.tree_search import walk
+from quorate.sqlbase.values import BOOL, TEXT, UNKNOWN, quote_ident
 
 _BOUND_TO_QUERY: Final = (nodes.Reference, nodes.FunctionCall, nodes.Subquery, nodes.Quantified)
 _INDENT: Final = 8

@@ -4,19 +4,19 @@ import sqlite3
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
-from quorate.base.sqlcore import folded
-from quorate.sql.typed import nodes
 from quorate.sql.typed.facts import Role
 from quorate.sql.typed.local_times import in_zone
-from quorate.sql.typed.parser import Parser
 from quorate.sql.typed.queries import compile_query
 from quorate.sql.typed.schema.catalog import Catalog
-from quorate.sql.typed.schema.model import TableDefinition
-from quorate.sql.typed.schema.texts import QUERY_PREFIX
 from quorate.sql.typed.scopes import Output, Scope, Unit
 from quorate.sql.typed.stored_views import EarlierTables
 from quorate.sql.typed.terms import compile_term
-from quorate.sql.typed.tree_search import walk
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax import nodes
+from quorate.sqlbase.syntax.parser import Parser
+from quorate.sqlbase.syntax.schema_model import TableDefinition
+from quorate.sqlbase.syntax.schema_texts import QUERY_PREFIX
+from quorate.sqlbase.syntax.tree_search import walk
 
 
 class ViewTree(NamedTuple):

@@ -10,8 +10,8 @@ from typing import Any, Final, Protocol
 
 import apsw
 
-from quorate.sql.typed.relations import TypedColumn
 from quorate.sql.typed.system.layouts import system_tables
+from quorate.sqlbase.syntax.relations import TypedColumn
 
 _COLUMN_COUNT: Final = 48
 _SCAN_ROW_COUNT: Final = 3_000

@@ -7,8 +7,8 @@ depend on the SQL that follows from that, so these rules change only what a clie
 from collections.abc import Sequence
 from typing import Final
 
-from quorate.base.sqlvalues import TEXT, UNKNOWN, Signature, SqlType
 from quorate.sql.typed.operands import Value
+from quorate.sqlbase.values import TEXT, UNKNOWN, Signature, SqlType
 
 _VARCHAR: Final = SqlType("varchar")
 _NAMES: Final = (

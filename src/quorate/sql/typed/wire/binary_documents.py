@@ -3,8 +3,8 @@
 import struct
 from typing import Any, Final
 
-from quorate.base.sqlvalues import FORMS, hstores, search_queries, search_vectors
 from quorate.sql.typed.wire.fields import WireReader, packed_fields, utf8
+from quorate.sqlbase.values import FORMS, hstores, search_queries, search_vectors
 
 _WEIGHT_SHIFT: Final = 14
 _OPERAND: Final = 1

@@ -9,10 +9,10 @@ from decimal import Decimal
 from functools import partial
 from typing import Any, Final, NamedTuple
 
-from quorate.base.sqlvalues import FORMS, SqlType, flattened, form_of, intervals, same, shape_of, sql_error
-from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.wire import binary_documents as documents
 from quorate.sql.typed.wire.fields import WireReader, packed_fields, utf8
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.values import FORMS, SqlType, flattened, form_of, intervals, same, shape_of, sql_error
 
 _INVALID: Final = "22P03"
 _EPOCH: Final = datetime(2000, 1, 1)  # noqa: DTZ001  (forms have no zone)

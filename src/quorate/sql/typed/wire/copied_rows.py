@@ -9,7 +9,7 @@ from typing import IO, Any, Final
 from msgspec import DecodeError
 from msgspec.msgpack import decode, encode
 
-from quorate.base.sqlvalues import sql_error
+from quorate.sqlbase.values import sql_error
 
 _MEMORY_BYTES: Final = 1 << 20
 

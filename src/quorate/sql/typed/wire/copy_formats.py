@@ -5,8 +5,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeAlias
 
-from quorate.base.sqlvalues import sql_error
 from quorate.sql.typed.wire.fields import packed_row
+from quorate.sqlbase.values import sql_error
 
 CopyFields: TypeAlias = list[bytes | None]
 

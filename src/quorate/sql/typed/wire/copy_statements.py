@@ -4,10 +4,10 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from quorate.base.sqlcore import folded
-from quorate.base.sqlvalues import FORMS, sql_error
-from quorate.sql.typed.syntax import Reader, unsupported
 from quorate.sql.typed.wire.copy_formats import BinaryFormat, CopyFormat, CopyLayout, CsvFormat, TextFormat
+from quorate.sqlbase.core import folded
+from quorate.sqlbase.syntax.reader import Reader, unsupported
+from quorate.sqlbase.values import FORMS, sql_error
 
 _OF_COLUMNS: Final = ("force_quote", "force_not_null", "force_null")
 _OF_BINARY: Final = ("format", "freeze", "encoding")

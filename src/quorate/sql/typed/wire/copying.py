@@ -10,18 +10,18 @@ from contextlib import closing, nullcontext
 from dataclasses import replace
 from typing import Final
 
-from quorate.base.sqlcore import folded, quoted
-from quorate.base.sqlvalues import form_of, sql_error
 from quorate.sql.databases.connection import Database
-from quorate.sql.typed.plain_statements import plain_statements
 from quorate.sql.typed.prepared import parse
-from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.transaction_commands import refuse_if_aborted
 from quorate.sql.typed.wire.copied_rows import CopiedRows
 from quorate.sql.typed.wire.copy_formats import CopyFields
 from quorate.sql.typed.wire.copy_statements import CopyStatement, parse_copy
 from quorate.sql.typed.wire.statements import NO_PARAMETERS, describe, run_stored
 from quorate.sql.typed.wire.values import WireColumn, row_reader, row_writer
+from quorate.sqlbase.core import folded, quoted
+from quorate.sqlbase.syntax.plain_statements import plain_statements
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.values import form_of, sql_error
 
 _AS_FORMS: Final = ("bool", "int2", "int4", "int8", "float4", "float8", "bytea", "text")
 """The INSERT takes the values of other types as text."""

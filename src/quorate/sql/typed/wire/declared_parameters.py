@@ -3,7 +3,7 @@
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from quorate.base.sqlvalues import DYNAMIC, UNKNOWN, SqlType, enum_collation, labels_of
+from quorate.sqlbase.values import DYNAMIC, UNKNOWN, SqlType, enum_collation, labels_of
 
 
 @dataclass(slots=True, unsafe_hash=True)

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Final
 
-from quorate.base.sqlvalues import sql_error
+from quorate.sqlbase.values import sql_error
 
 _NULL: Final = b"\xff\xff\xff\xff"
 

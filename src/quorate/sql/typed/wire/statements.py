@@ -5,17 +5,17 @@ from dataclasses import replace
 from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
-from quorate.base.sqlvalues import FORMS, TEXT, UNKNOWN, SqlType, are_labels, enum_collation, labels_of, sql_error
 from quorate.sql.concurrent.results import PART_COUNT
 from quorate.sql.databases.connection import Database
 from quorate.sql.typed.local_times import in_zone
 from quorate.sql.typed.prepared import Parsed, Prepared, TypedSchema, parse
-from quorate.sql.typed.relations import TypedColumn
-from quorate.sql.typed.syntax import unsupported
 from quorate.sql.typed.type_oids import PG_TYPES, enum_types, type_with_oid
 from quorate.sql.typed.wire.binary_values import OBJECT_TYPES
 from quorate.sql.typed.wire.declared_parameters import DeclaredType, StoredParameters
 from quorate.sql.typed.wire.values import WireColumn, text_column, wire_column
+from quorate.sqlbase.syntax.reader import unsupported
+from quorate.sqlbase.syntax.relations import TypedColumn
+from quorate.sqlbase.values import FORMS, TEXT, UNKNOWN, SqlType, are_labels, enum_collation, labels_of, sql_error
 
 _PARAMETER_COUNT_MAX: Final = 65_535
 _OPEN_OIDS: Final = (0, PG_TYPES["unknown"].oid)

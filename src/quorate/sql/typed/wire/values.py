@@ -4,7 +4,13 @@ from collections.abc import Callable, Sequence
 from functools import lru_cache, partial
 from typing import Any, NamedTuple
 
-from quorate.base.sqlvalues import (
+from quorate.sql.typed.schema.catalog import Catalog
+from quorate.sql.typed.system.objects import column_origin
+from quorate.sql.typed.type_oids import TypeNumbers, numbers_of, numbers_of_column
+from quorate.sql.typed.wire.binary_values import OBJECT_TYPES, binary_form, read_whole
+from quorate.sql.typed.wire.fields import utf8
+from quorate.sqlbase.syntax.relations import TypedColumn
+from quorate.sqlbase.values import (
     DYNAMIC,
     FORMS,
     TEXT,
@@ -16,12 +22,6 @@ from quorate.base.sqlvalues import (
     library,
     session_times,
 )
-from quorate.sql.typed.relations import TypedColumn
-from quorate.sql.typed.schema.catalog import Catalog
-from quorate.sql.typed.system.objects import column_origin
-from quorate.sql.typed.type_oids import TypeNumbers, numbers_of, numbers_of_column
-from quorate.sql.typed.wire.binary_values import OBJECT_TYPES, binary_form, read_whole
-from quorate.sql.typed.wire.fields import utf8
 
 
 class WireColumn(NamedTuple):

@@ -6,6 +6,7 @@ import sys
 from collections.abc import Callable
 from typing import Final
 
+from quorate.base.system.operating_system import peak_resident_bytes, resident_bytes
 from quorate.kernel import SECOND
 from quorate.node.doors.resp.commands.client import type_of
 from quorate.node.doors.resp.connection import Connection
@@ -13,7 +14,6 @@ from quorate.node.doors.resp.table import door_command
 from quorate.node.doors.resp.version import REDIS_VERSION
 from quorate.node.doors.resp.wire import DoorReply, Verbatim
 from quorate.node.store import maxmemory
-from quorate.operating_system import peak_resident_bytes, resident_bytes
 
 _GROUPS: Final = ("default", "all", "everything")
 

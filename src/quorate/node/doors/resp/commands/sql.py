@@ -88,7 +88,7 @@ def _sql(connection: Connection, args: list[bytes], *, right: bytes) -> DoorRepl
     in_multi=InMulti.REFUSE,
 )
 def _kill(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
-    from quorate.base.sqlcore import messages  # it loads SQLite
+    from quorate.sqlbase.core import messages  # it loads SQLite
 
     message = messages.encode(messages.Termination(args[2].decode(errors="replace")))
     return _sql(connection, [*args[:2], message], right=b"admin")
