@@ -67,7 +67,7 @@ LINE_COUNTS = {
     "services/workflows/interpreter.py": 1,
     "services/workflows/pulse.py": 1,
     "services/workflows/replay_check.py": 4,
-    "shutdown.py": 2,
+    "base/system/shutdown.py": 2,
     "sqlalchemy/handlers.py": 1,
     "sqlalchemy/ticket_handlers.py": 1,
     "sqlalchemy/ticket_outbox.py": 1,
@@ -199,7 +199,8 @@ def test_calls_that_only_linux_has_stay_in_their_module(files):
     with_calls = {name for name, found in files.items() if found.linux_lines}
 
     # The last one turns the sync of macOS into the simulated `fsync`.
-    assert with_calls == {"allocator.py", "operating_system.py", "tcp_liveness.py", "sim/foreign/pipe_calls.py"}
+    own = {f"base/system/{name}.py" for name in ("allocator", "operating_system", "tcp_liveness")}
+    assert with_calls == own | {"sim/foreign/pipe_calls.py"}
 
 
 def test_production_code_has_no_new_inspection_or_patch(files):

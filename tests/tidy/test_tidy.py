@@ -30,6 +30,7 @@ IMPORTED_BY_MODULE = (
         "lab.demo.run",
         "kernel.processes",
         "kernel.stored_names",
+        "races.cluster",
         "races.finder",
         "runtime.encryption",
         "server.problems",
@@ -229,7 +230,7 @@ def test_packages_are_imported_by_their_front_door() -> None:
         for node in statements(tree_of(path)):
             if isinstance(node, ast.ImportFrom) and node.module and node.module.startswith("quorate."):
                 parts = inner_parts(node.module.split(".")[1:])
-                depth = 2 if parts[0] in {"protocols", "doors", "lab"} else 1
+                depth = 2 if parts[0] in {"protocols", "doors", "lab", "sqlbase"} else 1
                 if parts[0] != own and len(parts) > depth and not ".".join(parts).startswith(IMPORTED_BY_MODULE):
                     found.append(f"{named(path)}:{node.lineno} {node.module}")
 

@@ -87,7 +87,7 @@ def test_a_world_does_not_know_what_it_runs(world: str) -> None:
     allowed = (
         "kernel",
         "base.env",
-        "operating_system",
+        "base.system.operating_system",
         "postgresql.programs",
         "postgresql.server",
         world.replace("/", "."),

@@ -1,1 +1,1 @@
-"""The log of the first release (commit cf03c0e), with the meaning that it had then. See docs/older/upgrading.md."""
+"""The log of the first release (commit cf03c0e), with the meaning that it had then. See docs/older/README.md."""
