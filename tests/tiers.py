@@ -71,7 +71,7 @@ TEST = Tier(
         "tests/contract/tickets/test_alchemy_tickets.py",
         "tests/contract/tickets/test_django_tickets.py",
         "tests/contract/tickets/faults/test_ticket_faults.py::test_a_producer_and_a_worker_die_",
-        "tests/contract/test_django.py::test_the_checks_of_the_backends_pass_in_parallel_and_leave_real_data_alone[quorate.django.postgresql]",
+        "tests/contract/test_django.py::test_the_checks_of_the_backends_pass_in_parallel_and_leave_real_data_alone",
         "tests/contract/test_worker_command.py",
         "tests/sim/services/test_tickets.py",
         "tests/unit/services/",

@@ -64,7 +64,7 @@ def _pem_source(path: str) -> Json:
     with suppress(OSError):  # the configuration may be printed for another machine
         if (plain := plain_pem(Path(path))) != Path(path).read_bytes().replace(b"\r\n", b"\n"):
             variable = f"QUORATE_ENVOY_PEM_{hash_key(path):X}"
-            os.environ[variable] = plain.decode()
+            os.environ[variable] = plain.decode(errors="replace")  # only a comment can have other bytes
             return {"environment_variable": variable}
     return {"filename": path}
 

@@ -147,7 +147,7 @@ def test_workers_of_the_last_release_double_no_task(site):
             site.shell(
                 "from shop import *\nfor number in range(20, 300): [write, plain][number % 2].enqueue(f'{number:03}')"
             )
-            wait_until(lambda: set(site.states()) == {"ended"})
+            wait_until(lambda: not site.states())  # each ticket goes when a sweep finds its receipt
 
     assert site.notes() == [f"{number:03}" for number in range(300)]
 

@@ -10,7 +10,6 @@ import quorate
 import quorate.sync
 from quorate import resilience
 from quorate.kernel import errors, parse_span
-from quorate.kernel.old_names import OLD_NAMES
 
 PACKAGES = ["", ".sync", ".api", ".client", ".services", ".services.workflows", ".resilience", ".sql"]
 # Numbers that are not spans. Names that end in `_s` or `_at` state their unit, and are not for applications.
@@ -22,8 +21,7 @@ REPORTED = {"patience", "elapsed", "retry_after", "Clock.sleep", "Policy.emit", 
 def exported():
     for package in PACKAGES:
         module = importlib.import_module("quorate" + package)
-        old = OLD_NAMES.get(module.__name__, ())
-        yield from (getattr(module, name) for name in module.__all__ if name not in old)
+        yield from (getattr(module, name) for name in module.__all__)
 
 
 def test_every_argument_that_takes_seconds_takes_the_other_forms():

@@ -182,7 +182,7 @@ def test_a_new_password_is_the_first_line_of_the_input_with_its_spaces(save):
 
 @pytest.mark.parametrize(
     "save",
-    [*SAVED.values(), lambda text: b"Zo\xeb\n" + text.encode()],
+    [*SAVED.values(), lambda text: b"Zo\xeb\r" + text.encode()],
     ids=[*SAVED, "comment in Latin-1"],
 )
 def test_certificates_and_keys_are_read_and_renewed(tmp_path, save, monkeypatch):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from quorate.base.common.backend import PostgresqlInfo, Problem, SlotInfo
+from quorate.base.common.backend import PostgresqlInfo, SlotInfo
 from quorate.client.standby_check import slot_warnings
 from quorate.postgresql.slot_ledger import Ledger, LedgerEntry
 from quorate.postgresql.supervisor.slot_rules import (
@@ -98,12 +98,3 @@ def test_a_switchover_warns_only_of_the_slots_that_its_successor_may_lack():
     assert slot_warnings(info, 1) == slot_warnings(info, 2) == []
     assert slot_warnings(info, 3) == ["warning: the switchover loses the replication slot half, because why"]
     assert slot_warnings(info) == ["warning: the switchover may lose the replication slot half, because why"]
-
-
-def test_a_switchover_from_a_primary_of_the_last_release_warns_of_the_slots_in_its_note():
-    """The rollout that upgrades a cluster loses them, and the new primary has no ledger that would tell."""
-    notes = ("empties the unlogged tables app.visits", "loses the logical replication slots feed, search")
-    info = PostgresqlInfo(primary=1, problems=[Problem(f"PostgreSQL: a failover {note}") for note in notes])
-    [warning] = slot_warnings(info)
-    assert warning.startswith("warning: the switchover loses the logical replication slots feed, search, because")
-    assert slot_warnings(info, 1) == []

@@ -16,7 +16,6 @@ import msgspec
 from quorate.base.payloads.marks import MARK, MARK_BYTES, SCALARS, dump, name_of, parse, tag_of
 from quorate.base.payloads.shapes import Shape, shape_of
 from quorate.kernel.errors import BadPayload
-from quorate.kernel.stored_names import current_path
 
 _ANY: Final = shape_of(Any)
 _TYPE_MARK: Final = b'[%b,"type",' % MARK_BYTES
@@ -99,6 +98,8 @@ class Reader:
 
     def _read_named(self, names: list[str], tree: Any, shape: Shape) -> Any:
         """Read a value as the first of its class and its bases that the annotation allows. Nothing is imported."""
+        from quorate.kernel.stored_names import current_path
+
         known = [(name_of(member.cls), member) for member in shape.members if member.cls and member.form != "any"]
         known += [(name_of(cls), shape_of(cls)) for member in shape.members for cls in member.subclasses()]
         for name in map(current_path, map(str, names)):
