@@ -120,7 +120,7 @@ CI = Tier(
         "tests/exhaustive/test_postgresql_scopes.py::test_random_runs_",
         "tests/releases/test_stored.py::test_all_data_of_the_fifth_release_",
         "tests/releases/test_documented.py",
-        "tests/releases/test_upgrade.py::test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills[f1fe693-",
+        "tests/releases/test_upgrade.py::test_a_cluster_is_upgraded_and_downgraded_under_load_and_kills",
         "tests/contract/journey/",
         "tests/contract/supervisor/test_power_cuts.py::test_no_other_file_system_",
         "tests/contract/supervisor/test_power_cuts.py::test_all_machines_",

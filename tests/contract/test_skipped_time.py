@@ -246,11 +246,11 @@ def test_a_wrong_declaration_fails_at_the_import(declare, text):
 
 
 def test_the_plugin_imports_nothing_else_of_quorate():
-    """The three others need only the standard library."""
+    """The two others need only the standard library."""
     program = "import sys, quorate.pytest_plugin; print(sorted(n for n in sys.modules if n.startswith('quorate.')))"
     assert (
         subprocess.check_output([sys.executable, "-c", program], text=True)
-        == "['quorate.moved', 'quorate.pytest_plugin', 'quorate.race_options', 'quorate.version']\n"
+        == "['quorate.pytest_plugin', 'quorate.race_options', 'quorate.version']\n"
     )
 
 

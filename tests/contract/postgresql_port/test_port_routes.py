@@ -99,7 +99,7 @@ def test_it_imports_little():
 
     others = {name for name in modules if name.startswith("quorate.") and not name.startswith(allowed)}
 
-    assert others <= {"quorate.base", "quorate.moved", "quorate.version"}
+    assert others <= {"quorate.base", "quorate.base.system", "quorate.version"}
 
 
 @pytest.mark.parametrize("has_tls", [True, False])

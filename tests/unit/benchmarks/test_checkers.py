@@ -79,5 +79,3 @@ def test_a_checker_without_verdicts_is_reported(tmp_path):
         list(run_contests(_judge(tmp_path, "verdict, 1"), scale=0.01, only="set", rounds=1))
     with pytest.raises(UsageError, match="no contest matches"):
         list(run_contests(_judge(tmp_path, "verdict"), only="paxos"))
-    result = CliRunner().invoke(app, ["lab", "check", "--porcupine", str(tmp_path / "none")])
-    assert isinstance(result.exception, UsageError)

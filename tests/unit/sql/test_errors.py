@@ -1,5 +1,6 @@
 """Each SQL error is both that of `quorate.sql` and that of `sqlite3`, whichever engine raises it."""
 
+import io
 import pickle
 import re
 import sqlite3
@@ -10,6 +11,7 @@ import pytest
 
 import quorate.sync
 from quorate import sql
+from quorate.kernel.stored_names import Unpickler
 
 ENGINES = {
     "turn": lambda db: sql.open(db, "turn"),
@@ -63,4 +65,4 @@ def test_no_source_creates_a_bare_error_of_sqlite3():
 @pytest.mark.parametrize("module", ["errors", "databases.errors"])
 @pytest.mark.parametrize("name", ["CommitUnknown", "SerializationFailure"])
 def test_old_pickles_name_the_same_errors(module, name):
-    assert pickle.loads(f"cquorate.sql.{module}\n{name}\n.".encode()) is getattr(sql, name)
+    assert Unpickler(io.BytesIO(f"cquorate.sql.{module}\n{name}\n.".encode())).load() is getattr(sql, name)
