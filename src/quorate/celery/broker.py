@@ -19,6 +19,7 @@ import msgspec
 from quorate.api import SyncDatabase, parse_url, shared_client
 from quorate.base.common import queue_messages as messages
 from quorate.base.common.celery_messages import QUEUE_INFIX, CeleryMessage
+from quorate.celery.keys import fitting_key
 from quorate.celery.revocations import Revocations
 from quorate.client import fork_count
 from quorate.kernel.errors import TooLarge, UsageError
@@ -35,6 +36,8 @@ _KEEP_KEYS_S: Final = 600
 _OF_REPETITION: Final = "?"
 _BACKOFF: Final = (0.1, 4)
 _PAYLOAD_BYTES_MAX: Final = 64 << 20
+# A broadcast is one argument of a command. A job is stored in chunks.
+_BROADCAST_BYTES_MAX: Final = 20 << 20
 _PAGE_COUNT: Final = 200
 _BACKGROUND_COUNT_MAX: Final = 10_000
 _FLUSH_S_MAX: Final = 1.0
@@ -196,7 +199,7 @@ class Broker:
             prefix = self.key("")
             script = [b"EVAL", _PUBLISH_SCRIPT, b"1", prefix, outgoing.channel.encode()]
             return tickets.NewTicket(
-                tickets.calls.CommandCall(prefix, script), outgoing.message.content.encode(), id=key
+                tickets.calls.CommandCall(prefix, script), _broadcast(outgoing.message.content), id=key
             )
         name = self.queue(outgoing.queue).name
         call = tickets.PutCall(name, messages.CAPACITY_MAX, delay_ms=outgoing.delay_ms, priority=outgoing.priority)
@@ -232,7 +235,7 @@ class Broker:
         ids of the chord cannot be the key, because a program may run a frozen chord again. So the parts leave a note.
         Of two first deliveries, the later one belongs to another run.
         """
-        note = self.key(f"chord:{outgoing.queue}:{outgoing.message.id}")
+        note = fitting_key(self.key("chord:"), f"{outgoing.queue}:{outgoing.message.id}".encode())
 
         def swap(value: str, *condition: str) -> str:
             command: tuple[str | bytes | int, ...] = ("SET", note, value, *condition, "GET", "EX", _KEEP_KEYS_S)
@@ -248,7 +251,7 @@ class Broker:
 
     def publish(self, channel: str, content: str) -> Coroutine[Any, Any, Any]:
         """Return the request that sends a message to the subscribers of a channel."""
-        return self.db._inner.executor.send([b"PUBLISH", channel.encode(), content.encode()], is_write=True)
+        return self.db._inner.executor.send([b"PUBLISH", channel.encode(), _broadcast(content)], is_write=True)
 
     def in_background(self, work: Coroutine[Any, Any, T]) -> concurrent.futures.Future[T] | None:
         """Start a request that may be lost. Return None if it was dropped, because too many are in progress."""
@@ -311,6 +314,13 @@ def _payload_of(outgoing: Outgoing) -> bytes:
     if len(payload) > _PAYLOAD_BYTES_MAX:
         raise TooLarge(f"a message may have at most {_PAYLOAD_BYTES_MAX:,} bytes, got {len(payload):,}")
     return payload
+
+
+def _broadcast(content: str) -> bytes:
+    data = content.encode()
+    if len(data) > _BROADCAST_BYTES_MAX:
+        raise TooLarge(f"a broadcast may have at most {_BROADCAST_BYTES_MAX:,} bytes, got {len(data):,}")
+    return data
 
 
 def _with_login(url: str) -> str:

@@ -14,8 +14,11 @@ import math
 from typing import Any, Final
 
 from quorate.client import Database, Transaction
+from quorate.kernel.errors import TooLarge
 
+SUFFIX_BYTES_MAX: Final = len(":caller")
 _CALLED: Final = b""
+_PAGE_COUNT: Final = 1_000
 
 
 class ChordCount:
@@ -83,11 +86,28 @@ class ChordCount:
         tx = db.transaction()
         tx.execute("SET", self._caller, task_id, "NX")
         tx.execute("GET", self._caller)
-        tx.execute("HGETALL", self._parts)
-        _, caller, parts, *_ = await self._commit(tx)
-        if caller != task_id.encode() or len(parts) < ended_count:
+        _, caller, *_ = await self._commit(tx)
+        if caller != task_id.encode():
             return None
-        return {part_id.decode(): part for part_id, part in parts.items()}
+        parts = await self._read_parts(db)
+        return parts if len(parts) >= ended_count else None  # a repetition of this part has finished meanwhile
+
+    async def _read_parts(self, db: Database) -> dict[str, bytes]:
+        """Read in pages, because all results together may exceed what one command can return."""
+        parts: dict[str, bytes] = {}
+        cursor, page_count = b"0", _PAGE_COUNT
+        while True:
+            command = [b"HSCAN", self._parts, cursor, b"COUNT", b"%d" % page_count]
+            try:
+                cursor, page = await db.executor.read(command, "linearizable")
+            except TooLarge:
+                if page_count == 1:
+                    raise
+                page_count = max(1, page_count // 16)
+                continue
+            parts.update(zip(map(bytes.decode, page[::2]), page[1::2], strict=True))
+            if cursor == b"0":
+                return parts
 
     async def finish(self, db: Database, task_id: str) -> None:
         """Record the call of the callback, and remove the results. The next run may have begun; it is left alone."""

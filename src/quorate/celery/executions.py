@@ -10,6 +10,7 @@ ignores the repetitions.
 import collections
 import contextvars
 import enum
+import functools
 import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
@@ -92,9 +93,13 @@ class Execution:
         kind = (self.phase.name, outgoing.queue, message.task, outgoing.retry_count)
         self._counts[kind] += 1
         derived = outgoing.with_key(self.origin, *kind, self._counts[kind])
-        if message.id in _task_ids_in(self.request.get("chord")):
+        if message.id in self._callback_ids:
             return self.broker.as_chord_body(derived, is_repetition=not self.assignment.is_first)
         return derived
+
+    @functools.cached_property
+    def _callback_ids(self) -> frozenset[str]:
+        return frozenset(_task_ids_in(self.request.get("chord")))
 
 
 def _task_ids_in(signature: object) -> Iterator[str]:

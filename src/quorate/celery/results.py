@@ -5,6 +5,7 @@ has run, so every write here is safe to repeat. And callers poll, so that `delay
 """
 
 import asyncio
+import itertools
 import logging
 import math
 import time
@@ -20,9 +21,10 @@ from celery.utils.functional import _regen
 
 from quorate.base.common.urls import SCHEME, split_url
 from quorate.celery.broker import Broker, broker_at
-from quorate.celery.chord_counts import ChordCount
+from quorate.celery.chord_counts import SUFFIX_BYTES_MAX, ChordCount
+from quorate.celery.keys import fitting_key
 from quorate.client import Database
-from quorate.kernel.errors import Conflict, TimedOut, UsageError
+from quorate.kernel.errors import Conflict, TimedOut, TooLarge, UsageError
 from quorate.kernel.stored_names import current_path
 from quorate.services import OUTAGES, RETRY_S, to_seconds
 
@@ -145,19 +147,10 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         waiting: dict[str, bytes | None] = dict.fromkeys(task_ids)
         round_count = 0
         while True:
-            try:
-                values = self._read([self.get_key_for_task(task) for task in waiting], deadline - time.monotonic())
-            except OUTAGES as cause:
-                raise exceptions.TimeoutError(f"The operation timed out: {cause}") from cause
-            for (task_id, earlier), value in zip(list(waiting.items()), values, strict=True):
-                if value is None or value == earlier:
-                    continue
-                waiting[task_id] = value
-                meta = self.decode_result(value)
+            for task_id, meta in self._poll(waiting, deadline, is_thorough=round_count == 0):
                 if on_message is not None:
                     on_message(meta)
                 if meta["status"] in states.READY_STATES:
-                    del waiting[task_id]
                     yield task_id, meta
             round_count += 1
             if not waiting or round_count == max_iterations:
@@ -169,6 +162,32 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
                 raise exceptions.TimeoutError("The operation timed out.")
             pause_s = max(_POLL_S_MIN, (now - began_at) * _POLL_SHARE)
             time.sleep(min(pause_s, interval or _POLL_S_MAX, deadline - now))
+
+    def _poll(
+        self, waiting: dict[str, bytes | None], deadline: float, *, is_thorough: bool
+    ) -> Iterator[tuple[str, _Meta]]:
+        """Yield the new states of some tasks, and remove the ready ones from `waiting`.
+
+        Reading all tasks in each round would take quadratic time. So a round ends at a page that mostly still waits,
+        unless it is thorough, and the next round begins with the other pages.
+        """
+        unread_count = len(waiting)
+        while unread_count:
+            page = list(itertools.islice(waiting, min(_PAGE_COUNT, unread_count)))
+            unread_count -= len(page)
+            try:
+                values = self._read([self.get_key_for_task(task) for task in page], deadline - time.monotonic())
+            except OUTAGES as cause:
+                raise exceptions.TimeoutError(f"The operation timed out: {cause}") from cause
+            for task_id, value in zip(page, values, strict=True):
+                earlier = waiting.pop(task_id)
+                meta = None if value in (None, earlier) else self.decode_result(value)
+                if meta is None or meta["status"] not in states.READY_STATES:
+                    waiting[task_id] = value or earlier
+                if meta is not None:
+                    yield task_id, meta
+            if not is_thorough and 2 * sum(task_id in waiting for task_id in page) > len(page):
+                return
 
     def apply_chord(self, header_result_args: tuple[str, Any], body: Any, **_options: Any) -> None:
         """Prepare the count of a chord, before its parts are published."""
@@ -199,7 +218,11 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
         part = self.encode([request.group_index, state, self.encode_result(result, state)])
         is_success = state == states.SUCCESS
         name = self._request(lambda db: count.name_part(db, str(request.id), request.group_index), math.inf)
-        parts = self._request(lambda db: count.end_part(db, name, part, is_success=is_success), math.inf)
+        try:
+            parts = self._request(lambda db: count.end_part(db, name, part, is_success=is_success), math.inf)
+        except TooLarge as error:  # the part must still count, or the chord would never end
+            failure = self.encode([request.group_index, states.FAILURE, self.encode_result(error, states.FAILURE)])
+            parts = self._request(lambda db: count.end_part(db, name, failure, is_success=False), math.inf)
         if parts is None:
             return
         callback = maybe_signature(request.chord, app=self.app)
@@ -243,10 +266,11 @@ class Backend(KeyValueStoreBackend):  # type: ignore[misc]
 
     def _count_of(self, group_id: str) -> ChordCount:
         header_key = self._name(self.get_key_for_group(group_id))
-        return ChordCount(self._name(self.get_key_for_chord(group_id)), self._chord_ttl_s, header_key=header_key)
+        key = self._name(self.get_key_for_chord(group_id), spare_bytes=SUFFIX_BYTES_MAX)
+        return ChordCount(key, self._chord_ttl_s, header_key=header_key)
 
-    def _name(self, key: bytes) -> bytes:
-        return self._broker.key("results:") + key
+    def _name(self, key: bytes, *, spare_bytes: int = 0) -> bytes:
+        return fitting_key(self._broker.key("results:"), key, spare_bytes=spare_bytes)
 
     def _timeout_s(self) -> float:
         """A task waits for the cluster, as it does when it publishes. A web request must not wait forever."""

@@ -19,6 +19,7 @@ from quorate.base.common import queue_messages as messages
 from quorate.base.common.celery_messages import decode_celery_message
 from quorate.base.env import restarted
 from quorate.celery.headers import PUBLISHED_AT, read_content
+from quorate.celery.keys import fitting_key
 from quorate.client import Database
 from quorate.kernel.errors import QuorateError
 from quorate.services import Queue, stored_jobs
@@ -95,7 +96,7 @@ class Revocations:
         return float(self._db.executor.env.clock.wall_ns() / 1e9)
 
     def _key_of(self, name: str) -> bytes:
-        return self._prefix + name.encode(errors="replace")
+        return fitting_key(self._prefix, name.encode(errors="replace"))
 
     async def add(self, names: list[str]) -> None:
         """Store revocations. This may be repeated."""

@@ -38,7 +38,7 @@ class _OpenTransaction:
             location=self._location, choice=self._choice, ticket=ticket, send=send, required_by=required_by
         )
         publication.start()
-        return publication.is_pending
+        return publication.state.is_pending
 
 
 class DjangoTransactions:

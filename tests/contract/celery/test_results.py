@@ -1,5 +1,6 @@
 """The result backend `quorate://`. The claims about a running worker are in `project/results.py`."""
 
+import contextlib
 import pickle
 import signal
 import uuid
@@ -8,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 from celery import Celery, exceptions, states
 
+from quorate.celery.executions import Execution
 from quorate.services import OUTAGES
 from quorate.sql import Deadlock
 from tests.contract.test_django import wait_until
@@ -109,10 +111,10 @@ class Chord:
         self.backend.apply_chord((self.id, results), self.callback)
         self.backend.set_chord_size(self.id, len(task_ids))
 
-    def end(self, *places):
+    def end(self, *places, result=None):
         for place in places:
             request = SimpleNamespace(id=self.task_ids[place], group=self.id, group_index=place, chord=self.callback)
-            self.backend.on_chord_part_return(request, states.SUCCESS, place)
+            self.backend.on_chord_part_return(request, states.SUCCESS, place if result is None else result)
 
 
 def test_parts_with_one_id_count_by_their_places_and_each_only_once(node):
@@ -121,6 +123,53 @@ def test_parts_with_one_id_count_by_their_places_and_each_only_once(node):
     assert chord.calls == []
     chord.end(1, 1, 0)
     assert chord.calls == [[0, 1, 2]]
+
+
+@pytest.mark.long
+def test_a_chord_ends_although_its_results_are_more_than_one_command_can_read(node):
+    chord = Chord(f"{node.url}/chords", [f"large {number}" for number in range(12)])
+    chord.end(*range(12), result="x" * (15 << 20))
+    assert [list(map(len, call)) for call in chord.calls] == [[15 << 20] * 12]
+
+
+def test_a_part_that_is_too_large_to_store_fails_its_chord(node):
+    chord = Chord(f"{node.url}/chords", ["huge", "small"])
+    outcome = chord.callback.freeze()
+    chord.end(0, result="x" * (21 << 20))
+    chord.end(1)
+    assert chord.calls == []
+    with pytest.raises(exceptions.ChordError, match="huge raised TooLarge"):
+        outcome.get(timeout=0)
+
+
+@pytest.mark.parametrize("length", [420, 430, 5_000])
+def test_an_id_may_be_longer_than_a_key(node, length):
+    chord = Chord(f"{node.url}/chords", ["a" * length, "a" * length + "b"])
+    chord.end(0, 1)
+    assert chord.calls == [[0, 1]]
+    app = chord.backend.app
+    for place, task_id in enumerate(chord.task_ids):
+        app.backend.mark_as_done(task_id, place)
+    assert [app.AsyncResult(task_id).get(timeout=0) for task_id in chord.task_ids] == [0, 1]
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_a_large_group_is_polled_with_a_bounded_number_of_reads_in_each_round(monkeypatch, order):
+    backend = app_with("quorate://127.0.0.1:1/shop").backend
+    task_ids = [str(number) for number in range(10_000)]
+    unfinished, stored, reads = task_ids[::order], {}, []
+    success = backend.encode({"status": states.SUCCESS, "result": 1})
+
+    def finish_some():
+        with contextlib.suppress(IndexError):
+            for _ in range(100):
+                stored[backend.get_key_for_task(unfinished.pop())] = success
+
+    monkeypatch.setattr(backend, "_read", lambda keys, _: reads.extend(keys) or [stored.get(key) for key in keys])
+    found = [task_id for task_id, _ in backend.get_many(task_ids, interval=1e-6, on_interval=finish_some)]
+
+    assert sorted(found) == sorted(task_ids)
+    assert len(reads) < 9 * len(task_ids)  # reading all that wait in each round needs 50 times as many
 
 
 def test_ids_may_be_objects_of_uuid(node):
@@ -162,3 +211,24 @@ def test_the_url_is_shown_without_its_password_and_survives_pickling():
 def test_a_url_without_a_project_is_refused(url, cause):
     with pytest.raises(exceptions.ImproperlyConfigured, match=cause):
         app_with(url).backend.as_uri()
+
+
+def test_the_ids_of_a_callback_are_walked_once_for_all_its_messages():
+    reads = []
+
+    class Member(dict):
+        def get(self, *args):
+            reads.append(args)
+            return super().get(*args)
+
+    members = [Member(options={"task_id": str(number)}) for number in range(300)]
+    request = {"chord": {"subtask_type": "group", "kwargs": {"tasks": members}}}
+    broker = SimpleNamespace(as_chord_body=lambda outgoing, is_repetition: "body")
+    execution = Execution(broker, SimpleNamespace(is_first=True), "part", request, origin="key")
+
+    def outgoing(task_id):
+        message = SimpleNamespace(id=task_id, task="mail")
+        return SimpleNamespace(queue="celery", message=message, retry_count=0, with_key=lambda *_: "other")
+
+    assert [execution.with_derived_key(outgoing(str(number))) for number in range(301)] == ["body"] * 300 + ["other"]
+    assert len(reads) == 2 * len(members)

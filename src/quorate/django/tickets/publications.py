@@ -26,6 +26,19 @@ def _never() -> bool:
     return False
 
 
+@dataclass(slots=True)
+class PublicationState:
+    """The part of a publication that may be kept after it, because it refers to no payload."""
+
+    # Whether the task was sent or withdrawn.
+    is_over: bool = False
+    is_open: Callable[[], bool] = _never
+
+    def is_pending(self) -> bool:
+        """Return whether an open transaction holds the task."""
+        return not self.is_over and self.is_open()
+
+
 @dataclass(kw_only=True)
 class Publication:
     """One task on its way."""
@@ -41,9 +54,7 @@ class Publication:
     result_id: str = ""
 
     _outbox: DjangoOutbox | None = field(default=None, init=False)
-    # Whether it was sent or withdrawn.
-    _is_over: bool = field(default=False, init=False)
-    _is_open: Callable[[], bool] = field(default=_never, init=False)
+    state: PublicationState = field(default_factory=PublicationState, init=False)
 
     def start(self) -> None:
         """Apply the rule of this module."""
@@ -51,13 +62,9 @@ class Publication:
             self._join()
         self.choice.on_rollback_of_others(self.withdraw)
 
-    def is_pending(self) -> bool:
-        """Return whether an open transaction holds the task."""
-        return not self._is_over and self._is_open()
-
     def withdraw(self) -> None:
         """Keep the task from being published, if its transaction is still open."""
-        self._is_over = True
+        self.state.is_over = True
         if self._outbox is not None:
             self._outbox.withdraw(self.ticket.id)
 
@@ -73,27 +80,27 @@ class Publication:
                 return False
             watcher.note_open_transaction()
             tick = watcher.tick
-        self._is_open = functools.partial(watcher.is_open_at, tick)
+        self.state.is_open = functools.partial(watcher.is_open_at, tick)
         if not watcher.postpone(self._join, tick):  # a coroutine has outlasted the transaction of its caller
             self._send_once()
         return True
 
     def _join(self) -> None:
         wrapper = self.choice.wrapper
-        if self._is_over:
+        if self.state.is_over:
             return
         if (outbox := outbox_for(self.location, wrapper, required_by=self.required_by)) is not None:
             self._add_to(outbox)
         elif wrapper.in_atomic_block:  # no commit can include both
             self._send_after_commit()
             block = internals.outermost_block(wrapper)
-            self._is_open = lambda: internals.outermost_block(wrapper) is block
+            self.state.is_open = lambda: internals.outermost_block(wrapper) is block
         else:
             self._send_once()
 
     def _add_to(self, outbox: DjangoOutbox) -> None:
         self._outbox = outbox
-        self._is_open = functools.partial(outbox.has_added, self.ticket.id)
+        self.state.is_open = functools.partial(outbox.has_added, self.ticket.id)
         outbox.add(self.ticket)
         if self.result_id and outbox.has_added(self.ticket.id):  # otherwise it has committed
             outbox.task_tickets.setdefault(self.result_id, []).append(self.ticket.id)
@@ -105,6 +112,6 @@ class Publication:
         self.choice.wrapper.on_commit(self._send_once if self.result_id else UncountedHook(self._send_once))
 
     def _send_once(self) -> None:
-        if not self._is_over:
-            self._is_over = True
+        if not self.state.is_over:
+            self.state.is_over = True
             self.send()

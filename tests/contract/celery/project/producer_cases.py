@@ -6,6 +6,7 @@ import functools
 import signal
 import threading
 import time
+import tracemalloc
 import unittest
 from unittest import mock
 
@@ -16,11 +17,12 @@ from cases import queue, rolled_back
 from celery import Celery
 from celery.exceptions import SoftTimeLimitExceeded
 from django.db import connection, transaction
+from kombu import Exchange
 from kombu.exceptions import EncodeError
 from shop import app, notes, record, write
 
 from quorate.celery import publish_now
-from quorate.kernel.errors import UsageError
+from quorate.kernel.errors import TooLarge, UsageError
 from quorate.services import tickets
 
 
@@ -49,6 +51,25 @@ def has_ticket(text):
 def copying():
     with connection.cursor() as cursor, cursor.copy("COPY (SELECT generate_series(1, 2)) TO STDOUT") as copy:
         yield (number for (number,) in copy.rows())
+
+
+class Sizes(unittest.TestCase):
+    def test_a_broadcast_that_the_cluster_would_refuse_is_refused_in_its_transaction(self):
+        everyone = Exchange("everyone", "fanout")
+        with rolled_back():
+            with self.assertRaisesRegex(TooLarge, "a broadcast may have at most"):
+                record.apply_async(["x" * (17 << 20)], exchange=everyone, declare=[everyone])
+            self.assertEqual(sql("SELECT 1 FROM quorate_tickets WHERE length(payload) > 1e6"), [])
+
+    def test_a_transaction_keeps_no_message_that_postgresql_has(self):
+        with rolled_back():
+            record.delay("the first call loads modules")
+            tracemalloc.start()
+            self.addCleanup(tracemalloc.stop)
+            for number in range(60):
+                record.delay(f"{number:0100000}")
+                sql("SELECT 1")
+            self.assertLess(tracemalloc.get_traced_memory()[0], 3_000_000)
 
 
 class Coroutines(unittest.TestCase):
