@@ -116,3 +116,14 @@ def test_hits_send_nothing_and_writes_of_this_and_other_processes_are_seen(make_
 def test_a_wrong_option_is_named(options):
     with pytest.raises(ImproperlyConfigured, match=f"the option {next(iter(options))} of QuorateCache must be"):
         parse_options(options)
+
+
+@pytest.mark.real
+@pytest.mark.long
+def test_a_cache_is_cleared_although_its_values_do_not_fit_into_one_page(make_cluster):
+    cluster = make_cluster(1)
+    cluster.start()
+    with site_of(cluster) as ask:
+        ask("[plain.set(number, bytes(10 << 20)) for number in range(28)]")
+        ask("plain.clear()")
+        assert ask("sum(map(plain.has_key, range(28)))")[0] == 0

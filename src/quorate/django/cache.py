@@ -12,7 +12,7 @@ from asgiref.sync import sync_to_async
 from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 
 from quorate.api import SyncDatabase, SyncTransaction
-from quorate.client import WrongSettings, fork_count
+from quorate.client import Database, WrongSettings, fork_count
 from quorate.django import cache_copies, cache_keys, internals
 from quorate.django.cache_outages import OUTAGE_ERRORS, failing_fast
 from quorate.django.locations import Location, locate_service
@@ -55,13 +55,20 @@ def _batches(keys: list[bytes]) -> Iterator[list[bytes]]:
     return (keys[start : start + _BATCH_COUNT_MAX] for start in range(0, len(keys), _BATCH_COUNT_MAX))
 
 
+async def _remove_keys(db: Database, prefix: bytes) -> None:
+    keys = []
+    async for item in db.scan(prefix):
+        keys.append(item.key)
+        if len(keys) == _BATCH_COUNT_MAX:
+            await db.execute("DEL", *keys)
+            keys = []
+    if keys:
+        await db.execute("DEL", *keys)
+
+
 def _remove_prefix(db: SyncDatabase, prefix: bytes) -> None:
-    start, end = prefix, prefix[:-1] + bytes([prefix[-1] + 1])
     try:
-        # A page also contains the values, so it is short.
-        while keys := [key for key, _, _ in _read(db, b"QUORATE.SCAN", start, end, b"64")]:
-            db.execute("DEL", *keys)
-            start = keys[-1] + b"\0"
+        db._loop.run(_remove_keys(db._inner, prefix))
     finally:
         for copies in cache_copies.copies_below(db, prefix):
             copies.discard_all()
