@@ -219,6 +219,21 @@ def test_the_results_of_a_campaign_are_kept(tmp_path, save):
         assert (bytes(results.get("a")), results.repairs) == (b"7", [])
 
 
+@pytest.mark.parametrize(
+    ("text", "words"),
+    [
+        ("node = " + "1" * 5_000, "not TOML"),
+        ("a." * 2_000 + "b = 1", "too deeply"),
+        (" " * 5_000_000, "5,000,000 bytes"),
+    ],
+    ids=["digits", "dots", "size"],
+)
+def test_an_extreme_configuration_is_refused_with_its_name(tmp_path, text, words):
+    (path := tmp_path / "node.toml").write_text(text)
+    with pytest.raises(ConfigError, match=f"node.toml.*{words}"):
+        load_config(path)
+
+
 def test_a_log_that_powershell_saved_is_read_or_refused_with_the_remedy(tmp_path):
     line = '{"time":"2026-01-01T00:00:00","level":"INFO","node":1,"source":"quorate","message":"é"}\r\n'
     (path := tmp_path / "log").write_text(line * 2, "utf-8-sig")

@@ -12,11 +12,16 @@ from quorate.node.process.config_paths import with_settled_paths
 from quorate.node.process.migration import with_first_meaning
 from quorate.node.server import Config, check, naming_lines, parse
 
+_FILE_BYTES_MAX: Final = 4 << 20
 _REFERENCE: Final = re.compile(r"\$\{(?:env:(?P<env>[^}]{1,1024})|file:(?P<file>[^}]{1,1024})|dir)\}")
 
 
 def read_text(path: Path) -> str:
     """Return the text of a configuration file. Raise ConfigError with its path if it cannot be read."""
+    if path.is_file() and (size_bytes := path.stat().st_size) > _FILE_BYTES_MAX:
+        raise ConfigError(
+            f"{path} is not a configuration: it has {size_bytes:,} bytes, and {_FILE_BYTES_MAX:,} are allowed"
+        )
     try:
         return runtime.read_text(path)
     except BadText as cause:

@@ -1,6 +1,7 @@
 """Finds the line of a key in a TOML text, for error messages. `tomllib` reports lines only for wrong syntax."""
 
 import tomllib
+from collections import deque
 from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any, Final
@@ -14,13 +15,15 @@ _VALUE_LINE_COUNT_MAX: Final = 500
 def parse_toml(text: str, name: str) -> dict[str, Any]:
     """Return the tables of a TOML text. Raise ConfigError with the name of the file and the line."""
     try:
-        return tomllib.loads(text)
-    except tomllib.TOMLDecodeError as cause:
+        tables = tomllib.loads(text)
+        deque(_dotted_keys(tables), maxlen=0)  # dotted keys nest without the parser's recursion
+    except ValueError as cause:  # also for a number with too many digits
         last_line = len(text.rstrip().split("\n"))
         problem = str(cause).replace("at end of document", f"at line {last_line}, the end of the file")
         raise ConfigError(f"{name}: not TOML: {problem}") from cause
     except RecursionError:
         raise ConfigError(f"{name}: not TOML: arrays or tables are nested too deeply") from None
+    return tables
 
 
 @contextmanager
@@ -51,7 +54,7 @@ def key_lines(text: str) -> dict[str, int]:
         pending.append(f"{line}\n")
         try:
             keys = list(_dotted_keys(tomllib.loads("".join(pending))))
-        except (tomllib.TOMLDecodeError, RecursionError):  # the value continues on the next line
+        except (ValueError, RecursionError):  # the value continues on the next line
             if len(pending) == _VALUE_LINE_COUNT_MAX:
                 break
             continue
