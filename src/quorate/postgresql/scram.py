@@ -1,16 +1,34 @@
 """SCRAM-SHA-256: the client's side of a login, and the stored form of a password.
 
-Source: RFC 5802 and RFC 7677.
+Source: RFC 5802, RFC 7677, and RFC 4013 for passwords beyond ASCII.
 """
 
 import base64
 import hashlib
 import hmac
 import secrets
+import stringprep
+import unicodedata
 from typing import Final
 
 _ITERATION_COUNT: Final = 4_096  # PostgreSQL's default
 _ITERATION_COUNT_MAX: Final = 1_000_000
+_PROHIBITED: Final = (
+    *(stringprep.in_table_a1, stringprep.in_table_c21_c22, stringprep.in_table_c3, stringprep.in_table_c4),
+    *(stringprep.in_table_c5, stringprep.in_table_c6, stringprep.in_table_c7, stringprep.in_table_c8),
+    stringprep.in_table_c9,
+)
+
+
+def _prepared(password: str) -> str:
+    """Return a password after SASLprep. PostgreSQL uses one that SASLprep refuses as it is."""
+    spaced = (" " if stringprep.in_table_c12(letter) else letter for letter in password)
+    mapped = "".join(letter for letter in spaced if not stringprep.in_table_b1(letter))
+    if not mapped or any(is_in(letter) for letter in mapped for is_in in _PROHIBITED):
+        return password
+    is_right_to_left = [stringprep.in_table_d1(letter) for letter in mapped]
+    has_one_direction = is_right_to_left[0] and is_right_to_left[-1] and not any(map(stringprep.in_table_d2, mapped))
+    return password if any(is_right_to_left) and not has_one_direction else unicodedata.normalize("NFKC", mapped)
 
 
 def _signed(key: bytes, text: bytes) -> bytes:
@@ -19,12 +37,12 @@ def _signed(key: bytes, text: bytes) -> bytes:
 
 def _keys(password: str, salt: bytes, iteration_count: int) -> tuple[bytes, bytes]:
     """Return the keys of the client and of the server."""
-    salted = hashlib.pbkdf2_hmac("sha256", password.encode("ascii"), salt, iteration_count)
+    salted = hashlib.pbkdf2_hmac("sha256", _prepared(password).encode(errors="surrogateescape"), salt, iteration_count)
     return _signed(salted, b"Client Key"), _signed(salted, b"Server Key")
 
 
 def stored_password(password: str) -> str:
-    """Return the form that `CREATE ROLE … PASSWORD` stores unchanged. The password must be ASCII."""
+    """Return the form that `CREATE ROLE … PASSWORD` stores unchanged."""
     return _stored_form(password, secrets.token_bytes(16))
 
 

@@ -167,6 +167,14 @@ def test_the_role_that_the_manual_gives_an_application_keeps_its_restrictions(ri
         assert sql.execute("TABLE notes").fetchall() == [(1,)]
 
 
+def test_a_schema_whose_name_begins_like_that_of_an_extension_arrives(rig, primary, provider):
+    tables = 'CREATE SCHEMA "public old"; CREATE TABLE "public old".notes AS SELECT 7'
+    rig.cli(f"quorate postgresql import '{new_source(provider, 'lookalike', tables, 'CREATE EXTENSION pg_trgm')}'")
+
+    with primary.superuser("lookalike") as sql:
+        assert sql.execute('TABLE "public old".notes').fetchall() == [(7,)]
+
+
 def test_an_import_prints_the_statement_that_restricts_its_functions_again(rig, primary, provider):
     functions = """CREATE FUNCTION open() RETURNS int RETURN 1;
         CREATE FUNCTION "Pay out"(int) RETURNS int SECURITY DEFINER RETURN 1; CREATE PROCEDURE wipe() BEGIN ATOMIC END;

@@ -1,7 +1,10 @@
 """How a node, `quorate init` and `quorate up` get a read port, and what that does to the server's settings."""
 
+import subprocess
+
 import msgspec
 import pytest
+from psycopg.conninfo import conninfo_to_dict
 from typer.testing import CliRunner
 
 from quorate.cli.app import app
@@ -27,6 +30,17 @@ def read_ports(directory):
 
 def files(directory):
     return {path.name: path.read_bytes() for path in directory.iterdir() if path.is_file()}
+
+
+@pytest.mark.parametrize("name", ["My Projects", "R&D", "release%2F2", "a=b?c#d+[é]@'x'"])
+def test_the_url_in_env_is_right_whatever_its_directory_and_password_are(tmp_path, name):
+    init(directory := tmp_path / name, "--hosts", "a,b,c", "--run-postgresql")
+    (directory / "postgresql-password").write_text(f"{name}/:\n")
+    script = '. "$1/env" && printf %s "$QUORATE_POSTGRESQL_URL"'
+
+    found = conninfo_to_dict(subprocess.check_output(["bash", "-c", script, "-", directory], text=True))
+
+    assert (found["sslrootcert"], found["password"]) == (str(directory / "ca.pem"), f"{name}/:")
 
 
 def test_init_gives_each_host_the_port_and_a_later_node_gets_it_too(tmp_path):

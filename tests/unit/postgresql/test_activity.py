@@ -275,3 +275,22 @@ def test_the_last_lines_reach_into_the_older_file_and_are_whole(tmp_path):
     assert server_log.last_lines(log, 0)[0] == []
     with pytest.raises(Refused, match="cursor"):
         server_log.lines_after(log, "../x")
+
+
+@pytest.mark.real
+@pytest.mark.parametrize("later", [[], ["later"]])
+def test_a_very_long_line_is_cut_and_hides_no_other(tmp_path, later):
+    log = tmp_path / "postgresql.log"
+    log.write_text("\n".join(["ERROR: too long", "STATEMENT: " + "x" * 3_000_000, *later]) + "\n")
+
+    first, long, *rest = server_log.last_lines(log, 10)[0]
+
+    assert (first, rest) == ("ERROR: too long", later)
+    assert long == "STATEMENT: " + "x" * 65_525 + " [2934476 more bytes]"
+
+
+@pytest.mark.real
+def test_the_last_line_of_a_message_is_hidden_if_a_password_begins_before_it(tmp_path):
+    (log := tmp_path / "postgresql.log").write_text("STATEMENT: ALTER ROLE ann PASSWORD\n\t'sesame'\n")
+
+    assert "sesame" not in server_log.last_lines(log, 1)[0][0]

@@ -6,6 +6,7 @@ import secrets
 from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import Final
+from urllib.parse import quote
 
 import msgspec
 
@@ -128,7 +129,7 @@ app_password = "{stored_password(read_text(file).strip())}"
 def postgresql_url(configs: list[Config], directory: Path, *, is_for_reports: bool = False) -> str:
     """Return the URL of the first database. It has the password, because the ports are only on this machine."""
     file = directory / _PASSWORD_FILE
-    password = f":{read_text(file).strip()}" if file.exists() else ""
+    password = f":{quote(read_text(file).strip(), safe='')}" if file.exists() else ""
     tables = [config.postgresql for config in configs]
     addresses = ",".join(filter(None, (table.read_listen if is_for_reports else table.listen for table in tables)))
     return f"postgresql://app{password}@{addresses}/app"

@@ -322,6 +322,11 @@ def _write_config(path: Path, config: Table) -> None:
     write_secret(path, "# See docs/reference/configuration.md.\n" + msgspec.toml.encode(config).decode())
 
 
+def _percent_encoder(more: str = "") -> str:
+    """Return a command that encodes its input for a URL. The directory may move, so the shell must do that."""
+    return "sed " + shlex.quote("; ".join(f"s|[{sign}]|%{ord(sign):02X}|g" for sign in "% #&+:=?@[]" + more))
+
+
 def _write_env(directory: Path, config: Table) -> None:
     here = '"$quorate_dir"'
     stripped = "sed 's/^[[:space:]]*//; s/[[:space:]]*$//'"  # an editor may add spaces or a carriage return
@@ -341,11 +346,12 @@ def _write_env(directory: Path, config: Table) -> None:
         values["HTTP"] = f"https://{_first_reachable(http, targets)}"
         write_secret(directory / "prometheus-targets.json", json.dumps([{"targets": targets}]) + "\n")
     if "postgresql" in config and (directory / "postgresql-password").exists():
-        password = f'"$({stripped} {here}/postgresql-password)"'
+        password = f'"$({stripped} {here}/postgresql-password | {_percent_encoder("/")})"'
+        folder = f'"$(printf "%s\\n" {here} | {_percent_encoder()})"'
         for name, key in (("POSTGRESQL_URL", "listen"), ("POSTGRESQL_READ_URL", "read_listen")):
             if listen := config["postgresql"].get(key):
                 place = f"@{hosts_of_url(_addresses_like(config, listen))}/app?sslmode=verify-full&sslrootcert="
-                values[name] = f"postgresql://app:{password}{shlex.quote(place)}{here}/ca.pem"
+                values[name] = f"postgresql://app:{password}{shlex.quote(place)}{folder}/ca.pem"
     exports = "".join(f"export QUORATE_{name}={value}\n" for name, value in values.items())
     of_s3 = _READ_S3_FILE if repository and "://" in repository else ""
     write_secret(directory / "env", _FIND_DIRECTORY % shlex.quote(str(directory.absolute() / "env")) + exports + of_s3)

@@ -4,16 +4,20 @@ The supervisor copies a long log to `postgresql.log.1`, and then empties it. So 
 of its file besides the offset, and a reader that follows the log neither misses nor repeats the lines of that copy.
 """
 
+import contextlib
+import itertools
 import os
 import re
 import zlib
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from quorate.kernel.errors import Refused
 from quorate.postgresql.activity.redaction import without_secrets
 
 PART_BYTES_MAX: Final = 1 << 20
+_LINE_BYTES_MAX: Final = 1 << 16
 # The time and the process of the first line.
 _HEAD_BYTES: Final = 64
 _CURSOR: Final = re.compile(r"([0-9a-f]{8}):([0-9]{1,15})")
@@ -22,11 +26,39 @@ _BEFORE_MESSAGE: Final = re.compile(r"\n(?!\t)")
 
 
 def last_lines(log: Path, line_count: int) -> tuple[list[str], str]:
-    """Return at most this many lines from the last `PART_BYTES_MAX` bytes, and the cursor after them."""
-    head, data, end = _read(log, None, PART_BYTES_MAX)
-    if len(data) == end and data.count(b"\n") < line_count:
-        data = _read(_older(log), None, PART_BYTES_MAX - len(data))[1] + data
-    return _lines(data)[-line_count:] if line_count else [], f"{head}:{end}"
+    """Return at most this many lines and `PART_BYTES_MAX` bytes, and the cursor after them. A long line is cut."""
+    head, _, end = _read(log, None, PART_BYTES_MAX)
+    lines: list[bytes] = []
+    size_bytes = 0
+    for line in itertools.chain(_lines_before(log, end), _lines_before(_older(log), None)):
+        if (size_bytes := size_bytes + len(line)) > PART_BYTES_MAX:
+            break
+        lines.append(line)
+        if len(lines) >= line_count and not line.startswith(b"\t"):  # only a whole message shows where its secrets are
+            break
+    return _lines(b"".join(reversed(lines)))[-line_count:] if line_count else [], f"{head}:{end}"
+
+
+def _lines_before(path: Path, end: int | None) -> Iterator[bytes]:
+    """Yield the lines before an offset or the end of a file, the last one first."""
+    with contextlib.suppress(FileNotFoundError), path.open("rb") as file:
+        end = file.seek(0, os.SEEK_END) if end is None else end
+        while end:
+            start = _start_of_line(file, end - 1)
+            file.seek(start)
+            line = file.read(min(end - start, _LINE_BYTES_MAX)).removesuffix(b"\n")
+            yield line + (b" [%d more bytes]\n" % (end - start - len(line)) if end - start > _LINE_BYTES_MAX else b"\n")
+            end = start
+
+
+def _start_of_line(file: BinaryIO, offset: int) -> int:
+    size_bytes = 256
+    while offset:
+        start = file.seek(max(0, offset - size_bytes))
+        if (place := file.read(offset - start).rfind(b"\n")) >= 0:
+            return start + place + 1
+        offset, size_bytes = start, min(2 * size_bytes, PART_BYTES_MAX)
+    return 0
 
 
 def lines_after(log: Path, cursor: str) -> tuple[list[str], str]:

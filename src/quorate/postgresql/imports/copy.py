@@ -240,12 +240,17 @@ class Import:
         clients.pipe([*restore, sections[1]], source, target, lambda _size_bytes: None)
 
     def _wanted(self, entries: list[str]) -> list[str]:
-        schemas = (f"SCHEMA - {schema} " for _name, schema in self._extensions)
-        created = ("EXTENSION - ", "COMMENT - EXTENSION ", *schemas)
+        # A line is "NUMBER; CATALOG OID KIND SCHEMA NAME OWNER". Names are not quoted, so only the OID tells a schema.
+        schemas = tuple(f"{self._facts.extension_schema_oids[name]} SCHEMA - " for name, _schema in self._extensions)
         if kinds := sorted({match[2].lower() + "s" for match in map(_LEFT_OUT.match, entries) if match}):
             self._note(f"the {' and '.join(kinds)} of the source are not copied")
         copied = [entry for entry in entries if not _LEFT_OUT.match(entry) and not _OF_A_MOVE.match(entry)]
-        return [entry for entry in copied if not entry.split(" ", 3)[-1].startswith(created)]
+        return [
+            entry
+            for entry in copied
+            if not entry.split(" ", 2)[-1].startswith(schemas)
+            and not entry.split(" ", 3)[-1].startswith(("EXTENSION - ", "COMMENT - EXTENSION "))
+        ]
 
     def _count(self, size_bytes: int) -> None:
         self._copied_bytes += size_bytes

@@ -25,6 +25,7 @@ SELECT json_build_object(
   'size_bytes', pg_database_size(d.oid),
   'extensions', ARRAY(SELECT ARRAY[extname, nspname] FROM pg_extension e JOIN pg_namespace n ON n.oid = extnamespace
     ORDER BY e.oid),
+  'extension_schema_oids', (SELECT coalesce(json_object_agg(extname, extnamespace::text), '{}') FROM pg_extension),
   'extension_tables', ARRAY(SELECT ARRAY[extname::text, unnest(extconfig)::regclass::text] FROM pg_extension),
   'server_settings', ARRAY(SELECT name || '=' || reset_val FROM pg_settings
     WHERE name IN ('TimeZone', 'DateStyle', 'IntervalStyle', 'search_path', 'default_text_search_config',
@@ -74,6 +75,8 @@ class Facts(msgspec.Struct, frozen=True):
     size_bytes: int
     # The name and the schema of each, in the order of their creation.
     extensions: list[tuple[str, str]]
+    # By the name of the extension.
+    extension_schema_oids: dict[str, str]
     # The tables of extensions whose rows a dump has, each after the name of its extension.
     extension_tables: list[tuple[str, str]]
     # Those that the session has from any place, and those of the database and of the login, as name=value. A later
