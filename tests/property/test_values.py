@@ -17,7 +17,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from quorate.base.payloads import check_type, decode, encode
+from quorate.base.payloads import SENT, check_type, decode, encode
 from tests.searches import sized
 
 pytestmark = pytest.mark.slow
@@ -170,9 +170,26 @@ PLAIN = st.recursive(
 @given(PLAIN)
 def test_other_values_keep_their_bytes_and_their_untyped_form(value):
     data = msgspec.json.encode(value)
-    assert encode(value, "it") == encode(value, "it", Any) == data
+    assert encode(value, "it") == data
     # Also next to a value that needs a mark.
     assert decode(encode([value, math.inf], "it"), Any, "it") == [msgspec.json.decode(data), math.inf]
+
+
+SCALARS = st.one_of(
+    *(st.none(), st.booleans(), st.integers(), st.floats(allow_nan=False), st.text(max_size=2), st.binary(max_size=2)),
+    *(st.decimals(allow_nan=False), st.uuids(), st.dates(), st.datetimes(), st.times(), st.timedeltas()),
+)
+UNANNOTATED = st.recursive(
+    SCALARS | st.sets(SCALARS, max_size=1) | st.frozensets(st.tuples(SCALARS), max_size=1),
+    lambda inner: st.lists(inner, max_size=3) | st.tuples(inner) | st.dictionaries(SCALARS, inner, max_size=3),
+    max_leaves=6,
+)
+
+
+@settings(max_examples=sized(quick=100, soak=1_000), deadline=None)
+@given(UNANNOTATED, st.sampled_from([SENT, Any]))
+def test_a_value_arrives_unchanged_without_an_annotation(value, sender):
+    assert repr(decode(encode(value, "it", sender), Any, "it")) == repr(value)
 
 
 @settings(max_examples=sized(quick=30, soak=100), deadline=None)

@@ -1,13 +1,18 @@
-"""Values of format 2, one for each mark, as they are stored in jobs and histories. The file must never change."""
+"""Values of formats 2 and 3, one for each mark, as they are stored in jobs and histories. The files must never change."""
 
 from dataclasses import dataclass
-from datetime import datetime, time
+from datetime import date, datetime, time
+from decimal import Decimal
 from math import inf
 from pathlib import Path
 from typing import Any
 from zoneinfo import ZoneInfo
 
-from quorate.base.payloads import decode
+import pydantic
+import pytest
+
+from quorate.base.payloads import SENT, decode, encode
+from tests.releases.trees import PREVIOUS, run_python, source_tree
 
 PARIS = ZoneInfo("Europe/Paris")
 
@@ -37,3 +42,39 @@ def test_every_mark_of_format_2_is_read():
     lines = Path(__file__).with_name("values-2.jsonl").read_bytes().splitlines()
     for line, (kind, value) in zip(lines, VALUES, strict=True):
         assert repr(decode(line, kind, "the value")) == repr(value)
+
+
+class Change(pydantic.BaseModel):
+    name: str | None = None
+    email: str | None = None
+
+
+FORMAT_3 = Path(__file__).with_name("values-3.jsonl")
+READ_AS_BEFORE = """
+import datetime, decimal, sys, typing, pydantic
+from quorate.base.payloads import decode
+Change = pydantic.create_model("Change", name=(str | None, None), email=(str | None, None))
+price, pair, changes = open(sys.argv[1], "rb")
+assert decode(price, typing.Any, "it") == {"price": "4.50"}
+assert decode(price, dict[str, decimal.Decimal], "it") == {"price": decimal.Decimal("4.50")}
+assert decode(pair, typing.Any, "it") == ["AA==", "2027-01-05"]
+assert decode(pair, tuple[bytes, datetime.date], "it") == (bytes(1), datetime.date(2027, 1, 5))
+assert decode(changes, list[Change], "it") == [Change(name="Anna", email=None)]
+"""
+
+
+def test_every_mark_of_format_3_is_written_and_read():
+    values = [{"price": Decimal("4.50")}, (bytes(1), date(2027, 1, 5)), [Change(name="Anna")]]
+    lines = FORMAT_3.read_bytes().splitlines()
+    assert [encode(value, "it", SENT) for value in values] == lines
+
+    found = [decode(line, kind, "it") for line, kind in zip(lines, (Any, Any, list[Change]), strict=True)]
+
+    assert repr(found) == repr(values)
+    assert found[2][0].model_fields_set == {"name"}
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_the_last_release_reads_format_3_as_it_has_read_such_values_before():
+    run_python(source_tree(PREVIOUS), "-c", READ_AS_BEFORE, FORMAT_3)

@@ -42,6 +42,8 @@ async def _show_counts(db: "Client") -> None:
 
 
 async def _show_failed(db: "Client", name: str, retry: list[int], discard: list[int]) -> None:
+    from quorate.base.payloads import decode_for_display, encode
+
     queue = db.queue(name)
     if not await db.execute("EXISTS", queue.key):  # a user of this queue may not list the others
         raise UsageError(f"there is no queue {name!r}; `quorate queues` lists them")
@@ -50,4 +52,4 @@ async def _show_failed(db: "Client", name: str, retry: list[int], discard: list[
             if not await change(job_id):
                 raise UsageError(f"the queue {name!r} has no dead letter {job_id}")
     async for job in queue.failed():
-        echo(json.dumps(job._asdict()))
+        echo(json.dumps(decode_for_display(encode(job._asdict(), "the job", is_limited=False), "the job")))

@@ -99,7 +99,7 @@ class Origins:
 
 def _to_json(value: object) -> bytes:
     kind = payloads.UNKNOWN if type(value) in (dict, list, tuple, set, frozenset) else type(value)
-    return payloads.encode(value, "a value", kind, is_limited=False)
+    return payloads.encode(value, "a value", kind, is_limited=False, keeps_unset=False)
 
 
 def _dump_model(model: Any) -> msgspec.Raw:

@@ -75,9 +75,9 @@ def encode_value(value: Value) -> bytes:
                 f"a value must be bytes, str or int, a dict or list, or an object such as a dataclass or a Pydantic "
                 f"model, not {cls.__name__}"
             )
-        return payloads.encode(value, what, is_limited=False)
+        return payloads.encode(value, what, is_limited=False, keeps_unset=False)
     read = value_reader(cls)
-    data = payloads.encode(value, what, cls, is_limited=False)
+    data = payloads.encode(value, what, cls, is_limited=False, keeps_unset=False)
     if form != "model":  # only models have been read back by now
         try:
             read(b"", data)

@@ -4,6 +4,7 @@ from collections.abc import AsyncIterable, Iterable
 from typing import Any, Self
 
 from quorate.base.common import queue_messages
+from quorate.base.payloads import SENT
 from quorate.kernel.errors import QuorateError, TooLarge, UsageError
 from quorate.services.objects.payloads import encode_large
 from quorate.services.values import PAYLOAD_BYTES_MAX
@@ -19,7 +20,7 @@ class PayloadBatch(list[bytes]):
     @staticmethod
     def encode(payload: object) -> bytes:
         """Return a payload as JSON."""
-        return encode_large(payload, "the payload")
+        return encode_large(payload, "the payload", SENT)
 
     def _add(self, payload: object) -> None:
         if len(self) == self.count_max:

@@ -14,7 +14,7 @@ from quorate.client import Database, back_off
 from quorate.kernel.errors import BadPayload, Conflict, OperationError, UsageError
 from quorate.services.running import RETRY_S
 from quorate.services.telemetry import observe
-from quorate.services.values import check_name, decode, encode
+from quorate.services.values import check_name, decode, encode_state
 
 T = TypeVar("T")
 
@@ -72,7 +72,7 @@ class Config(Generic[T]):
         known |= {name: field.alias or name for name, field in getattr(self._kind, "model_fields", {}).items()}
         if unknown := sorted(fields.keys() - known.keys()):
             raise UsageError(f"the fields must be among {sorted(known)}, got {unknown}")
-        changes = {known[name]: encode(value, name, shape.part(name).kind) for name, value in fields.items()}
+        changes = {known[name]: encode_state(value, name, shape.part(name).kind) for name, value in fields.items()}
 
         def replace(stored: dict[str, bytes]) -> dict[str, bytes]:
             """Keep what other versions of the program have added inside the changed fields."""
@@ -81,7 +81,7 @@ class Config(Generic[T]):
                 key, kind = known[name], shape.part(name).kind
                 with contextlib.suppress(KeyError, BadPayload, UsageError):  # the stored field may be missing or wrong
                     old = decode(stored[key], kind, name)
-                    if unknown := UnknownFields(old, written=encode(old, name, kind), stored=stored[key]):
+                    if unknown := UnknownFields(old, written=encode_state(old, name, kind), stored=stored[key]):
                         merged[key] = unknown.add_to(value, changes[key])
             return merged
 
@@ -92,9 +92,9 @@ class Config(Generic[T]):
 
         def replace(stored: dict[str, bytes]) -> dict[str, bytes]:
             fields = {name: decode(data, Any, self._key) for name, data in stored.items()}
-            before = {name: encode(value, self._key) for name, value in fields.items()}
+            before = {name: encode_state(value, self._key) for name, value in fields.items()}
             modify(fields)
-            after = {name: encode(value, self._key) for name, value in fields.items()}
+            after = {name: encode_state(value, self._key) for name, value in fields.items()}
             # Plain values lack time zones and the names of classes, so fields that did not change keep their bytes.
             return {name: stored[name] if data == before.get(name) else data for name, data in after.items()}
 
@@ -108,7 +108,7 @@ class Config(Generic[T]):
                     raise Conflict(f"{self._key} has version {version}, not {if_version}; nothing was changed")
                 stored = decode(data or b"{}", dict[str, msgspec.Raw], self._key)
                 fields = replace({name: bytes(field) for name, field in stored.items()})
-                data = encode({name: msgspec.Raw(field) for name, field in fields.items()}, self._key)
+                data = encode_state({name: msgspec.Raw(field) for name, field in fields.items()}, self._key)
                 value = decode(data, self._kind, f"the new value of {self._key}")
                 with contextlib.suppress(Conflict):
                     async with self._reading:

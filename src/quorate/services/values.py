@@ -2,7 +2,7 @@
 
 from typing import Final, TypeAlias
 
-from quorate.base.payloads import PAYLOAD_BYTES_MAX, check_type, decode, encode
+from quorate.base.payloads import PAYLOAD_BYTES_MAX, UNKNOWN, check_type, decode, encode
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import UsageError
 
@@ -15,6 +15,7 @@ __all__ = [
     "check_type",
     "decode",
     "encode",
+    "encode_state",
     "to_seconds",
 ]
 
@@ -22,6 +23,11 @@ Span: TypeAlias = TimeSpan
 
 NAME_BYTES_MAX: Final = 128
 _SPAN_S_MAX: Final = 100 * 365 * 86_400
+
+
+def encode_state(value: object, what: str, kind: object = UNKNOWN) -> bytes:
+    """Return a value that is kept, and not sent. Its models have all fields set when they are read."""
+    return encode(value, what, kind, keeps_unset=False)
 
 
 def to_seconds(span: Span, what: str, *, least: float = 0.0) -> float:

@@ -1,6 +1,7 @@
 """Marks, unions, subclasses, refused annotations, and the fields of other versions."""
 
 import dataclasses
+import itertools
 import math
 import socket
 from collections import deque
@@ -8,13 +9,14 @@ from collections.abc import Callable, Iterable
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from typing import Annotated, Any, Generic, Literal, NoReturn, TypedDict, TypeVar
+from uuid import UUID
 from zoneinfo import ZoneInfo
 
 import msgspec
 import pydantic
 import pytest
 
-from quorate.base.payloads import UnknownFields, check_type, decode, encode
+from quorate.base.payloads import SENT, UnknownFields, check_type, decode, decode_for_display, encode
 from quorate.kernel.errors import BadPayload, UsageError
 
 LATE = datetime(2026, 10, 25, 2, 30, fold=1, tzinfo=ZoneInfo("Europe/Paris"))
@@ -74,7 +76,7 @@ STORED = [
     ({(1, 2): None}, dict[tuple[int, int], None], b'[1e999,"map",[[[1,2],null]]]'),
     (Refunded(1), Paid | Refunded, b'[1e999,"type",["%b.Refunded"],{"cents":1}]' % __name__.encode()),
     (Paid(1), Paid | None, b'{"cents":1}'),
-    (Dog(), Dog, b'{"kind":"dog"}'),
+    (Dog(kind="dog"), Dog, b'{"kind":"dog"}'),
 ]
 
 
@@ -104,7 +106,7 @@ def test_a_model_is_not_refused_because_an_integer_default_arrives_as_a_float():
         amount: float = 0
         notes: Any
 
-    assert decode(encode(Price(notes=(1,)), "it"), Price, "it") == Price(notes=[1])
+    assert decode(encode(Price(notes=(1,)), "it"), Price, "it") == Price(notes=(1,))
 
 
 def test_what_a_validator_changes_stays_changed():
@@ -121,9 +123,54 @@ def test_integers_of_any_length_arrive():
         assert decode(encode([value], "it"), list[int], "it") == [value]
 
 
-def test_without_an_annotation_a_time_is_text_and_infinity_is_a_float():
+def test_in_stored_state_without_an_annotation_a_time_is_text_and_infinity_is_a_float():
     assert decode(encode([LATE, math.inf], "it"), Any, "it") == ["2026-10-25T02:30:00+01:00", math.inf]
-    assert decode(encode(LATE, "it", Any), Any, "it") == "2026-10-25T02:30:00+01:00"
+
+
+def test_a_field_of_any_type_keeps_its_value_and_a_typed_one_needs_no_mark():
+    @dataclasses.dataclass
+    class Order:
+        price: Decimal
+        extra: dict[str, Any]
+
+    order = Order(Decimal("4.50"), {"tax": Decimal("0.90")})
+    for sender in (SENT, Order):
+        assert encode(order, "it", sender).startswith(b'{"price":"4.50",')
+        assert repr(decode(encode(order, "it", sender), Order, "it")) == repr(order)
+
+
+def test_a_receiver_with_an_annotation_and_a_display_get_no_marked_type():
+    class Payment(pydantic.BaseModel):
+        price: Decimal
+        receipt: str
+
+    data = encode({"price": Decimal("4.50"), "receipt": UUID(int=0)}, "it", SENT)
+    plain = {"price": "4.50", "receipt": str(UUID(int=0))}
+
+    assert decode(data, dict[str, str], "it") == decode_for_display(data, "it") == plain
+    assert decode(data, Payment, "it") == Payment(**plain)
+
+
+@pytest.mark.parametrize("is_known", [False, True])
+def test_unset_fields_arrive_unset_at_any_depth_and_keep_their_values(is_known):
+    class Address(pydantic.BaseModel):
+        id: int = pydantic.Field(default_factory=itertools.count().__next__)
+        zip: str | None = None
+
+    class Change(pydantic.BaseModel):
+        name: str | None = pydantic.Field(None, alias="fullName")
+        email: str | None = None
+        addresses: dict[int, list[Address]] = {}
+
+    @dataclasses.dataclass
+    class Request:
+        change: Change
+
+    sent = Request(Change(email=None, addresses={7: [Address(zip="1"), Address()]}))
+    arrived = decode(encode(sent, "it", Request if is_known else SENT), Request, "it").change
+
+    assert arrived.model_dump(exclude_unset=True) == {"email": None, "addresses": {7: [{"zip": "1"}, {}]}}
+    assert arrived.model_dump() == sent.change.model_dump()
 
 
 def test_a_sender_without_the_annotation_is_understood_by_the_fields():
@@ -248,4 +295,5 @@ def test_an_open_annotation_of_the_sender_loses_nothing(sender):
     for value, kind in [(LATE, datetime), (Envelope(LATE), Envelope[datetime]), (Puppy(born=LATE), Pet)]:
         data = encode({"it": value}, "it", sender)
         assert repr(decode(data, dict[str, kind], "it")["it"]) == repr(value)
-        assert decode(data, sender, "it") == decode(encode({"it": value}, "it"), Any, "it")
+        assert decode_for_display(data, "it") == decode(encode({"it": value}, "it"), Any, "it")
+    assert repr(decode(encode({"it": LATE}, "it", sender), sender, "it")) == repr({"it": LATE})

@@ -1,6 +1,7 @@
 """Payloads keep their types, and wrong ones are refused."""
 
 from datetime import date
+from decimal import Decimal
 from typing import Any
 
 import pydantic
@@ -29,9 +30,21 @@ class Basket(pydantic.BaseModel):
 
 
 def test_a_model_arrives_unchanged_or_is_refused() -> None:
-    assert decode(encode(Basket(count=5, notes=(1, 2)), "it"), Basket, "it") == Basket(count=5, notes=[1, 2])
+    assert decode(encode(Basket(count=5, notes=(1, 2)), "it"), Basket, "it") == Basket(count=5, notes=(1, 2))
     with pytest.raises(UsageError, match="secrets"):
         encode(Basket(count=1, token=pydantic.SecretStr("t")), "it")
+
+
+def test_a_job_and_an_event_keep_their_types_but_a_key_stays_plain_json() -> None:
+    value = {"price": Decimal("4.50")}
+    with quorate.sync.open(":memory:") as db:
+        job = db.queue("orders").job(db.queue("orders").put(value))
+        db.stream("orders").append(value)
+        db.put("order", value)
+        db.put("basket", Basket(count=1))
+
+        assert [job.payload, *(event.payload for event in db.stream("orders").read())] == [value] * 2
+        assert (db.get("order"), db.get("basket")[:10]) == (b'{"price":"4.50"}', b'{"itemCoun')
 
 
 def test_a_model_can_be_a_configuration() -> None:

@@ -13,14 +13,23 @@ A tree is parsed JSON in which that number is `MARK`.
         The time, the zone or null, and the fold; also "time". A reader with other rules for the zone keeps the instant.
     [1e999,"type",["shop.Tipped","shop.Paid"],VALUE]
         A class, and its bases up to the annotated one; without an annotation, all of them.
+
+Format 3 says more in the list of names. A reader of format 2 finds no class there, and reads VALUE as it always has.
+
+    [1e999,"type",["decimal.Decimal"],"4.50"]
+        One of `BUILTINS`, where no annotation would bring it back.
+    [1e999,"type",[{"unset":[["email"],{"address":[["zip"],{}]}]}],VALUE]
+        Around a whole value; see `unset_fields.py`.
 """
 
 import math
 import zoneinfo
 from collections.abc import Callable
-from datetime import datetime, time
+from datetime import date, datetime, time, timedelta
+from decimal import Decimal
 from pathlib import Path
 from typing import Any, Final
+from uuid import UUID
 
 import msgspec
 
@@ -41,6 +50,12 @@ def tag_of(tree: Any) -> str | None:
 def name_of(cls: type) -> str:
     """Return the name of a class in a mark."""
     return f"{cls.__module__}.{cls.__qualname__}"
+
+
+BUILTINS: Final[dict[str, type]] = {
+    name_of(cls): cls for cls in (Decimal, UUID, bytes, date, datetime, time, timedelta, tuple, set, frozenset)
+}
+"""The classes that JSON turns into text or lists, by name."""
 
 
 def scalar_mark(value: object) -> list[Any] | None:

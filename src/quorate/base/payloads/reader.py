@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.base.payloads.marks import MARK, MARK_BYTES, SCALARS, dump, name_of, parse, tag_of
+from quorate.base.payloads.marks import BUILTINS, MARK, MARK_BYTES, SCALARS, dump, name_of, parse, tag_of
 from quorate.base.payloads.shapes import Shape, shape_of
 from quorate.kernel.errors import BadPayload
 
@@ -57,14 +57,19 @@ def decode_for_display(data: bytes | msgspec.Raw, what: str) -> Any:
             return [simplify(item) for item in value]
         return str(value) if isinstance(value, Path) else value
 
-    return simplify(decode(data, Any, what))
+    try:
+        return simplify(Reader(is_plain=True).read(parse(data), _ANY))
+    except (ValueError, TypeError, RecursionError) as cause:
+        raise BadPayload(f"{what} cannot be read: {cause}") from cause
 
 
 class Reader:
     """Makes values from trees. Raises ValueError or TypeError if a tree does not fit."""
 
-    def __init__(self, *, find_subclasses: bool = False) -> None:
+    def __init__(self, *, find_subclasses: bool = False, is_plain: bool = False) -> None:
+        """With `is_plain`, a value of `BUILTINS` without an annotation stays text or a list."""
         self._find_subclasses = find_subclasses
+        self._is_plain = is_plain
         # The marks that named a class which the annotation does not have. Fewer mean a better fit.
         self._miss_count = 0
 
@@ -96,10 +101,17 @@ class Reader:
                 raise _misfit(tree, shape)
         return value
 
-    def _read_named(self, names: list[str], tree: Any, shape: Shape) -> Any:
+    def _read_named(self, names: list[Any], tree: Any, shape: Shape) -> Any:
         """Read a value as the first of its class and its bases that the annotation allows. Nothing is imported."""
+        from quorate.base.payloads.unset_fields import unset_fields
         from quorate.kernel.stored_names import current_path
 
+        match names:
+            case [{"unset": unset}]:
+                unset_fields(value := self.read(tree, shape), unset)
+                return value
+            case [str(name)] if name in BUILTINS and shape.form == "any" and not self._is_plain:
+                return self.read(tree, shape_of(BUILTINS[name]))
         known = [(name_of(member.cls), member) for member in shape.members if member.cls and member.form != "any"]
         known += [(name_of(cls), shape_of(cls)) for member in shape.members for cls in member.subclasses()]
         for name in map(current_path, map(str, names)):
@@ -140,7 +152,7 @@ class Reader:
         if isinstance(value, datetime | time):
             if hasattr(shape.cls, "__get_pydantic_core_schema__"):  # such as AwareDatetime; its model has checked it
                 return value
-            # Without an annotation, times arrive as text.
+            # Without an annotation or a mark with its type, a time arrives as text.
             plain = self.read(msgspec.to_builtins(value), shape)
             return value if isinstance(plain, datetime | time) else plain
         if shape.cls is Decimal and not isinstance(value, Path):
@@ -184,7 +196,7 @@ class Reader:
 
     def _read_model(self, tree: Any, shape: Shape) -> Any:
         """Have Pydantic validate the plain form, in which it accepts `Infinity`. Then restore what that form lacks."""
-        model = shape.cls.model_validate_json(json.dumps(Reader().read(tree, _ANY), default=str))
+        model = shape.cls.model_validate_json(json.dumps(Reader(is_plain=True).read(tree, _ANY), default=str))
         fields = {"root": tree} if getattr(model, "__pydantic_root_model__", False) else tree
         for field in shape.fields if isinstance(fields, dict) else ():
             part = next((fields[key] for key in field.keys if key in fields), None)

@@ -18,6 +18,8 @@ Form: TypeAlias = Literal["any", "scalar", "union", "list", "row", "dict", "reco
 
 UNKNOWN = typing.NewType("UNKNOWN", object)
 """In place of an annotation: the sender does not know which type the receiver expects."""
+SENT = typing.NewType("SENT", object)
+"""The same, if the receiver may have no annotation. What JSON would change is marked, except in typed fields."""
 
 _LISTS: Final[dict[Any, type]] = {
     **dict.fromkeys((list, abc.Collection, abc.Sequence, abc.MutableSequence), list),

@@ -6,6 +6,7 @@ import enum
 import functools
 import marshal
 import re
+import sys
 import types
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -15,9 +16,9 @@ from uuid import UUID
 import msgspec
 
 from quorate.base.payloads.checks import find_problem
-from quorate.base.payloads.marks import MARK, dump, name_of, parse, scalar_mark
+from quorate.base.payloads.marks import BUILTINS, MARK, dump, name_of, parse, scalar_mark
 from quorate.base.payloads.reader import Reader, has_marks
-from quorate.base.payloads.shapes import UNKNOWN, Shape, field_names, is_record, shape_of, union_of
+from quorate.base.payloads.shapes import SENT, UNKNOWN, Shape, field_names, is_record, shape_of, union_of
 from quorate.kernel.errors import TooLarge, UsageError
 
 PAYLOAD_BYTES_MAX: Final = 1 << 20
@@ -26,6 +27,8 @@ _UNKNOWN: Final = shape_of(UNKNOWN)
 # In place of a missing annotation. The receiver may have one, so each object is written as its own class describes it.
 _Unannotated = NewType("_Unannotated", object)
 _UNANNOTATED: Final = shape_of(_Unannotated)
+_SENT: Final = shape_of(SENT)
+_BUILTIN_NAMES: Final = {cls: name for name, cls in BUILTINS.items()}
 _UNMARKED: Final = frozenset({str, bool, types.NoneType})
 _SHORT: Final = 1 << 64
 _KEYS: Final = (str, int, float, bytes, date, time, timedelta, Decimal, UUID, enum.Enum)
@@ -36,7 +39,9 @@ _find_long_integer: Final = re.compile(rb"-\d{4300}").search
 _pack: Final = msgspec.msgpack.Encoder().encode
 
 
-def encode(value: object, what: str, kind: Any = UNKNOWN, *, is_limited: bool = True) -> bytes:
+def encode(
+    value: object, what: str, kind: Any = UNKNOWN, *, is_limited: bool = True, keeps_unset: bool = True
+) -> bytes:
     """Return a value as JSON. Raise UsageError for a type that cannot be stored, and TooLarge.
 
     Args:
@@ -44,13 +49,14 @@ def encode(value: object, what: str, kind: Any = UNKNOWN, *, is_limited: bool = 
         what: Names it in errors.
         kind: The annotation of the receiver. With it, members of unions and subclasses are stored with their names.
         is_limited: Whether `PAYLOAD_BYTES_MAX` applies.
+        keeps_unset: Whether the unset fields of Pydantic models arrive unset. Stored state stays plain JSON instead.
     """
     try:
-        if kind is UNKNOWN and type(value) in _UNMARKED:
+        if (kind is UNKNOWN or kind is SENT) and type(value) in _UNMARKED:
             data = dump(value)
         else:
             shape = _UNKNOWN if kind is UNKNOWN else _for_writing(shape_of(kind))
-            data = _encode_plain(value, shape) or dump(_lower(value, shape))
+            data = _encode_plain(value, shape) or dump(_lower_whole(value, shape, keeps_unset=keeps_unset))
     except (TypeError, ValueError, RecursionError) as cause:
         reason = str(cause).removeprefix("Encoding ").replace("is unsupported", "are not supported")
         raise UsageError(f"{what} cannot be stored as JSON: {reason}") from cause
@@ -62,30 +68,57 @@ def encode(value: object, what: str, kind: Any = UNKNOWN, *, is_limited: bool = 
 @functools.lru_cache(maxsize=4096)
 def _for_writing(shape: Shape) -> Shape:
     """Treat Any, `dict` and the like as no annotation. Not in a field, whose receiver has the same type."""
-    if not shape.is_plain or any(one.form in {"record", "model"} or hasattr(one.cls, "_fields") for one in shape.reach):
+    if (
+        shape is _SENT
+        or not shape.is_plain
+        or any(one.form in {"record", "model"} or hasattr(one.cls, "_fields") for one in shape.reach)
+    ):
         return shape
     return _UNANNOTATED if _has_open_parts(shape) else shape
 
 
+@functools.lru_cache(maxsize=4096)
 def _has_open_parts(shape: Shape) -> bool:
     return any(one.form == "any" or (one.form in {"list", "dict"} and not one.args) for one in shape.reach)
+
+
+def _own_shape(record: object) -> Shape:
+    """Return the shape for the fields of a record that goes to an unknown receiver."""
+    shape = shape_of(type(record))
+    return shape if _is_readable(shape.cls) and _has_open_parts(shape) else _UNKNOWN
 
 
 def _encode_plain(value: object, shape: Shape) -> bytes | None:
     """Return the JSON of a value if a quick search shows that it needs no mark."""
     if shape is not _UNKNOWN and (not shape.is_plain or shape.has_subclasses()):
         return None
+    if shape is _SENT and is_record(type(value)):
+        shape = _own_shape(value)
     try:
         data = dump(value)
-        if shape is _UNANNOTATED and b"{" in data:
-            marshal.dumps(value)  # type: ignore[arg-type]  # raises ValueError unless all objects are dicts
+        if shape is not _UNKNOWN and _has_open_parts(shape):
+            return data if msgspec.json.decode(data) == value and not _has_long_integer(data) else None
         # msgspec writes infinity and NaN as null.
         is_doubtful = b"null" in data and _find_non_finite(_pack(value))
         if _find_time(data):  # marshal raises ValueError unless all of them are only text
             marshal.dumps(msgspec.to_builtins(value, builtin_types=(datetime, time)))
     except (TypeError, ValueError, OverflowError):
         return None
-    return None if is_doubtful or (len(data) > 4300 and _find_long_integer(data)) else data
+    return None if is_doubtful or _has_long_integer(data) else data
+
+
+def _has_long_integer(data: bytes) -> bool:
+    return len(data) > 4300 and _find_long_integer(data) is not None
+
+
+def _lower_whole(value: object, shape: Shape, *, keeps_unset: bool) -> Any:
+    tree = _lower(value, shape)
+    if not keeps_unset or tree is value or "pydantic" not in sys.modules:  # each model is replaced by its fields
+        return tree
+    from quorate.base.payloads.unset_fields import unset_fields_of
+
+    unset = unset_fields_of(value)
+    return tree if unset is None else [MARK, "type", [{"unset": unset}], tree]
 
 
 def _lower(value: Any, shape: Shape) -> Any:
@@ -99,6 +132,10 @@ def _lower(value: Any, shape: Shape) -> Any:
         return scalar_mark(value) or value
     if shape is _UNANNOTATED and shape_of(cls).form in {"record", "model"}:
         return _lower_unannotated(value)
+    if shape is _SENT and is_record(cls):
+        return _lower_content(value, _own_shape(value))
+    if shape.form == "any" and shape is not _UNKNOWN and cls in _BUILTIN_NAMES:
+        return [MARK, "type", [_BUILTIN_NAMES[cls]], _lower_content(value, shape)]
     if shape.form not in {"union", "record", "model"}:
         return _lower_content(value, shape)
     bases, members = _find_members(value, shape)
@@ -162,8 +199,6 @@ def _lower_content(value: Any, shape: Shape) -> Any:
         return _lower_record(value, shape)
     if hasattr(value, "model_dump") and not isinstance(value, type):
         return _lower_model(value)
-    if isinstance(value, datetime | time) and shape.form == "any" and shape not in (_UNKNOWN, _UNANNOTATED):
-        return value  # it is read as text
     if isinstance(value, str) and hasattr(value, "__html__"):  # a rendered template; as plain text it is escaped again
         return str.__str__(value)
     return scalar_mark(value) or value
@@ -180,6 +215,8 @@ def _lower_dict(value: dict[Any, Any], shape: Shape) -> Any:
 def _is_text_key(key: object, shape: Shape) -> bool:
     """Return whether a key can be the key of a JSON object."""
     if isinstance(key, bool) or not isinstance(key, _KEYS) or shape.has_mixed_keys:
+        return False
+    if isinstance(key, int | float) and shape.key.form == "any" and shape.key is not _UNKNOWN:
         return False
     return isinstance(key, float) or _lower(key, shape.key) is key
 

@@ -15,7 +15,7 @@ from quorate.kernel.annotations import public_hints_of
 from quorate.kernel.errors import DefiniteError, UsageError
 from quorate.services.rpc import Interface
 from quorate.services.running import waiting_loop
-from quorate.services.values import Span, check_name, check_type, decode, encode, to_seconds
+from quorate.services.values import Span, check_name, check_type, decode, encode_state, to_seconds
 
 # The actors that wait for the current call, outermost first.
 callers: Final[ContextVar[Sequence[str]]] = ContextVar("quorate_actors", default=())
@@ -111,7 +111,7 @@ class ActorClass:
             if name in {"db", "id"} or not hasattr(kind, name):
                 raise UsageError(f"{kind.__name__}.{name} must have a default value, and a name other than db and id")
         self.defaults = {
-            name: msgspec.Raw(encode(getattr(kind, name), name, hint)) for name, hint in self._fields.items()
+            name: msgspec.Raw(encode_state(getattr(kind, name), name, hint)) for name, hint in self._fields.items()
         }
 
     def restore(self, db: Database, actor_id: str, record: Record) -> ActorBase:
@@ -121,7 +121,9 @@ class ActorClass:
             if name in record.state:
                 stored = bytes(record.state[name])
                 setattr(actor, name, value := decode(stored, hint, f"{name} of the actor {actor_id!r}"))
-                actor._unknown_fields[name] = UnknownFields(value, written=encode(value, name, hint), stored=stored)
+                actor._unknown_fields[name] = UnknownFields(
+                    value, written=encode_state(value, name, hint), stored=stored
+                )
             else:
                 setattr(actor, name, copy.deepcopy(getattr(actor, name)))
         return actor
@@ -134,7 +136,7 @@ class ActorClass:
         state = {}
         for name, hint in self._fields.items():
             value = getattr(actor, name)
-            restored = decode(data := encode(value, name, hint), hint, name)
+            restored = decode(data := encode_state(value, name, hint), hint, name)
             if restored != value and repr(restored) != repr(value):
                 raise UsageError(f"{name} would be restored with other types; annotate it fully, like dict[int, str]")
             if unknown := actor._unknown_fields.get(name):

@@ -5,6 +5,7 @@
 from collections.abc import AsyncIterable, AsyncIterator, Callable, Iterable
 from typing import Any, Final
 
+from quorate.base.payloads import SENT
 from quorate.client import Database, SqlConnection, Transaction, add_command
 from quorate.kernel.errors import UsageError
 from quorate.services.batches import PayloadBatch
@@ -32,7 +33,7 @@ class EventBatch(PayloadBatch):
     @staticmethod
     def encode(payload: object) -> bytes:
         """Return a payload as JSON."""
-        return encode(payload, "the payload")
+        return encode(payload, "the payload", SENT)
 
 
 class Stream:
