@@ -1,7 +1,6 @@
 """The optimistic transaction of `Database`, which jobs, steps and consumers use too."""
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextvars import ContextVar
 from dataclasses import dataclass, field
@@ -24,8 +23,6 @@ from quorate.client.ranges.transaction import Owner, RangeTransaction, owner_of
 from quorate.client.values import Key, Value, check_limit, to_bytes, to_names
 from quorate.kernel import TimeSpan
 from quorate.kernel.errors import Conflict, Refused, TooLarge, UsageError, WrongType
-
-log = logging.getLogger("quorate.client")
 
 TRANSACTION_BYTES_MAX = 22_000_000
 """Maximum size of a transaction. It is sent as one argument, which nodes accept up to 21 MiB."""
@@ -53,11 +50,7 @@ def to_command(args: tuple[Key | float, ...]) -> list[bytes]:
     name, *rest = [float.__repr__(arg).encode() if isinstance(arg, float) else to_bytes(arg) for arg in args]
     command = [name.upper(), *rest]
     if command[0] == b"FLUSHDB" and command[-1].upper() != b"KEEPSERVICES":
-        # The Redis port adds that option. Here it would break a promise, because every release has erased them.
-        log.warning(
-            "FLUSHDB from this client also erases all jobs, workflows and other data of services. To clear only your "
-            'own keys, as a Redis client does, use execute("FLUSHDB", "KEEPSERVICES")'
-        )
+        command.append(b"KEEPSERVICES")  # until the cluster has format 7, a plain FLUSHDB erases them
     return command
 
 

@@ -8,7 +8,7 @@ from quorate.kernel.errors import QuorateError
 
 T = TypeVar("T")
 
-FORMAT: Final = 6
+FORMAT: Final = 7
 """The newest format of commands, states and frames that this version supports; see docs/reference/versions.md."""
 
 

@@ -1,10 +1,9 @@
-"""What FLUSHDB leaves of jobs and runs, depending on the client and on the age of the cluster."""
-
-import asyncio
+"""What a flush leaves of jobs and runs, and who may erase them."""
 
 import pytest
 
 from quorate.client import Connection
+from quorate.kernel.errors import QuorateError
 from quorate.node.server import Node
 from quorate.races.cluster import Fleet
 from quorate.races.cluster import cluster as simulated
@@ -41,55 +40,54 @@ def test_a_new_cluster_keeps_its_services_through_flushdb_and_a_crash(lines, gro
         db.workflow_worker(checkout)
         await db.workflow_run(checkout, "order").signal("approved")
         assert await db.workflow_run(checkout, "order") is True
-        assert await after(fleet, db, "FLUSHALL") == (None, 0, 0)
+        assert await after(fleet, db, "FLUSHALL") == (None, 2, 1)
+        erase = f"AUTH admin {simulated.ADMIN_PASSWORD};QUORATE.ERASE SERVICES"
+        assert await after(fleet, db, erase) == (None, 0, 0)
 
     with World(1) as world:
         fleet = Fleet(world, group_count=group_count)
         fleet.run(main)
 
 
-def test_flushdb_of_the_python_client_removes_all_keys():
+@pytest.mark.parametrize("line", ["FLUSHDB", "flushdb async", "FLUSHALL", "EVAL redis.call('flushall') 0"])
+def test_the_python_client_keeps_the_services_too(line):
     async def main(db):
         await db.queue("mail").put("ann")
-        await db.execute("FLUSHDB")
-        return await db.execute("DBSIZE")
-
-    with World(1) as world:
-        assert Fleet(world).run(main) == 0
-
-
-@pytest.mark.parametrize(
-    ("line", "job_count", "warning_count"),
-    [("FLUSHDB", 0, 2), ("flushdb async", 0, 2), ("FLUSHDB SYNC keepservices", 1, 0), ("FLUSHALL", 0, 0)],
-)
-def test_the_python_client_warns_of_a_flushdb_that_erases_jobs(line, job_count, warning_count, caplog):
-    """The node logs what it has removed, but the author of the program does not read that log."""
-
-    async def main(db):
-        await db.queue("mail").put("ann")
+        await db.put("cached", "page")
         await db.execute(*line.split())
         async with db.transaction() as tx:
             tx.execute(*line.split())
-        return (await db.queue("mail").counts()).ready
+        return await db.get("cached"), (await db.queue("mail").counts()).ready
 
     with World(1) as world:
-        assert Fleet(world).run(main) == job_count
-    assert caplog.text.count('execute("FLUSHDB", "KEEPSERVICES")') == warning_count
+        assert Fleet(world).run(main) == (None, 1)
 
 
-def test_an_existing_cluster_stays_as_it_is_and_logs_what_was_removed(monkeypatch, caplog):
+def test_only_an_administrator_erases_the_services():
+    async def main(db):
+        with pytest.raises(QuorateError, match="AUTH admin"):
+            await after(fleet, db, "QUORATE.ERASE SERVICES")
+        with pytest.raises(QuorateError, match=r"send QUORATE\.ERASE SERVICES"):
+            await after(fleet, db, f"AUTH admin {simulated.ADMIN_PASSWORD};QUORATE.ERASE KEYS")
+        assert await after(fleet, db, "PING") == (b"page", 3, 1)
+
+    with World(1) as world:
+        fleet = Fleet(world)
+        fleet.run(main)
+
+
+def test_an_old_cluster_keeps_its_services_through_flushdb_at_once_and_through_flushall_when_finalized(monkeypatch):
     def make_node(env, config, **rest):
         node = Node(env, config, **rest)
-        node.formats.initial = node.formats.required = 2
+        node.formats.initial = node.formats.required = 6
         return node
 
     async def main(db):
-        assert await after(fleet, db, "FLUSHDB") == (None, 0, 0)
-        assert "2 keys quorate:workflow:*" in caplog.text
+        assert await after(fleet, db, "FLUSHALL") == (None, 0, 0)
+        assert await after(fleet, db, "FLUSHDB") == (None, 1, 1)
+        await db.execute("FLUSHDB")
         await fleet.cluster.live()[fleet.cluster.leader()].node.formats.finalize()
-        await asyncio.sleep(1)
-        assert await after(fleet, db, "FLUSHDB") == (None, 0, 0)
-        assert await after(fleet, db, "FLUSHDB KEEPSERVICES") == (None, 1, 1)
+        assert await after(fleet, db, "FLUSHALL") == (None, 2, 1)
 
     monkeypatch.setattr(simulated, "Node", make_node)
     with World(1) as world:

@@ -10,6 +10,7 @@ from quorate.services import Client
 from quorate.services.queues.schedules import Schedule
 from quorate.sim import World
 from tests.searches import search
+from tests.sim.services.erasing import erase_services
 from tests.sim.sql.test_planted_bugs import plant
 
 pytestmark = pytest.mark.slow
@@ -26,7 +27,7 @@ def ticks_after(event, seed):
         await asyncio.sleep(random.Random(seed).uniform(3, 5))
         assert ticks
         if event == "flush":
-            await db.execute("FLUSHALL")
+            await erase_services(db, fleet.cluster.address_of(1))
         else:
             assert await Client(db.executor).unschedule("tick")
             world.partitions.isolate(world.lab.host, fleet.cluster.hosts)  # the worker loses its lease

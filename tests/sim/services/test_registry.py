@@ -14,6 +14,7 @@ from quorate.races.cluster import Fleet
 from quorate.services import Catalog, Client
 from quorate.services.registry import catalog
 from quorate.sim import World
+from tests.sim.services.erasing import erase_services
 
 pytestmark = pytest.mark.slow
 OPTIONS: dict[str, Any] = {"check": None, "lease": 3, "drain": 1, "interval": 1, "sigterm": False}
@@ -80,7 +81,7 @@ def test_a_second_process_with_the_same_id_waits_and_then_takes_over(fleet: Flee
         assert ports(db) == [second.node]
         second.crash()
         await asyncio.sleep(6)
-        await db.execute("FLUSHALL")
+        await erase_services(db, fleet.cluster.address_of(1))
         await asyncio.sleep(1.5)
         assert ports(db) == [first.node]
         first.crash()

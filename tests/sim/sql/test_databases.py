@@ -264,7 +264,7 @@ async def test_a_writer_whose_staged_pages_were_removed_does_not_commit(bed, db)
 @simulated
 async def test_a_collector_removes_nothing_after_a_restore_to_an_earlier_time(bed, db):
     async def restore(_write, send):
-        await db.execute("FLUSHALL")
+        await db.execute("DEL", *[item[0] async for item in db.scan(LAYOUT.prefix)])
         await db.execute("MSET", *saved)
         await send()
 

@@ -253,8 +253,6 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     behind: tuple[NodeId, ...] = ()
     # The likely reason if `leader` is None.
     why_no_leader: str = ""
-    # False in clusters that were created with format 1 or 2, whose programs may rely on FLUSHDB removing every key.
-    flushdb_spares_services: bool = True
     # Whether the etcd port was ever used; `quorate export` must not leave its keys out silently.
     has_etcd_data: bool = False
     # What is wrong with the wall clock of this node, or with log time.

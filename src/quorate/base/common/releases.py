@@ -9,7 +9,7 @@ from typing import Final
 
 from quorate.version import __version__
 
-FIRST_RELEASES: Final = {6: (0, 6)}
+FIRST_RELEASES: Final = {6: (0, 6), 7: (0, 7)}
 """The first minor version that supports each cluster format. A new format needs a row."""
 
 

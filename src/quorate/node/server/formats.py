@@ -54,6 +54,10 @@ Format 6 changes no logged command, so a draft outlasts the step to it. It added
 
 - Backups of a cluster with PostgreSQL may give their repository format 5, which 0.5.0 cannot continue.
 
+Format 7 added these. The step to it runs a parked command again.
+
+- FLUSHDB and FLUSHALL keep the services. FLUSHALL in the system database erases them too.
+
 These are written in any format, because earlier releases ignore them:
 
 - A directory has checksums of pages, `has-state/`, the end of the log in `extent`, and a checksum in `routing.json`,

@@ -536,7 +536,6 @@ class Node:
             **self.context.space.counters(),
         }
         info.version, info.format = self.version, self.formats.current
-        info.flushdb_spares_services = self.formats.initial not in (1, 2)
         info.has_etcd_data = any(map(has_etcd_keys, self.replicas.values()))
         info.counters["format_version"] = info.format_max
         if info.role not in ("witness", "edge"):  # they apply no entries

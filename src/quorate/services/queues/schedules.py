@@ -215,7 +215,7 @@ class Schedule(Worker):
         await super()._work(lease_s)
 
     async def _recover(self) -> None:
-        """Store the plan again after FLUSHALL, or a restore to a time before it. `unschedule` leaves the queue."""
+        """Store the plan again after QUORATE.ERASE, or a restore to a time before it. `unschedule` leaves the queue."""
         if not self._is_unscheduled and not await self.queue.db.execute("EXISTS", self.queue.key):
             await self.queue.db.run(self._store_plan)
 

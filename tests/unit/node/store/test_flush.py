@@ -48,9 +48,11 @@ def content(store):
 @pytest.mark.parametrize(("base", "seed"), [*product([FailingBase], range(12)), *product([OldBase], range(4))])
 def test_sparing_services_equals_deleting_all_other_keys(drive, base, seed):
     """Also during checkpoints that succeed or fail, in undone transactions, and after restarts."""
-    rng, model, driven = random.Random(seed), drive(), drive(Limits(cache_bytes_max=1 if seed % 2 else 1 << 20))
+    limits = Limits(system_database=15, cache_bytes_max=1 if seed % 2 else 1 << 20)
+    rng, model, driven = random.Random(seed), drive(Limits(system_database=15)), drive(limits)
     driven.base = base()
     driven.restart()
+    erase = Command(15, [b"FLUSHALL"])
 
     def step():
         model.now_ms = driven.now_ms = driven.now_ms + 3
@@ -61,10 +63,10 @@ def test_sparing_services_equals_deleting_all_other_keys(drive, base, seed):
                 others = [key for key in keys_in_order(model.store.spaces[0]) if not key.startswith(b"quorate:")]
                 model.send(Command(0, [b"DEL", b"none", *others]))
                 versions = driven.do("QUORATE.SCAN quorate: quorate; 100")
-                assert driven.do("FLUSHDB KEEPSERVICES") == OK
+                assert driven.do(["FLUSHDB", "FLUSHALL"][seed // 2 % 2]) == OK
                 assert driven.do("QUORATE.SCAN quorate: quorate; 100") == versions
             case 3:
-                assert model.do("FLUSHDB") == driven.do("FLUSHDB")
+                assert model.send(erase) == driven.send(erase)
             case 4 | 5:
                 lines = ["FLUSHDB KEEPSERVICES", line, "RPUSH quorate:wl y", "INCRBY a text"]
                 versions = driven.do("QUORATE.SCAN ~ ~ 100")
@@ -124,6 +126,7 @@ def test_the_option_is_a_syntax_error_elsewhere(driven):
 def test_a_flush_logs_the_services_that_it_removed_unless_it_is_undone(drive, caplog):
     caplog.set_level(logging.INFO)
     driven = drive(Limits(system_database=15))
+    driven.store.set_initial_format(6)  # later, no transaction can erase them
     driven.do("MSET a 1 quorate:queue:{m}:1 1 quorate:queue:{m}:2 1 quorate:workflow:x 1")
     script = driven.command("EVAL redis.call('flushall') 0")
     driven.send(transaction(0, [], [script, driven.command("INCRBY a text")], is_atomic=True))

@@ -220,6 +220,7 @@ def test_a_restored_backup_returns_the_jobs_that_were_running(cluster: Cluster, 
 
 def test_a_worker_from_before_a_flush_must_start_again(cluster: Cluster, worker: Worker) -> None:
     worker.take()
+    cluster.store.format = cluster.replica.format = 6  # in which the flush of a client erases queues
     cluster.run(b"FLUSHALL")
     assert worker.take() == "FENCED"
 

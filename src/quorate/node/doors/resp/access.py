@@ -22,6 +22,7 @@ _RECORDED_IN_FULL: Final = (
     "acl|deluser",
     "acl|setuser",
     "client|kill",
+    "quorate.erase",
     "quorate.members",
     "quorate.postgresql",
     "quorate.sqlkill",

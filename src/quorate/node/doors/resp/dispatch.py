@@ -85,7 +85,7 @@ def _take(connection: Connection, request: Request, spec: CommandSpec | None) ->
         connection.reply(refusal)
         return True
     assert spec is not None, "an unknown command is refused"
-    if spec.name == "flushdb" and connection.server.backend.info().flushdb_spares_services:
+    if spec.name == "flushdb":
         request = store_commands.sparing_services(request)
     if connection.server.users.trail is not None and isinstance(spec, DoorCommand):
         access.record(connection, request, spec)

@@ -321,7 +321,8 @@ class Clients:
 
     async def _flush(self, args: list[bytes]) -> Reply:
         """Delete all keys, in many transactions."""
-        spared = _SQL_PREFIXES if store_commands.spares_services(args) else ()
+        store_commands.spares_services(args)  # it checks the options; services are always spared
+        spared = _SQL_PREFIXES
         try:
             async for page in self._listing.all_keys(_BATCH_KEY_COUNT):
                 keys = [

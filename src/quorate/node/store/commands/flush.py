@@ -1,7 +1,10 @@
 """FLUSHDB and FLUSHALL.
 
-Libraries send FLUSHDB to clear a cache, which must not erase jobs and workflows. So the Redis port and scripts add the
-option KEEPSERVICES. It is part of the logged command, whose meaning therefore does not depend on who replays it.
+Libraries and people send them to clear a cache, which must not erase jobs, workflows and files. So from format 7 on,
+both keep the keys of services. Only FLUSHALL in the system database erases those too. Clients cannot send commands
+there, and the Redis port does so for an administrator's QUORATE.ERASE SERVICES.
+
+In earlier formats, only FLUSHDB with the option KEEPSERVICES keeps them. So clients, the port and scripts add it.
 """
 
 import logging
@@ -24,6 +27,7 @@ command = family("keyspace")
 
 log = logging.getLogger("quorate.store")
 
+_FORMAT_OF_SPARING: Final = 7
 _KEEP: Final = b"KEEPSERVICES"
 # Limits of a log line: kinds of services, and keys that are counted for each.
 _KIND_COUNT_MAX: Final = 20
@@ -53,6 +57,8 @@ def spares_services(args: list[bytes], *, may_spare: bool = True) -> bool:
 def _flush(space: Space, args: list[bytes], *, is_all: bool = False) -> Reply:
     store = space.store
     is_sparing = spares_services(args, may_spare=not is_all and store.format >= 3)
+    if store.format >= _FORMAT_OF_SPARING:
+        is_sparing = space.db != store.limits.system_database
     for one in store.spaces if is_all else [space]:
         if not is_all or one.db != store.limits.system_database:
             _flush_one(one, args[0], is_sparing=is_sparing and one.db == 0)

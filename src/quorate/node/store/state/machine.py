@@ -65,6 +65,8 @@ UPGRADED: Final = b"format:upgraded"
 """A key of the system database. It exists if the store had a format before 3."""
 RAISE_FORMAT: Final = b"QUORATE.FORMAT"
 """With a number, in the system database: raises the format. It is not in `COMMANDS`, so clients do not see it."""
+# Format 6 gives commands the meanings that they have in format 5.
+_FORMAT_OF_NEW_DRAFTS: Final = 7
 
 # Cost after which `apply` returns early, between two commands, to yield to the event loop: a few milliseconds.
 SLICE_ELEMENT_COUNT: Final = 20_000
@@ -386,6 +388,8 @@ class KeyValueStore(StoreParts):
         if self.format < 3 <= number:
             self.system_space.put(UPGRADED, b"")
             self.revision, self.is_changed = self.revision + 1, False
+        if self.format < number and number >= _FORMAT_OF_NEW_DRAFTS:
+            self.parking.run_again()  # replicas began their drafts in the former format, or will begin them in this one
         self.format = max(self.format, number)
         return OK
 

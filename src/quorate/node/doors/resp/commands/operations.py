@@ -4,10 +4,10 @@ from typing import Final
 
 from quorate.kernel import MILLISECOND, SECOND, Duration
 from quorate.node.doors.resp.connection import Connection
-from quorate.node.doors.resp.table import NO_REPLY, Container, InMulti, NoReply, always, door_command
+from quorate.node.doors.resp.table import NO_REPLY, NOT_YET, Container, InMulti, NoReply, always, door_command
 from quorate.node.doors.resp.version import REDIS_VERSION
 from quorate.node.doors.resp.wire import DoorReply, Verbatim
-from quorate.node.store import OK, ReplyError
+from quorate.node.store import OK, Command, ReplyError
 
 _WAIT_INTERVAL: Final = Duration(5 * MILLISECOND)
 
@@ -21,6 +21,23 @@ def _time(connection: Connection, _args: list[bytes]) -> DoorReply:
 @door_command("LASTSAVE", 1, "Returns the current time, because every write is saved.", "fast loading stale")
 def _lastsave(connection: Connection, _args: list[bytes]) -> DoorReply:
     return connection.server.clock.wall_ns() // SECOND
+
+
+@door_command(
+    "QUORATE.ERASE",
+    2,
+    "Erases all keys, and also all jobs, workflows, files and other data of services: QUORATE.ERASE SERVICES.",
+    "admin noscript",
+    in_multi=InMulti.REFUSE,
+)
+def _erase(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
+    if args[1].upper() != b"SERVICES":
+        return ReplyError("ERR", "syntax error; to erase all keys and all services, send QUORATE.ERASE SERVICES")
+    if not connection.pipeline.begin(is_write=True):
+        return NOT_YET
+    system_db = connection.server.settings.database_count  # it follows the databases of clients
+    connection.server.backend.write(Command(system_db, [b"FLUSHALL"]), connection)
+    return NO_REPLY
 
 
 @door_command("LOLWUT", -1, "Returns the version of Redis that this server follows.", "fast readonly")
