@@ -4,6 +4,8 @@ import hashlib
 from typing import Final
 from urllib.parse import quote
 
+from quorate.base.common.keys import CACHE_PREFIX
+
 _LABEL_BYTES_MAX: Final = 64
 
 
@@ -20,4 +22,4 @@ def label(text: str) -> bytes:
 
 def prefix_of_project(name: str) -> bytes:
     """Return how the keys of all caches of a project begin."""
-    return b"django:{%b:" % label(name)
+    return b"%b%b:" % (CACHE_PREFIX, label(name))

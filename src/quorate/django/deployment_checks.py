@@ -9,7 +9,9 @@ from typing import Any, Final
 
 from django.conf import settings
 from django.core import checks
+from django.core.cache import caches
 
+from quorate.base.common.keys import SESSION_MARK
 from quorate.django.locations import is_url, locate_service, project_url
 from quorate.django.tickets.checks import primaries, task_backends
 from quorate.django.tickets.outbox import run_on
@@ -128,16 +130,23 @@ def _check_celery_tasks(app: Any) -> Iterator[checks.Info]:
         )
 
 
-def _check_caches() -> Iterator[checks.Info]:
+def _hides_sessions(alias: str) -> bool:
+    engine = "django.contrib.sessions.backends.cache"
+    if (engine, alias) != (settings.SESSION_ENGINE, settings.SESSION_CACHE_ALIAS):
+        return False
+    return SESSION_MARK.decode() not in caches[alias].make_key(SESSION_MARK.decode())
+
+
+def _check_caches() -> Iterator[checks.CheckMessage]:
     for alias, cache in settings.CACHES.items():
         if not str(cache.get("BACKEND", "")).startswith("quorate."):
             continue
         options = cache.get("OPTIONS", {})
-        if "MAX_ENTRIES" in options or cache.get("TIMEOUT", 300) is None:
-            yield _info(
-                107,
-                f"MAX_ENTRIES does not limit CACHES[{alias!r}], so it can grow until the nodes are out of memory",
-                "set the cluster's maxmemory with the policy volatile-lru, and give all entries a timeout",
+        if _hides_sessions(alias):
+            yield checks.Error(
+                f"the KEY_FUNCTION of CACHES[{alias!r}] hides which keys are sessions, so the cluster may evict them",
+                hint="use the session engine cached_db, or give sessions a cache without a KEY_FUNCTION",
+                id="quorate.E107",
             )
         if missing := [flag for flag in _CACHE_FLAGS if flag not in options]:
             yield _info(

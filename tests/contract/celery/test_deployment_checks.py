@@ -34,7 +34,7 @@ def test_each_trap_in_the_settings_is_named_until_it_is_removed(shop):
         "TASKS": tasks(LOCATION="quorate://default:secret@db1/shop"),
     }
     found = check(shop, careless)
-    assert sorted(number for number, _ in found) == [f"I10{digit}" for digit in "123344578"]
+    assert sorted(number for number, _ in found) == [f"I10{digit}" for digit in "12334458"]
     [names] = [text for _, text in found if "tasks of Celery" in text]
     assert "hold_early" in names
     assert "hold_late" not in names
@@ -51,6 +51,21 @@ def test_each_trap_in_the_settings_is_named_until_it_is_removed(shop):
         "TASKS": tasks(REQUIRE_TICKETS=True, ATTEMPTS=3),
     }
     assert check(shop, careful) == []
+
+
+@pytest.mark.long
+def test_sessions_that_the_limit_of_the_cache_cannot_recognize_are_an_error(shop):
+    caches = {"default": {"BACKEND": CACHE, "LOCATION": URL}}
+    shop.environment["SETTINGS"] = json.dumps(
+        {"CACHES": caches, "SESSION_ENGINE": "django.contrib.sessions.backends.cache"}
+    )
+    output = shop.call("""
+from django.core import cache, checks
+for _ in range(2):
+    print("found", "quorate.E107" in [one.id for one in checks.run_checks(include_deployment_checks=True)])
+    cache.caches["default"].key_func = lambda key, prefix, version: str(hash(key))
+""")
+    assert re.findall(r"found (\w+)", output) == ["False", "True"]
 
 
 @pytest.mark.long

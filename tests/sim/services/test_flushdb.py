@@ -1,5 +1,8 @@
 """What a flush leaves of jobs and runs, and who may erase them."""
 
+import asyncio
+
+import msgspec
 import pytest
 
 from quorate.client import Connection
@@ -61,6 +64,17 @@ def test_the_python_client_keeps_the_services_too(line):
 
     with World(1) as world:
         assert Fleet(world).run(main) == (None, 1)
+
+
+def test_the_leader_gives_a_cache_its_limit():
+    async def main(db):
+        await db.put("django:{shop:}::1:page", "text")
+        await asyncio.sleep(1)
+        return msgspec.json.decode(await db.executor.admin([b"STATUS"]))["counters"]
+
+    with World(1) as world:
+        counters = Fleet(world, group_count=3).run(main)
+    assert (counters["django_cache_used_bytes"], counters["django_cache_limit_bytes"]) == (226, 1 << 30)
 
 
 def test_only_an_administrator_erases_the_services():

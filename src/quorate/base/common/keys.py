@@ -12,6 +12,11 @@ GARBAGE: Final = b"g"
 PAGES: Final[Span] = (RESERVED + PAGE, RESERVED + b"q")
 GARBAGE_ROWS: Final[Span] = (RESERVED + GARBAGE, RESERVED + b"h")
 
+CACHE_PREFIX: Final = b"django:{"
+"""How the keys of Django's caches begin."""
+SESSION_MARK: Final = b"django.contrib.sessions.cache"
+"""What Django's session engines put into their keys of a cache."""
+
 
 def is_page_row(key: bytes) -> bool:
     """Return whether a key is a reserved row of a paged collection."""

@@ -39,7 +39,12 @@ class EvictionView:
         for store in self._stores:
             counters["evicted_keys"] += store.eviction.state.evicted_count
             for db, usage in store.eviction.state.usages.items():
-                counters[f"used_db{db}"] += usage.used_bytes
-                counters[f"maxmemory_db{db}"] = int(maxmemory.setting_of(self.settings, "maxmemory", db))
+                if usage.policy == maxmemory.CACHE_POLICY:
+                    counters["django_cache_used_bytes"] += usage.used_bytes
+                    if limit := store.eviction.state.settings.get(maxmemory.CACHE_LIMIT):
+                        counters["django_cache_limit_bytes"] += int(limit)
+                else:
+                    counters[f"used_db{db}"] += usage.used_bytes
+                    counters[f"maxmemory_db{db}"] = int(maxmemory.setting_of(self.settings, "maxmemory", db))
                 counters["eviction_is_counting"] |= usage.next_key is not None
         return dict(counters)

@@ -57,6 +57,7 @@ Format 6 changes no logged command, so a draft outlasts the step to it. It added
 Format 7 added these. The step to it runs a parked command again.
 
 - FLUSHDB and FLUSHALL keep the services. FLUSHALL in the system database erases them too.
+- Database 0 can have a ledger for the entries of Django's caches alone, with the setting `maxmemory-cache`.
 
 These are written in any format, because earlier releases ignore them:
 

@@ -105,6 +105,8 @@ NODE: Final = {
     "keys": "Keys in the shared groups.",
     "database_keys": "Keys of a database in the shared groups.",
     "database_expiring_keys": "Keys of a database that have an expiry.",
+    "django_cache_limit_bytes": "The limit of Django's caches; absent while there are none.",
+    "django_cache_used_bytes": "Size of the entries of Django's caches, as counted for that limit.",
     "database_used_bytes": "Size of a database that has a maxmemory, as counted for that limit.",
     "database_maxmemory_bytes": "The maxmemory of a database that has one.",
     "evicted_keys_total": "Keys that were evicted because of maxmemory; the same on all nodes.",

@@ -22,6 +22,9 @@ class Eviction(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     maxmemory: int | str = ""
     # What happens above the limit: a policy of Redis, such as "allkeys-lru". Default: "noeviction".
     maxmemory_policy: str = ""
+    # The limit of Django's caches while database 0 has no `maxmemory`; 0: none. Default: 1 GiB, or twice their size
+    # when the cluster first counts them.
+    maxmemory_cache: int | str = ""
     # Settings for single databases: number → table.
     databases: dict[int, DatabaseEviction] = {}
 
@@ -37,8 +40,8 @@ class Eviction(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
             if db is not None and not 0 <= db < DATABASE_COUNT:
                 raise ValueError(f"databases.{db}: the number must be from 0 to {DATABASE_COUNT - 1}")
             place, suffix = ("", "") if db is None else (f"databases.{db}.", f"-db{db}")
-            for key in ("maxmemory", "maxmemory_policy"):
-                name, text = key.replace("_", "-") + suffix, str(getattr(table, key))
+            for key in ("maxmemory", "maxmemory_policy", "maxmemory_cache"):
+                name, text = key.replace("_", "-") + suffix, str(getattr(table, key, ""))
                 try:
                     if text:
                         found[name] = maxmemory.checked_setting(name, text, DATABASE_COUNT)

@@ -22,6 +22,7 @@ RELOADABLE: Final = (
     "compress",
     "eviction.databases",
     "eviction.maxmemory",
+    "eviction.maxmemory_cache",
     "eviction.maxmemory_policy",
     "http_password",
     "limits.all_clients_bytes_max",

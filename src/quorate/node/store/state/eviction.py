@@ -9,6 +9,10 @@ database, where clients cannot send them:
 
 A write makes room for what it adds. If that takes more than one step, the next command waits while the event loop runs,
 so the limit holds at any rate of writes. Sizes change only between commands: a transaction or script sees one state.
+
+From format 7 on, Django's caches have a limit of their own while database 0 has none. It begins with the first step
+that finds one of their keys, so other clusters pay nothing for it. Unless a user has set it, it becomes twice what that
+count finds, and at least 1 GiB. So the upgrade of a cluster evicts nothing.
 """
 
 from itertools import islice, pairwise
@@ -16,11 +20,14 @@ from typing import TYPE_CHECKING, Final
 
 from quorate.base.common.commands import needs_format
 from quorate.base.common.deferrals import ReservedError
+from quorate.base.common.keys import CACHE_PREFIX, prefix_end
 from quorate.base.common.reply import OK, CommandError, Reply
 from quorate.kernel.errors import Corrupt
 from quorate.node.store.command import COMMANDS, StoreCommand, keys_of
-from quorate.node.store.state.eviction_ledger import STEP_KEY_COUNT, Ledger, rows_of, write_row
+from quorate.node.store.state.eviction_ledger import STEP_KEY_COUNT, CacheLedger, Ledger, rows_of, write_row
 from quorate.node.store.state.eviction_settings import (
+    CACHE_LIMIT,
+    CACHE_POLICY,
     EVICT,
     KEY_BYTES,
     MAXMEMORY,
@@ -30,7 +37,7 @@ from quorate.node.store.state.eviction_settings import (
     Usage,
     setting_of,
 )
-from quorate.node.store.state.ordered_keys import keys_in_order
+from quorate.node.store.state.ordered_keys import keys_in_order, live_keys
 from quorate.node.store.state.space import SERVICE_PREFIX, Space, Store
 
 if TYPE_CHECKING:
@@ -38,6 +45,11 @@ if TYPE_CHECKING:
 
 UNREPORTED_COUNT_MAX: Final = 20_000
 """Keys whose reads a node remembers until it reports them. Reads of further keys are not counted."""
+
+CACHE_LIMIT_BYTES_MIN: Final = 1 << 30
+_CACHE_FORMAT: Final = 7
+# The limit of the caches until their entries are counted.
+_UNCHOSEN_BYTES: Final = 1 << 63
 
 # As in Redis, these commands do not count as a use of their keys.
 _INSPECTING: Final = frozenset(
@@ -53,6 +65,8 @@ class Eviction:
         self.state = EvictionState()
         # Whether any database has a limit. If not, the store calls nothing here.
         self.is_on = False
+        # Whether any of them has to see the reads.
+        self.counts_reads = False
         self.ledgers: dict[int, Ledger] = {}
         # (database, key) → reads on this node that are not in the log yet.
         self.unreported: dict[tuple[int, bytes], int] = {}
@@ -72,11 +86,15 @@ class Eviction:
 
     def _attach(self, db: int, usage: Usage | None) -> None:
         space = self._store.spaces[db]
-        ledger = space.ledger = None if usage is None else Ledger(space, usage)
+        ledger = None
+        if usage is not None:
+            ledger = CacheLedger(space, usage) if usage.policy == CACHE_POLICY else Ledger(space, usage)
+        space.ledger = ledger
         ledgers = sorted({**self.ledgers, db: ledger}.items())
         self.ledgers = {number: one for number, one in ledgers if one is not None}
         self.state.usages = {number: ledger.usage for number, ledger in self.ledgers.items()}
         self.is_on = bool(self.ledgers)
+        self.counts_reads = any(ledger.counts_reads for ledger in self.ledgers.values())
 
     # -- commands of clients --------
 
@@ -124,7 +142,7 @@ class Eviction:
         ledger = self.ledgers.get(db)
         if ledger is None or "denyoom" not in spec.flags or ledger.usage.used_bytes <= ledger.usage.ceiling_bytes:
             return
-        is_counted = not all(key.startswith(SERVICE_PREFIX) for key in keys_of(spec, args)[spec.names_tenure :])
+        is_counted = any(map(ledger.counts, keys_of(spec, args)[spec.names_tenure :]))
         if is_counted and ledger.has_victim() and not ledger.can_evict():
             raise ReservedError
 
@@ -240,6 +258,8 @@ class Eviction:
                 continue
             limit_bytes = -(-int(setting_of(settings, "maxmemory", space.db)) // store.limits.group_count)
             policy, usage = setting_of(settings, "maxmemory-policy", space.db), self.state.usages.get(space.db)
+            if usage is not None and usage.policy == CACHE_POLICY and not limit_bytes:
+                policy, limit_bytes = CACHE_POLICY, self._cache_limit_bytes
             if usage is not None and usage.policy == policy and limit_bytes:
                 usage.limit_bytes, usage.ceiling_bytes = limit_bytes, max(limit_bytes, usage.used_bytes)
             elif usage is not None or limit_bytes:
@@ -256,18 +276,32 @@ class Eviction:
         self._attach(db, usage if limit_bytes else None)
 
     @property
+    def _cache_limit_bytes(self) -> int:
+        """Each group has the whole limit, because all entries of a cache are in one group."""
+        return int(self.state.settings.get(CACHE_LIMIT, _UNCHOSEN_BYTES))
+
+    def _has_unlimited_cache(self) -> bool:
+        if self._store.format < _CACHE_FORMAT or 0 in self.ledgers or not self._cache_limit_bytes:
+            return False
+        return any(live_keys(self._store.spaces[0], CACHE_PREFIX, prefix_end(CACHE_PREFIX)))
+
+    @property
     def has_work(self) -> bool:
         """Whether QUORATE.EVICT would do something."""
-        return bool(self.state.discarded) or any(map(_has_work, self.ledgers.values()))
+        return bool(self.state.discarded) or any(map(_has_work, self.ledgers.values())) or self._has_unlimited_cache()
 
     def _step(self) -> None:
         """Count keys, evict the excess over a limit, and delete discarded rows, each for one step."""
+        if self._has_unlimited_cache():
+            self._begin_count(0, CACHE_POLICY, self._cache_limit_bytes)
         ledger = next(filter(_has_work, self.ledgers.values()), None)
         if ledger is not None:
             usage = ledger.usage
             if usage.next_key is not None:
                 ledger.count_more()
             if usage.next_key is None:
+                if usage.limit_bytes == _UNCHOSEN_BYTES:
+                    self._configure({CACHE_LIMIT: str(max(CACHE_LIMIT_BYTES_MIN, 2 * usage.used_bytes))})
                 self._evict(ledger, usage.limit_bytes)
                 usage.ceiling_bytes = max(usage.limit_bytes, min(usage.ceiling_bytes, usage.used_bytes))
         self._delete_discarded()
@@ -291,7 +325,8 @@ class Eviction:
 
 def _has_work(ledger: Ledger) -> bool:
     usage = ledger.usage
-    return usage.next_key is not None or (usage.used_bytes > usage.limit_bytes and ledger.can_evict())
+    is_counting = usage.next_key is not None or usage.limit_bytes == _UNCHOSEN_BYTES
+    return is_counting or (usage.used_bytes > usage.limit_bytes and ledger.can_evict())
 
 
 def _number(text: bytes, default: int) -> int:

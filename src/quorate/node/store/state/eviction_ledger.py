@@ -16,6 +16,7 @@ from typing import Final, NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
+from quorate.base.common.keys import CACHE_PREFIX, SESSION_MARK, prefix_end
 from quorate.base.datatypes.pages.head import Head
 from quorate.base.datatypes.values import Entry, Value, value_bytes
 from quorate.node.store.runs import RUN_COUNT
@@ -123,6 +124,14 @@ class Ledger:
         self._window: list[bytes] = []
         self._window_end = self._ranks
 
+    def counts(self, key: bytes) -> bool:
+        """Return whether the limit applies to a key."""
+        return not key.startswith(SERVICE_PREFIX)
+
+    def _span_from(self, key: bytes) -> tuple[bytes, bytes | None, bytes | None]:
+        """Return the bounds of the next keys to count, and where the count continues after them."""
+        return (key, SERVICE_PREFIX, SERVICE_END) if key < SERVICE_PREFIX else (max(key, SERVICE_END), None, None)
+
     def note_flush(self) -> None:
         """Record that the current command removes all keys."""
         self.space.on_undo(self._restore, self.changed, self.is_flushed)
@@ -144,7 +153,7 @@ class Ledger:
         """
         table, changed = self.space.table, self.changed
         for key in self.space.slices.paced(changed):
-            if key in table and not key.startswith(SERVICE_PREFIX):
+            if key in table and self.counts(key):
                 entry = table[key]
                 if entry is None:
                     self._write(key, self.record_of(key), None)
@@ -182,7 +191,7 @@ class Ledger:
         if not self.order or (self._is_volatile and not expires_ms):
             return 0
         match self.order:
-            case "lru":
+            case "lru" | "oldest":
                 return 1 + used_ms
             case "lfu":  # all frequencies decay alike, so this sum keeps their order as time passes
                 return 1 + used_ms // _DECAY_MS + frequency
@@ -258,12 +267,11 @@ class Ledger:
         usage, space = self.usage, self.space
         start = usage.next_key
         assert start is not None, "some keys are not counted"
-        is_before_services = start < SERVICE_PREFIX
-        start, end = (start, SERVICE_PREFIX) if is_before_services else (max(start, SERVICE_END), None)
+        start, end, next_start = self._span_from(start)
         used_ms, work_count = max(0, usage.since_ms - 1), 0
         for key in list(islice(keys_in_order(space, start, end), STEP_KEY_COUNT)):
             work_count += 1
-            if self.record_of(key) is None and (entry := space.find(key)) is not None:
+            if self.counts(key) and self.record_of(key) is None and (entry := space.find(key)) is not None:
                 size_bytes, rank = counted_bytes(key, entry), self._rank(key, used_ms, _NEW_FREQUENCY, entry.expires_ms)
                 self._write(key, None, KeyRecord(size_bytes, used_ms, _NEW_FREQUENCY, rank, entry.version))
                 work_count += size_bytes // _STEP_BYTES_PER_KEY
@@ -271,7 +279,26 @@ class Ledger:
                 usage.next_key = key + b"\0"
                 break
         else:
-            usage.next_key = SERVICE_END if is_before_services else None
-            if is_before_services:
+            usage.next_key = next_start
+            if next_start is not None:
                 self.count_more()
         usage.ceiling_bytes = max(usage.ceiling_bytes, usage.used_bytes)
+
+
+class CacheLedger(Ledger):
+    """The rows of the entries of Django's caches, which share database 0 with sessions and other keys.
+
+    The entry with the oldest write is evicted first. An order by use would put every read of a cache into the log.
+    """
+
+    def counts(self, key: bytes) -> bool:
+        """Return whether a key is an entry of a cache, and not a session."""
+        return key.startswith(CACHE_PREFIX) and SESSION_MARK not in key
+
+    def _span_from(self, key: bytes) -> tuple[bytes, bytes | None, bytes | None]:
+        return max(key, CACHE_PREFIX), prefix_end(CACHE_PREFIX), None
+
+    @property
+    def is_full(self) -> bool:
+        """Never, because every key that counts can be evicted."""
+        return False

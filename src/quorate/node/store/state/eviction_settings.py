@@ -28,10 +28,14 @@ POLICIES: Final = (
     "noeviction",
 )
 EVICTION_DEFAULTS: Final = {"maxmemory": "0", "maxmemory-policy": "noeviction"}
+CACHE_LIMIT: Final = "maxmemory-cache"
+"""The limit of Django's caches. If no user has set it, the store does so when it has counted their entries."""
+CACHE_POLICY: Final = "cache-oldest"
+"""The policy of the ledger for that limit. Users cannot choose it."""
 KEY_BYTES: Final = 100
 """Counted for each key in addition to its name and value, and once for each database."""
 
-_NAME: Final = re.compile(r"(maxmemory|maxmemory-policy)(?:-db(0|[1-9][0-9]{0,2}))?")
+_NAME: Final = re.compile(r"(maxmemory|maxmemory-policy)(?:-db(0|[1-9][0-9]{0,2}))?|maxmemory-cache")
 _SIZE: Final = re.compile(r"([0-9]{1,19})([kmg]?)(b?)")
 _LIMIT_BYTES_MAX: Final = (1 << 63) - 1
 
@@ -93,7 +97,7 @@ def checked_setting(name: str, text: str, database_count: int) -> str:
     db, text = setting_database(name), text.lower()
     if db is not None and db >= database_count:
         raise ValueError(f"the database must be from 0 to {database_count - 1}, got {db}")
-    if db is not None and not text:
+    if (db is not None or name == CACHE_LIMIT) and not text:
         return ""
     if "policy" in name:
         if text not in POLICIES:

@@ -279,7 +279,7 @@ class KeyValueStore(StoreParts):
             if entry is not None and type(value := entry.value) is bytes and len(value) <= LARGE_BYTES:
                 due_ms = entry.expires_ms
                 is_due = due_ms and (due_ms <= self.horizon_ms or due_ms <= wall_ms + self.log_time.offset_ms)
-                if not (is_due or self.moves.closed or self.eviction.is_on):
+                if not (is_due or self.moves.closed or self.eviction.counts_reads):
                     return value
         if command is self.slices.read:
             return self.slices.take_read()
