@@ -83,7 +83,7 @@ def lock_directory(directory: Path, *, node: NodeId, cluster: str, is_joining: b
 
 def lock_any_directory(directory: Path) -> DirectoryLock:
     """Lock a directory, whatever it holds. Raise ForeignData if it is in use."""
-    directory.mkdir(parents=True, exist_ok=True)
+    directory.mkdir(0o700, parents=True, exist_ok=True)
     descriptor = os.open(directory / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
     try:
         fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -128,6 +128,7 @@ def prepare_local_configs(
     is_new = not (directory / "node-1.toml").exists()
     passwords = [directory / file for file in (ADMIN_PASSWORD_FILE, HTTP_PASSWORD_FILE)]
     new_passwords = [path for path in passwords if not path.exists()]
+    is_created = not directory.exists()
     with naming_lines(tables, name):
         for key in parse_toml(tables, name):
             if key in _GENERATED_KEYS:
@@ -141,6 +142,8 @@ def prepare_local_configs(
             for path in (*paths, *new_passwords):
                 path.unlink()
             raise
+    if is_created:
+        write_secret(directory / ".gitignore", "*\n")
     return paths
 
 

@@ -65,8 +65,9 @@ def check_machine(config: Config, *, running: Config | None = None) -> None:
             raise ConfigError(f"postgresql: cannot use {table.certificate} and {table.key}: {cause}") from cause
     # Later a node starts anyway and reports the problem, because it may have commits that the others need.
     if not _home_of(config).exists():
+        data = Path(config.data).resolve()
         try:
-            require_runnable(table.programs, Path(config.data))
+            require_runnable(table.programs, data.parent if is_own(data) else data)  # the node opens its own one
         except UsageError as cause:
             raise ConfigError(str(cause)) from cause
 

@@ -65,6 +65,7 @@ from quorate.node.process.migration import migrate, read_settings, with_first_me
 from quorate.node.process.mount import require_mount
 from quorate.node.process.postgresql_port import maybe_open_port
 from quorate.node.process.postgresql_supervisor import SupervisorProcess, check_machine
+from quorate.node.process.privacy import close_directory
 from quorate.node.process.resources import allow_all_clients, fit_clients, fit_process, share_process
 from quorate.node.process.successor_watch import SuccessorWatch
 from quorate.node.process.tracing import open_tracer
@@ -222,6 +223,8 @@ async def _serve_until_stopped(config: Config, path: Path) -> int | None:
     allow_all_clients(config)
     certificates = open_certificates(config)
     check_machine(config)
+    require_mount(config)
+    close_directory(Path(config.data), runs_postgresql=bool(config.postgresql.listen))
     note = LaterMembersNote(config, path)
     peers_note = FormerPeersNote(config, path)
     server = await serve_real(config, certificates, note.why_not_new or peers_note.why_not_new, owns_process=True)
