@@ -28,6 +28,12 @@ One node is described by one TOML file: `quorate serve --config node.toml`. Keys
 node = 1
 data = "/var/lib/quorate"
 cluster = "orders"
+password = "${file:password}"
+
+[tls]
+certificate = "${dir}/node-1.pem"
+key = "${dir}/node-1.key"
+authority = "${dir}/ca.pem"
 
 [listen]
 peer = "10.0.0.1:7100"

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, TypeVar, cast
 
 from quorate.api.lease_keeper import LeaseKeeper, renew_remotely
 from quorate.api.process_client import ProcessClient
+from quorate.base.common.exposure import is_beyond_loopback
 from quorate.base.common.urls import SCHEME, split_url
 from quorate.base.env import Address, Env, parse_address
 from quorate.base.runtime import real_env
@@ -159,6 +160,7 @@ async def join(
     ready_timeout: TimeSpan = 10.0,
     keyspaces: Mapping[str, Any] | None = None,
     allow_hidden_keys: Sequence[str] = (),
+    trusted_network: bool = False,
 ) -> AsyncIterator[Member]:
     """Make the calling process a member of a cluster.
 
@@ -174,6 +176,7 @@ async def join(
         ready_timeout: Time to wait for a leader before the block begins. 0 serves leaderless keyspaces at once.
         keyspaces: Name → contents of the table [keyspaces.NAME] in a configuration; the same for all members.
         allow_hidden_keys: Names of keyspaces that may be declared, changed or removed although that hides keys.
+        trusted_network: Allow addresses beyond loopback, although such a member has neither TLS nor a password.
     """
     from quorate.node.process.migration import with_first_meaning
     from quorate.node.process.running import serve_real
@@ -182,6 +185,11 @@ async def join(
     ready_timeout = parse_span(ready_timeout, "ready_timeout")
     if node not in peers:
         raise ConfigError(f"peers: node {node} itself must be listed")
+    if not trusted_network and (address := next(filter(is_beyond_loopback, (peers[node], redis, http)), "")):
+        raise ConfigError(
+            f"join: other machines can reach {address}, and this member has neither TLS nor a password. Use "
+            "`quorate serve`, or pass trusted_network=True if you trust all of them"
+        )
     config = Config(
         node=node,
         data=str(directory),

@@ -12,6 +12,7 @@ from typing import Any, Final
 import msgspec
 
 from quorate.base.common.backend import NodeInfo, PostgresqlInfo
+from quorate.base.common.exposure import DECLARATION, why_exposed
 from quorate.base.common.releases import ROLLBACK_FORMAT, minor_of, why_too_old
 from quorate.base.env import Address
 from quorate.client.remote import RemoteExecutor, to_address
@@ -21,6 +22,7 @@ from quorate.kernel.errors import QuorateError, Refused, UsageError
 from quorate.version import __version__
 
 _INTERVAL_S: Final = 0.2
+_FORMAT_OF_CHECK: Final = 7
 _POSTGRESQL_MEMBER_COUNT_MIN: Final = 3
 _UPTIME_S_MIN: Final = 2
 """A healthy node has run for this long. Uptimes are whole seconds, so a shorter one would look like a restart."""
@@ -68,6 +70,10 @@ class Rollout:
             await self._until(self._read_statuses)
             self.require_rolling_upgrade(self._infos.values())
             await self._until_healthy()
+        except QuorateError as cause:
+            raise Refused(f"the rollout stopped: {cause}. Nodes that remain: {left}") from cause
+        await self._require_valid_files(left)
+        try:
             while left:
                 node = min(left, key=self._lateness)
                 if (group := self._needed_by[node]) and not allows_downtime:
@@ -103,6 +109,47 @@ class Rollout:
             if is_previous and info.format < ROLLBACK_FORMAT and info.role not in ("witness", "edge"):
                 remedy = "run `quorate rollout finalize`"
                 raise Refused(f"the upgrade of node {info.node} to {info.version} is not finalized; {remedy}")
+
+    async def _require_valid_files(self, nodes: Iterable[int]) -> None:
+        """Raise Refused, with each node that would not start with its file."""
+        problems = []
+        for node in nodes:
+            try:
+                if self._infos[node].format_max >= _FORMAT_OF_CHECK:
+                    await self._ask(node, b"QUORATE.CHECK")
+                else:
+                    await self._check_previous_release(node)
+            except Refused as cause:
+                problems.append(f"node {node}: {cause}")
+        if problems:
+            raise Refused("\n  ".join(["no node was stopped, because some would not start again:", *problems]))
+
+    async def _check_previous_release(self, node: int) -> None:
+        """Raise Refused if a node of 0.6 is open to the network, and its file does not declare that.
+
+        Such a node shows only the settings with which it runs. But it refuses to reload a file with the declaration,
+        and names that key.
+        """
+        if not await self._why_exposed(node):
+            return
+        try:
+            await self._ask(node, b"QUORATE.RELOAD")
+        except Refused as cause:
+            if f"unknown key {DECLARATION}" in str(cause):
+                return
+            raise
+        if reason := await self._why_exposed(node):  # the file may have had a new password
+            raise Refused(reason)
+
+    async def _why_exposed(self, node: int) -> str:
+        report, info = msgspec.json.decode(await self._ask(node, b"QUORATE.REPORT")), await self._status(node)
+        postgresql = info.postgresql or PostgresqlInfo()
+        return why_exposed(
+            report["config"]["listen"],
+            has_password=info.missing_login_keys is not None,
+            has_tls="certificate_expiry_time_seconds" in report["overview"]["numbers"],
+            plain_server="" if postgresql.has_tls else postgresql.servers.get(node, ""),
+        )
 
     def _postgresql(self) -> PostgresqlInfo:
         """Return the newest answer of the last check; one without members if the cluster runs no PostgreSQL yet."""

@@ -13,6 +13,7 @@ from quorate.kernel.errors import UsageError
 from quorate.node.process.config_file import load_config, read_text
 from quorate.node.process.provisioning import S3_FILE, newest_config
 from quorate.node.server import Config, parse_toml
+from quorate.node.server.config.loader import require_protection
 from quorate.version import __version__
 
 CONFIG_DIRECTORY: Final = "/etc/quorate"
@@ -71,6 +72,7 @@ def read_nodes(directory: Path, *, build: bytes) -> list[Wanted]:
             raise UsageError(f"the nodes of {directory} are on this machine; start each with `quorate serve`")
         path = directory / f"node-{node}.toml"
         config = load_config(path)
+        require_protection(config, name=str(path))
         for what, place in (("data", config.data), ("backups.repository", _directory_of(config.backups.repository))):
             if place and (
                 Path(place).is_relative_to(directory.resolve()) or not re.fullmatch(r"(/[\w.@+-]+)+/?", place)

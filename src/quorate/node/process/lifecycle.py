@@ -47,7 +47,7 @@ class Lifecycle:
         self._read = read
         self._is_stopping = asyncio.Event()
         self._loading = asyncio.Lock()
-        server.node.actions |= {b"RELOAD": self._on_reload, b"RESTART": self._on_restart}
+        server.node.actions |= {b"RELOAD": self._on_reload, b"RESTART": self._on_restart, b"CHECK": self._on_check}
 
     async def run(self, port: PostgresqlPort | None = None, postgresql: SupervisorProcess | None = None) -> None:
         """Handle signals and follow the certificate files until the node must stop; then stop it."""
@@ -142,6 +142,13 @@ class Lifecycle:
     async def _on_reload(self) -> Reply:
         async with self._loading:
             return (await self._reload()).encode()
+
+    async def _on_check(self) -> Reply:
+        try:
+            await asyncio.to_thread(self._read)
+        except ConfigError as cause:
+            raise Refused(str(cause)) from cause
+        return OK
 
     async def _on_restart(self) -> Reply:
         self._require_running()

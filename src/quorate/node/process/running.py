@@ -70,6 +70,7 @@ from quorate.node.process.resources import allow_all_clients, fit_clients, fit_p
 from quorate.node.process.successor_watch import SuccessorWatch
 from quorate.node.process.tracing import open_tracer
 from quorate.node.server import AUDIT_GROUP, Config, Node, Server, is_in_ranges, is_leaderless
+from quorate.node.server.config.loader import require_protection
 from quorate.node.storage import FilterBudget, LMDBBase, note_state, require_states, state_paths
 from quorate.version import __version__
 
@@ -220,6 +221,7 @@ async def _start(config: Config, certificates: Certificates | None, why_not_new:
 
 async def _serve_until_stopped(config: Config, path: Path) -> int | None:
     """Return the exit status; None if the node must start again."""
+    require_protection(config, name=str(path))
     allow_all_clients(config)
     certificates = open_certificates(config)
     check_machine(config)
@@ -289,6 +291,7 @@ def run_node(config: Config, path: Path) -> int:
 
 def _read_again(path: Path) -> Config:
     config = with_first_meaning(load_config(path))
+    require_protection(config, name=str(path))
     allow_all_clients(config)
     return fit_clients(config)
 

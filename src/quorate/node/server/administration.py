@@ -93,6 +93,8 @@ class Administration:
                 if name == b"RESTART" and args != [b"FORCE"]:
                     self._members.check_restart()
                 return await self.actions[name]()
+            case b"CHECK":
+                return await self.actions[name]() if name in self.actions else OK  # a node may have no file
             case b"REPAIR" | b"ABSORB":
                 return await self._keyspace(args[0].decode(errors="replace"), name).administer(name, args[1:])
             case b"KILL":

@@ -9,6 +9,7 @@ from typing import Any, Final, get_args, get_type_hints
 
 import msgspec
 
+from quorate.base.common.exposure import why_exposed
 from quorate.base.env import parse_address
 from quorate.kernel.errors import ConfigError
 from quorate.node.doors.access import configured_users
@@ -17,6 +18,7 @@ from quorate.node.server.config.keyspaces import Keyspace
 from quorate.node.server.config.positions import naming_lines, parse_toml
 from quorate.node.server.config.schema import Config
 from quorate.node.store import User
+from quorate.node.store.access import NO_PASSWORD
 
 CLUSTER_BYTES_MAX: Final = 200
 _RANGES: Final = {
@@ -177,6 +179,24 @@ def check(config: Config, *, name: str = "configuration") -> None:
 def users_in(config: Config) -> dict[str, User]:
     """Return the users of a configuration. Raise ConfigError."""
     return configured_users({"default": config.password, "admin": config.admin_password}, config.access.users)
+
+
+def require_protection(config: Config, *, name: str) -> None:
+    """Raise ConfigError if a node would be open to the network, and has not declared that.
+
+    Only a start needs it. Other commands also read the files of nodes that have run without this rule.
+    """
+    if config.trusted_network:
+        return
+    default, postgresql = users_in(config)["default"], config.postgresql
+    reason = why_exposed(
+        msgspec.structs.asdict(config.listen),
+        has_password=not (default.is_enabled and NO_PASSWORD in default.hashes),
+        has_tls=bool(config.tls.certificate),
+        plain_server="" if postgresql.certificate else postgresql.server,
+    )
+    if reason:
+        raise ConfigError(f"{name}: {reason}")
 
 
 def _check_access(config: Config, name: str) -> None:

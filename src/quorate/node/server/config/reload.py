@@ -54,6 +54,7 @@ RELOADABLE: Final = (
     "tracing.joined_per_second_max",
     "tracing.own_per_second_max",
     "tracing.sample",
+    "trusted_network",
 )
 
 

@@ -226,6 +226,9 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # With this password, the HTTP port also shows log events and the names of queues, workflows and locks; "" never
     # shows them. Without `tls.http` it is sent unencrypted, so do not reuse another password.
     http_password: str = ""
+    # All machines that can reach this node are trusted. Otherwise a client port beyond loopback needs `password`, a
+    # peer port there needs [tls], and PostgreSQL's server needs its certificate.
+    trusted_network: bool = False
     # Allow failure drills on this node to clients that know `http_password`. Only for test clusters.
     drills: bool = False
     # Answer reads under the leader's lease, without a round trip; safe only while clock drift stays within its bound.

@@ -224,6 +224,7 @@ def _restart(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
 @_declare_admin("QUORATE.SNAPSHOT", 1, "Creates a checkpoint now, so that the log before it can be deleted.")
 @_declare_admin("QUORATE.FINALIZE", 1, "Raises the cluster to the newest format; older versions can then not return.")
 @_declare_admin("QUORATE.RELOAD", 1, "Reads the configuration file and the certificates of this node again.")
+@_declare_admin("QUORATE.CHECK", 1, "Fails if this node would refuse its configuration file; changes nothing.")
 @_declare_admin("QUORATE.SETTLE", 1, "Waits for the followers of this node; returns a group that needs this node.")
 @_declare_admin("QUORATE.DRAIN", 1, "Transfers the leadership of all groups and ranges to other nodes.")
 def _action(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
