@@ -138,19 +138,17 @@ def test_only_current_users_call_programs_even_without_the_cluster(secured, monk
             assert await greeter.greet() == "hello"
 
 
-@pytest.mark.parametrize("setting", [None, False, True])
-def test_an_upgraded_cluster_warns_until_its_operator_decides(secured, monkeypatch, caplog, setting):
+@pytest.mark.parametrize("setting", [{}, {"protect_calls": False}])
+def test_the_ports_of_an_upgraded_cluster_are_closed_unless_its_operator_opens_them(secured, monkeypatch, setting):
     def as_upgraded(server, info, describe=Server._describe_calls):
         info.cluster_id = "0"
         describe(server, info)
 
     monkeypatch.setattr(Server, "_describe_calls", as_upgraded)
 
-    @secured(protect_calls=setting)
+    @secured(**setting)
     async def _(site):
         await site.user("+@all ~* &*")
         async with site.client() as db, db.expose("greeter", Greeter()) as exposed:
             (result,) = await asyncio.gather(call(db, exposed), return_exceptions=True)
-            assert isinstance(result, Unreachable) if setting else result == b'"hello"'
-
-    assert ("protect_calls" in caplog.text) == (setting is None)
+            assert result == b'"hello"' if setting else isinstance(result, Unreachable)

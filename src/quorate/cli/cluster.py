@@ -123,9 +123,6 @@ def _show_status(infos: list[dict[str, Any]], problems: list[Problem]) -> None:
     if table.row_count:
         console.print(table)
         console.print(_versions(infos), highlight=False, soft_wrap=True)
-        if any(info.get("protect_calls") == "unset" for info in infos):
-            advice = "upgrade the programs, and set access.protect_calls = true"
-            console.print(f"warning: the ports of RPC and actors are open; {advice}", highlight=False, soft_wrap=True)
         if failed_count := max(info["counters"].get("failed_runs", 0) for info in infos):
             line = f"failed runs of workflows: {failed_count:,}; see `quorate workflows list --status failed`"
             console.print(line, highlight=False, soft_wrap=True)

@@ -275,7 +275,7 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     backup_problems: list[str] = []
     # Whether a restore test has passed, which includes the PostgreSQL that serves now.
     is_restore_tested: bool = False
-    # For the ports of RPC and actors: "on", "off", or "unset" in an upgraded cluster that should turn it on.
+    # For the ports of RPC and actors: "off" if they stay open, otherwise "on".
     protect_calls: str = "off"
     # Where the node's file would let in more clients than the cluster does.
     login_problems: list[str] = []

@@ -159,11 +159,7 @@ class Server:
         return info
 
     def _describe_calls(self, info: NodeInfo) -> None:
-        config = self.node.config
-        if config.access.protect_calls is None and info.cluster_id == "0":
-            info.protect_calls = "unset" if config.tls.redis or self.users.is_secured else "off"
-        else:
-            info.protect_calls = "off" if config.access.protect_calls is False else "on"
+        info.protect_calls = "on" if self.node.config.access.protect_calls else "off"
 
     def _describe_deadlines(self, info: NodeInfo) -> None:
         limits = self.node.config.limits

@@ -259,7 +259,7 @@ async def expose(
 
     with contextlib.closing(RPCServer(db, name, handle, concurrency=concurrency)) as server:
         threads = threading.Semaphore(concurrency)
-        await (protection := Protection(db, tls)).begin(name)
+        await (protection := Protection(db, tls)).begin()
         server.admits = protection.admits
         address = await server.listen(Address(options.get("host", LOOPBACK), port), protection.tls)
         async with _Exposed(server, protection, db, name, address.port, {"check": None, **options}) as registration:

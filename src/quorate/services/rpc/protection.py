@@ -6,7 +6,6 @@ password of a caller, and calls need no cluster. The secret changes regularly, s
 """
 
 import hmac
-import logging
 import secrets
 import ssl
 from contextlib import suppress
@@ -18,8 +17,6 @@ import msgspec
 from quorate.client import Database
 from quorate.kernel import seconds
 from quorate.kernel.errors import QuorateError
-
-log = logging.getLogger("quorate.rpc")
 
 _ROTATION_INTERVAL: Final = seconds(300)
 
@@ -44,17 +41,15 @@ class Protection:
         self._previous = ""
         self._rotated_at = db.executor.env.clock.now()
 
-    async def begin(self, name: str) -> None:
+    async def begin(self) -> None:
         """Protect the port if the connection has a login or TLS, unless the cluster says that ports stay open."""
         executor, setting, pin = self._executor, "on", ""
         tls = getattr(executor, "_tls", None)
         if tls is None and not getattr(executor, "_password", ""):
             return
         with suppress(QuorateError):
-            setting = msgspec.json.decode(await executor.admin([b"STATUS"])).get("protect_calls", "unset")
-        if setting == "unset" and self.tls is None:
-            log.warning("any process can call %s; set access.protect_calls = true on the nodes", name)
-        if setting == "on":
+            setting = msgspec.json.decode(await executor.admin([b"STATUS"]))["protect_calls"]
+        if setting != "off":
             if tls is not None and self.tls is None:
                 self.tls, pin = tls.for_own_port()
             self.key = PortKey(secrets.token_urlsafe(16), pin)

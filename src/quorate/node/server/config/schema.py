@@ -87,8 +87,7 @@ class Access(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # A secret of at least 16 characters. With it, the node records security events in the folder `trail`.
     trail_key: str = ""
     # The ports of RPC and actors require the login and the TLS of the cluster, from the next start of their program.
-    # Default: true, except in a cluster that an earlier release has created.
-    protect_calls: bool | None = None
+    protect_calls: bool = True
 
 
 class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
