@@ -21,7 +21,7 @@ x-node: &node
 services:
   init:
     <<: *container
-    entrypoint: [sh, -c, "test -e /etc/quorate/env || quorate init /etc/quorate --hosts node-1,node-2,node-3"]
+    entrypoint: [sh, -c, "test -e /etc/quorate/env || quorate init /etc/quorate --hosts node-1,node-2,node-3 --backups none"]
     healthcheck: {disable: true}
     volumes: ["config:/etc/quorate"]
   node-1:

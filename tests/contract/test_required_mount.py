@@ -31,7 +31,7 @@ def test_a_node_without_its_volume_writes_nothing(tmp_path, monkeypatch):
 
 @pytest.mark.parametrize(("mount", "data"), [("/var/lib", "/var/lib/quorate"), ("/mnt/a", "/mnt/a/quorate")])
 def test_init_puts_the_data_of_later_nodes_on_the_volume_too(tmp_path, mount, data):
-    init(tmp_path, "--hosts", "db1.invalid", "--mount", mount)
+    init(tmp_path, "--hosts", "db1.invalid", "--backups=none", "--mount", mount)
     init(tmp_path, "--add", "db2.invalid")
     config = load_config(tmp_path / "node-2.toml")
     assert (config.storage.mount, config.data) == (mount, data)

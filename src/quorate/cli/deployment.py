@@ -83,9 +83,7 @@ def init(
             backups, keep, mount = _ask_for_storage(directory, keep, mount, is_local=not hosts)
         if backups and "://" not in backups:  # once it is a full path, a misspelled one is no longer refused
             open_objects(str(Path(backups).expanduser()))
-        write_cluster(
-            directory, names, port, backups="" if backups == "none" else backups, keep=keep or "7d", mount=mount
-        )
+        write_cluster(directory, names, port, backups=backups, keep=keep or "7d", mount=mount)
         if run_postgresql:
             _add_postgresql(directory, postgresql_port, postgresql_read_port)
         _advise_on_storage(directory, backups, lacks_mount=bool(hosts) and not mount)
@@ -98,7 +96,7 @@ def _advise_on_storage(directory: Path, backups: str, *, lacks_mount: bool) -> N
         _keep_s3_login(directory)
     if lacks_mount:
         echo("If the data has a volume of its own, name it with --mount, or as `mount` under [storage].")
-    if backups in ("", "none"):
+    if not backups:
         echo("This cluster takes no backups until you set `repository` under [backups] in its files.")
     echo(f"Keep a copy of {shlex.quote(str(directory))}/backup-key elsewhere: backups cannot be restored without it.")
 

@@ -159,7 +159,9 @@ class Rig:
     def __init__(self, directory, programs, node_count, *, runs_postgresql=True, names=None):
         self.directory, self.programs, self.machines = directory, programs, {}
         self.names, self.name_of = names, name_of if names else host_of
-        provisioning.write_cluster(directory, [self.name_of(node) for node in range(1, node_count + 1)], 6380)
+        provisioning.write_cluster(
+            directory, [self.name_of(node) for node in range(1, node_count + 1)], 6380, backups="none"
+        )
         for node in range(1, node_count + 1):
             self.machines[node] = Machine(self, node)
         if runs_postgresql:

@@ -106,7 +106,9 @@ def test_the_files_of_a_new_cluster_outlast_a_cut():
         allow_power_cuts(rig)
         [machine] = rig.machines.values()
         rig.start()
-        machine.host.run("quorate", "init", machine.disk / "cluster", "--hosts=db1,db2,db3", "--run-postgresql")
+        machine.host.run(
+            "quorate", "init", machine.disk / "cluster", "--hosts=db1,db2,db3", "--backups=none", "--run-postgresql"
+        )
         written = {file: file.read_bytes() for file in machine.data.parent.glob("cluster/*") if file.is_file()}
 
         cut_power(machine)

@@ -42,12 +42,13 @@ def test_references_are_replaced_once_and_never_by_nothing(tmp_path, monkeypatch
 
 @pytest.mark.slow
 def test_an_added_node_inherits_settings_and_replaces_the_node_on_its_host(tmp_path):
-    quorate("init", tmp_path, "--hosts", "a,b,10.0.0.3")
+    quorate("init", tmp_path, "--hosts", "a,b,10.0.0.3", "--backups=none")
     newest = tmp_path / "node-3.toml"
     text = newest.read_text().replace("0.0.0.0:7180", "127.0.0.1:80").replace("0.0.0.0:7100", "10.0.0.3:7100")
     newest.write_text(text + '[keyspaces.x]\nprefix = "😀\\""\nreplication.by = "leaderless"')
     assert "remove 2\n  quorate cluster members add 4 b:7100 b:6380\n" in quorate("init", tmp_path, "--add", "b").output
     first, old, new = (load_config(tmp_path / f"node-{node}.toml") for node in (1, 3, 4))
+    assert (new.backups.wanted, new.backups.repository) == (False, "")
     assert first.founders == old.founders == (1, 2, 3)
     assert (new.join, new.cluster, new.keyspaces) == (True, first.cluster, old.keyspaces)
     assert [*new.peers] == [*new.redis] == [1, 3, 4]
@@ -79,7 +80,7 @@ def test_nodes_on_one_machine_share_neither_ports_nor_data(tmp_path):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("options", "is_remote"), [(["--hosts", "a,b,c"], True), ([], False)])
+@pytest.mark.parametrize(("options", "is_remote"), [(["--hosts", "a,b,c", "--backups=none"], True), ([], False)])
 def test_the_printed_restore_writes_the_nodes_of_other_hosts_to_a_folder(tmp_path, options, is_remote):
     quorate("init", tmp_path, *options)
 
@@ -97,6 +98,7 @@ def test_the_printed_restore_writes_the_nodes_of_other_hosts_to_a_folder(tmp_pat
         ("--hosts a,b:7100", "without a port"),
         ("--hosts a,", "got ''"),
         ("--hosts a --nodes 3", "only one of"),
+        ("--hosts a,b,c", "give --backups"),
         ("--add a", "without --add first"),
     ],
 )

@@ -44,7 +44,15 @@ def test_the_url_in_env_is_right_whatever_its_directory_and_password_are(tmp_pat
 
 
 def test_init_gives_each_host_the_port_and_a_later_node_gets_it_too(tmp_path):
-    init(directory := tmp_path / "c", "--hosts", "a,b,c", "--run-postgresql", "--postgresql-read-port", "5433")
+    init(
+        directory := tmp_path / "c",
+        "--hosts",
+        "a,b,c",
+        "--backups=none",
+        "--run-postgresql",
+        "--postgresql-read-port",
+        "5433",
+    )
     init(directory, "--add", "d")
 
     assert read_ports(directory) == ["0.0.0.0:5433"] * 4

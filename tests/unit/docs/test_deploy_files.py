@@ -48,7 +48,7 @@ def test_commands_variables_and_versions_are_current(files):
 @pytest.mark.slow
 def test_each_pod_gets_the_files_address_and_ports_of_its_node(files, tmp_path):
     hosts = re.search(r"--hosts (quorate-0\S+)", PAGE)[1]
-    CliRunner().invoke(app, ["init", str(tmp_path / "cluster"), "--hosts", hosts])
+    CliRunner().invoke(app, ["init", str(tmp_path / "cluster"), "--hosts", hosts, "--backups=none"])
     kustomization = yaml.safe_load(files["kustomization.yaml"])
     for secret in kustomization["secretGenerator"]:
         (tmp_path / secret["name"]).mkdir()

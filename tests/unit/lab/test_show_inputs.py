@@ -59,7 +59,7 @@ def test_the_checklist_follows_the_configuration(old, new, expected, tmp_path):
 
 
 def test_a_cluster_from_init_lacks_only_its_zones(tmp_path):
-    write_cluster(tmp_path / "cluster", ["a.test", "b.test", "c.test"], 6380)
+    write_cluster(tmp_path / "cluster", ["a.test", "b.test", "c.test"], 6380, backups="none")
     output = show("checklist", tmp_path / "cluster/node-1.toml")
     assert "nodes.N.zone is not set" in output
     assert "7 of 8" in output

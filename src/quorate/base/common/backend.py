@@ -273,6 +273,9 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     backups: str = ""
     restorable_ms: int = 0
     backup_problems: list[str] = []
+    # Whether the cluster has none, although it spans machines and has not declared that; whether its file has a key.
+    lacks_backups: bool = False
+    has_backup_key: bool = False
     # Whether a restore test has passed, which includes the PostgreSQL that serves now.
     is_restore_tested: bool = False
     # For the ports of RPC and actors: "off" if they stay open, otherwise "on".

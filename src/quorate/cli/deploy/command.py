@@ -211,8 +211,6 @@ def _wait(nodes: list[Wanted], access: Access, timeout_s: float) -> None:
     backups = nodes[0].config.backups
     if backups.repository and backups.test_every:
         echo(f"backups: {wait_for_tested_backup(access, timeout_s)}")
-    else:
-        echo("warning: this cluster has no tested backups; set `repository` and `test_every` under [backups]")
 
 
 def _status(wanted: Wanted, access: Access) -> Any:

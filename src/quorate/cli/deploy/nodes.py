@@ -73,6 +73,8 @@ def read_nodes(directory: Path, *, build: bytes) -> list[Wanted]:
         path = directory / f"node-{node}.toml"
         config = load_config(path)
         require_protection(config, name=str(path))
+        if config.backups.wanted and not config.backups.repository:
+            raise UsageError(f"{path} has no backups; under [backups], set `repository`, or declare `wanted = false`")
         for what, place in (("data", config.data), ("backups.repository", _directory_of(config.backups.repository))):
             if place and (
                 Path(place).is_relative_to(directory.resolve()) or not re.fullmatch(r"(/[\w.@+-]+)+/?", place)

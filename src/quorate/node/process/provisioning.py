@@ -62,6 +62,8 @@ def write_cluster(
 ) -> None:
     """Write the files for one node on each host, with `port` for Redis clients. Raise UsageError before writing."""
     _check_hosts(hosts)
+    if not backups and hosts[0] not in _LOOPBACK:
+        raise UsageError("give --backups with s3://bucket/prefix or a directory that all hosts share, or with none")
     if directory.exists() and any(directory.iterdir()):
         raise UsageError(f"{directory} is not empty; choose another directory, or add a node with --add HOST")
     passwords = {name: secrets.token_hex(16) for name in ("password", "admin-password", "http-password", "trail-key")}
@@ -115,6 +117,8 @@ def _data_on(mount: Path, directory: Path, hosts: Sequence[str], usual: str) -> 
 
 
 def _backups_table(directory: Path, hosts: Sequence[str], repository: str, keep: str) -> Table:
+    if repository == "none":
+        return {"wanted": False, **_backups_table(directory, hosts, "", keep)}
     try:
         Backups(repository, keep)
     except ValueError as cause:

@@ -16,6 +16,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
+from quorate.base.common.exposure import is_beyond_loopback
 from quorate.base.common.restore_tests import RESTORE_DURATION, UNRESTORED, duration_text
 from quorate.kernel import MILLISECOND, NodeId
 from quorate.kernel.errors import Corrupt, QuorateError
@@ -272,6 +273,10 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
     if settings.repository or info.restorable_ms:
         info.counters["backup_is_forked"] = int(bool(forks))
     info.backups = "; ".join(facts) if settings.repository or info.restorable_ms else ""
+    config = members.first.context.config
+    is_remote = any(map(is_beyond_loopback, config.peers.values()))
+    info.lacks_backups = is_remote and settings.wanted and not info.backups and not config.audit
+    info.has_backup_key = bool(settings.key)
 
 
 def _facts_of_tests(members: Members, settings: Backups, info: NodeInfo, tested_ms: int) -> list[str]:

@@ -10,6 +10,7 @@ from quorate.kernel.errors import QuorateError, StorageError, SyncFailed
 from quorate.node.replication import Origin
 from quorate.node.server import (
     FOUNDING_FILE,
+    Backups,
     Config,
     Keyspace,
     Limits,
@@ -112,6 +113,7 @@ class SimCluster:
             timing=self._timing,
             storage=self._storage,
             keyspaces=self._keyspaces,
+            backups=Backups(wanted=False),
         )
 
     async def _main(self, env: Env) -> None:

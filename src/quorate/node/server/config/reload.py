@@ -19,6 +19,7 @@ RELOADABLE: Final = (
     "backups.repository",
     "backups.test_directory",
     "backups.test_every",
+    "backups.wanted",
     "compress",
     "eviction.databases",
     "eviction.maxmemory",
