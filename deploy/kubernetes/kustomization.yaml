@@ -24,6 +24,6 @@ secretGenerator:
       quorate-1.toml=cluster/node-2.toml, cluster/node-2.pem, cluster/node-2.key,
       quorate-2.toml=cluster/node-3.toml, cluster/node-3.pem, cluster/node-3.key,
       cluster/ca.pem, cluster/backup-key]
-  - {name: quorate-client, files: [cluster/ca.pem, cluster/password]}
-  - {name: quorate-backup, envs: [cluster/s3]}  # the AWS_* variables
+  - {name: quorate-client, files: [cluster/ca.pem]}
+  - {name: quorate-backup, envs: [cluster/s3-env]}  # the AWS_* variables
   - {name: quorate-monitor, files: [cluster/ca.pem, cluster/http-password]}

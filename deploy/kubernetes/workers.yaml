@@ -21,8 +21,8 @@ spec:
       containers:
         - name: worker
           image: example.invalid/mail-worker:1  # your program; it passes these variables to quorate.connect
-          envFrom: [{configMapRef: {name: quorate-client}}]
-          env: [{name: QUORATE_PASSWORD, valueFrom: {secretKeyRef: {name: quorate-client, key: password}}}]
+          # The secret has the user and the password that `quorate security login` has printed.
+          envFrom: [{configMapRef: {name: quorate-client}}, {secretRef: {name: mail-login}}]
           resources:
             requests: {cpu: 250m, memory: 256Mi}
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}

@@ -14,6 +14,7 @@ import typer
 
 from quorate.cli.output import echo
 
+LOGIN_STEP: Final = "quorate security login PROJECT    # the password and the settings of your application"
 _S3_KEYS: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY")
 _S3_PLACE: Final = (
     *("AWS_REGION", "AWS_DEFAULT_REGION", "AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AWS_ALLOW_HTTP"),
@@ -35,6 +36,9 @@ def init(
         str, typer.Option(help="Where the cluster backs itself up: a directory, s3://bucket/prefix, or none.")
     ] = "",
     keep: Annotated[str, typer.Option(help="How much of the past the backups can restore. Default: 7d.")] = "",
+    copy_s3_keys: Annotated[
+        bool, typer.Option("--copy-s3-keys", help="Give the AWS_ keys of this shell to all nodes, for the backups.")
+    ] = False,
     mount: Annotated[
         str, typer.Option(help="Where each host mounts its data volume; a node does not start without it.")
     ] = "",
@@ -60,7 +64,9 @@ def init(
     if replace is not None and not add:
         raise UsageError("--replace needs --add with the host of the new node")
     if not is_new:
-        _refuse_options_of_new_cluster(has_backups=bool(backups or keep), mount=mount, run_postgresql=run_postgresql)
+        _refuse_options_of_new_cluster(
+            has_backups=bool(backups or keep or copy_s3_keys), mount=mount, run_postgresql=run_postgresql
+        )
     if not is_new and postgresql_read_port is not None:
         raise UsageError("--postgresql-read-port is for all nodes; run it alone, and --add copies its settings")
     is_change = any(directory.glob("node-*.toml")) and not (hosts or nodes or backups or keep or mount)
@@ -81,19 +87,20 @@ def init(
             check_read_port(names, port, postgresql_port if run_postgresql else None, postgresql_read_port)
         if not backups and sys.stdin and sys.stdin.isatty() and sys.stdout.isatty():
             backups, keep, mount = _ask_for_storage(directory, keep, mount, is_local=not hosts)
+        s3_variables = _s3_variables(backups, has_keys=copy_s3_keys)
         if backups and "://" not in backups:  # once it is a full path, a misspelled one is no longer refused
             open_objects(str(Path(backups).expanduser()))
         write_cluster(directory, names, port, backups=backups, keep=keep or "7d", mount=mount)
         if run_postgresql:
             _add_postgresql(directory, postgresql_port, postgresql_read_port)
-        _advise_on_storage(directory, backups, lacks_mount=bool(hosts) and not mount)
-        placed, commands = dict(enumerate(names, 1)), ["quorate status"]
+        _advise_on_storage(directory, backups, s3_variables, lacks_mount=bool(hosts) and not mount)
+        placed, commands = dict(enumerate(names, 1)), ["quorate status", LOGIN_STEP]
     _print_next_steps(directory, placed, commands, is_new=is_new)
 
 
-def _advise_on_storage(directory: Path, backups: str, *, lacks_mount: bool) -> None:
+def _advise_on_storage(directory: Path, backups: str, s3_variables: dict[str, str], *, lacks_mount: bool) -> None:
     if backups.startswith("s3://"):
-        _keep_s3_login(directory)
+        _keep_s3_login(directory, s3_variables)
     if lacks_mount:
         echo("If the data has a volume of its own, name it with --mount, or as `mount` under [storage].")
     if not backups:
@@ -101,20 +108,27 @@ def _advise_on_storage(directory: Path, backups: str, *, lacks_mount: bool) -> N
     echo(f"Keep a copy of {shlex.quote(str(directory))}/backup-key elsewhere: backups cannot be restored without it.")
 
 
-def _keep_s3_login(directory: Path) -> None:
-    """Give the nodes the variables of this shell, because they would have no login otherwise."""
+def _s3_variables(backups: str, *, has_keys: bool) -> dict[str, str]:
+    """Return those of this shell that the nodes get. Its keys can usually do much more than backups."""
+    from quorate.kernel.errors import UsageError
+
+    if has_keys and not backups.startswith("s3://"):
+        raise UsageError("--copy-s3-keys needs --backups s3://bucket/prefix")
+    if has_keys and ("AWS_SESSION_TOKEN" in os.environ or not all(map(os.environ.get, _S3_KEYS))):
+        raise UsageError(f"--copy-s3-keys needs {' and '.join(_S3_KEYS)} in this shell, and not temporary ones")
+    names = (*_S3_KEYS, *_S3_PLACE) if has_keys else _S3_PLACE
+    return {name: os.environ[name] for name in names if os.environ.get(name)}
+
+
+def _keep_s3_login(directory: Path, variables: dict[str, str]) -> None:
     from quorate.node.process.provisioning import S3_FILE, write_s3_variables
 
-    is_temporary = "AWS_SESSION_TOKEN" in os.environ
-    names = _S3_PLACE if is_temporary else (*_S3_KEYS, *_S3_PLACE)
-    variables = {name: os.environ[name] for name in names if os.environ.get(name)}
     write_s3_variables(directory, variables)
     file = shlex.quote(str(directory / S3_FILE))
     if variables.keys() >= set(_S3_KEYS):
-        echo(f"The nodes get this shell's AWS_ keys from {file}. Replace them if they can do more than backups.")
+        echo(f"The nodes get this shell's AWS_ keys from {file}.")
     else:
-        found = "only temporary keys" if is_temporary else "no keys in its variables"
-        echo(f"This shell has {found} for S3. Add {' and '.join(_S3_KEYS)} to {file}, unless the hosts have a role.")
+        echo(f"Add {' and '.join(_S3_KEYS)} for the backups to {file}, unless the hosts have a role.")
 
 
 def _add_postgresql(directory: Path, port: int | None, read_port: int | None) -> None:
@@ -157,7 +171,7 @@ def _refuse_options_of_new_cluster(*, has_backups: bool, mount: str, run_postgre
     from quorate.kernel.errors import UsageError
 
     if has_backups:
-        raise UsageError("--backups and --keep are for a new cluster; edit [backups] in the files of this one")
+        raise UsageError("--backups, --keep and --copy-s3-keys are for a new cluster; edit the files of this one")
     if mount:
         raise UsageError("--mount is for a new cluster; set `mount` under [storage] in the files of this one")
     if run_postgresql:

@@ -77,7 +77,9 @@ def operator():
         try:
             for node in (1, 2, 3):
                 wait_until(lambda node=node: "up\n" in operator.on(node, "echo up", status=None), timeout_s=120)
-            operator.run(f"quorate init cluster --hosts {','.join(HOSTS)} --run-postgresql --backups s3://acme/quorate")
+            operator.run(
+                f"quorate init cluster --hosts {','.join(HOSTS)} --run-postgresql --backups s3://acme/quorate --copy-s3-keys"
+            )
             yield operator
         finally:
             for node in (1, 2, 3):

@@ -23,7 +23,8 @@ FRESH = "has systemd\nhas apt\npython 3.11\nfree-kib 50000000\noffered 15\noffer
 KEYS = {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "se$cret/+ x", "AWS_ENDPOINT_URL": "http://127.0.0.1:9"}
 
 
-def init(directory, *options, variables=KEYS):
+def init(directory, *options, variables=KEYS, copies_keys=True):
+    options += ("--copy-s3-keys",) * copies_keys
     cleared = dict.fromkeys(name for name in os.environ if name.startswith("AWS_"))
     arguments = ["init", str(directory), "--hosts", "a,b,c", "--run-postgresql", "--backups", "s3://acme/q", *options]
     return CliRunner().invoke(app, arguments, env=cleared | variables, catch_exceptions=False).output
@@ -141,8 +142,10 @@ def test_env_works_on_the_machine_of_the_operator(directory):
     assert printed(AWS_ACCESS_KEY_ID="own", AWS_SECRET_ACCESS_KEY="own").endswith(" own\n")
 
 
-def test_temporary_keys_are_not_given_to_the_nodes(tmp_path):
-    assert "only temporary keys" in init(tmp_path, variables=KEYS | {"AWS_SESSION_TOKEN": "soon over"})
+def test_the_nodes_get_no_keys_unless_asked_for_and_never_temporary_ones(tmp_path):
+    with pytest.raises(UsageError, match="not temporary ones"):
+        init(tmp_path, variables=KEYS | {"AWS_SESSION_TOKEN": "soon over"})
+    assert "Add AWS_ACCESS_KEY_ID" in init(tmp_path, copies_keys=False)
     assert "AWS_SECRET_ACCESS_KEY" not in (tmp_path / "s3-env").read_text()
 
 

@@ -20,6 +20,7 @@ from quorate.cli.access import KNOCK_TIMEOUT_S, Access, access_of_directory
 from quorate.cli.deploy import plan, wheel
 from quorate.cli.deploy.hosts import Host
 from quorate.cli.deploy.nodes import Wanted, read_nodes
+from quorate.cli.deployment import LOGIN_STEP
 from quorate.cli.output import echo
 from quorate.cli.postgresql_access import current_info, wait_for, wait_for_standbys, wait_for_tested_backup
 from quorate.client import RemoteExecutor, Rollout
@@ -80,7 +81,7 @@ def deploy(
         raise Refused(f"{cause}\nNo data was changed. Repair that, and run this command again") from cause
     shown = shlex.quote(str(directory))
     echo(f"The cluster is ready. Keep a copy of {shown} elsewhere, because it has the keys. Next:")
-    echo(f"  . {shown}/env\n  quorate status")
+    echo(f"  . {shown}/env\n  quorate status\n  {LOGIN_STEP}")
     if nodes[0].config.postgresql.listen:
         echo("  quorate postgresql create NAME    # or: quorate postgresql import URL")
 
