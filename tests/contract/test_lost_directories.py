@@ -31,7 +31,7 @@ def test_the_emptied_founder_of_a_grown_cluster_serves_nothing(make_cluster, quo
     cluster.wait(later.status, "second node")
     login = "--at", founder.redis, "--admin-password", ADMIN_PASSWORD
     assert quorate_command("cluster", "members", "add", "2", later.peer, later.redis, *login).returncode == 0
-    note = founder.path.with_suffix(".toml.grown")
+    note = founder.path.with_suffix(".toml.members")
     cluster.wait(note.exists, "note")
     founder.end()
     shutil.rmtree(founder.data)
@@ -43,8 +43,36 @@ def test_the_emptied_founder_of_a_grown_cluster_serves_nothing(make_cluster, quo
         founder.end()
         if note.exists():
             note.unlink()
+            note.with_suffix(".founded").unlink()
             later.start()
             cluster.wait(later.status, "second node")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("node_count", [1, 3])
+def test_nodes_that_have_all_lost_their_volumes_found_no_second_cluster(make_cluster, node_count):
+    cluster = make_cluster(node_count)
+    cluster.start()
+    nodes = list(cluster.nodes.values())
+    with quorate.sync.connect(cluster.url) as db:
+        db.put("k", "v")
+    notes = [node.path.with_suffix(".toml.founded") for node in nodes]
+    cluster.wait(lambda: all(note.exists() for note in notes), "notes")
+    for node in nodes:
+        node.end()
+        node.data.rename(node.data.with_suffix(".volume"))
+    for node in nodes:
+        node.start()
+    for node in nodes:
+        cluster.wait(lambda node=node: "founded before" in (node.status() or {}).get("why_no_leader", ""), "refusal")
+    assert {node.status()["cluster_id"] for node in nodes} == {""}
+    for node in nodes:
+        node.end()
+        shutil.rmtree(node.data)
+        node.data.with_suffix(".volume").rename(node.data)
+    cluster.start()
+    with quorate.sync.connect(cluster.url) as db:
+        assert db.get("k") == b"v"
 
 
 def forget_peers(node):

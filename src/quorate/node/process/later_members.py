@@ -1,8 +1,9 @@
-"""Keeps a node with an empty directory from founding a cluster again whose members its configuration does not name.
+"""Keeps a node with an empty directory from founding its cluster a second time.
 
-The cluster may have grown, or the file may have lost its peers. The members remind it while they reach it
-(`node/server/founding.py`). For other times, the node keeps notes beside its configuration file, where they survive the
-data directory. Without permission to write there, it uses the `CacheDirectory` of its systemd unit, or has none.
+All volumes may be missing, the cluster may have grown, or the file may have lost its peers. The members remind it while
+they reach it (`node/server/founding.py`). For other times, the node keeps notes beside its configuration file, where
+they survive the data directory. Without permission to write there, it uses the `CacheDirectory` of its systemd unit, or
+has none.
 """
 
 import contextlib
@@ -35,30 +36,34 @@ def _note_path(config_path: Path, suffix: str) -> Path:
     return Path(cache, beside.name)
 
 
-class LaterMembersNote:
-    """The note of the node with a configuration file."""
+class FoundingNote:
+    """The name of the cluster to which this node has belonged. A file with another name begins another cluster."""
 
     def __init__(self, config: Config, config_path: Path) -> None:
         self._config = config
-        self._path = _note_path(config_path, ".grown")
-        self._is_due = not config.join
+        self._path = _note_path(config_path, ".founded")
+        self._is_due = True
+        with contextlib.suppress(OSError):
+            self._is_due = self._path.read_bytes() != config.cluster.encode()
 
     @property
     def why_not_new(self) -> str:
         """Why the node must not found a cluster; empty if there is no note."""
-        return self._path.exists() * (
-            f"{self._config.data} holds no data, but this node has founded a cluster that other nodes have joined. "
-            f"It waits for them. To found another cluster, delete {self._path}"
+        if self._is_due or self._config.join:
+            return ""
+        return (
+            f"{self._config.data} holds no data, but the cluster {self._config.cluster} has been founded before. Mount "
+            f"its volume, or start the other members. To found another cluster, delete {self._path}"
         )
 
     def look(self, node: Node) -> None:
-        """Write the note once the cluster has a member that the configuration does not name."""
-        if self._is_due and not set(node.first.configuration.members) <= set(self._config.founders):
+        """Write the note once the node belongs to a cluster."""
+        if self._is_due and node.is_member:
             self._is_due = False
             try:
-                replace_file(self._path, b"Other nodes have joined this cluster, so it must not be founded again.\n")
+                replace_file(self._path, self._config.cluster.encode())
             except StorageError as cause:
-                log.warning("%s. List all members under [peers], so that the cluster is never founded again", cause)
+                log.warning("%s. Without that note, nodes that have all lost their volumes found a new cluster", cause)
 
 
 class FormerPeersNote:

@@ -39,7 +39,7 @@ from quorate.kernel import FORMAT, GroupId, seconds
 from quorate.kernel.errors import ConfigError, Corrupt, DiskError, StorageError, UsageError
 from quorate.node.process.config_file import load_config
 from quorate.node.process.damage import DamagedDirectory, has_damage_note, recording_crashes
-from quorate.node.process.later_members import FormerPeersNote, LaterMembersNote, listening_span
+from quorate.node.process.later_members import FormerPeersNote, FoundingNote, listening_span
 from quorate.node.process.lifecycle import Lifecycle, open_certificates
 from quorate.node.process.local_configs import (
     ADMIN_PASSWORD_FILE,
@@ -129,7 +129,12 @@ def _require_files(node: Node) -> None:
 
 
 async def serve_real(
-    config: Config, certificates: Certificates | None = None, why_not_new: str = "", *, owns_process: bool = False
+    config: Config,
+    certificates: Certificates | None = None,
+    why_not_new: str = "",
+    *,
+    has_grown: bool = False,
+    owns_process: bool = False,
 ) -> Server:
     """Start a server on this machine: real clock, sockets and files.
 
@@ -142,7 +147,7 @@ async def serve_real(
         raise ConfigError("a node or an embedded store needs assertions: run it without -O and PYTHONOPTIMIZE")
     require_mount(config)
     certificates = certificates or open_certificates(config)
-    damage = DamagedDirectory(config, certificates, has_grown=bool(why_not_new))
+    damage = DamagedDirectory(config, certificates, has_grown=has_grown)
     start = partial(_start, config, certificates, owns_process=owns_process)
     with contextlib.closing(await damage.enter()):
         if (noted := damage.take_note()) is not None:
@@ -227,9 +232,10 @@ async def _serve_until_stopped(config: Config, path: Path) -> int | None:
     check_machine(config)
     require_mount(config)
     close_directory(Path(config.data), runs_postgresql=bool(config.postgresql.listen))
-    note = LaterMembersNote(config, path)
+    note = FoundingNote(config, path)
     peers_note = FormerPeersNote(config, path)
-    server = await serve_real(config, certificates, note.why_not_new or peers_note.why_not_new, owns_process=True)
+    why_not_new, has_grown = peers_note.why_not_new or note.why_not_new, bool(peers_note.why_not_new)
+    server = await serve_real(config, certificates, why_not_new, has_grown=has_grown, owns_process=True)
     port = await maybe_open_port(server)
     server.node.on_look.append(partial(note.look, server.node))
     server.node.on_look.append(partial(peers_note.look, server.node))

@@ -14,7 +14,7 @@ too, because its file may have lost them along with its disk.
 Invariants  A directory enters at most one cluster, and stores that before its first link.
             Each founder knows the directories of all founders before it votes.
             An admission is stored, and told to all peers, before this node sends any other frame.
-Limits      If all members lose their directories together, only running clients notice (`client/identity.py`).
+Limits      If all members lose their directories and their notes, only running clients notice (`client/identity.py`).
             Clusters from before format 4 have the id 0, and know directories only from their log (`members.py`).
 
 An empty founder listens for later members before it starts: for 2.5 s, or on loopback for 0.6 s if it is the only
