@@ -217,6 +217,14 @@ def test_all_types_go_in_and_out_unchanged(quorate, cluster, source, tmp_path):
     assert content(cluster.port, places[9], 4) == wanted[9]
 
 
+def test_one_node_of_a_redis_cluster_is_imported_only_on_request(quorate, cluster, tmp_path):
+    with running_redis(tmp_path, "--cluster-enabled", "yes", "--cluster-port", str(free_address().port)) as port:
+        url = f"redis://127.0.0.1:{port}"
+        for options in ([], ["--one-shard", "--prune"]):
+            assert "import each primary with --one-shard" in quorate("import", url, *options, status=2)
+        assert "wrote 0 keys" in quorate("import", url, "--one-shard")
+
+
 def test_dump_and_restore_exchange_payloads_with_redis(quorate, cluster, source):
     keys = fill(source, large_count=sized(quick=130, soak=3_000))
     wanted = content(source, keys)

@@ -259,7 +259,7 @@ def _report_new_nodes(nodes: "list[Config]") -> None:
 
 
 def _with_postgresql(timeline: "backups.Timeline", wanted: "backups.Point") -> "backups.Point":
-    """Return the last moment with rows before a point, and warn if there is none or it is much earlier."""
+    """Return the last moment with rows before a point, and warn if it is much earlier. Raise UsageError."""
     from quorate.node.backups.repository import to_date
 
     point, end_us = timeline.with_postgresql(wanted), int(min(wanted.before_us, timeline.end_of(wanted.backup)))
@@ -269,9 +269,10 @@ def _with_postgresql(timeline: "backups.Timeline", wanted: "backups.Point") -> "
             f"that time. With --without-postgresql, the other data returns to {to_date(end_us)}"
         )
     if point.moment is None and (other := timeline.nearest_with_postgresql(point.backup)):
-        echo(
-            f"warning: this state has no PostgreSQL, so nodes with [postgresql] create an empty one. The nearest "
-            f"backup with PostgreSQL is number {other.number}, of {to_date(other.cluster.time_us)}"
+        raise UsageError(
+            f"this state has no PostgreSQL, so the restored cluster would have no rows. The nearest backup with "
+            f"PostgreSQL is number {other.number}, of {to_date(other.cluster.time_us)}; choose that, or give "
+            "--without-postgresql"
         )
     return point
 

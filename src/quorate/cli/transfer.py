@@ -66,6 +66,7 @@ def import_(
     ] = False,
     replace: Annotated[bool, typer.Option("--replace", help="Overwrite keys that have other data.")] = False,
     prune: Annotated[bool, typer.Option("--prune", help="Delete keys that the source does not have.")] = False,
+    one_shard: Annotated[bool, typer.Option("--one-shard", help="The source is one node of a Redis Cluster.")] = False,
     database: Annotated[
         list[str] | None, typer.Option(help="Only this database, as N or FROM=TO; may be repeated. Default: all.")
     ] = None,
@@ -87,7 +88,7 @@ def import_(
 
     if follow:
         unblock_output()
-    options = transfer.Options(replace, prune, _databases(database or []))
+    options = transfer.Options(replace, prune, _databases(database or []), one_shard)
     secrets = transfer.Secrets(source_password, source_authority, source_certificate, source_key)
     target = transfer.Target(access.at, access.login, etcd, etcd_password)
     with _reporting("each key is whole or missing; repeat the command") as report:

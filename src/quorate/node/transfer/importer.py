@@ -127,14 +127,21 @@ class Importer:
             if not (await measure_skew(link, self._cluster)).allows(self._shift_ms, EXPIRY_TOLERANCE_MS):
                 self._report.fail("expiry times", "a clock was set during the import; repeat it with --replace")
 
-    async def _note_cluster(self, login: Login) -> None:
+    async def _require_whole_source(self, login: Login) -> None:
+        fields: dict[bytes, bytes] = {}
         with contextlib.closing(await Link.open(login)) as link, contextlib.suppress(Refused):
-            if (await link.info(b"cluster")).get(b"cluster_enabled") == b"1":
-                self._report.say("note: the source is one node of a Redis Cluster; import each of its primaries")
+            fields = await link.info(b"cluster")
+        if fields.get(b"cluster_enabled") != b"1":
+            return
+        if not self._options.is_one_shard or self._options.prunes:
+            raise UsageError(
+                f"{login.address} is one node of a Redis Cluster, so it has only some keys; import each primary with "
+                "--one-shard, and without --prune"
+            )
 
     async def import_server(self, login: Login) -> None:
         """Copy and compare a snapshot of a server."""
-        await self._note_cluster(login)
+        await self._require_whole_source(login)
         await self._compare_clocks(login)
         with tempfile.TemporaryFile() as file, Names() as others:
             await self.import_file(await self._snapshot(login, file), others)
@@ -144,7 +151,7 @@ class Importer:
     async def follow_server(self, login: Login, stop: threading.Event, on_following: Callable[[], None]) -> None:
         """Copy a snapshot, apply changes until `stop` is set, and compare with a new snapshot."""
         report, databases = self._report, self._options.databases
-        await self._note_cluster(login)
+        await self._require_whole_source(login)
         await self._compare_clocks(login)
         with Names() as kept, Dates() as dates:
             self._dates, expiries = dates, Expiries(dates, self._shift_ms)

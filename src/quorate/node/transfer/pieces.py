@@ -26,6 +26,8 @@ class Options(NamedTuple):
     prunes: bool = False
     # Database of the source → database of the target; the others are left out. Empty: all, unchanged.
     databases: dict[int, int] = {}  # noqa: RUF012  (never changed)
+    # The source may be one node of a Redis Cluster.
+    is_one_shard: bool = False
 
 
 class Name(NamedTuple):

@@ -154,7 +154,7 @@ def test_a_restore_ends_at_the_last_moment_that_is_early_enough_and_has_its_log(
     assert timeline.with_postgresql(points[0]).stop_index("group.1") == 13
 
 
-def test_a_restore_of_a_time_before_postgresql_was_added_says_so(repository, capsys):
+def test_a_restore_of_a_time_before_postgresql_was_added_is_refused(repository, capsys):
     cluster = exports.Description("c", "h", DAY_US, exports.Layout(1, {}, {}, {}, {}), {1: ""})
     repository.add(Backup(1, cluster, [Image("group.1", 0, 10, 0, DAY_US)], [], key=repository.keys.current))
 
@@ -165,10 +165,12 @@ def test_a_restore_of_a_time_before_postgresql_was_added_says_so(repository, cap
 
     assert report_of(1) == ""
     add_backup(repository, 2)
-    assert "this state has no PostgreSQL" in report_of(1)
+    with pytest.raises(UsageError, match=r"this state has no PostgreSQL.*--without-postgresql"):
+        report_of(1)
     assert report_of(2) == ""
     repository.add(Backup(3, cluster, [Image("group.1", 0, 30, 0, DAY_US)], [], key=repository.keys.current))
-    assert "The nearest backup with PostgreSQL is number 2" in report_of(3)  # the cluster has lost its record
+    with pytest.raises(UsageError, match="The nearest backup with PostgreSQL is number 2"):
+        report_of(3)  # the cluster has lost its record
 
 
 def test_a_moment_from_the_time_of_the_next_backup_is_not_given_up(repository):
