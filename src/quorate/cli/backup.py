@@ -28,6 +28,7 @@ from quorate.cli.backup_options import (
     RepositoryArgument,
     covering,
     export_keys,
+    key_of_nodes,
     open_for_writing,
     open_repository,
     open_timeline,
@@ -96,7 +97,8 @@ def create(**values: Any) -> None:
         _create(**values)
         return
     keep_s = None if values["keep"] is None else to_seconds(values["keep"], "--keep")
-    repository, sources = open_repository(values["location"], values["backup_key"]), list(map(Path, values["sources"]))
+    sources = list(map(Path, values["sources"]))
+    repository = open_repository(values["location"], key_of_nodes(values["backup_key"], sources))
     backup = backups.back_up_stopped(sources, repository, echo, is_full=values["full"], is_partial=values["partial"])
     if keep_s is not None:
         remove_expired(repository, backup.cluster.time_us, keep_s)
@@ -215,6 +217,7 @@ def restore(
         raise UsageError("--embedded needs --dir, and no --config")
     if stop_old_nodes:
         check_stop_old_nodes(location, has_configs=bool(config))
+    backup_key = key_of_nodes(backup_key, config or ())
     timeline = open_timeline(location, backup_key)
     if (before_us := parse_time(before)) is not None:
         point = timeline.before(before_us)
@@ -382,7 +385,7 @@ def key(
 
 @app.command()
 def decrypt(
-    file: Annotated[Path, typer.Argument(help="A file that was exported with --encrypt.")],
+    file: Annotated[Path, typer.Argument(help="A file that was exported with a key.")],
     plain: Annotated[Path, typer.Argument(help="The file to write; must not exist.")],
     backup_key: BackupKey = "",
 ) -> None:
@@ -413,6 +416,10 @@ def _archive(
     from quorate.services import to_seconds
 
     keep_s = None if keep is None else to_seconds(keep, "--keep")
+    if not repository.keys and msgspec.json.decode(access.ask(b"STATUS")).get("has_backup_key"):
+        raise UsageError(
+            "this cluster has `key` under [backups]; give that file with --backup-key or QUORATE_BACKUP_KEY"
+        )
     files = backups.LocalFiles(programs, access.login.get("authority") or "")
     access.run(
         lambda db: work(backups.Archiver(cast("RemoteExecutor", db.executor), repository, echo, keep_s, files=files))
@@ -435,7 +442,7 @@ def export(
     file: Annotated[Path, typer.Argument(help="The file to write; must not exist.")],
     as_of: Annotated[str | None, typer.Option(help=f"Save the data as of {TIME}.")] = None,
     after: Annotated[Path | None, typer.Option(help="Save only the writes after this backup.")] = None,
-    encrypt: Encrypt = False,
+    encrypt: Encrypt = None,
     backup_key: BackupKey = "",
 ) -> None:
     """Save one keyspace in ranges to a file, completely or since another file."""

@@ -2,10 +2,12 @@
 
 import re
 import time
+from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Final
 
 import typer
@@ -38,14 +40,27 @@ PostgresqlPrograms = Annotated[
 EarlierBase = Annotated[
     int | None, typer.Option(help="Recover PostgreSQL from the base of this earlier backup, if a later one is damaged.")
 ]
-Encrypt = Annotated[bool, typer.Option("--encrypt", help="Encrypt the exported file with --backup-key.")]
+Encrypt = Annotated[
+    bool | None,
+    typer.Option("--encrypt/--no-encrypt", help="Encrypt the exported file. Default: if there is a --backup-key."),
+]
 
 
-def export_keys(key_file: str, *, encrypts: bool) -> "KeyRing | None":
+def export_keys(key_file: str, *, encrypts: bool | None) -> "KeyRing | None":
     """Return the argument of `encrypting`."""
     from quorate.base.runtime.encryption import KeyRing
 
+    if encrypts is None:
+        encrypts = bool(key_file)
     return KeyRing(key_file) if encrypts else None
+
+
+def key_of_nodes(given_file: str, sources: Iterable[Path]) -> str:
+    """Return the key file that was given, or else that of the first configuration among some files that has one."""
+    from quorate.node.process.config_file import load_config
+
+    paths = (path for path in sources if path.suffix == ".toml" and path.is_file())
+    return given_file or next(filter(None, (load_config(path).backups.key for path in paths)), "")
 
 
 def open_repository(location: str, key_file: str) -> "backups.Repository":

@@ -76,7 +76,7 @@ def sql(
     upgrade: _Upgrade = False,
     activity: _Activity = False,
     ended: Annotated[str | None, typer.Option("--end", metavar="ID", help="Roll back this open transaction.")] = None,
-    encrypt: Encrypt = False,
+    encrypt: Encrypt = None,
     backup_key: BackupKey = "",
 ) -> None:
     """Run SQL and print CSV, or import, export or mirror a database. A script stops at its first error."""

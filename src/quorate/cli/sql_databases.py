@@ -161,7 +161,7 @@ def _replace_by_file(database: sql.Database, path: Path, report: Callable[[int, 
         echo(f"note: {note}", err=True)
 
 
-def copy_file(open_: Opener, path: Path, *, imports: bool, replace: bool, key: str, encrypts: bool) -> None:
+def copy_file(open_: Opener, path: Path, *, imports: bool, replace: bool, key: str, encrypts: bool | None) -> None:
     """Import or export a file. Progress goes to standard error: a bar on a terminal, otherwise a line per tenth."""
     database = for_copy(open_, must_exist=not imports)
     console, total, shown_tenths = Console(stderr=True), 0, 0

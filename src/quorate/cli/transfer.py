@@ -105,7 +105,7 @@ def export(
     replace: Annotated[bool, typer.Option("--replace", help="Overwrite the file if it exists.")] = False,
     etcd: _Etcd = "",
     etcd_password: _EtcdPassword = "",
-    encrypt: Encrypt = False,
+    encrypt: Encrypt = None,
     backup_key: BackupKey = "",
 ) -> None:
     """Write all keys to an RDB file for Redis, or as JSON lines (exit status 1: keys were left out)."""
