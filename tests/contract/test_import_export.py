@@ -19,7 +19,7 @@ import redis
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 
-from quorate.base.runtime import make_certificates
+from quorate.base.runtime import free_address, make_certificates
 from quorate.lab.processes.programs import program
 from quorate.sync import connect
 from tests.contract.conftest import RealCluster, free_ports

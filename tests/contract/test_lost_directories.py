@@ -168,6 +168,7 @@ def test_a_synchronous_client_is_not_given_a_number_again(make_cluster):
         assert [db.increment("invoice") for _ in range(50)] == list(range(1, 51))
         cluster.stop()
         shutil.rmtree(cluster.nodes[1].data)
+        cluster.nodes[1].path.with_suffix(".toml.founded").unlink()
         cluster.start()
         with pytest.raises(OperationError, match="this client joined the cluster with the id"):
             db.increment("invoice")

@@ -417,9 +417,7 @@ def _archive(
 
     keep_s = None if keep is None else to_seconds(keep, "--keep")
     if not repository.keys and msgspec.json.decode(access.ask(b"STATUS")).get("has_backup_key"):
-        raise UsageError(
-            "this cluster has `key` under [backups]; give that file with --backup-key or QUORATE_BACKUP_KEY"
-        )
+        raise UsageError("this cluster has `key` under [backups]; give that file with --backup-key")
     files = backups.LocalFiles(programs, access.login.get("authority") or "")
     access.run(
         lambda db: work(backups.Archiver(cast("RemoteExecutor", db.executor), repository, echo, keep_s, files=files))
