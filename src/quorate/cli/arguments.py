@@ -1,6 +1,13 @@
 """Early checks of arguments."""
 
 from pathlib import Path
+from typing import Annotated
+
+import typer
+
+AllowSlotLoss = Annotated[
+    bool, typer.Option("--allow-slot-loss", help="Continue even if that loses a replication slot of PostgreSQL.")
+]
 
 
 def check_paths(*paths: Path | None) -> None:

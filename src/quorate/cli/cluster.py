@@ -13,6 +13,7 @@ from quorate.base.common.backend import Problem
 from quorate.base.common.releases import STOP_ADVICE
 from quorate.cli import status_json
 from quorate.cli.access import Access, for_admin, for_clients, is_wrong_login
+from quorate.cli.arguments import AllowSlotLoss
 from quorate.cli.console import Console
 from quorate.cli.output import echo
 from quorate.cli.problems import cluster_ids, find_problems, line_of
@@ -267,10 +268,13 @@ def replace_member(
     peer: Annotated[str, typer.Argument(help="Its peer address, host:port.")] = "",
     redis: Annotated[str, typer.Argument(help="Its Redis address, host:port.")] = "",
     force: Annotated[bool, typer.Option("--force", help="Replace it even if leaderless keys may be lost.")] = False,
+    allow_slot_loss: AllowSlotLoss = False,
 ) -> None:
     """Give the vote and the data of a node to another one, and remove it."""
     if new is not None and not redis:
         raise typer.BadParameter("give the id, the peer address and the Redis address of the new node, or none of them")
+    if not allow_slot_loss:
+        _require_slots_without(access, old)
     words = [str(word).encode() for word in ((old,) if new is None else (old, new, peer, redis))]
     successor, is_removed = access.ask(b"MEMBERS", b"REPLACE", *words, *[b"FORCE"] * force)
     rest = (
@@ -301,10 +305,19 @@ def remove_member(
     node: Annotated[int, typer.Argument(help="Id of the node.")],
     access: Access,
     force: Annotated[bool, typer.Option("--force", help="Remove it even if writes stop or keys are lost.")] = False,
+    allow_slot_loss: AllowSlotLoss = False,
 ) -> None:
     """Remove a node permanently, unless the others could not continue without it. Its id cannot be used again."""
+    if not allow_slot_loss:
+        _require_slots_without(access, node)
     access.ask(b"MEMBERS", b"REMOVE", str(node).encode(), *[b"FORCE"] * force)
     echo(f"node {node} is no longer a member")
+
+
+def _require_slots_without(access: Access, node: int) -> None:
+    from quorate.cli.postgresql_access import require_slots_without
+
+    require_slots_without(access, [node])
 
 
 @for_admin

@@ -5,7 +5,7 @@ import json
 import re
 import ssl
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final, TypeVar
 from urllib.parse import quote
@@ -16,7 +16,7 @@ from quorate.base.common.backend import PostgresqlInfo
 from quorate.base.env import parse_address
 from quorate.cli.access import KNOCK_TIMEOUT_S, Access
 from quorate.cli.output import echo
-from quorate.client.standby_check import StandbyCheck, newest_info
+from quorate.client.standby_check import StandbyCheck, newest_info, successor_with_slots
 from quorate.kernel.errors import IndefiniteError, QuorateError, Refused, Unreachable, UsageError
 from quorate.postgresql import urls
 from quorate.postgresql.host_order import SILENCE_OPTIONS
@@ -220,3 +220,13 @@ def _django_entry(
 def _print_entries(entries: Mapping[str, object], *, indent: int) -> None:
     for key, value in entries.items():
         echo(f'{" " * indent}"{key}": {value if isinstance(value, bool) else json.dumps(value)},')
+
+
+def require_slots_without(access: Access, nodes: Collection[int]) -> None:
+    """Raise Refused if the primary is among some nodes, and the election after their stop could lose a slot."""
+    try:
+        info = current_info(access)
+    except QuorateError:  # there is no PostgreSQL, or no node that could be stopped
+        return
+    for standby in info.members if info.primary in nodes else ():
+        successor_with_slots(info, standby)

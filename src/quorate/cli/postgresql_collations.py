@@ -6,8 +6,15 @@ import typer
 
 from quorate.base.common.backend import PostgresqlInfo
 from quorate.cli.access import Access, for_admin
+from quorate.cli.arguments import AllowSlotLoss
 from quorate.cli.output import echo
-from quorate.cli.postgresql_access import current_info, node_accesses, superuser_session, wait_for
+from quorate.cli.postgresql_access import (
+    current_info,
+    node_accesses,
+    require_slots_without,
+    superuser_session,
+    wait_for,
+)
 from quorate.kernel.errors import QuorateError, Refused, UsageError
 from quorate.postgresql.collations import OUTDATED, outdated_collations, repair_collations
 
@@ -20,6 +27,7 @@ def repair(
     access: Access,
     databases: Annotated[list[str] | None, typer.Argument(help="Only these databases. Default: all.")] = None,
     jobs: Annotated[int, typer.Option(help="How many indexes are rebuilt at a time.", min=1, max=64)] = 4,
+    allow_slot_loss: AllowSlotLoss = False,
 ) -> None:
     """Rebuild the indexes that an update of glibc or ICU has outdated, and record the new versions."""
     info = wait_for(lambda: _serving(access), _WAIT_S)
@@ -28,6 +36,8 @@ def repair(
     if unknown := [name for name in databases or () if name not in existing]:
         raise UsageError(f"the database {unknown[0]!r} does not exist")
     if not databases and _awaits_primary(info):
+        if not allow_slot_loss:
+            require_slots_without(access, [info.primary])
         echo(f"only node {info.primary}, the primary, still runs with the former libraries, so it is restarted")
         node_accesses(access)[info.primary].ask(b"RESTART")
         former_epoch = info.epoch

@@ -6,15 +6,16 @@ which node has which settings, so the command can be interrupted and repeated.
 
 import contextlib
 import shlex
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping
 from typing import Annotated, Final
 
 import msgspec
 import typer
 from rich.table import Column, Table
 
-from quorate.base.common.backend import SlotInfo
+from quorate.base.common.backend import PostgresqlInfo
 from quorate.cli.access import KNOCK_TIMEOUT_S, Access, for_admin
+from quorate.cli.arguments import AllowSlotLoss
 from quorate.cli.console import Console
 from quorate.cli.output import echo
 from quorate.cli.postgresql_access import (
@@ -26,6 +27,7 @@ from quorate.cli.postgresql_access import (
     wait_for_standbys,
 )
 from quorate.cli.postgresql_switchover import switch_over
+from quorate.client.standby_check import SLOT_REMEDY, require_lasting_slots, successor_with_slots
 from quorate.kernel.errors import QuorateError, Refused, Unreachable, UsageError
 from quorate.postgresql.channel import SharedSettings, Tuned
 from quorate.postgresql.session import quoted_text
@@ -33,6 +35,10 @@ from quorate.postgresql.setting_syntax import parse_change, unquoted
 from quorate.postgresql.settings import READER_DELAYS, is_setting_name, why_not_shared
 
 _COMMAND: Final = (b"POSTGRESQL", b"SETTINGS")
+_STOPS_STREAMS: Final = (
+    "warning: synchronized_standby_slots stops all change streams while a standby that it names is down. The ports "
+    "already hold each change until a majority has it, so run this command with --reset and that name"
+)
 
 
 @for_admin
@@ -43,6 +49,7 @@ def settings(
     ] = None,
     reset: Annotated[list[str] | None, typer.Option(help="Give a setting its default again; may be repeated.")] = None,
     timeout: Annotated[float, typer.Option(help="Seconds that each step may take.", min=1, max=86_400)] = 120,
+    allow_slot_loss: AllowSlotLoss = False,
 ) -> None:
     """Show the settings, or change them on all nodes, with restarts and a switchover if they need that."""
     if not changes and not reset:
@@ -59,7 +66,7 @@ def settings(
         if name not in stored:
             _check_spelling(access, name, stored)
             echo(f"{name} was not set by this command, so there is nothing to reset")
-    _SettingsRollout(access, timeout).change(shared.of_all, wanted)
+    _SettingsRollout(access, timeout, may_lose_slots=allow_slot_loss).change(shared.of_all, wanted)
 
 
 def _check_spelling(access: Access, name: str, stored: set[str]) -> None:
@@ -74,17 +81,16 @@ def _check_spelling(access: Access, name: str, stored: set[str]) -> None:
         raise UsageError(f"--reset: PostgreSQL has no setting {name!r}; {advice}")
 
 
-def _stream_warnings(former: Mapping[str, str], wanted: Mapping[str, str], slots: Sequence[SlotInfo]) -> Iterator[str]:
-    """Yield a line for each way in which a change of the settings harms change streams."""
-    if former.get("wal_level") == "logical" and wanted.get("wal_level") != "logical":
-        for slot in slots:
-            if slot.database and slot.exists:
-                yield f"warning: without wal_level=logical, the servers drop the replication slot {slot.name}"
-    if wanted.get("synchronized_standby_slots"):
-        yield (
-            "warning: synchronized_standby_slots stops all change streams while a standby that it names is down. The "
-            "ports already hold each change until a majority has it, so run this command with --reset and that name"
-        )
+def _require_slots(access: Access, info: PostgresqlInfo, former: Mapping[str, str], wanted: Mapping[str, str]) -> None:
+    """Raise Refused if a change of the settings would lose a replication slot."""
+    names = [slot.name for slot in info.slots if slot.database and slot.exists]
+    if names and former.get("wal_level") == "logical" and wanted.get("wal_level") != "logical":
+        raise Refused(f"without wal_level=logical, the servers drop the slots {', '.join(names)}. {SLOT_REMEDY}")
+    if any(slot.risk and not slot.has_failover for slot in info.slots):
+        with superuser_session(access, info, "postgres") as session:
+            of_start = session.rows("SELECT lower(name) FROM pg_settings WHERE context = 'postmaster'")
+        if any(former.get(name) != wanted.get(name) for (name,) in of_start):
+            require_lasting_slots(info)
 
 
 def _ask(access: Access) -> SharedSettings:
@@ -118,15 +124,17 @@ class _Refusal(Exception):
 
 
 class _SettingsRollout:
-    def __init__(self, access: Access, timeout_s: float) -> None:
-        self._access, self._timeout_s = access, timeout_s
+    def __init__(self, access: Access, timeout_s: float, *, may_lose_slots: bool = False) -> None:
+        self._access, self._timeout_s, self._may_lose_slots = access, timeout_s, may_lose_slots
 
     def change(self, former: dict[str, str], wanted: dict[str, str]) -> None:
         info = current_info(self._access)
         if not (left := list(info.members)):
             raise Refused("PostgreSQL has not been created yet; `quorate postgresql status` says why")
-        for warning in _stream_warnings(former, wanted, info.slots):
-            echo(warning, err=True)
+        if not self._may_lose_slots:
+            _require_slots(self._access, info, former, wanted)
+        if wanted.get("synchronized_standby_slots"):
+            echo(_STOPS_STREAMS, err=True)
         while left:
             node = self._next_of(left)
             before = _ask(self._access).of_nodes.get(node, former)
@@ -174,8 +182,11 @@ class _SettingsRollout:
             if names := loaded().awaiting_restart:
                 info = current_info(access)
                 if info.primary == node and len(info.members) > 1:
+                    successor = 0 if self._may_lose_slots else successor_with_slots(info)
                     echo(f"node {node}: switching over, because a restart is needed for {', '.join(names)}")
-                    echo(f"node {switch_over(access)} is now the primary")
+                    echo(
+                        f"node {switch_over(access, successor, may_lose_slots=self._may_lose_slots)} is now the primary"
+                    )
                 raise Refused(f"node {node} has not restarted its server yet")
 
         wait_for(restarted, self._timeout_s)

@@ -8,9 +8,10 @@ from typing import Annotated, Final
 import typer
 
 from quorate.cli.access import KNOCK_TIMEOUT_S, Access, for_admin
+from quorate.cli.arguments import AllowSlotLoss
 from quorate.cli.output import echo
 from quorate.cli.postgresql_access import ask_info, node_accesses
-from quorate.client.standby_check import slot_warnings
+from quorate.client.standby_check import successor_with_slots
 from quorate.kernel.errors import QuorateError, Refused, Unreachable
 
 # The node answers earlier unless the checkpoint of the primary still makes progress.
@@ -24,23 +25,27 @@ def switchover(
     abandons: Annotated[
         bool, typer.Option("--abandon-if-busy", help="Keep the primary if a session would have to be ended.")
     ] = False,
+    allow_slot_loss: AllowSlotLoss = False,
 ) -> None:
     """Make a standby the primary. Requests in progress may finish, and new connections wait for it."""
-    primary = switch_over(access, node or 0, may_end_sessions=not abandons)
+    primary = switch_over(access, node or 0, may_end_sessions=not abandons, may_lose_slots=allow_slot_loss)
     if node not in (None, primary):
         raise Refused(f"node {node} has not taken over in time; node {primary} is now the primary")
     echo(f"node {primary} is now the primary")
 
 
-def switch_over(access: Access, node: int = 0, *, may_end_sessions: bool = True) -> int:
+def switch_over(access: Access, node: int = 0, *, may_end_sessions: bool = True, may_lose_slots: bool = False) -> int:
     """Print what the drain did to sessions, and return the new primary. With 0, it is the most current standby."""
     _status, info = ask_info(access)
     former = node_accesses(access).get(info.primary)
     if former is None and info.is_serving and not may_end_sessions:
         raise Unreachable(f"--abandon-if-busy needs the node of the primary, but node {info.primary} does not answer")
-    with contextlib.suppress(QuorateError):  # only the node of the primary knows the slots
-        for warning in slot_warnings(ask_info(former)[1], node) if former is not None else ():
-            echo(warning, err=True)
+    if info.is_serving and not may_lose_slots:
+        if former is None:
+            raise Unreachable(
+                f"only node {info.primary} knows the replication slots, and it does not answer; see --allow-slot-loss"
+            )
+        node = successor_with_slots(ask_info(former)[1], node)
     options = () if may_end_sessions else (b"ABANDON-IF-BUSY",)
     began_s = time.monotonic()
     primary = (former or access).ask(b"POSTGRESQL", b"SWITCHOVER", b"%d" % node, *options, timeout=_SWITCHOVER_S)

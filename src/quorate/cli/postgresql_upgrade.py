@@ -12,6 +12,7 @@ import msgspec
 import typer
 
 from quorate.cli.access import Access, for_admin
+from quorate.cli.arguments import AllowSlotLoss
 from quorate.cli.output import echo
 from quorate.cli.postgresql_access import (
     ask_all,
@@ -23,6 +24,7 @@ from quorate.cli.postgresql_access import (
     wait_for_standbys,
     wait_for_tested_backup,
 )
+from quorate.client.standby_check import SLOT_REMEDY
 from quorate.kernel.errors import Refused, UsageError
 from quorate.postgresql import search_columns
 from quorate.postgresql.channel import UpgradeState
@@ -64,6 +66,7 @@ def upgrade(
     stale_search: Annotated[
         bool, typer.Option("--stale-search", help="Accept that you must compute columns of text search again.")
     ] = False,
+    allow_slot_loss: AllowSlotLoss = False,
     timeout: Annotated[
         float, typer.Option(help="Seconds to wait for the nodes, and for the new backup.", min=1, max=86_400)
     ] = 3_600,
@@ -76,7 +79,13 @@ def upgrade(
     elif version is None:
         _delete_old(access)
     elif _has_upgraded(
-        access, version, timeout, only_rehearses=rehearse, asks=not yes, may_have_stale_search=stale_search
+        access,
+        version,
+        timeout,
+        only_rehearses=rehearse,
+        asks=not yes,
+        may_have_stale_search=stale_search,
+        may_lose_slots=allow_slot_loss or rehearse,
     ):
         wait_for_standbys(access, timeout)
         echo(f"all members have PostgreSQL {version}")
@@ -102,7 +111,14 @@ def _delete_old(access: Access) -> None:
 
 
 def _has_upgraded(
-    access: Access, version: int, timeout_s: float, *, only_rehearses: bool, asks: bool, may_have_stale_search: bool
+    access: Access,
+    version: int,
+    timeout_s: float,
+    *,
+    only_rehearses: bool,
+    asks: bool,
+    may_have_stale_search: bool,
+    may_lose_slots: bool,
 ) -> bool:
     """Continue from the stage that the cluster has. Return False after a mere rehearsal."""
     state = _ask(access)
@@ -115,7 +131,7 @@ def _has_upgraded(
         if state.version > version:
             raise Refused(f"the cluster runs PostgreSQL {state.version}, and cannot go back to {version}")
         _check(access, version)
-        _check_streams(access)
+        _check_streams(access, may_lose_slots=may_lose_slots)
         _note_unaccented_columns(access)
     if (
         running is None or running.stage is Stage.REHEARSING
@@ -127,14 +143,12 @@ def _has_upgraded(
     if result.stage is Stage.DONE:
         return True
     echo(f"The rehearsal passed in {result.duration_s:,.0f} s. The upgrade stops PostgreSQL for that and the clones.")
-    if names := [slot.name for slot in current_info(access).slots if slot.exists]:
-        echo(f"warning: the upgrade loses the replication slots {', '.join(names)}", err=True)
     if only_rehearses:
         return False
     if asks and sys.stdin and sys.stdin.isatty() and sys.stdout.isatty():
         typer.confirm(f"Upgrade now? Once PostgreSQL {version} serves, there is no way back.", abort=True)
     wait_for_standbys(access, _NOTICE_S)
-    _check_streams(access)  # one may have begun during the rehearsal
+    _check_streams(access, may_lose_slots=may_lose_slots)  # one may have begun during the rehearsal
     _follow(access, _ask(access, b"PERFORM", b"%d" % version).upgrade, timeout_s)
     return True
 
@@ -164,11 +178,13 @@ def _check(access: Access, version: int) -> None:
             )
 
 
-def _check_streams(access: Access) -> None:
-    """Raise Refused for a move or a subscription. A conversion finds them only after it has copied all data."""
+def _check_streams(access: Access, *, may_lose_slots: bool) -> None:
+    """Raise Refused for a move, a subscription or a slot. A conversion finds the first two only after its copy."""
     with superuser_session(access, ask_info(access)[1], "postgres") as session:
         if obstacle := obstacle_of_streams(session.value):
             raise Refused(obstacle)
+    if not may_lose_slots and (names := [slot.name for slot in current_info(access).slots if slot.exists]):
+        raise Refused(f"the upgrade loses the replication slots {', '.join(names)}. {SLOT_REMEDY}")
 
 
 def _columns_of_all_databases(access: Access, find: Callable[[Session], list[str]]) -> list[str]:

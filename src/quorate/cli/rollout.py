@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated, TypeVar, cast
 import typer
 
 from quorate.cli.access import Access, for_admin, is_wrong_login
+from quorate.cli.arguments import AllowSlotLoss
 from quorate.cli.output import echo
 from quorate.kernel import seconds
 from quorate.kernel.errors import QuorateError, Refused, Unreachable, UsageError
@@ -63,6 +64,7 @@ def restart(
         bool, typer.Option("--allow-downtime", help="Also restart nodes without which there is no quorum.")
     ] = False,
     force: Annotated[bool, typer.Option("--force", help="The same as --allow-downtime.")] = False,
+    allow_slot_loss: AllowSlotLoss = False,
 ) -> None:
     """Restart one node at a time, while all others are healthy. Stop at the first problem."""
     try:
@@ -74,7 +76,9 @@ def restart(
 
     def work(rollout: "Rollout") -> Awaitable[None]:
         run = partial(_execute, words, timeout, rollout) if words else None
-        return rollout.restart(run, only=node or (), allows_downtime=allow_downtime or force)
+        return rollout.restart(
+            run, only=node or (), allows_downtime=allow_downtime or force, allows_slot_loss=allow_slot_loss
+        )
 
     _run(access, timeout, work)
 

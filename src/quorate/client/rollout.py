@@ -16,7 +16,7 @@ from quorate.base.common.exposure import DECLARATION, why_exposed
 from quorate.base.common.releases import ROLLBACK_FORMAT, minor_of, why_too_old
 from quorate.base.env import Address
 from quorate.client.remote import RemoteExecutor, to_address
-from quorate.client.standby_check import StandbyCheck, newest_info, slot_warnings
+from quorate.client.standby_check import StandbyCheck, newest_info, require_lasting_slots, successor_with_slots
 from quorate.kernel import MILLISECOND, SECOND, Duration, Instant
 from quorate.kernel.errors import QuorateError, Refused, UsageError
 from quorate.version import __version__
@@ -54,6 +54,7 @@ class Rollout:
         *,
         only: Collection[int] = (),
         allows_downtime: bool = False,
+        allows_slot_loss: bool = False,
     ) -> None:
         """Restart all members or only some. Without a command, each node executes itself again.
 
@@ -70,6 +71,8 @@ class Rollout:
             await self._until(self._read_statuses)
             self.require_rolling_upgrade(self._infos.values())
             await self._until_healthy()
+            if self._postgresql().primary in left and not allows_slot_loss:
+                require_lasting_slots(self._postgresql())
         except QuorateError as cause:
             raise Refused(f"the rollout stopped: {cause}. Nodes that remain: {left}") from cause
         await self._require_valid_files(left)
@@ -78,7 +81,9 @@ class Rollout:
                 node = min(left, key=self._lateness)
                 if (group := self._needed_by[node]) and not allows_downtime:
                     raise Refused(f"{group.decode()} has no quorum without node {node}; see --allow-downtime")
-                watches_postgresql = await self._release_postgresql(node, allows_downtime=allows_downtime)
+                watches_postgresql = await self._release_postgresql(
+                    node, allows_downtime=allows_downtime, allows_slot_loss=allows_slot_loss
+                )
                 await self._restart_one(node, command, watches_postgresql=watches_postgresql)
                 left.remove(node)
         except QuorateError as cause:
@@ -160,7 +165,7 @@ class Rollout:
         postgresql = self._postgresql()
         return node == postgresql.primary, node not in postgresql.missing_standbys, self._infos[node].role == "leader"
 
-    async def _release_postgresql(self, node: int, *, allows_downtime: bool) -> bool:
+    async def _release_postgresql(self, node: int, *, allows_downtime: bool, allows_slot_loss: bool) -> bool:
         """Return when PostgreSQL can do without a node. Return whether it must serve again after the restart."""
         postgresql = self._postgresql()
         if node not in postgresql.members or (allows_downtime and not postgresql.can_commit):
@@ -172,14 +177,13 @@ class Rollout:
         async def switch_over() -> None:
             await self._read_statuses()
             if self._postgresql().primary == node:
+                successor = 0 if allows_slot_loss else successor_with_slots(self._postgresql())
                 began_at = self._clock.now()
-                primary = await self._ask(node, b"QUORATE.POSTGRESQL", b"SWITCHOVER", b"0")
+                primary = await self._ask(node, b"QUORATE.POSTGRESQL", b"SWITCHOVER", b"%d" % successor)
                 await self._report_drains(node, primary=node, since=began_at)
                 self._report(f"node {node}: node {primary} is now the primary of PostgreSQL")
 
         if self._postgresql().primary == node and len(postgresql.members) > 1:
-            for warning in slot_warnings(self._postgresql()):
-                self._report(f"node {node}: {warning}")
             await self._until(switch_over)
             await self._until_standbys_replay(ignored_node=node)
         return True

@@ -1,8 +1,12 @@
 """Decides when a change may go on to the next copy of a real PostgreSQL."""
 
 from collections.abc import Iterable
+from typing import Final
 
-from quorate.base.common.backend import PostgresqlInfo
+from quorate.base.common.backend import PostgresqlInfo, SlotInfo
+from quorate.kernel.errors import Refused
+
+SLOT_REMEDY: Final = "Their consumers would need new copies of the tables; to accept that, give --allow-slot-loss"
 
 
 def newest_info(infos: Iterable[PostgresqlInfo]) -> PostgresqlInfo:
@@ -10,16 +14,26 @@ def newest_info(infos: Iterable[PostgresqlInfo]) -> PostgresqlInfo:
     return max(infos, key=lambda info: (info.epoch, info.is_serving, info.activity == "primary", bool(info.load)))
 
 
-def slot_warnings(info: PostgresqlInfo, successor: int = 0) -> list[str]:
-    """Return a line for each replication slot that a switchover to a node could lose. With 0, it is any standby."""
-    if successor == info.primary:
-        return []
-    return [
-        f"warning: the switchover {'may lose' if slot.copies and not successor else 'loses'} the replication slot "
-        f"{slot.name}, because {slot.risk}"
-        for slot in info.slots
-        if slot.risk and successor not in slot.copies
-    ]
+def successor_with_slots(info: PostgresqlInfo, wanted: int = 0) -> int:
+    """Return the node for a switchover that keeps all replication slots, or 0 if any will do. Raise Refused."""
+    at_risk = [slot for slot in info.slots if slot.risk]
+    if not at_risk or wanted == info.primary or len(info.members) < 2:
+        return wanted
+    for node in [wanted] if wanted else info.members:
+        if all(node in slot.copies for slot in at_risk):
+            return node
+    raise _loss_of([slot for slot in at_risk if wanted not in slot.copies])
+
+
+def require_lasting_slots(info: PostgresqlInfo) -> None:
+    """Raise Refused if a later change of the primary is sure to lose a slot. Long commands ask before they begin."""
+    if len(info.members) > 1 and (doomed := [slot for slot in info.slots if slot.risk and not slot.has_failover]):
+        raise _loss_of(doomed)
+
+
+def _loss_of(slots: Iterable[SlotInfo]) -> Refused:
+    listed = ", ".join(f"{slot.name} ({slot.risk})" for slot in slots)
+    return Refused(f"a new primary would lack the replication slots {listed}. {SLOT_REMEDY}")
 
 
 class StandbyCheck:

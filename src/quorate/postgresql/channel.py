@@ -241,6 +241,8 @@ class PortSetup(_Message, frozen=True, kw_only=True):
     settings: dict[str, str] = {}
     # The databases that only the cluster's own roles may use, each with the error message for other clients.
     closed_databases: dict[str, str] = {}
+    # The replication slots whose loss is not acknowledged, each with its reason.
+    lost_slots: dict[str, str] = {}
     # Where the read port listens, and its address for clients; both empty if there is none.
     read_listen: str = ""
     read_address: str = ""

@@ -90,6 +90,8 @@ class Login:
     tls: ssl.SSLContext | None = None
     # Whether it takes the commands of replication instead of SQL.
     is_replication: bool = False
+    # With `is_replication`: whether it belongs to its database, as the commands for logical slots need.
+    is_logical: bool = False
     # As for SET ROLE. The default overrides a role that is set for a database.
     role: str = "none"
     # Whether the own role loads the libraries of logins, as all other roles do; see `NO_LIBRARIES`.
@@ -165,7 +167,7 @@ class Session:
             self._socket = login.tls.wrap_socket(self._socket, server_hostname=login.address.host)
         parameters = {"user": login.user, "database": login.database, "application_name": "quorate"}
         if login.is_replication:
-            parameters |= {"replication": "true", "options": NO_TIMEOUTS}
+            parameters |= {"replication": "database" if login.is_logical else "true", "options": NO_TIMEOUTS}
         else:
             parameters |= {"options": _OPTIONS, "role": login.role}
             if login.user == OWN_ROLE and not login.loads_libraries:  # only a superuser may leave them out

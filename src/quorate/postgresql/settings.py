@@ -15,6 +15,8 @@ from quorate.postgresql.statement_library import TRACKING
 
 UNUSED_SETTINGS_FILE: Final = "# Not used. Run `quorate postgresql settings` instead.\n"
 """The content of postgresql.conf inside a copy."""
+PHYSICAL_ROLE: Final = "quorate_physical_replication"
+"""Its members may copy all files and the WAL. An operator creates it."""
 NO_STANDBY: Final = "none_yet"
 """A list of standbys that no standby matches. An empty list would acknowledge every commit."""
 
@@ -197,12 +199,11 @@ def settings_text(settings: Mapping[str, str]) -> str:
 
 def login_rules(*, has_tls: bool) -> str:
     """Return the content of pg_hba.conf. Applications come through the port, and no rule trusts a login."""
-    remote = "hostssl" if has_tls else "host"
+    remote, places = "hostssl" if has_tls else "host", ("127.0.0.0/8", "::1/128", "samehost")
     rules = [
-        "host all,replication all 127.0.0.0/8",
-        "host all,replication all ::1/128",
+        *(f"host all all {place}" for place in places),
         f"{remote} all {OWN_ROLE},{OPERATOR_ROLE} all",
         f"{remote} replication {OWN_ROLE} all",
-        "host all,replication all samehost",
+        *(f"host replication {OWN_ROLE},{OPERATOR_ROLE},+{PHYSICAL_ROLE} {place}" for place in places),
     ]
     return "".join(f"{rule} scram-sha-256\n" for rule in rules)

@@ -61,7 +61,7 @@ class Subscriber:
         self._server.wait_until_ready(WAIT_S)
         self._sql = psycopg.connect(host=host_of(100), user="postgres", autocommit=True)
         self._sql.execute(TABLES)
-        options = "failover = true, copy_data = false"
+        options = "copy_data = false"
         url += f"&sslcert={folder}/none"  # its user may not look into the home directory of this process
         self._sql.execute(f"CREATE SUBSCRIPTION {slot} CONNECTION '{url}' PUBLICATION numbers WITH ({options})")
 
@@ -76,9 +76,9 @@ class Subscriber:
 
 @contextlib.contextmanager
 def lasting_consumers(rig, url, name):
-    """Yield one of each kind, with slots that ask for copies."""
+    """Yield one of each kind, with default options."""
     with (
-        contextlib.closing(Receiver(rig, url, f"{name}_file", "--enable-failover")) as receiver,
+        contextlib.closing(Receiver(rig, url, f"{name}_file")) as receiver,
         contextlib.closing(Subscriber(rig, url, f"{name}_server")) as subscriber,
     ):
         yield receiver, subscriber

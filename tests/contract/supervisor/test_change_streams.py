@@ -2,6 +2,7 @@
 
 import contextlib
 import json
+import shlex
 import shutil
 import signal
 import subprocess
@@ -34,7 +35,7 @@ def url(rig):
 @pytest.fixture
 def _with_copies(programs):
     if programs is None:
-        pytest.skip("pg_recvlogical can ask for copies of its slot from PostgreSQL 18 on")
+        pytest.skip("standbys keep copies of slots from PostgreSQL 17 on")
 
 
 def wait_until_safe(rig, slot_count=2):
@@ -150,7 +151,10 @@ def test_past_the_port_the_same_crash_gives_phantoms(rig):
             assert phantoms >= {(writer, number) for number in range(50)}
 
 
-def test_a_slot_without_copies_shows_no_phantom_and_its_loss_is_an_error_until_acknowledged(rig, url):
+def test_a_slot_without_copies_shows_no_phantom_and_its_loss_is_an_error_until_acknowledged(rig, url, programs):
+    if programs is not None:
+        pytest.skip("from PostgreSQL 17 on, each logical slot has copies")
+
     def slots():
         return json.loads(rig.cli("quorate postgresql status --json"))["slots"]
 
@@ -159,14 +163,27 @@ def test_a_slot_without_copies_shows_no_phantom_and_its_loss_is_an_error_until_a
         [slot] = wait_until(slots)
         assert (slot["name"], slot["would_survive"], slot["loss"]) == ("plain", False, None)
         assert "slot plain (app): in use" in rig.cli("quorate status --check")
+        primary, before = rig.serving()
+        for command in (
+            "postgresql switchover",
+            "postgresql settings max_files_per_process=900",
+            "rollout restart",
+            f"cluster members remove {primary.node}",
+        ):
+            assert "--allow-slot-loss" in rig.cli(f"quorate {command}", status=1)
+        assert rig.serving()[1].epoch == before.epoch
         writer = crash_with_phantoms(rig)
         assert [row for row in receiver.rows() if row[0] == writer] == []
     primary = rig.heal()[0]
     assert "the replication slot plain is lost" in rig.cli("quorate status --check", status=1)
 
-    Receiver(rig, url, "plain").close()  # as Debezium does
-    wait_until(lambda: "plain was lost and created again" in primary.problems())
-    assert "warning: the switchover loses the replication slot plain" in rig.cli("quorate postgresql switchover")
+    create = f"pg_recvlogical --dbname '{url}' --create-slot --slot"
+    assert "slots --forget plain" in rig.cli(f"{create} plain", status=1)  # as Debezium does
+    rig.cli(f"{create} second")
+    wait_until(lambda: len(slots()) == 2)
+    rig.cli("quorate postgresql switchover --allow-slot-loss")
+    rig.heal()
+    rig.cli("quorate postgresql slots --forget second")
     primary = rig.heal()[0]
     assert wait_until(lambda: numbers_of(primary)["slots_lost"]) == 1
     assert "slot plain (app): LOST" in rig.cli("quorate postgresql slots")
@@ -178,10 +195,14 @@ def test_a_slot_without_copies_shows_no_phantom_and_its_loss_is_an_error_until_a
     assert "slot" not in primary.problems()
 
 
-def test_a_role_with_replication_streams_the_wal_through_a_port_and_its_dropped_slot_is_no_loss(rig, url):
+def test_only_a_granted_role_streams_the_wal_through_a_port_and_its_dropped_slot_is_no_loss(rig, url):
     primary, folder = rig.serving()[0], rig.directory / "received-wal"
     folder.mkdir()
     command = [rig.programs.path("pg_receivewal"), "--dbname", url, "--slot=wal", "--no-loop"]
+    assert "CREATE ROLE quorate_physical_replication" in rig.cli(f"{shlex.join(command)} --create-slot", status=1)
+    assert "replication=true" in rig.cli(f"psql '{url}&replication=database' -c BASE_BACKUP", status=2)
+    with primary.superuser() as sql:
+        sql.execute("CREATE ROLE quorate_physical_replication; GRANT quorate_physical_replication TO consumer")
     subprocess.run([*command, "--create-slot"], check=True, timeout=WAIT_S)
     wait_until(lambda: "a failover loses the physical replication slots wal" in primary.problems())
     with primary.superuser() as sql:

@@ -49,15 +49,15 @@ def test_a_restored_cluster_reports_the_slots_of_the_original_as_lost(newer):
             assert wait_until(lambda: losses(restored)) == {"feed": True}
 
 
-def test_a_major_upgrade_warns_of_a_slot_and_reports_it_as_lost():
+def test_a_major_upgrade_needs_consent_to_lose_a_slot_and_reports_it_as_lost():
     with upgradable_rig() as rig:
         rig.cli("quorate postgresql settings wal_level=logical", timeout_s=300)
         with rig.heal()[0].superuser() as sql:
             sql.execute(CREATE)
 
-        printed = rig.cli(f"quorate postgresql upgrade {rig.new}", timeout_s=2 * CONVERSION_S)
+        assert "loses the replication slots feed" in rig.cli(f"quorate postgresql upgrade {rig.new}", status=1)
+        rig.cli(f"quorate postgresql upgrade {rig.new} --allow-slot-loss", timeout_s=2 * CONVERSION_S)
 
-        assert "warning: the upgrade loses the replication slots feed" in printed
         assert wait_until(lambda: "the replication slot feed is lost" in rig.serving()[0].problems())
 
 
@@ -77,7 +77,7 @@ def test_a_standby_whose_disk_is_tight_gives_up_a_copy_that_keeps_much_wal(newer
         for machine in rig.machines.values():
             machine.configure(LOGICAL | {"max_slot_wal_keep_size": "10GB", "wal_keep_size": "0"})
         rig.heal()
-        with contextlib.closing(Receiver(rig, prepare(rig), "feed", "--enable-failover")):
+        with contextlib.closing(Receiver(rig, prepare(rig), "feed")):
             primary = wait_until_safe(rig, 1)
         with primary.superuser() as sql, standby.superuser() as standby_sql:
             for _ in range(10):

@@ -2,7 +2,6 @@
 
 import dataclasses
 
-import psycopg
 import pytest
 from msgspec.structs import replace
 
@@ -51,11 +50,14 @@ def test_a_dropped_slot_leaves_the_ledger_and_one_that_a_restart_has_removed_sta
     member.promote()
     assert "did not have it" in slots_after_look(member)["feed"].loss
     member.promote(wal_level="logical")
-    member.rows(CREATE)
-    again = slots_after_look(member)["feed"]
-    assert (again.exists, bool(again.loss)) == (True, True)
+    with pytest.raises(SqlFailed, match="already exists"):
+        member.rows(CREATE)
+    held = slots_after_look(member)["feed"]
+    assert (held.exists, bool(held.loss)) == (False, True)
 
     assert forget(member, "feed")
+    assert slots_after_look(member) == {}
+    member.rows(CREATE)
     assert slots_after_look(member)["feed"].loss == ""
     assert member.rows("SELECT FROM pg_replication_slots WHERE slot_name = 'feed'") == [[]]
 
@@ -75,6 +77,8 @@ def test_a_loss_is_noted_although_the_slot_is_made_again_before_the_ledger_can_b
 
     assert read_ledger(member.instance.sql).slots["feed"].loss
     assert not maybe_replace_ledger(member.instance.sql, Ledger(), Ledger(1), waits_for_standbys=False)
+    assert forget(member, "feed")
+    assert slots_after_look(member)["feed"].exists
 
 
 def test_a_forgotten_slot_is_named_at_half_of_its_limit_and_lost_beyond_it(member):
@@ -121,19 +125,14 @@ def test_a_drop_whose_answer_is_lost_still_counts_as_a_loss(member, monkeypatch)
     assert slots_after_look(member)["feed"].loss == DROPPED_FOR_SPACE
 
 
-def test_the_command_of_the_manual_makes_an_existing_slot_ask_for_copies(member):
+def test_a_slot_that_sql_has_made_gets_the_option_failover(member):
     if member.home.version() < 17:
         pytest.skip("slots have the option failover from PostgreSQL 17 on")
     member.promote(wal_level="logical")
     member.rows(CREATE)
     assert slots_after_look(member)["feed"].risk == "the option failover is not set"
-    login = member.instance.login
-    place = {"host": login.address.host, "port": login.address.port, "dbname": login.database}
-    with psycopg.connect(**place, user=login.user, password=login.password, replication="database") as session:
-        session.autocommit = True
-        session.execute("ALTER_REPLICATION_SLOT feed (FAILOVER)")
 
-    assert slots_after_look(member)["feed"].risk == "there is no standby"
+    assert wait_until(lambda: slots_after_look(member)["feed"].risk == "there is no standby")
     member.primary.close()
 
 

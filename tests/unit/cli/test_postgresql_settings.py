@@ -1,4 +1,4 @@
-"""`quorate postgresql settings` says before its first step what a change does to change streams."""
+"""`quorate postgresql settings` refuses, before its first step, a change that drops a slot."""
 
 from types import SimpleNamespace
 
@@ -6,6 +6,7 @@ import pytest
 
 from quorate.base.common.backend import SlotInfo
 from quorate.cli import postgresql_settings
+from quorate.kernel.errors import Refused
 
 SLOTS = [
     SlotInfo(name="orders", database="shop"),
@@ -27,8 +28,6 @@ class Rollout(postgresql_settings._SettingsRollout):
 @pytest.mark.parametrize(
     ("former", "wanted", "warnings"),
     [
-        (LOGICAL, {}, ["drop the replication slot orders"]),
-        (LOGICAL, {"wal_level": "replica"}, ["drop the replication slot orders"]),
         (LOGICAL, LOGICAL | {"synchronized_standby_slots": "a"}, ["stops all change streams"]),
         (LOGICAL, LOGICAL | {"synchronized_standby_slots": "", "work_mem": "8MB"}, []),
         ({}, {"work_mem": "8MB"}, []),
@@ -43,3 +42,14 @@ def test_a_change_that_harms_streams_gets_a_warning(monkeypatch, capsys, former,
 
     for line, words in zip(capsys.readouterr().err.splitlines(), warnings, strict=True):
         assert words in line
+
+
+@pytest.mark.parametrize("wanted", [{}, {"wal_level": "replica"}])
+def test_a_change_that_drops_slots_needs_consent(monkeypatch, wanted):
+    info = SimpleNamespace(members=(1, 2, 3), slots=SLOTS)
+    monkeypatch.setattr(postgresql_settings, "current_info", lambda _access: info)
+
+    with pytest.raises(Refused, match=r"drop the slots orders\. .*--allow-slot-loss"):
+        Rollout(None, 1).change(LOGICAL, wanted)
+    with pytest.raises(FirstStep):
+        Rollout(None, 1, may_lose_slots=True).change(LOGICAL, wanted)

@@ -1,9 +1,11 @@
 """Which replication slots are lost, which would survive a failover, and what a switchover says about them."""
 
 import pytest
+from msgspec.structs import replace
 
 from quorate.base.common.backend import PostgresqlInfo, SlotInfo
-from quorate.client.standby_check import slot_warnings
+from quorate.client.standby_check import require_lasting_slots, successor_with_slots
+from quorate.kernel.errors import Refused
 from quorate.postgresql.slot_ledger import Ledger, LedgerEntry
 from quorate.postgresql.supervisor.slot_rules import (
     Nudges,
@@ -92,9 +94,15 @@ def test_a_standby_is_nudged_for_a_minute_and_again_when_the_consumer_connects()
     assert nudges.due([FEED._replace(is_active=True)], standbys, 61) == {3}
 
 
-def test_a_switchover_warns_only_of_the_slots_that_its_successor_may_lack():
-    slots = [SlotInfo(name="half", copies=(2,), risk="why"), SlotInfo(name="safe", copies=(2, 3))]
-    info = PostgresqlInfo(primary=1, slots=slots)
-    assert slot_warnings(info, 1) == slot_warnings(info, 2) == []
-    assert slot_warnings(info, 3) == ["warning: the switchover loses the replication slot half, because why"]
-    assert slot_warnings(info) == ["warning: the switchover may lose the replication slot half, because why"]
+def test_a_switchover_goes_to_a_standby_with_all_slots_or_is_refused():
+    slots = [SlotInfo(name="half", has_failover=True, copies=(3,), risk="why"), SlotInfo(name="safe", copies=(2, 3))]
+    info = PostgresqlInfo(primary=1, members=(1, 2, 3), slots=slots)
+    assert [successor_with_slots(info, wanted) for wanted in (0, 1, 3)] == [3, 1, 3]
+    require_lasting_slots(info)
+    with pytest.raises(Refused, match=r"slots half \(why\)\. .*--allow-slot-loss"):
+        successor_with_slots(info, 2)
+    slots.append(SlotInfo(name="physical", risk="no copies"))
+    for check in (successor_with_slots, require_lasting_slots):
+        with pytest.raises(Refused, match="physical"):
+            check(info)
+        check(replace(info, members=(1,)))

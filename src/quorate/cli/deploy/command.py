@@ -17,12 +17,19 @@ from quorate.base.common.backend import NodeInfo
 from quorate.base.env import Address
 from quorate.base.runtime import shared_files
 from quorate.cli.access import KNOCK_TIMEOUT_S, Access, access_of_directory
+from quorate.cli.arguments import AllowSlotLoss
 from quorate.cli.deploy import plan, wheel
 from quorate.cli.deploy.hosts import Host
 from quorate.cli.deploy.nodes import Wanted, read_nodes
 from quorate.cli.deployment import LOGIN_STEP
 from quorate.cli.output import echo
-from quorate.cli.postgresql_access import current_info, wait_for, wait_for_standbys, wait_for_tested_backup
+from quorate.cli.postgresql_access import (
+    current_info,
+    require_slots_without,
+    wait_for,
+    wait_for_standbys,
+    wait_for_tested_backup,
+)
 from quorate.client import RemoteExecutor, Rollout
 from quorate.kernel import seconds
 from quorate.kernel.errors import QuorateError, Refused, Unreachable, UsageError
@@ -51,6 +58,7 @@ def deploy(
     allow_downtime: Annotated[
         bool, typer.Option("--allow-downtime", help="Restart changed nodes all at once, also if the cluster is down.")
     ] = False,
+    allow_slot_loss: AllowSlotLoss = False,
     overwrite: Annotated[
         bool, typer.Option("--overwrite", help="Also replace files that were installed or edited on a host by hand.")
     ] = False,
@@ -66,8 +74,11 @@ def deploy(
             f"{host.wanted.host}:" + "".join(f"\n  {line}" for line in own.lines(host.wanted) or ["nothing to change"])
         )
     access = access_of_directory(directory)
+    restarted = [host.wanted for host, own in changes.items() if own.action is plan.Action.RESTART]
     if not allow_downtime:
-        _check_releases([host.wanted for host, own in changes.items() if own.action is plan.Action.RESTART], access)
+        _check_releases(restarted, access)
+    if restarted and not allow_slot_loss:
+        require_slots_without(access, [wanted.node for wanted in restarted])
     if dry_run:
         return
     changed = [host for host, own in changes.items() if own.lines(host.wanted)]
@@ -75,7 +86,7 @@ def deploy(
         typer.confirm("Go on?", default=True, abort=True)
     try:
         _install({host: changes[host] for host in changed}, wheel_files)
-        _start(changes, access, timeout, allows_downtime=allow_downtime)
+        _start(changes, access, timeout, allows_downtime=allow_downtime, allows_slot_loss=allow_slot_loss)
         _wait(nodes, access, timeout)
     except QuorateError as cause:
         raise Refused(f"{cause}\nNo data was changed. Repair that, and run this command again") from cause
@@ -156,7 +167,14 @@ def _install(changes: dict[Host, plan.Changes], wheel_files: dict[str, bytes]) -
     _on_all(list(changes), prepare, "installed")
 
 
-def _start(changes: dict[Host, plan.Changes], access: Access, timeout_s: float, *, allows_downtime: bool) -> None:
+def _start(
+    changes: dict[Host, plan.Changes],
+    access: Access,
+    timeout_s: float,
+    *,
+    allows_downtime: bool,
+    allows_slot_loss: bool,
+) -> None:
     at_once = {plan.Action.START, plan.Action.RESTART} if allows_downtime else {plan.Action.START}
     _on_all([host for host, own in changes.items() if own.action in at_once], Host.start, "started")
     running = {host.wanted.node: host for host, own in changes.items() if own.action is plan.Action.RESTART}
@@ -171,7 +189,7 @@ def _start(changes: dict[Host, plan.Changes], access: Access, timeout_s: float, 
     if only := [node for node in running if node in members]:
         access.run(
             lambda db: Rollout(cast("RemoteExecutor", db.executor), echo, seconds(timeout_s)).restart(
-                restart, only=only
+                restart, only=only, allows_slot_loss=allows_slot_loss
             )
         )
 

@@ -27,6 +27,7 @@ relay             obeys the owner
 relay_client      follows the orders for one client
 connection        one session with the server of this node
 streams           such a session for replication; `barrier_queue` holds its bytes, and those of readers
+stream_commands   which of its commands may pass, and what must precede them (no I/O)
 dialogue          follows the messages of a session, with `frames` (no I/O)
 shares            runs its shares of the drains
 clients           ends the connections of machines that have vanished

@@ -197,6 +197,7 @@ class RelayClient:
                 held_bytes_max=context.limits.stream_held_bytes_max,
                 queue=self._streams,
                 number=self.number,
+                lost_slots=lambda: context.setup.lost_slots,
             )
         bytes_max = context.limits.held_bytes_max
         return Connection(link, server, dialogue, gate=self._gate, hold=self._hold, held_bytes_max=bytes_max)

@@ -15,11 +15,13 @@ from typing import Final
 from quorate.postgresql.port import messages
 from quorate.postgresql.port.barrier_queue import BarrierQueue
 from quorate.postgresql.port.connection import Connection, Delivery
+from quorate.postgresql.port.context import now_s
 from quorate.postgresql.port.dialogue import Dialogue
-from quorate.postgresql.port.link import Link
-from quorate.postgresql.port.messages import Startup
+from quorate.postgresql.port.link import Link, Pause
+from quorate.postgresql.port.messages import Refusal, Startup
 from quorate.postgresql.port.relay_messages import StreamNeed
 from quorate.postgresql.port.shared_gate import RelayGate
+from quorate.postgresql.port.stream_commands import FailoverMarking, WholeMessages, check_request, with_remedy
 
 # This limits the messages to the owner, which a busy stream would otherwise send with each read.
 _GATHER_S: Final = 0.01
@@ -63,10 +65,56 @@ class StreamConnection(Connection):
         held_bytes_max: int,
         queue: BarrierQueue,
         number: int,
+        lost_slots: Callable[[], Mapping[str, str]],
     ) -> None:
         super().__init__(client, server, dialogue, gate=gate, hold=hold, held_bytes_max=held_bytes_max)
         self._queue, self._number = queue, number
         self._unhastened_bytes = 0
+        self._lost_slots = lost_slots
+        self._is_logical = False
+        self._requests = WholeMessages()
+        self._marking: FailoverMarking | None = None
+
+    async def log_in(self, packet: bytes) -> bool:
+        """Note the kind of the connection, and pass its login."""
+        startup = messages.parse_packet(packet)
+        self._is_logical = isinstance(startup, Startup) and dict(startup.parameters)[b"replication"] == b"database"
+        return await super().log_in(packet)
+
+    def on_request(self, data: bytes) -> None:
+        """Pass whole messages of the client, and end the session at one that is refused."""
+        if self.is_dismissed:
+            return
+        try:
+            for message in self._requests.feed(data):
+                self._pass(message, check_request(message, self._lost_slots(), is_logical=self._is_logical))
+        except Refusal as refusal:
+            self.is_dismissed = True
+            self.server.write(messages.TERMINATE)
+            self.reply(refusal.response())
+
+    def _pass(self, message: bytes, started_slot: bytes) -> None:
+        was_idle, self.dialogue.asked_at = self.dialogue.is_idle, now_s()
+        if not self.dialogue.on_request(message):
+            self.client.pause(Pause.WITHHELD_REQUEST)
+        elif self._marking is not None:
+            self._marking.withheld += message
+        elif started_slot and was_idle:
+            self._marking = FailoverMarking(started_slot, message)
+            self.server.write(self._marking.first_query)
+        else:
+            self.server.write(message)
+
+    def on_reply(self, data: bytes) -> None:
+        """Handle bytes of the server, except for the answers to the port's own queries."""
+        if (marking := self._marking) is not None:
+            data, request = marking.on_reply(data)
+            self._marking = None if marking.is_done else marking
+            if request:
+                self.server.write(request)
+        elif self._gate is not self._queue.gate:
+            data = with_remedy(data)
+        super().on_reply(data)
 
     def reply(self, data: bytes) -> None:
         """Hold bytes of the server."""

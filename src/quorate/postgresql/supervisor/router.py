@@ -2,10 +2,10 @@
 
 import contextlib
 import threading
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from quorate.postgresql.addresses import known_addresses
-from quorate.postgresql.channel import KnownHosts, PortSetup, Reach, Route
+from quorate.postgresql.channel import KnownHosts, PortSetup, Reach, Route, SlotReport
 from quorate.postgresql.settings import session_count_max
 from quorate.postgresql.steps import Leading
 from quorate.postgresql.supervisor.instance import Instance
@@ -22,6 +22,7 @@ class Router:
         self._leading_epoch = self._deposed_epoch = 0
         self._is_closed = False
         self._closed_databases: dict[str, str] = {}
+        self._lost_slots: dict[str, str] = {}
         self._lock = threading.Lock()
         self.port = PortProcess(self._port_setup(), instance.clock, link.send)
         link.on_interrupt = self.port.interrupt
@@ -40,6 +41,11 @@ class Router:
     def close_databases(self, reasons: dict[str, str]) -> None:
         """Have the port end and refuse the sessions of exactly these databases, each with a message for its clients."""
         self._closed_databases = dict(reasons)
+        self.update_setup()
+
+    def refuse_slots(self, reports: Iterable[SlotReport]) -> None:
+        """Have the port refuse the names of the lost ones among all slots."""
+        self._lost_slots = {slot.name: slot.loss for slot in reports if slot.loss}
         self.update_setup()
 
     def update_hosts(self) -> None:
@@ -87,6 +93,7 @@ class Router:
             address=self._link.public(setup.listen),
             settings=setup.cluster_settings | setup.settings,
             closed_databases=self._closed_databases,
+            lost_slots=self._lost_slots,
             read_listen=setup.read_listen,
             read_address=setup.read_listen and self._link.public(setup.read_listen),
             relay_count=setup.relay_count,

@@ -47,6 +47,12 @@ class Slot(NamedTuple):
 Copies: TypeAlias = Mapping[str, bool]
 
 
+def is_placeholder(slot: Slot, ledger: Ledger) -> bool:
+    """Return whether a slot only holds the name of a lost one."""
+    entry = ledger.slots.get(slot.name, LedgerEntry())
+    return bool(entry.loss and entry.database) and not slot.database and not slot.position
+
+
 def losses_at_promotion(ledger: Ledger, slots: Collection[Slot], *, former_epoch: int) -> dict[str, str]:
     """Return the reason for each slot that a new primary has not inherited. No consumer has connected yet.
 

@@ -7,20 +7,23 @@ import contextlib
 import logging
 import threading
 from collections.abc import Collection, Mapping
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from quorate.postgresql.channel import SlotReport
 from quorate.postgresql.record import Record
-from quorate.postgresql.session import Login, Session, SqlFailed, quoted_text
-from quorate.postgresql.slot_ledger import Ledger, maybe_replace_ledger, read_ledger
+from quorate.postgresql.session import Login, Session, SqlFailed, quoted_name, quoted_text
+from quorate.postgresql.slot_ledger import Ledger, hold_name, maybe_replace_ledger, read_ledger
 from quorate.postgresql.supervisor.checkpoints import Checkpoint
 from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.slot_rules import (
     DROPPED_FOR_SPACE,
+    FIRST_VERSION_WITH_COPIES,
     Copies,
     Nudges,
     Slot,
     is_forgotten,
+    is_placeholder,
     losses_at_promotion,
     next_ledger,
     risk_of,
@@ -30,6 +33,9 @@ log = logging.getLogger("quorate.postgresql")
 
 _SURVEY_INTERVAL_S: Final = 0.5
 _SURVEY_TIMEOUT_S: Final = 2.0
+_REST_S: Final = 1.0
+# The standbys suspect a primary whose looks pause for long.
+_CHANGE_TIMEOUT_S: Final = 0.5
 # Before version 17, there is no column `failover`. A logical slot has no position while it is being created. A
 # subscriber makes a slot for the first copy of each table, and replaces it or fails if it is gone.
 _SLOTS: Final = """SELECT slot_name, database, to_jsonb(slots) ->> 'failover', active, wal_status,
@@ -57,13 +63,16 @@ class Slots:
         self._losses: dict[str, str] | None = None
         # For each slot: its position, and since when it has had it.
         self._rests: dict[str, tuple[str, float]] = {}
+        # For each idle slot without the option `failover`: since when, or the last attempt to set it.
+        self._unmarked_s: dict[str, float] = {}
         self._survey: _Survey | None = None
 
     def look(self, record: Record, streaming: Collection[int], *, is_space_tight: bool) -> None:
         """Bring the ledger and `reports` up to date. Raise SqlFailed."""
         instance = self._instance
         # In this order, a loss that is being acknowledged is not noted again.
-        former, slots = read_ledger(instance.sql), self._read_slots()
+        former, found = read_ledger(instance.sql), self._read_slots()
+        slots = [slot for slot in found if not is_placeholder(slot, former)]
         if self._losses is None:
             self._losses = losses_at_promotion(former, slots, former_epoch=self.former_epoch)
         if is_space_tight and (dropped := self._drop_large(slots)):
@@ -72,6 +81,7 @@ class Slots:
         ledger = next_ledger(former, slots, self._losses, self._epoch)
         if ledger == former or self._maybe_store(former, ledger):
             self._losses = {}
+            self._hold_lost_names(ledger, {slot.name for slot in found})
         standbys = [node for node in record.all_members if node != instance.setup.node]
         if self._survey is None and any(slot.has_failover for slot in slots):
             self._survey = _Survey(instance)
@@ -81,6 +91,7 @@ class Slots:
             self._survey.question = _Question(slots, logins)
             copies = {node: found for node, found in self._survey.copies.items() if node in logins}
         self.reports = self._describe(ledger, slots, {node: copies.get(node) for node in standbys})
+        self._mark_for_failover([slot for slot in slots if slot.wal_status != "lost"])
 
     def close(self) -> None:
         """End its work in the background."""
@@ -92,6 +103,30 @@ class Slots:
             Slot(name, database, failover == "true", active == "t", status, position, int(held), int(spare))
             for name, database, failover, active, status, position, held, spare in self._instance.sql.rows(_SLOTS)
         ]
+
+    def _hold_lost_names(self, ledger: Ledger, taken: Collection[str]) -> None:
+        for name, entry in ledger.slots.items():
+            if entry.loss and entry.database and name not in taken:
+                with contextlib.suppress(SqlFailed):  # a consumer was quicker, which the status shows
+                    hold_name(self._instance.sql, name, ledger)
+
+    def _mark_for_failover(self, slots: Collection[Slot]) -> None:
+        """Give that option to the slots without a stream. The port does so for each stream that starts.
+
+        A slot must have rested for a moment, because a consumer that starts during the change gets an error.
+        """
+        if self._instance.home.version() < FIRST_VERSION_WITH_COPIES:
+            return
+        now_s = self._instance.clock.now_s
+        due = [slot for slot in slots if slot.database and not (slot.has_failover or slot.is_active)]
+        self._unmarked_s = {slot.name: self._unmarked_s.get(slot.name, now_s) for slot in due}
+        for slot in due:
+            if self._instance.clock.since(self._unmarked_s[slot.name]) > _REST_S:
+                login = replace(self._instance.login, database=slot.database, is_replication=True, is_logical=True)
+                self._unmarked_s[slot.name] = now_s
+                with contextlib.suppress(SqlFailed), Session(login, _CHANGE_TIMEOUT_S) as session:
+                    session.rows(f"ALTER_REPLICATION_SLOT {quoted_name(slot.name)} (FAILOVER)")
+                return  # one for each look, which must stay short
 
     def _drop_large(self, slots: Collection[Slot]) -> list[str]:
         """Give up those that keep more than `max_wal_size`, as the slots of absent standbys are. Return their names."""

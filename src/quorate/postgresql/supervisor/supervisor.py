@@ -158,6 +158,7 @@ class Supervisor:
             signs = self._observe(record, seen)
             # After the signs: if they let the primary serve, then these findings are at least as new.
             self._router.close_databases(dict(self._inventory.findings.closed))
+            self._router.refuse_slots(self._primary.slots.reports if self._primary else ())
             self._take(self._election.next_step(self._role, record, signs), record, seen.version, signs)
         except (QuorateError, OSError) as cause:
             # A primary keeps its role, because a slow statement is no reason for a failover. Any other step that
