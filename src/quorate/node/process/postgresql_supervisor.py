@@ -67,7 +67,7 @@ def check_machine(config: Config, *, running: Config | None = None) -> None:
     if not _home_of(config).exists():
         data = Path(config.data).resolve()
         try:
-            require_runnable(table.programs, data.parent if is_own(data) else data)  # the node opens its own one
+            require_runnable(table.programs, data.parent if owns(data) else data)  # the node opens its own one
         except UsageError as cause:
             raise ConfigError(str(cause)) from cause
 

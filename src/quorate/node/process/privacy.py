@@ -10,7 +10,7 @@ from quorate.postgresql.programs import Account
 _OF_OTHERS: Final = stat.S_IRWXG | stat.S_IRWXO
 
 
-def is_own(directory: Path) -> bool:
+def owns(directory: Path) -> bool:
     """Return whether this process decides who may enter a directory that exists."""
     return directory.exists() and directory.stat().st_uid == os.geteuid()
 
@@ -23,12 +23,12 @@ def close_directory(directory: Path, *, runs_postgresql: bool) -> None:
     """
     directory.mkdir(0o700, parents=True, exist_ok=True)
     account = Account.needed() if runs_postgresql else None
-    if is_own(directory):
+    if owns(directory):
         _close(directory, account)
         return
     os.umask(_OF_OTHERS)
     for path in directory.iterdir():
-        if not path.is_symlink() and is_own(path):
+        if not path.is_symlink() and owns(path):
             _close(path, account if path.is_dir() and path.name in ("postgresql", "backup-test") else None)
 
 

@@ -35,7 +35,7 @@ def test_under_root_the_user_of_postgresql_can_still_enter(data, monkeypatch):
 
 
 def test_in_the_directory_of_another_user_present_and_later_files_are_closed(data, monkeypatch):
-    monkeypatch.setattr("quorate.node.process.privacy.is_own", lambda path: path != data)
+    monkeypatch.setattr("quorate.node.process.privacy.owns", lambda path: path != data)
     close_directory(data, runs_postgresql=False)
     (data / "later").touch()
     modes = [mode_of(data / name) for name in (".", "log", "logins.json", "later")]
