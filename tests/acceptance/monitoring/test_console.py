@@ -68,6 +68,17 @@ def test_a_login_that_lacks_a_view_is_told_which_one_it_needs(page, cluster):
     assert "sign in" not in page.run("document.body.innerText").lower()
 
 
+def test_after_sign_out_the_page_is_as_empty_as_before_the_login(page, cluster):
+    shown = "document.title + byId('place').textContent + byId('node').textContent"
+    page.open(cluster.nodes[2])
+    before = page.run(shown)
+    page.sign_in()
+    page.see("#events", "is up")
+    page.click("#logout")
+    page.see("#state", "sign in to see")
+    assert page.run(shown) == before
+
+
 def test_a_drill_needs_the_password_and_shows_its_effect(page, cluster):
     page.open(cluster.nodes[2])
     assert page.run("byId('password').validity.customError") is False

@@ -160,9 +160,18 @@ function showLogin() {
   byId("login").hidden = Boolean(headers.Authorization) || (hasNames && !byId("node").hidden);
 }
 
+// Removes all that a login has shown. The page itself has nothing in these elements.
+const OUTPUTS = [...document.querySelectorAll("#node [id]:empty, #place")];
+function clearNode() {
+  for (const output of OUTPUTS) output.replaceChildren();
+  if (!byId("node").hidden) document.title = "Quorate";
+  hasNames = false;
+  showLogin();
+}
+
 function useLogin(next) {
   headers = next;
-  hasNames = false;
+  clearNode();
   dispatchEvent(new Event("login"));
   refresh();
 }
@@ -171,6 +180,7 @@ function showRefusal(status, reason) {
   // A user that may not see the node may still see its runs and jobs.
   byId("state").replaceChildren(pill(status === 401 ? "sign in to see this node" : reason, "ticket"));
   document.querySelector("main").className = "stale";
+  if (status === 401 || status === 403) clearNode();
   if (status !== 401 || !headers.Authorization) return;
   useLogin({});
   byId("password").setCustomValidity(reason);
@@ -180,9 +190,10 @@ function showRefusal(status, reason) {
 async function refresh() {
   try {
     const sent = headers, response = await fetch("overview", { headers, signal: AbortSignal.timeout(TIMEOUT_MS) });
+    const text = await response.text();
     if (sent !== headers) return;
-    if (!response.ok) return showRefusal(response.status, await response.text());
-    const view = await response.json();
+    if (!response.ok) return showRefusal(response.status, text);
+    const view = JSON.parse(text);
     for (const show of [showCluster, showPostgresql, showNodes, showDrills, showTiles, showLatencies, showServices]) show(view);
     document.querySelector("main").className = "";
   } catch (error) {
