@@ -184,9 +184,8 @@ class _SettingsRollout:
                 if info.primary == node and len(info.members) > 1:
                     successor = 0 if self._may_lose_slots else successor_with_slots(info)
                     echo(f"node {node}: switching over, because a restart is needed for {', '.join(names)}")
-                    echo(
-                        f"node {switch_over(access, successor, may_lose_slots=self._may_lose_slots)} is now the primary"
-                    )
+                    successor = switch_over(access, successor, may_lose_slots=self._may_lose_slots)
+                    echo(f"node {successor} is now the primary")
                 raise Refused(f"node {node} has not restarted its server yet")
 
         wait_for(restarted, self._timeout_s)

@@ -10,6 +10,7 @@ instance       the server with its settings, and the fence
 home           the files: the copy, its note, and the histories; wal_files reads the position
 high_water     how far the copies have once come, which an older copy cannot hide
 primary        promotion, the list of standbys, and their slots; unlogged_sequences repairs a bug of the promotion
+unlogged_tables  keeps their rows from a clean stop to the next promotion
 lags           which standbys keep up, and which could take over
 checkpoints    those before a stop; progress tells slow work from a hang
 analysis       gives autovacuum its counters back after a promotion

@@ -4,6 +4,7 @@
     wal.new/        the WAL that arrives for a clone
     trash-*/        a former or unfinished copy that is being deleted
     copy.json       the note (format 1)
+    unlogged-kept   exists while the unlogged tables wait for a promotion; see `unlogged_tables.py`
     kept/, upgrade/ other copies, of a major upgrade; see `upgrader.py`
     postgresql.*    the settings and the log of the server
 
@@ -39,6 +40,7 @@ _FORMAT: Final = 1
 _CONTROL: Final = struct.Struct("=Q8xI12xQ8xI")
 # Those of a server that writes WAL of its own, or has done so: shut down, shutting down, and in production.
 _STATES_OF_A_WRITER: Final = (1, 3, 6)
+_SHUT_DOWN: Final = 1
 _CONTROL_BYTES_MAX: Final = 512
 # In the file `state` of a slot, its database follows a header and the name. Only a logical slot has one.
 _SLOT_DATABASE: Final = slice(80, 84)
@@ -205,6 +207,11 @@ class Home:
         """Return whether the control file is that of a primary, because no recovery has begun since it was one."""
         control = self.control()
         return control is not None and control.state in _STATES_OF_A_WRITER
+
+    def has_shut_down(self) -> bool:
+        """Return whether the control file is that after the last checkpoint of a primary."""
+        control = self.control()
+        return control is not None and control.state == _SHUT_DOWN
 
     def keeps_promise(self, timeline: int) -> bool:
         """Return False if the promotion to a timeline has left out WAL with which this node had won.

@@ -52,6 +52,7 @@ from quorate.postgresql.supervisor.clock import AwakeClock
 from quorate.postgresql.supervisor.high_water import HighWater
 from quorate.postgresql.supervisor.home import Control, Home
 from quorate.postgresql.supervisor.progress import Progress
+from quorate.postgresql.supervisor.unlogged_tables import UnloggedTables
 from quorate.postgresql.supervisor.wal_files import read_history, segment_start
 
 log = logging.getLogger("quorate.postgresql")
@@ -66,8 +67,6 @@ _RECEIVER_IDLE_S: Final = 2.0
 _NEW_TIMELINE_S: Final = 0.25
 _KILL_S: Final = 10.0
 _LOG_BYTES_MAX: Final = 16 << 20
-# The state in the control file after the last checkpoint of a primary.
-_SHUT_DOWN: Final = 1
 # Only the title of a process with a client has its host and port.
 _CLIENT_PORT: Final = re.compile(r"\S\(\d+\)")
 _RECOVERY_TITLE: Final = re.compile(r"startup (?:recovering|waiting for) ([0-9A-F]{24})")
@@ -78,7 +77,7 @@ class Instance:
 
     def __init__(self, setup: Setup, home: Home, secret: str, clock: AwakeClock) -> None:
         self.setup, self.home, self.clock = setup, home, clock
-        self.high_water = HighWater(home)
+        self.high_water, self.unlogged = HighWater(home), UnloggedTables(home)
         listen = parse_address(setup.server, "postgresql.server")
         own = Address({"0.0.0.0": "127.0.0.1", "::": "::1"}.get(listen.host, listen.host), listen.port)
         self.login = Login(own, OWN_ROLE, password_of(OWN_ROLE, secret))
@@ -383,6 +382,7 @@ class Instance:
         self._log_offset = self._log_bytes()
         self.note_settings()
         home.prepare_start()
+        self.unlogged.prepare_start()
         if self._of_start.get("wal_level") != "logical":
             for slot in home.logical_slots():  # the server would refuse to start
                 log.warning("the logical replication slot %s is dropped, because wal_level is not logical", slot.name)
@@ -395,6 +395,13 @@ class Instance:
         server.start(*self._options())
         self.server = server
         self.start_count += 1
+
+    def expect_foreign_wal(self) -> bool:
+        """Give up the unlogged tables. Return whether that has ended the server, because only a start empties them."""
+        if were_kept := self.unlogged.are_kept:
+            self.kill()
+        self.unlogged.give_up()
+        return were_kept
 
     def _options(self) -> list[str]:
         return ["-c", f"config_file={self.home.path / 'postgresql.conf'}"]
@@ -460,8 +467,7 @@ class Instance:
         self.kill()
 
     def _has_shut_down_as_primary(self) -> bool:
-        control = self.home.control()
-        return control is not None and control.state == _SHUT_DOWN and not self._processes("checkpointer", "walsender")
+        return self.home.has_shut_down() and not self._processes("checkpointer", "walsender")
 
     def quit(self) -> None:
         """Have the server end at once, without waiting. Another thread may call this."""

@@ -219,7 +219,7 @@ class Inventory:
                 elif kind == "library":
                     libraries.add(name)
         if unlogged:
-            bypasses.append(f"a failover or a restart empties the unlogged tables {listed(unlogged)}")
+            bypasses.append(f"a crash or another primary empties the unlogged tables {listed(unlogged)}")
         installed = self._other_release(release)
         broken = self._first_unloadable(libraries) if installed else ""
         self._baseline = None if self._is_standby else _Baseline(request_count, uses)

@@ -4,6 +4,7 @@ import logging
 import signal
 import time
 from collections.abc import Callable, Collection
+from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from msgspec.structs import replace
@@ -28,6 +29,7 @@ from quorate.postgresql.supervisor.subscriptions import (
     make_subscriptions_synchronous,
 )
 from quorate.postgresql.supervisor.unlogged_sequences import BlankSequences
+from quorate.postgresql.supervisor.unlogged_tables import rebuild_gist_indexes
 from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES, read_history
 
 log = logging.getLogger("quorate.postgresql")
@@ -129,6 +131,11 @@ class Primary:
             instance.run_single_user(self.own_roles.script_against_lockout())
             raise Refused(f"a change of the role {OWN_ROLE} is undone, so another election follows")
         self._repair_sequences(is_wanted, beat)
+        if database_oids := instance.unlogged.finish_promotion():
+            rebuild = (thread := ThreadPoolExecutor(1)).submit(rebuild_gist_indexes, instance.login, database_oids)
+            thread.shutdown(wait=False)
+            self._wait_for_work(rebuild.done, f"{OWN_ROLE} ", is_wanted, beat)
+            rebuild.result()
 
     def _repair_sequences(self, is_wanted: Callable[[], bool], beat: Callable[[], None]) -> None:
         sequences = BlankSequences(self._instance.home.data)

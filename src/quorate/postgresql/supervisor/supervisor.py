@@ -361,6 +361,8 @@ class Supervisor:
                 self._become(replace(self._role, is_confirmed=self._primary.confirm(self._role.members)))
             case steps.HandOver():
                 self._hand_over(record, signs)
+            case steps.Follow() | steps.Repair() | steps.FetchWal() if self._instance.expect_foreign_wal():
+                self._become(Unfenced())
             case steps.Follow(history):
                 self._become(Unfenced())
                 standby = Standby(self._instance, record, history)
