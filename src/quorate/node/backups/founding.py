@@ -237,6 +237,8 @@ def _staged(configs: Sequence[Config]) -> Iterator[list[Config]]:
         undo.pop_all()
         for directory in directories:
             for path in sorted((directory / "restore").iterdir(), key=lambda path: path.name == "identity.json"):
+                if path.name != "postgresql":  # for its server, all users may pass through the directory
+                    path.chmod(path.stat().st_mode & 0o700)
                 path.replace(directory / path.name)
                 sync_directory(directory)
             (directory / "restore").rmdir()

@@ -20,6 +20,7 @@ from quorate.kernel.errors import ConfigError, QuorateError, UsageError
 from quorate.node.process.member_addresses import MemberAddresses
 from quorate.node.process.postgresql_activity import Activity
 from quorate.node.process.postgresql_wal import WalRelay
+from quorate.node.process.privacy import owns
 from quorate.node.server import Config, Node
 from quorate.node.storage import memory_bytes
 from quorate.postgresql import channel

@@ -13,8 +13,6 @@ class Backups(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     # s3://bucket/prefix, or a directory that all nodes share. "": this node takes no backups.
     repository: str = ""
-    # false: the cluster shall have no backups. Otherwise their lack is a problem of a cluster beyond loopback.
-    wanted: bool = True
     # How much of the past can be restored.
     keep: str = "7d"
     # The file with the keys that encrypt them, from `quorate init` or `quorate backup key`. "": no encryption.
@@ -29,6 +27,8 @@ class Backups(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     test_directory: str = ""
     # Variables for S3, such as AWS_ENDPOINT_URL, besides those of the node's process: name → value.
     environment: dict[str, str] = {}
+    # false: the cluster shall have no backups. Otherwise their lack is a problem of a cluster beyond loopback.
+    wanted: bool = True
 
     def __post_init__(self) -> None:
         if "://" in self.repository and not self.repository.startswith("s3://"):
