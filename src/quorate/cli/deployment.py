@@ -36,9 +36,7 @@ def init(
         str, typer.Option(help="Where the cluster backs itself up: a directory, s3://bucket/prefix, or none.")
     ] = "",
     keep: Annotated[str, typer.Option(help="How much of the past the backups can restore. Default: 7d.")] = "",
-    copy_s3_keys: Annotated[
-        bool, typer.Option("--copy-s3-keys", help="Give the AWS_ keys of this shell to all nodes, for the backups.")
-    ] = False,
+    copy_s3_keys: Annotated[bool, typer.Option("--copy-s3-keys", help="Give the nodes this shell's keys.")] = False,
     mount: Annotated[
         str, typer.Option(help="Where each host mounts its data volume; a node does not start without it.")
     ] = "",
@@ -64,11 +62,8 @@ def init(
     if replace is not None and not add:
         raise UsageError("--replace needs --add with the host of the new node")
     if not is_new:
-        _refuse_options_of_new_cluster(
-            has_backups=bool(backups or keep or copy_s3_keys), mount=mount, run_postgresql=run_postgresql
-        )
-    if not is_new and postgresql_read_port is not None:
-        raise UsageError("--postgresql-read-port is for all nodes; run it alone, and --add copies its settings")
+        has_backups = bool(backups or keep or copy_s3_keys)
+        _refuse_new_options(mount, postgresql_read_port, has_backups=has_backups, run_postgresql=run_postgresql)
     is_change = any(directory.glob("node-*.toml")) and not (hosts or nodes or backups or keep or mount)
     if is_change and (run_postgresql or postgresql_read_port is not None):
         _add_postgresql(directory, postgresql_port if run_postgresql else None, postgresql_read_port)
@@ -167,7 +162,7 @@ def _print_steps_for_restore(directory: Path, ids: list[str], repository: str | 
         echo(f"Copy out/node-ID to the empty data directory of each host, and run `quorate deploy {shown}`.")
 
 
-def _refuse_options_of_new_cluster(*, has_backups: bool, mount: str, run_postgresql: bool) -> None:
+def _refuse_new_options(mount: str, read_port: int | None, *, has_backups: bool, run_postgresql: bool) -> None:
     from quorate.kernel.errors import UsageError
 
     if has_backups:
@@ -176,6 +171,8 @@ def _refuse_options_of_new_cluster(*, has_backups: bool, mount: str, run_postgre
         raise UsageError("--mount is for a new cluster; set `mount` under [storage] in the files of this one")
     if run_postgresql:
         raise UsageError("--run-postgresql is for all nodes; run it alone, and --add copies its settings")
+    if read_port is not None:
+        raise UsageError("--postgresql-read-port is for all nodes; run it alone, and --add copies its settings")
 
 
 def _ask_for_storage(directory: Path, keep: str, mount: str, *, is_local: bool) -> tuple[str, str, str]:

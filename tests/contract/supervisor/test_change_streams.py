@@ -35,7 +35,7 @@ def url(rig):
 @pytest.fixture
 def _with_copies(programs):
     if programs is None:
-        pytest.skip("standbys keep copies of slots from PostgreSQL 17 on")
+        pytest.skip("consumers have copies of their slots from PostgreSQL 17 on")
 
 
 def wait_until_safe(rig, slot_count=2):

@@ -12,8 +12,7 @@ from quorate.base.runtime import shared_files
 from quorate.kernel.errors import UsageError
 from quorate.node.process.config_file import load_config, read_text
 from quorate.node.process.provisioning import S3_FILE, newest_config
-from quorate.node.server import Config, parse_toml
-from quorate.node.server.config.loader import require_protection
+from quorate.node.server import Config, parse_toml, require_protection
 from quorate.version import __version__
 
 CONFIG_DIRECTORY: Final = "/etc/quorate"

@@ -69,8 +69,7 @@ from quorate.node.process.privacy import close_directory
 from quorate.node.process.resources import allow_all_clients, fit_clients, fit_process, share_process
 from quorate.node.process.successor_watch import SuccessorWatch
 from quorate.node.process.tracing import open_tracer
-from quorate.node.server import AUDIT_GROUP, Config, Node, Server, is_in_ranges, is_leaderless
-from quorate.node.server.config.loader import require_protection
+from quorate.node.server import AUDIT_GROUP, Config, Node, Server, is_in_ranges, is_leaderless, require_protection
 from quorate.node.storage import FilterBudget, LMDBBase, note_state, require_states, state_paths
 from quorate.version import __version__
 

@@ -29,6 +29,7 @@ from quorate.node.server.config import (
     parse,
     parse_address,
     parse_toml,
+    require_protection,
     to_keyspaces,
     users_in,
     with_reloadable,

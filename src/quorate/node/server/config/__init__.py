@@ -15,7 +15,15 @@ from quorate.node.server.config.keyspaces import (
     is_leaderless,
     replica_counts,
 )
-from quorate.node.server.config.loader import check, check_keyspaces, load, parse, to_keyspaces, users_in
+from quorate.node.server.config.loader import (
+    check,
+    check_keyspaces,
+    load,
+    parse,
+    require_protection,
+    to_keyspaces,
+    users_in,
+)
 from quorate.node.server.config.positions import naming_lines, parse_toml
 from quorate.node.server.config.reload import RELOADABLE, changed_keys, with_reloadable
 from quorate.node.server.config.schema import Config, Limits, Listen, Storage, Timing

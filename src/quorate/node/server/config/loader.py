@@ -17,8 +17,7 @@ from quorate.node.server.config.feasibility import MULTI_LEADER_KEYS, NOT_FOR_MU
 from quorate.node.server.config.keyspaces import Keyspace
 from quorate.node.server.config.positions import naming_lines, parse_toml
 from quorate.node.server.config.schema import Config
-from quorate.node.store import User
-from quorate.node.store.access import NO_PASSWORD
+from quorate.node.store import User, access
 
 CLUSTER_BYTES_MAX: Final = 200
 _RANGES: Final = {
@@ -191,7 +190,7 @@ def require_protection(config: Config, *, name: str) -> None:
     default, postgresql = users_in(config)["default"], config.postgresql
     reason = why_exposed(
         msgspec.structs.asdict(config.listen),
-        has_password=not (default.is_enabled and NO_PASSWORD in default.hashes),
+        has_password=not (default.is_enabled and access.NO_PASSWORD in default.hashes),
         has_tls=bool(config.tls.certificate),
         plain_server="" if postgresql.certificate else postgresql.server,
     )
