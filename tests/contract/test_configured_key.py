@@ -22,7 +22,7 @@ def test_backups_exports_and_restores_use_the_key(make_cluster, quorate_command,
         db.put("salary", "1000")
     status, output = run("backup", "create", tmp_path / "live", "--at", node.redis, "--admin-password", ADMIN_PASSWORD)
     assert (status, "give that file with --backup-key" in output) == (2, True)
-    for name, options in (("sealed.jsonl", []), ("plain.jsonl", ["--no-encrypt"])):
+    for name, options in (("sealed.jsonl", []), ("plain.jsonl", ["--plain"])):
         assert run("export", tmp_path / name, "--at", node.redis, "--backup-key", key, *options)[0] == 0
         assert (b"salary" in (tmp_path / name).read_bytes()) == bool(options)
     node.end()

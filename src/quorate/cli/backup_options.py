@@ -42,7 +42,7 @@ EarlierBase = Annotated[
 ]
 Encrypt = Annotated[
     bool | None,
-    typer.Option("--encrypt/--no-encrypt", help="Encrypt the exported file. Default: if there is a --backup-key."),
+    typer.Option("--encrypt/--plain", help="Encrypt the exported file. Default: if there is a --backup-key."),
 ]
 
 

@@ -16,7 +16,9 @@ RUNNER = CliRunner(env={"QUORATE_ADMIN_PASSWORD": ""})
 @pytest.fixture
 def asked(monkeypatch: pytest.MonkeyPatch) -> list[Access]:
     found: list[Access] = []
-    monkeypatch.setattr(Access, "ask", lambda self, *_args, **_options: found.append(self))
+    monkeypatch.setattr(
+        Access, "ask", lambda self, name, *_args, **_: "{}" if name == b"STATUS" else found.append(self)
+    )
     return found
 
 

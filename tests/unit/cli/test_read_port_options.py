@@ -34,7 +34,7 @@ def files(directory):
 
 @pytest.mark.parametrize("name", ["My Projects", "R&D", "release%2F2", "a=b?c#d+[é]@'x'"])
 def test_the_url_in_env_is_right_whatever_its_directory_and_password_are(tmp_path, name):
-    init(directory := tmp_path / name, "--hosts", "a,b,c", "--run-postgresql")
+    init(directory := tmp_path / name, "--hosts", "a,b,c", "--backups=none", "--run-postgresql")
     (directory / "postgresql-password").write_text(f"{name}/:\n")
     script = '. "$1/env" && printf %s "$QUORATE_POSTGRESQL_URL"'
 

@@ -143,6 +143,7 @@ def logins(monkeypatch):
         if access.login["password"] != found[0]:
             raise Refused("invalid username-password pair or user is disabled.")
         found.append(access.login["password"])
+        return "{}"
 
     monkeypatch.setattr(Access, "ask", ask)
     return found

@@ -257,6 +257,7 @@ async def _serve_until_stopped(config: Config, path: Path) -> int | None:
     addresses = MemberAddresses(Path(config.data), lambda: server.node.members.addresses().values())
     storing = env.background.keep(addresses.run, "store the addresses of the members")
     await lifecycle.run(port, SupervisorProcess(server.node, addresses) if config.postgresql.listen else None)
+    note.look(server.node)  # it may have served only since the last look
     storing.cancel()
     trimming.cancel()
     log.info("node %d has stopped", config.node)

@@ -201,7 +201,7 @@ def test_open_tickets_run_on_a_wiped_cluster_once_it_has_adopted_them(make_rig, 
     rig.order("offered")
     node.end(signal.SIGKILL)
     shutil.rmtree(node.data)
-    node.path.with_suffix(".toml.founded").unlink()
+    node.path.with_suffix(".toml.founded").unlink(missing_ok=True)
     rig.order("new", role="order")
     rig.start_cluster()
     rig.start(["work"])
