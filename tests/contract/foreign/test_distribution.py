@@ -13,7 +13,7 @@ import sys
 sys.modules.update(dict.fromkeys(["hiredis", "lmdb", "lupa", "rich", "sortedcontainers", "typer", "uvloop"]))
 import pytest, quorate.pytest_plugin
 loaded = {name[8:] for name in sys.modules if name.startswith("quorate.")}
-assert loaded == {"moved", "pytest_plugin", "race_options", "version"}
+assert loaded == {"pytest_plugin", "race_options", "version"}
 
 import _thread, asyncio, builtins, gc, logging, os, queue, random, select, signal, socket, threading, time
 def state():
