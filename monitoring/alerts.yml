@@ -374,10 +374,17 @@ groups:
       - alert: QuorateDeadLetters
         expr: max by (job, queue) (quorate_queue_jobs{state="failed"}) > 0
         for: 5m
-        labels: {severity: info}
+        labels: {severity: ticket}
         annotations:
           summary: Jobs have used all their attempts.
           runbook: docs/operations/runbook.md#quoratedeadletters
+      - alert: QuorateWorkUndone
+        expr: max by (job) (quorate_overdue_streams + quorate_undelivered_tickets) > 0
+        for: 5m
+        labels: {severity: ticket}
+        annotations:
+          summary: Old events, or starts and signals that have failed, wait for a person.
+          runbook: docs/operations/runbook.md#quorateworkundone
       - alert: QuorateRestarted
         expr: changes(quorate_start_time_seconds[15m]) > 0
         for: 0m

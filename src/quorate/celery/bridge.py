@@ -38,7 +38,7 @@ class ConsumerBridge:
         deliver: Callable[[list[Delivery]], None],
         *,
         lease_s: float,
-        keep_failed: Span,
+        keep_failed: Span | None,
         is_ordered: bool,
     ) -> None:
         self._broker = broker

@@ -30,7 +30,6 @@ log = logging.getLogger("quorate.celery")
 
 T = TypeVar("T")
 
-KEEP_FAILED: Final = "7d"
 # For this time after its end, a message that is published again with the same key is ignored.
 _KEEP_KEYS_S: Final = 600
 _OF_REPETITION: Final = "?"

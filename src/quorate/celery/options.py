@@ -7,7 +7,7 @@ from urllib.parse import parse_qsl, quote, urlencode
 from celery.exceptions import ImproperlyConfigured
 
 from quorate.base.common.urls import SCHEME, split_url
-from quorate.celery.broker import KEEP_FAILED, Broker, broker_at
+from quorate.celery.broker import Broker, broker_at
 from quorate.kernel.errors import UsageError
 from quorate.services import postponement, to_seconds
 
@@ -22,7 +22,7 @@ class TransportOptions(NamedTuple):
     """From `broker_transport_options`. Other keys are ignored, because Kombu keeps its own there."""
 
     lease_s: float
-    keep_failed_s: float
+    keep_failed_s: float | None
     is_ordered: bool
     requires_tickets: bool
     unknown_wait_s: float
@@ -43,7 +43,8 @@ def read_options(given: dict[str, Any]) -> TransportOptions:
         raise ImproperlyConfigured(f"require_tickets must be True or False, got {requires_tickets!r}")
     try:
         lease_s = to_seconds(given.get("lease", _LEASE_S), "lease", least=1)
-        keep_failed_s = to_seconds(given.get("keep_failed", KEEP_FAILED), "keep_failed")
+        keep_failed = given.get("keep_failed")
+        keep_failed_s = None if keep_failed is None else to_seconds(keep_failed, "keep_failed")
         unknown_wait_s = to_seconds(given.get("unknown_task_wait", postponement.UNKNOWN_WAIT_S), "unknown_task_wait")
         if lease_s > _LEASE_S_MAX:
             raise UsageError(f"lease must be at most {_LEASE_S_MAX} seconds, got {lease_s:g}")

@@ -15,6 +15,7 @@ def tickets(
     run_refused: Annotated[
         bool, typer.Option("--run-refused", help="Run the tickets that other deployments have written.")
     ] = False,
+    discard: Annotated[bool, typer.Option("--discard", help="End the starts and signals that have failed.")] = False,
 ) -> None:
     """Show the tickets in the PostgreSQL of an application. With Django, use `manage.py quorate_tickets`."""
     import importlib
@@ -33,4 +34,4 @@ def tickets(
     if not core.registry.sources:
         raise UsageError(f"{target!r} does not call use_tickets() when it is imported")
     for source in core.registry.sources:
-        core.summarize(source, echo, adopts=adopt, runs_refused=run_refused)
+        core.summarize(source, echo, adopts=adopt, runs_refused=run_refused, discards=discard)

@@ -125,7 +125,7 @@ class ServiceMethods(Database):
         """Run these workflows in the background, up to `concurrency` runs of each. Runs that wait do not count."""
         return WorkflowWorker(self, workflows, concurrency, lease)
 
-    def stream(self, name: str, *, keep: Span | None = "7d", partitions: int = 8, keep_ids: Span = "1h") -> Stream:
+    def stream(self, name: str, *, keep: Span | None = "handled", partitions: int = 8, keep_ids: Span = "1h") -> Stream:
         """Return an event stream; see `Stream`."""
         return Stream(self, name, keep=keep, partitions=partitions, keep_ids=keep_ids)
 

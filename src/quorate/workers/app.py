@@ -51,7 +51,9 @@ class App:
 
     queue = factory("App.queue", AppQueue)
 
-    def stream(self, name: str, *, keep: Span | None = "7d", partitions: int = 8, keep_ids: Span = "1h") -> AppStream:
+    def stream(
+        self, name: str, *, keep: Span | None = "handled", partitions: int = 8, keep_ids: Span = "1h"
+    ) -> AppStream:
         """Return an event stream; see `Stream`."""
         app: Any = self
         return AppStream(app, name, keep=keep, partitions=partitions, keep_ids=keep_ids)

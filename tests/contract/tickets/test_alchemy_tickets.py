@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -73,6 +74,26 @@ def opened(url, driver="psycopg"):
         db = stack.enter_context(quorate.sync.open(":memory:"))
         use_tickets(engine, db)
         yield engine, db.queue("q", backoff=(0.01, 0.01), keep_results=60)
+
+
+@pytest.mark.long
+def test_a_signal_that_reaches_no_run_is_kept_and_reported_until_it_is_discarded(url, request):
+    def reported_count():
+        return json.loads(db._loop.run(db._inner.executor.admin([b"STATUS"])))["counters"]["undelivered_tickets"]
+
+    engine = engine_for(url)
+    request.addfinalizer(engine.dispose)
+    with quorate.sync.open(":memory:") as db, sessionmaker(engine)() as session:
+        use_tickets(engine, db)
+        db.workflow_run("order", "ended").signal_in(connection_of(session), "paid")
+        session.commit()
+        wait_until(reported_count)
+        assert column(url, "SELECT state FROM quorate_tickets WHERE due_at > now() + '10 years'") == ["failed"]
+
+        lines = []
+        tickets.summarize(tickets.registry.sources[0], lines.append, adopts=False, discards=True)
+        assert "has not got the signal" in "".join(lines)
+        assert (lines[-1], reported_count()) == ("discarded starts and signals: 1", 0)
 
 
 def produce(session, queue):
@@ -369,6 +390,7 @@ def test_a_sweep_reads_only_the_due_tickets(url):
             (statements.READ_DUE_STATES, ["new", "offered"]),
             (statements.READ_LATEST_DUE, []),
             (statements.DELETE_DONE, [["1"]]),
+            (statements.COUNT_UNDELIVERED, []),
             (statements.READ_OLDEST, []),
         ] * 2:
             [[plan]] = sql.execute(f"EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) {statement}", parameters).fetchone()

@@ -40,4 +40,5 @@ class SyncStream(Twin[Stream]):
     append_in = in_transaction(Stream.append_in)
     read = iterated(Stream.read)
     counts = blocking(Stream.counts)
+    remove_group = blocking(Stream.remove_group)
     consumer = threaded(Stream.consumer, SyncEvent)

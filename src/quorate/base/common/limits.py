@@ -114,6 +114,9 @@ class Limits:
     load_count_max: int = 4_000
     # Bytes that one command or transaction stores by copying or padding, so without having them in its arguments.
     created_bytes_max: int = 64 * 1024 * 1024
+    # From format 7 on: the bytes of the dead letters of a queue, or the overdue events of a stream, that wait for a
+    # person. Above it, new jobs or events are refused.
+    undone_bytes_max: int = 1024 * 1024 * 1024
     # Client sessions remembered; the least recently used one is evicted first.
     session_count_max: int = 10_000
     # Expired keys removed at the start of a batch. The rest are already invisible and are removed by later commands.

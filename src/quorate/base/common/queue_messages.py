@@ -98,6 +98,10 @@ class Put(Struct, array_like=True, forbid_unknown_fields=True):
     jobs: Annotated[list[NewJob], Meta(max_length=BATCH_COUNT_MAX)]
 
 
+KEPT_MS: Final = 1 << 47
+"""As `keep_failed_ms`: until someone retries or discards the job."""
+
+
 class Policy(Struct, array_like=True, frozen=True, forbid_unknown_fields=True):
     """What happens to jobs that have run."""
 

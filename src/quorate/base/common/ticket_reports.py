@@ -8,6 +8,8 @@ REPORT_PREFIX: Final = b"quorate:tickets:"
 """With the name of the database, the key of a report. It exists only while a ticket waits."""
 SERVERS_PREFIX: Final = REPORT_PREFIX + b"~servers/"
 """The same for a `ServerReport`. Logins that may write the other reports may write these too."""
+UNDELIVERED_PREFIX: Final = REPORT_PREFIX + b"~undelivered 1/"
+"""The same for the number of its failed starts and signals, while it has any."""
 RIVALRY_SHOWN_MS: Final = 300_000
 
 

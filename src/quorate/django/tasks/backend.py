@@ -125,6 +125,7 @@ class QuorateBackend(BaseTaskBackend):
             raise ImproperlyConfigured(
                 f"the OPTIONS of TASKS[{alias!r}] are {', '.join(_DEFAULTS)}, got {unknown[0]!r}"
             )
+        has_chosen_keep = "KEEP_RESULTS" in self.options
         self.options: dict[str, Any] = _DEFAULTS | self.options
         if self.options["CAPTURE_CONTEXT"] is not None and self.options["RESTORE_CONTEXT"] is None:
             raise ImproperlyConfigured(f"the OPTIONS of TASKS[{alias!r}] have CAPTURE_CONTEXT without RESTORE_CONTEXT")
@@ -133,7 +134,7 @@ class QuorateBackend(BaseTaskBackend):
             self.queue_options: dict[str, Any] = {
                 "attempts": self.options["ATTEMPTS"],
                 "backoff": self.options["BACKOFF"],
-                "keep_failed": self.keep_s,
+                "keep_failed": self.keep_s if has_chosen_keep else None,
                 "keep_keys": self.keep_s,
                 "limit": self.options["LIMIT"],
             }

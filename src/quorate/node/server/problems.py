@@ -39,7 +39,6 @@ _SEVERITIES: Final = {
     "QuoratePostgresqlSlotLost": "page",
     "QuorateUpgradeNotFinalized": "info",
     "QuorateDrill": "info",
-    "QuorateDeadLetters": "info",
     "QuorateRestarted": "info",
 }
 
@@ -149,6 +148,12 @@ def _of_applications(
             yield Problem(text, "QuorateTicketsWaiting")
         else:
             yield Problem(text, is_note=True)
+    if count := int(numbers.get("overdue_streams", 0)):
+        text = f"streams with a group that is more than a week behind: {count:,}; repair or remove that group"
+        yield Problem(text, "QuorateWorkUndone", is_of_cluster=True)
+    if count := int(numbers.get("undelivered_tickets", 0)):
+        text = f"signals and starts that have committed, but reached no run: {count:,}; see `quorate cluster tickets`"
+        yield Problem(text, "QuorateWorkUndone", is_of_cluster=True)
     rows = queues.values()
     for alert, what, count, command_line in (
         (

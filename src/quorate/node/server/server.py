@@ -26,6 +26,7 @@ from quorate.node.server.node import Node
 from quorate.node.server.queue_census import QueueCensus
 from quorate.node.server.quota_shares import QuotaShares
 from quorate.node.server.quotas import QuotaGuard
+from quorate.node.server.stream_status import StreamStatus
 from quorate.node.server.ticket_status import describe_tickets
 from quorate.node.server.user_table import UserTable, users_of
 from quorate.node.store import NodeInfo
@@ -97,6 +98,7 @@ class Server:
             self._quotas = QuotaShares(self.node, QuotaGuard(self.node, self.users).shares)
             self.node.on_info.append(self._describe_calls)
             self.node.on_info.append(lambda info: describe_tickets(self.node, info))
+            self.node.on_info.append(StreamStatus(self.node).describe)
         if self._logins is not None:
             self._logins.on_http_login = self._configure_http
             self._logins.start()

@@ -84,7 +84,7 @@ class Queue:
         attempts: After this many failures a job becomes a dead letter; None for no limit.
         backoff: The wait after the first failure, and the limit up to which it doubles. Each is shortened at random by
             up to half, so that jobs that failed together do not retry together.
-        keep_failed: How long dead letters are kept.
+        keep_failed: How long dead letters are kept; None: until they are retried or discarded.
         keep_keys: How long the `key` of a finished job still prevents another put.
         capacity: A put raises QueueFull if the queue would have more unfinished jobs. This is the only setting that
             producers apply; workers apply the others.
@@ -101,7 +101,7 @@ class Queue:
         *,
         attempts: int | None = 5,
         backoff: tuple[Span, Span] = (1, 600),
-        keep_failed: Span = "7d",
+        keep_failed: Span | None = None,
         keep_keys: Span = "1h",
         capacity: int = messages.CAPACITY_MAX,
         keep_results: Span | None = None,
@@ -123,7 +123,7 @@ class Queue:
             0 if attempts is None else check_integer(attempts, "attempts", 1, ATTEMPT_COUNT_MAX),
             first_ms,
             _to_ms(backoff[1], "the longest backoff", first_ms / 1000),
-            max(_to_ms(keep_failed, "keep_failed"), self.keep_results_ms),
+            max(messages.KEPT_MS if keep_failed is None else _to_ms(keep_failed, "keep_failed"), self.keep_results_ms),
             _to_ms(keep_keys, "keep_keys"),
         )
         self._capacity = check_integer(capacity, "capacity", 1, messages.CAPACITY_MAX)

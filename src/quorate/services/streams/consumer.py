@@ -42,6 +42,7 @@ class _Stream(Protocol):
     name: str
     partition_count: int
     _keep_ms: int
+    _waits_for_groups: bool
 
     @property
     def prefix(self) -> str: ...
@@ -166,6 +167,22 @@ class _Reader:
             tx.execute("HSETNX", self._consumer.key, self.partition, oldest.lost_count(0))
             tx.execute("HGET", self._consumer.key, self.partition)
         self._position = self._saved = int(tx.replies[1])
+        await self._declare_hold()
+
+    async def _declare_hold(self) -> None:
+        """Keep the events that the group has not handled, unless the stream has a chosen retention.
+
+        See `node/store/commands/event_holds.py`. The segments from before that have an expiry, which is removed.
+        """
+        stream, db = self._consumer.stream, self._db
+        holders, log = f"{stream.prefix}holders", f"{stream.prefix}log:{self.partition}:"
+        if not stream._waits_for_groups:
+            await db.execute("HDEL", holders, self._consumer.key)
+            return
+        await db.execute("HSET", holders, self._consumer.key, stream._keep_ms)
+        await db.execute("PERSIST", log + "open")  # first, because an append may give it another name
+        async for segment in db.scan(log, start=f"{log}{self._position + 1:020}"):
+            await db.execute("PERSIST", segment.key)
 
     async def _catch_up(self, held: Held) -> None:
         consumer, now = self._consumer, asyncio.get_running_loop().time

@@ -19,6 +19,8 @@ from quorate.services.values import Span, check_integer, check_name, encode, to_
 
 PARTITION_COUNT_MAX: Final = 256
 BATCH_COUNT_MAX: Final = 1_000
+HANDLED: Final = "handled"
+_HANDLED_KEEP: Final = "7d"
 
 
 def _optional(name: str | None, what: str) -> str:
@@ -42,7 +44,8 @@ class Stream:
     Args:
         db: The database.
         name: The name of the stream.
-        keep: How long events are kept; None: forever, with an index by key, as event sourcing needs it.
+        keep: How long events are kept. "handled": seven days, and then until each group has handled them. None:
+            forever, with an index by key, as event sourcing needs it.
         partitions: How many events a group can handle at the same time. It cannot be changed later.
         keep_ids: How long an `id` prevents a second append.
     """
@@ -53,6 +56,8 @@ class Stream:
         if "}" in name:
             raise UsageError(f"the name of a stream must not contain '}}', got {name!r}")
         self.partition_count = check_integer(partitions, "partitions", 1, PARTITION_COUNT_MAX)
+        self._waits_for_groups = keep == HANDLED
+        keep = _HANDLED_KEEP if self._waits_for_groups else keep
         self._keep_ms = 0 if keep is None else round(1000 * to_seconds(keep, "keep", least=1))
         self._keep_ids_ms = round(1000 * to_seconds(keep_ids, "keep_ids", least=1))
         self._layout = b"%d %b" % (partitions, b"forever" if keep is None else b"limited")
@@ -174,6 +179,12 @@ class Stream:
     def group_key(self, group: str) -> str:
         """Return the key of a hash with the group's position in each partition, and its counters."""
         return f"{self.prefix}group:{len(check_name(group, 'the name of a group'))}:{group}"
+
+    async def remove_group(self, group: str) -> None:
+        """Forget a group, so that no event is kept for it. Stop its consumers first."""
+        async with self.db.transaction() as tx:
+            tx.execute("HDEL", self.prefix + "holders", self.group_key(group))
+            tx.delete(self.group_key(group))
 
     async def counts(self, group: str) -> GroupCounts:
         """Return how far a group has got. Lost events are reported even while it has no consumer."""

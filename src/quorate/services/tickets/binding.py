@@ -4,7 +4,7 @@ import contextlib
 import hashlib
 from typing import NamedTuple
 
-from quorate.base.common.ticket_reports import REPORT_PREFIX
+from quorate.base.common.ticket_reports import REPORT_PREFIX, UNDELIVERED_PREFIX
 from quorate.client import Database
 from quorate.kernel.errors import Denied
 from quorate.services.tickets import destinations, statements
@@ -43,6 +43,11 @@ class SourceBinding(NamedTuple):
     def report_key(self) -> bytes:
         """The key in the cluster that names its oldest waiting ticket."""
         return REPORT_PREFIX + f"{self.actual.database}/{self.stored_id}".encode()
+
+    @property
+    def undelivered_key(self) -> bytes:
+        """The key in the cluster with the number of its failed starts and signals."""
+        return UNDELIVERED_PREFIX + f"{self.actual.database}/{self.source_id}".encode()
 
     def refusal(self, source: TicketSource) -> str:
         """Return why the tickets must not be used; empty if they may."""

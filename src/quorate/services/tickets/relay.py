@@ -22,7 +22,7 @@ from quorate.services.tickets.calls import NewTicket
 from quorate.services.tickets.holds import HoldRenewal, TicketHold
 from quorate.services.tickets.lanes import OfferLanes
 from quorate.services.tickets.links import LimitedLink
-from quorate.services.tickets.pruning import prune_receipts, remove_marks
+from quorate.services.tickets.pruning import prune_receipts, remove_marks, report_undelivered
 from quorate.services.tickets.rivals import RivalWatch
 from quorate.services.tickets.schemas import SchemaLink, ask_schemas, other_schemas
 from quorate.services.tickets.sources import TicketSource, log
@@ -286,6 +286,7 @@ class TicketRelay:
         failed = await tables.fetch(statements.DELETE_DUE, TicketState.FAILED.value)
         ended = await tables.fetch(statements.DELETE_DUE, TicketState.ENDED.value)
         await remove_marks(self.db, binding.source_id, ended)
+        await report_undelivered(tables, self.db, binding.undelivered_key)
         return PAGE_COUNT in (len(failed), len(ended), await prune_receipts(tables, self.db)) or has_more_refused
 
     async def _sweep_other_schema(self) -> bool:

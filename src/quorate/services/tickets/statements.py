@@ -179,6 +179,12 @@ DELETE_DONE: Final = f"""DELETE FROM quorate_tickets
 # In a move, two servers take turns, and neither is the rival of the other.
 READ_SERVER: Final = f"""SELECT 'started at ' || to_char(pg_postmaster_start_time() AT TIME ZONE 'UTC',
     'YYYY-MM-DD HH24:MI:SS.US') || ' UTC' WHERE {_IS_WRITABLE} AND NOT EXISTS ({_FENCE})"""
+UNDELIVERED_KEEP_S: Final = 100 * 365 * 86_400
+"""A failed start or signal stays until someone discards it."""
+_IS_UNDELIVERED: Final = f"state = 'failed' AND due_at > {_NOW} + interval '1 year'"
+COUNT_UNDELIVERED: Final = f"SELECT count(*) FROM (SELECT 1 FROM quorate_tickets WHERE {_IS_UNDELIVERED} LIMIT 10000) t"
+DISCARD_UNDELIVERED: Final = f"""UPDATE quorate_tickets SET state = 'ended', due_at = {_NOW} WHERE {_IS_UNDELIVERED}
+    RETURNING id"""
 READ_OLDEST: Final = f"SELECT id, {_AGE} FROM quorate_tickets WHERE state = 'new' ORDER BY number LIMIT 1"
 _DUE_RECEIPTS: Final = f"""ANY (ARRAY(SELECT key FROM quorate_receipts WHERE due_at <= {_NOW}
     ORDER BY due_at LIMIT {PAGE_COUNT} FOR UPDATE SKIP LOCKED))"""

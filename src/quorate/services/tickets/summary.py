@@ -9,6 +9,7 @@ from quorate.services.tickets import destinations, statements
 from quorate.services.tickets.binding import SourceBinding, TicketHome, bind, find_tables, read_binding
 from quorate.services.tickets.calls import Destination
 from quorate.services.tickets.links import LimitedLink, PatientLink
+from quorate.services.tickets.pruning import report_undelivered
 from quorate.services.tickets.schemas import SchemaLink, ask_schemas, other_schemas
 from quorate.services.tickets.sources import SourceError, SourceLink, TicketSource
 
@@ -39,7 +40,12 @@ def count_tickets(source: TicketSource) -> TicketCounts | None:
 
 
 def summarize(
-    source: TicketSource, write: Callable[[str], object], *, adopts: bool, runs_refused: bool = False
+    source: TicketSource,
+    write: Callable[[str], object],
+    *,
+    adopts: bool,
+    runs_refused: bool = False,
+    discards: bool = False,
 ) -> None:
     """Write the numbers of tickets, the latest errors and the binding. Raise SourceError if the database is refused.
 
@@ -48,6 +54,7 @@ def summarize(
         write: Gets each line.
         adopts: Bind it to the cluster and the name of this process.
         runs_refused: Also run the tickets that other deployments have written.
+        discards: End the starts and signals that have failed.
     """
 
     async def work(link: SourceLink, db: Database) -> None:
@@ -63,6 +70,10 @@ def summarize(
             raise SourceError(refusal)
         if runs_refused:
             await _take_refused(SchemaLink(link, binding.schema), source.destination(db))
+        if discards:
+            tables = SchemaLink(link, binding.schema)
+            write(f"discarded starts and signals: {len(await tables.fetch(statements.DISCARD_UNDELIVERED)):,}")
+            await report_undelivered(tables, db, binding.undelivered_key)
 
     _run(source, PatientLink, work)
 

@@ -57,6 +57,8 @@ def _wait_s(ticket: OpenTicket, state: TicketState) -> int:
     """
     if state == TicketState.NEW:
         return max(GRACE_S, min(int(ticket.age_s / 10), _REFUSED_WAIT_S_MAX))
+    if state == TicketState.FAILED and not isinstance(ticket.call, PutCall):  # unlike a job, it has no dead letter
+        return statements.UNDELIVERED_KEEP_S
     if state != TicketState.OFFERED:
         return _KEEP_S[state]
     due_count = delayed_count = 0

@@ -19,8 +19,9 @@ class Command(BaseCommand):
         parser.add_argument("--database", default="default", help="The alias in DATABASES.")
         parser.add_argument("--adopt", action="store_true", help="Bind it to this cluster and name. Open tickets run.")
         parser.add_argument("--run-refused", action="store_true", help="Run the tickets of other deployments here.")
+        parser.add_argument("--discard", action="store_true", help="End the starts and signals that have failed.")
 
-    def handle(self, *, database: str, adopt: bool, run_refused: bool, **_options: Any) -> None:
+    def handle(self, *, database: str, adopt: bool, run_refused: bool, discard: bool, **_options: Any) -> None:
         """Print the summary."""
         source = tickets.source_named(database)
         if source is None:
@@ -29,6 +30,6 @@ class Command(BaseCommand):
                 "allow the app 'quorate'"
             )
         try:
-            tickets.summarize(source, self.stdout.write, adopts=adopt, runs_refused=run_refused)
+            tickets.summarize(source, self.stdout.write, adopts=adopt, runs_refused=run_refused, discards=discard)
         except QuorateError as cause:
             raise CommandError(str(cause)) from cause

@@ -8,6 +8,8 @@ the newest segment, old ones need no memory, and retention is the expiry of keys
     log:PARTITION:open  the newest segment; in older ones, their last position takes the place of `open`
     key:LENGTH:KEY:…    if events are kept forever: a second log with the events of one key
     id:ID               the reply to the append with this id
+
+`event_holds.py` keeps the events that a group has not handled.
 """
 
 from itertools import islice
@@ -18,11 +20,13 @@ from quorate.base.common.keys import prefix_end
 from quorate.base.common.numbers import integer
 from quorate.base.common.reply import CommandError, Reply
 from quorate.base.datatypes.streams import Stream, encode_fields
+from quorate.base.datatypes.values import Entry
 from quorate.node.store.command import family
 from quorate.node.store.commands.arguments import ONE, check_key, check_size
+from quorate.node.store.commands.event_holds import HOLDS_FORMAT, OPEN, Holds, time_of
 from quorate.node.store.commands.stream_arguments import SEARCHED, rows
 from quorate.node.store.state.ordered_keys import keys_in_order
-from quorate.node.store.state.space import Space
+from quorate.node.store.state.space import Space, Store
 
 command = family("service")
 
@@ -31,8 +35,6 @@ _SEGMENT_BYTES: Final = 256 * 1024
 _SEGMENTS_PER_RETENTION: Final = 8
 _PAGE_COUNT: Final = 256
 _SPAN_MS_MAX: Final = 1 << 50
-# Sorts after all digits.
-_OPEN: Final = b"open"
 
 
 def _span_ms(text: bytes) -> int:
@@ -52,20 +54,33 @@ def _key_log(prefix: bytes, key: bytes) -> bytes:
     return prefix + b"key:%d:%b:" % (len(key), key)
 
 
-def _extend(space: Space, log: bytes, first: int, events: list[bytes], keep_ms: int) -> None:
-    """Append to the open segment. First close it if it is full, or would expire too early for these events."""
-    needed_ms = space.store.time_ms + keep_ms
-    entry = space.find_as(log + _OPEN, Stream)
-    if entry is not None and (entry.value.size_bytes >= _SEGMENT_BYTES or 0 < entry.expires_ms < needed_ms):
-        space.remove(log + _OPEN)
+def _is_finished(entry: Entry[Stream], keep_ms: int, store: Store, holds: Holds | None) -> bool:
+    """Return whether the open segment is full, or does not fit the retention of new events."""
+    if entry.value.size_bytes >= _SEGMENT_BYTES:
+        return True
+    if entry.expires_ms:
+        return bool(holds) or entry.expires_ms < store.time_ms + keep_ms
+    if holds is None:
+        return False
+    return not holds or time_of(entry.value, 0) < store.date_ms - keep_ms // _SEGMENTS_PER_RETENTION
+
+
+def _extend(space: Space, log: bytes, first: int, events: list[bytes], keep_ms: int, holds: Holds | None) -> None:
+    """Append to the open segment, or to a new one."""
+    entry = space.find_as(log + OPEN, Stream)
+    if entry is not None and _is_finished(entry, keep_ms, space.store, holds):
+        space.remove(log + OPEN)
         space.put(log + b"%020d" % entry.value.last_id[0], entry.value, entry.expires_ms)
+        if holds is not None:
+            holds.on_closed(entry.value.size_bytes)
         entry = None
     if entry is None:
-        space.put(log + _OPEN, Stream(), needed_ms + keep_ms // _SEGMENTS_PER_RETENTION if keep_ms else 0)
-    segment = space.mutable(log + _OPEN, Stream)
+        expires_ms = space.store.time_ms + keep_ms + keep_ms // _SEGMENTS_PER_RETENTION
+        space.put(log + OPEN, Stream(), expires_ms if keep_ms and not holds else 0)
+    segment = space.mutable(log + OPEN, Stream)
     for position, data in enumerate(events, first):
         segment.add((position, 0), data)
-    space.save(log + _OPEN, segment, may_page=False)
+    space.save(log + OPEN, segment, may_page=False)
 
 
 @command(
@@ -86,15 +101,19 @@ def _append(space: Space, args: list[bytes]) -> Reply:
     partition_count, is_forever = _layout(space, prefix, layout)
     partition = crc32(key) % partition_count if key else store.stream().below(partition_count)
     logs = [prefix + b"log:%d:" % partition, *([_key_log(prefix, key)] if key and is_forever else [])]
-    lasts = [space.value(log + _OPEN, Stream).last_id[0] for log in logs]
+    lasts = [space.value(log + OPEN, Stream).last_id[0] for log in logs]
     if expected and integer(expected) != lasts[-1]:
         raise CommandError("CONFLICT", f"the key is at position {lasts[-1]}, not {int(expected)}; nothing was appended")
+    holds = None
+    if keep_ms and not is_forever and store.format >= HOLDS_FORMAT:
+        holds = Holds(space, prefix, partition, keep_ms)
+        holds.check_room(partition_count)
     end = max(_end(space, prefix, partition), *lasts)
     last = integer(b"%d" % (end + len(payloads)))
     about = [b"time", b"%d" % store.date_ms, b"key", key, b"id", name, b"trace", trace]
     events = [encode_fields([*about, b"payload", payload]) for payload in payloads]
     for log in logs:
-        _extend(space, log, end + 1, events, 0 if is_forever else keep_ms)
+        _extend(space, log, end + 1, events, 0 if is_forever else keep_ms, holds)
     if space.find(prefix + b"layout") is None:
         space.put(prefix + b"layout", layout)
     if name:
@@ -116,9 +135,9 @@ def _read(space: Space, args: list[bytes]) -> Reply:
     partition_count, is_forever = _layout(space, prefix, b"1")
     partition = crc32(key) % partition_count if key else integer(args[2])
     log = _key_log(prefix, key) if key and is_forever else prefix + b"log:%d:" % partition
-    segment = space.value(log + _OPEN, Stream)
+    segment = space.value(log + OPEN, Stream)
     end = segment.last_id[0] or _end(space, prefix, partition)
     if not 0 < segment.first_id[0] <= first:
         names = keys_in_order(space, log + b"%020d" % first, prefix_end(log))
-        segment = space.value(next(names, log + _OPEN), Stream)
+        segment = space.value(next(names, log + OPEN), Stream)
     return [partition, end, rows(space, islice(segment.between((first, 0)), _PAGE_COUNT))]

@@ -48,6 +48,11 @@ def _checked_put(queue: Jobs, args: list[bytes]) -> Put:
         raise CommandError(
             "QUEUEFULL", f"{printable(queue.key)!r} may have at most {put.capacity} unfinished jobs; nothing was done"
         )
+    if queue.kept_bytes > queue.space.store.limits.undone_bytes_max:
+        raise CommandError(
+            "QUEUEFULL",
+            f"{printable(queue.key)!r} keeps too many dead letters; retry or discard them; nothing was done",
+        )
     return put
 
 

@@ -20,12 +20,14 @@ from quorate.base.common.bodies import BodyCodec
 from quorate.base.common.queue_messages import (
     BLOB_GRACE_MS,
     HEADER_PREFIX,
+    KEPT_MS,
     PRIORITY_MAX,
     NewJob,
     Policy,
     blob_prefix,
     from_reference,
     parts_prefix,
+    size_of,
 )
 from quorate.base.common.reply import CommandError, printable
 from quorate.base.datatypes.values import Hash, List
@@ -47,6 +49,9 @@ JOB_COST: Final = 25
 # Longer payloads have a key of their own, so that a change of state does not copy them.
 _INLINE_BYTES_MAX: Final = 1_024
 _QUEUE_BYTES_MAX: Final = 200
+_KEPT_BYTES_FORMAT: Final = 7
+# Counted for a dead letter, beside its payload and its error.
+_RECORD_BYTES: Final = 200
 _STATES: Final[tuple[State, ...]] = get_args(State)
 # Every item of an index ends with the id of its job.
 _PAIR: Final = struct.Struct(">QQ")
@@ -274,6 +279,8 @@ class Jobs:
         """Take a job out of its state and return it. The caller gives it another state or removes it."""
         self.space.store.element_count += JOB_COST
         self.header.counts[job.state] -= 1
+        if job.state == "failed":
+            self._count_kept(job, -1)
         if job.group and job.state == "running":
             self.groups.end(job.group)
         elif job.group and job.state in ("ready", "suspect"):
@@ -287,6 +294,8 @@ class Jobs:
         self.space.store.element_count += JOB_COST
         job.state = state
         self.header.counts[state] += 1
+        if state == "failed":
+            self._count_kept(job, 1)
         if job.group and state == "running":
             self.groups.start(job.group, self.header.now_ms)
         elif job.group and state in ("ready", "suspect"):
@@ -294,6 +303,20 @@ class Jobs:
         elif state in self.indexes:
             self.indexes[state].add(job.item)
         self._write(job)
+
+    @property
+    def kept_bytes(self) -> int:
+        """The size of the dead letters that do not expire. Those from before format 7 are missing."""
+        return int.from_bytes(self.space.value(self.prefix + b"kept", bytes)[:8]) if self.header.counts["failed"] else 0
+
+    def _count_kept(self, job: Record, sign: int) -> None:
+        if self.space.store.format < _KEPT_BYTES_FORMAT:
+            return
+        size_bytes = size_of(self.payload(job)) + len(job.error) + _RECORD_BYTES if job.due_ms >= KEPT_MS else 0
+        if self.header.counts["failed"] and (total_bytes := self.kept_bytes + sign * size_bytes) > 0:
+            self.space.put(self.prefix + b"kept", total_bytes.to_bytes(8))
+        else:
+            self.space.delete(self.prefix + b"kept")
 
     def _write(self, job: Record) -> None:
         if job.id in (bundle := self.bundles[number := job.id // ID_COUNT]):
