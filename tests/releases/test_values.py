@@ -51,7 +51,7 @@ class Change(pydantic.BaseModel):
 
 FORMAT_3 = Path(__file__).with_name("values-3.jsonl")
 READ_AS_BEFORE = """
-import datetime, decimal, sys, typing, pydantic
+import datetime, decimal, sys, typing, pydantic, quorate
 from quorate.base.payloads import decode
 Change = pydantic.create_model("Change", name=(str | None, None), email=(str | None, None))
 price, pair, changes = open(sys.argv[1], "rb")
@@ -60,6 +60,7 @@ assert decode(price, dict[str, decimal.Decimal], "it") == {"price": decimal.Deci
 assert decode(pair, typing.Any, "it") == ["AA==", "2027-01-05"]
 assert decode(pair, tuple[bytes, datetime.date], "it") == (bytes(1), datetime.date(2027, 1, 5))
 assert decode(changes, list[Change], "it") == [Change(name="Anna", email=None)]
+print(quorate.__version__)
 """
 
 
@@ -77,4 +78,4 @@ def test_every_mark_of_format_3_is_written_and_read():
 @pytest.mark.real
 @pytest.mark.slow
 def test_the_last_release_reads_format_3_as_it_has_read_such_values_before():
-    run_python(source_tree(PREVIOUS), "-c", READ_AS_BEFORE, FORMAT_3)
+    assert run_python(source_tree(PREVIOUS), "-c", READ_AS_BEFORE, FORMAT_3) == b"0.6.0\n"

@@ -44,5 +44,6 @@ def _parts_of(value: Any) -> Iterable[tuple[str, object]]:
         return ((str(index), part) for index, part in enumerate(value))
     if _is_model(value):
         return vars(value).items()
-    names = field_names(type(value)) if is_record(type(value)) else ()
+    cls: Any = type(value)
+    names = field_names(cls) if is_record(cls) else ()
     return ((name, getattr(value, name, None)) for name in names)
