@@ -43,7 +43,8 @@ def _parts_of(value: Any) -> Iterable[tuple[str, object]]:
     if isinstance(value, list | tuple):
         return ((str(index), part) for index, part in enumerate(value))
     if _is_model(value):
-        return vars(value).items()
+        fields: dict[str, object] = vars(value)
+        return fields.items()
     cls: Any = type(value)
     names = field_names(cls) if is_record(cls) else ()
     return ((name, getattr(value, name, None)) for name in names)
