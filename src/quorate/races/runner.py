@@ -158,7 +158,7 @@ def _name_fixtures(listener: Listener, stack: contextlib.ExitStack) -> None:
 
 
 def _run_alone(test: unittest.TestCase) -> str:
-    """Run a test with the fixtures of its class and module. Return why it has failed, or ""."""
+    """Run a test with the fixtures of its class and module. See `Searcher.run` for the result."""
     result = unittest.TestResult()
     unittest.TestSuite([copy.copy(test)]).run(result)
-    return next((text.strip().splitlines()[-1] for _, text in [*result.errors, *result.failures]), "")
+    return next((f"{text.strip().splitlines()[-1]}\n{text}" for _, text in [*result.errors, *result.failures]), "")

@@ -62,7 +62,7 @@ class _SharedSessions:
     def watch(self, fixture: Callable[[], str]) -> None:
         """Install the hooks. `fixture` returns the name of the one that runs now, or ""."""
 
-        def note(opened: object) -> None:
+        def note(opened: object, *_: object) -> None:  # SQLAlchemy 1.4 has a further argument
             if running_incarnation() is None:
                 owner = f"the fixture `{fixture()}`" if fixture() else "the test"
                 self.origins[opened] = f"{owner} ({own_place() or 'in a library'})"

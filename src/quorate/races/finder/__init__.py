@@ -21,7 +21,9 @@ In a second process:
 
 searcher    runs a test up to a target, and searches from there; usage notes the code that this runs
 databases   gives that process its own databases, commits the fixtures with alchemy_fixtures, and undoes a request
+drivers     refuses a connection to any other database
 survey      is `race` or `crash`, but goes on after the first failure; single_use, harmless and secrets rate it
 
-Only plugin, rerun and replays use pytest. `quorate.races.runner` and launcher do their work for `manage.py test`.
+Only plugin, rerun and replays use pytest. `quorate.races.runner` does their work for `manage.py test`. launcher starts
+the second process for both.
 """

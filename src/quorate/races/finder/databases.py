@@ -1,9 +1,14 @@
-"""Gives the second process test databases of its own, and lets other connections see the fixtures of a test."""
+"""Gives the second process test databases of its own, and lets other connections see the fixtures of a test.
+
+That process runs the fixtures of the suite again, so it must not reach the databases of the suite. Django creates a new
+one, and the engines of SQLAlchemy get copies. The drivers refuse a connection to any other database.
+"""
 
 import contextlib
 import functools
 import importlib.util
 import os
+import secrets
 import socket
 import sys
 import zlib
@@ -13,8 +18,9 @@ from typing import Any, Final, TypeAlias
 from quorate.kernel.errors import UsageError
 from quorate.races.finder.alchemy_fixtures import AlchemyFixtures, call_async
 from quorate.races.finder.clients import wrap
+from quorate.races.finder.drivers import watch_drivers
 from quorate.races.finder.prediction import SESSIONS
-from quorate.races.finder.throwaway import ENGINE_PREFIX, wrap_create_engine
+from quorate.races.finder.throwaway import ENGINE_PREFIX, is_throwaway, wrap_create_engine
 from quorate.races.fixtures import instances
 from quorate.races.forks import NoVerdict
 from quorate.races.patching import when_imported
@@ -32,6 +38,8 @@ PROCESS_VARIABLE: Final = "QUORATE_RACES_PROCESS"
 # PostgreSQL cuts a name after 63 bytes, which could cut off the suffix.
 _STEM_BYTES_MAX: Final = 30
 _DRIVERS: Final = ("psycopg", "psycopg2")
+# A suite connects to one of these in order to create its database.
+_FOR_MAINTENANCE: Final = ("postgres", "template1")
 # psycopg does not know these arguments of asyncpg and its dialect. Except for the first, they only tune the client.
 _OF_ASYNCPG: Final = (
     "server_settings",
@@ -105,7 +113,7 @@ def _separate_name(name: str) -> str:
 
 def _control(driver: str, parameters: dict[str, Any], name: str) -> Control:
     """Connect as a framework does, but to a chosen database."""
-    module = sys.modules[driver]
+    module = importlib.import_module(driver)
     make_dsn = module.conninfo.make_conninfo if driver == "psycopg" else module.extensions.make_dsn
     return Control(driver, make_dsn(**_of_libpq(parameters) | {"dbname": name}))
 
@@ -115,7 +123,7 @@ def _of_libpq(parameters: dict[str, Any]) -> dict[str, Any]:
     return {key: value for key, value in parameters.items() if isinstance(value, str | int) and key not in others}
 
 
-def replace_asyncpg() -> None:
+def _replace_asyncpg() -> None:
     """Give the later engines of asyncpg the driver psycopg, whose statements and waits a proof can follow."""
 
     def change(url: Any, options: dict[str, Any]) -> Any:
@@ -152,7 +160,17 @@ class SeparateDatabases(contextlib.ExitStack):
         self._controls = contextlib.ExitStack()
         self._engine_connectors: dict[str, _Connector] = {}
         self._alchemy = AlchemyFixtures()
+        # Whether the connection that is being opened only creates or drops a database of this process.
+        self._is_maintaining = False
+        # By host and port: the empty database that stands for those of `_FOR_MAINTENANCE`.
+        self._empty_names: dict[tuple[object, object], str] = {}
         self.callback(self.put_back)
+        _replace_asyncpg()
+        watch_drivers(self._choose)
+        when_imported(
+            "django.db.backends.postgresql.base",
+            lambda module: wrap(module.DatabaseWrapper, "_nodb_cursor", self._cursor_for_django),
+        )
         when_imported(
             "django.db.backends.base.creation",
             lambda module: wrap(module.BaseDatabaseCreation, "create_test_db", self._create_for_django),
@@ -160,6 +178,50 @@ class SeparateDatabases(contextlib.ExitStack):
         when_imported(
             "sqlalchemy", lambda module: module.event.listen(module.engine.Engine, "do_connect", self._redirect_engine)
         )
+
+    def _choose(self, driver: str, name: str, parameters: dict[str, Any]) -> str:
+        """See `drivers.Chooser`."""
+        if self._is_maintaining or name in self.names or is_throwaway(parameters.get("host")):
+            return name
+        if name in _FOR_MAINTENANCE and os.getpid() == self._pid:  # it may also have the tables of the application
+            server = parameters.get("host"), parameters.get("port")
+            if server not in self._empty_names:
+                empty = _separate_name(f"empty_{secrets.token_hex(4)}")
+                self._create(driver if driver in _DRIVERS else "psycopg", parameters, empty, "template0")
+                self._empty_names[server] = empty
+            return self._empty_names[server]
+        if name in self._empty_names.values():
+            return name
+        raise NoVerdict(
+            f"the search does not connect to the database {name!r}, because it is not a copy; connect through "
+            f"Django's test database, or through an engine of SQLAlchemy with --races-database={name}"
+        )
+
+    @contextlib.contextmanager
+    def _maintaining(self) -> Iterator[None]:
+        was_maintaining, self._is_maintaining = self._is_maintaining, True
+        try:
+            yield
+        finally:
+            self._is_maintaining = was_maintaining
+
+    @contextlib.contextmanager
+    def _cursor_for_django(self, real: Any, wrapper: Any) -> Iterator[Any]:
+        with contextlib.ExitStack() as stack:
+            with self._maintaining():
+                cursor = stack.enter_context(real(wrapper))
+            yield cursor
+
+    def _create(self, driver: str, parameters: dict[str, Any], name: str, template: str) -> None:
+        """Create a database that lasts until this object is closed."""
+        # The template must have no connection.
+        maintained = next(other for other in _FOR_MAINTENANCE if other != template)
+        with self._maintaining():
+            control = self.enter_context(contextlib.closing(_control(driver, parameters, maintained)))
+        drop = f"DROP DATABASE IF EXISTS {quoted(name)} WITH (FORCE)"
+        control.query(drop)
+        control.query(f"CREATE DATABASE {quoted(name)} TEMPLATE {quoted(template)}")
+        self.callback(control.query, drop)
 
     def _create_for_django(self, real: Any, creation: Any, *args: object, **options: object) -> Any:
         settings = creation.connection.settings_dict["TEST"]
@@ -176,7 +238,10 @@ class SeparateDatabases(contextlib.ExitStack):
     def _redirect_engine(self, dialect: Any, _record: object, _args: object, parameters: dict[str, Any]) -> None:
         """Connect to a copy of a test database. SQLAlchemy has no common way to create one."""
         name = parameters.get("dbname", "")
-        if why_not_copied(dialect, name, self._allowed) or name in self.names:
+        obstacle = why_not_copied(dialect, name, self._allowed)
+        if dialect.name != "sqlite" and not dialect.driver.startswith(("quorate", "asyncpg", *_DRIVERS)):
+            raise NoVerdict(obstacle)  # `_choose` does not see this driver
+        if obstacle or dialect.driver == "asyncpg" or name in self.names:
             return
         if name.startswith(ENGINE_PREFIX):  # this process has created it, perhaps for only one test
             self._engine_connectors[ENGINE_PREFIX] = functools.partial(_control, dialect.driver, dict(parameters), name)
@@ -187,11 +252,7 @@ class SeparateDatabases(contextlib.ExitStack):
         if copy not in self.names:
             if os.getpid() != self._pid:
                 raise NoVerdict(f"the request is the first to use {name}; connect to it in a fixture")
-            control = self.enter_context(contextlib.closing(_control(dialect.driver, parameters, "postgres")))
-            drop = f"DROP DATABASE IF EXISTS {quoted(copy)} WITH (FORCE)"
-            control.query(drop)
-            control.query(f"CREATE DATABASE {quoted(copy)} TEMPLATE {quoted(name)}")
-            self.callback(control.query, drop)
+            self._create(dialect.driver, parameters, copy, name)
             self.names.append(copy)
             self._engine_connectors[copy] = functools.partial(_control, dialect.driver, dict(parameters), copy)
             self._alchemy.connectors[copy] = self._engine_connectors[copy]

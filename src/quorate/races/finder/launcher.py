@@ -1,6 +1,7 @@
-"""Starts the second process of `manage.py test`, so that `usage` sees the settings and the models too.
+"""Starts the second process, with the hooks that must come before any module of the project.
 
-Django imports those before it creates a test runner.
+Those give it databases of its own, and note its usage. Django imports the settings and the models before it creates a
+test runner, and pytest may load a plugin of the project before ours.
 """
 
 import os
@@ -9,9 +10,10 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from quorate.races.finder.plans import separate_databases
 from quorate.races.finder.usage import usage_log
 
-_MODULE: Final = "quorate.races.finder.launcher"
+MODULE: Final = "quorate.races.finder.launcher"
 _PLAN_OPTION: Final = "--races-plan="
 
 
@@ -23,12 +25,14 @@ def rerun_arguments(directory: Path) -> list[str]:
     while words[index].startswith("-") and words[index] not in ("-m", "-c", "-"):
         index += 2 if words[index] in ("-W", "-X") else 1
     if words[index] == "-m" or os.path.isfile(words[index]):
-        words[index:index] = ["-m", _MODULE]
+        words[index:index] = ["-m", MODULE]
     return [sys.executable, *words]
 
 
 def _main() -> None:
-    usage_log(Path(sys.argv[-1].removeprefix(_PLAN_OPTION)))
+    [directory] = [Path(word.removeprefix(_PLAN_OPTION)) for word in sys.argv if word.startswith(_PLAN_OPTION)]
+    usage_log(directory)
+    separate_databases(directory)
     del sys.argv[0]
     if sys.argv[0] == "-m":
         del sys.argv[0]

@@ -4,9 +4,11 @@ There may be several such processes. Each has a folder, databases and a copy of 
 copies equal through one file of events, which they lock while they take a target.
 """
 
+import atexit
 import contextlib
 import enum
 import fcntl
+import functools
 import math
 import os
 import pickle
@@ -18,7 +20,7 @@ from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
 from quorate.races.finder.agenda import Agenda
-from quorate.races.finder.databases import PROCESS_VARIABLE
+from quorate.races.finder.databases import PROCESS_VARIABLE, SeparateDatabases
 from quorate.races.finder.needs import Usage
 from quorate.races.finder.prediction import Target
 from quorate.races.finder.survey import SurveyCard
@@ -27,6 +29,8 @@ from quorate.races.finder.usage import USAGE_FILE
 _PLAN_FILE: Final = "plan"
 _RESULTS_FILE: Final = "results"
 _EVENTS_FILE: Final = "events"
+# While it exists, no process begins a search.
+_STOP_FILE: Final = "stop"
 _LOG_LINE_COUNT: Final = 30
 _POLL_S: Final = 0.5
 
@@ -65,6 +69,8 @@ class SearchPlan(NamedTuple):
     files: Mapping[str, str] = {}
     # The numbers of the targets whose search goes on to its end, also beyond the budget.
     uncut: Collection[int] = ()
+    # Whether the further processes begin only after the first search has shown that the suite can be searched.
+    has_trial: bool = False
 
 
 class SearchResult(NamedTuple):
@@ -82,6 +88,8 @@ class SearchResult(NamedTuple):
     usage: Usage | None = None
     # Whether it is that of an earlier run.
     is_remembered: bool = False
+    # That of its test, if the test has failed before the target.
+    traceback: str = ""
 
 
 class Command(NamedTuple):
@@ -96,10 +104,22 @@ class RerunFailed(Exception):
     """The second process has ended early. The message has the end of its output."""
 
 
+class Stop(Exception):
+    """Raised by the receiver of the results to end a plan after the searches in progress."""
+
+
 def read_plan(directory: Path) -> SearchPlan:
     """Return the plan of the process that has a folder."""
     plan: SearchPlan = pickle.loads((directory.parent / _PLAN_FILE).read_bytes())
     return plan
+
+
+@functools.cache
+def separate_databases(directory: Path) -> SeparateDatabases:
+    """Return those of the process that has a folder. The first call installs their hooks."""
+    databases = SeparateDatabases(read_plan(directory).databases)
+    atexit.register(databases.close)  # a conftest may connect, and then fail
+    return databases
 
 
 class SharedAgenda:
@@ -124,7 +144,7 @@ class SharedAgenda:
                     self._agenda.begin(int(number))
             self._offset = events.tell()
             pending = self._agenda.peek()
-            if pending is None or not can_search(pending[1]):
+            if pending is None or (self._directory.parent / _STOP_FILE).exists() or not can_search(pending[1]):
                 return None
             events.write(f"{pending[0]}\n".encode())
             return pending
@@ -167,22 +187,32 @@ def run_plan(
 ) -> None:
     """Report each result of a plan as it arrives. Raise RerunFailed or KeyboardInterrupt after those that exist."""
     processes: list[_Process] = []
+    endings: list[Ending] = []
+
+    def start(count: int) -> None:
+        for number in range(len(processes) + 1, count + 1):
+            processes.append(_Process(command, Path(name, str(number)), notes_usage=bool(plan.files)))
+            files.enter_context(processes[-1].results)
 
     def report() -> None:
         for result in [result for process in processes for result in _new_results(process.results)]:
-            on_result(result)
+            endings.append(result.ending)
+            try:
+                on_result(result)
+            except Stop:
+                Path(name, _STOP_FILE).touch()
 
     with tempfile.TemporaryDirectory(prefix="quorate-races-") as name, contextlib.ExitStack() as files:
         Path(name, _PLAN_FILE).write_bytes(pickle.dumps(plan))
         try:
-            for number in range(1, process_count + 1):
-                processes.append(_Process(command, Path(name, str(number)), notes_usage=bool(plan.files)))
-                files.enter_context(processes[-1].results)
+            start(1 if plan.has_trial else process_count)
             for process in processes:
                 while process.child.returncode is None:
                     with contextlib.suppress(subprocess.TimeoutExpired):
                         process.child.wait(_POLL_S)
                     report()
+                    if process.child.returncode is None and any(ending.is_verdict for ending in endings):
+                        start(process_count)
         except KeyboardInterrupt:
             # A terminal has sent the signal to those processes too, but `kill` has not. Each takes only the first one.
             for process in processes:

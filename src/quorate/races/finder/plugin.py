@@ -9,6 +9,7 @@ import msgspec
 import pytest
 
 from quorate.kernel.errors import UsageError
+from quorate.races.finder import launcher
 from quorate.races.finder.actions import Listener
 from quorate.races.finder.options import Options
 from quorate.races.finder.plans import Command
@@ -39,7 +40,8 @@ def rerun_command(config: pytest.Config) -> Command:
     """Return the command of the second process."""
 
     def arguments(directory: Path) -> list[str]:
-        command = [sys.executable, "-m", "pytest", "-p", "quorate.races.finder.rerun", f"--races-plan={directory}"]
+        command = [sys.executable, "-m", launcher.MODULE, "-m", "pytest"]
+        command += ["-p", "quorate.races.finder.rerun", f"--races-plan={directory}"]
         if config.pluginmanager.hasplugin("pytest_cov"):
             command.append("--no-cov")
         if config.pluginmanager.hasplugin("cacheprovider"):

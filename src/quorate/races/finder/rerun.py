@@ -8,10 +8,8 @@ from typing import Any, Final
 import pytest
 from _pytest.runner import runtestprotocol
 
-from quorate.races.finder.databases import replace_asyncpg
 from quorate.races.finder.plugin import FixtureNames
 from quorate.races.finder.searcher import Searcher
-from quorate.races.finder.usage import usage_log
 
 # The options that choose or distribute tests, wait for a terminal, or would overwrite a report of the suite.
 _OVERRIDES: Final = {
@@ -22,20 +20,13 @@ _OVERRIDES: Final = {
     "markexpr": "",
     "numprocesses": 0,
     "dist": "no",
-    "tbstyle": "line",
+    "tbstyle": "short",
 }
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     """Add the option with which `run_plan` starts this process."""
     parser.addoption("--races-plan", type=Path)
-
-
-@pytest.hookimpl(tryfirst=True)
-def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
-    """Come before the engines that a conftest creates, and before the modules of the project."""
-    usage_log(early_config.known_args_namespace.races_plan)
-    replace_asyncpg()
 
 
 @pytest.hookimpl(wrapper=True)
@@ -72,7 +63,7 @@ class _Rerun:
             # With the session as the next item, the fixtures of the class and the module end with the test.
             for report in runtestprotocol(items[test], log=False, nextitem=session):
                 if crash := getattr(report.longrepr, "reprcrash", None):
-                    return str(crash.message.partition("\n")[0])
+                    return "\n".join([crash.message.partition("\n")[0], report.longreprtext])
             return ""
 
         self._searcher.run(run_test)

@@ -20,10 +20,9 @@ from quorate.kernel.errors import UsageError
 from quorate.races.django_templates import compile_templates
 from quorate.races.finder.actions import JOBS, Action, Listener, Position, Send
 from quorate.races.finder.clients import run_async, watch_clients
-from quorate.races.finder.databases import SeparateDatabases
 from quorate.races.finder.messages import Message
 from quorate.races.finder.needs import Usage
-from quorate.races.finder.plans import Ending, SearchResult, SharedAgenda, read_plan
+from quorate.races.finder.plans import Ending, SearchResult, SharedAgenda, read_plan, separate_databases
 from quorate.races.finder.prediction import SESSIONS, Target
 from quorate.races.finder.survey import Extent, SurveyCard, real_time_s, survey
 from quorate.races.finder.tasks import job_of, watch_tasks
@@ -50,7 +49,7 @@ class Searcher(Listener):
         self._has_flushed = False
         self._skip = skip
         self._parent = os.getppid()
-        self._databases = SeparateDatabases(self.plan.databases)
+        self._databases = separate_databases(directory)
         self._views = DirectViews(self)
         # The present target with its number, until it has a result.
         self._pending: tuple[int, Target] | None = None
@@ -72,7 +71,10 @@ class Searcher(Listener):
             raise KeyboardInterrupt
 
     def run(self, run_test: Callable[[str], str]) -> None:
-        """Search the targets. `run_test` runs a test with all its fixtures, and returns why it has failed, or ""."""
+        """Search the targets. `run_test` runs a test with all its fixtures.
+
+        If the test fails, it returns one line with the error, followed by the traceback. Otherwise it returns "".
+        """
         while pending := self._agenda.take(self._can_search):
             target = pending[1]
             self._has_flushed = target.is_flushed
@@ -82,12 +84,13 @@ class Searcher(Listener):
             self._earlier = None
             self.restart_numbers()
             try:
-                failure = run_test(target.test)
+                error, _, details = run_test(target.test).partition("\n")
             finally:  # also after Ctrl-C, because Django cannot drop a database to which a keeper is connected
                 self._views.end_test()
                 self._databases.put_back()
             self._began_s = self._began_s or real_time_s()
-            self._end(Ending.UNKNOWN, f"run alone, the test does not reach the request{failure and ': '}{failure}")
+            reason = f"run alone, the test does not reach the request{error and ': '}{error}"
+            self._end(Ending.UNKNOWN, reason, details=details)
 
     def _can_search(self, target: Target) -> bool:
         if self._is_interrupted or os.getppid() != self._parent:
@@ -191,12 +194,13 @@ class Searcher(Listener):
     def _spent_s(self) -> float:
         return 0.0 if self._began_s is None else real_time_s() - self._began_s
 
-    def _end(self, ending: Ending, reason: str, card: SurveyCard | None = None) -> None:
+    def _end(self, ending: Ending, reason: str, card: SurveyCard | None = None, details: str = "") -> None:
         """Give the present target its result, unless it has one."""
         if self._pending is not None:
             number, target = self._pending
             self._pending = None
-            self._agenda.give(SearchResult(number, target, ending, reason, card, self._spent_s(), self._usage(target)))
+            result = SearchResult(number, target, ending, reason, card, self._spent_s(), self._usage(target))
+            self._agenda.give(result._replace(traceback=details))
 
     def _usage(self, target: Target) -> Usage | None:
         if self.usage_log is None:

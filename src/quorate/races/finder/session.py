@@ -8,12 +8,19 @@ from typing import Final
 from quorate.races.finder.accepted import add_accepted, read_accepted
 from quorate.races.finder.agenda import Agenda, add_limits, surplus_witnesses
 from quorate.races.finder.borrowing import pairs_among
-from quorate.races.finder.coverage import BEYOND_BUDGET, TEST_FAILED, TOO_MANY_VALUES, coverage_of, untried_pairs
+from quorate.races.finder.coverage import (
+    BEYOND_BUDGET,
+    TEST_FAILED,
+    TOO_MANY_VALUES,
+    coverage_of,
+    reason_of,
+    untried_pairs,
+)
 from quorate.races.finder.databases import close_idle_connections
 from quorate.races.finder.findings import Finding, Sighting, merged, sightings_of
 from quorate.races.finder.memory import Memory
 from quorate.races.finder.options import Options
-from quorate.races.finder.plans import Command, Ending, RerunFailed, SearchPlan, SearchResult, run_plan
+from quorate.races.finder.plans import Command, Ending, RerunFailed, SearchPlan, SearchResult, Stop, run_plan
 from quorate.races.finder.prediction import KINDS, SESSIONS, RecordedTest, Target
 from quorate.races.finder.report import TITLES, Report, Shown, counted
 from quorate.races.finder.report_files import write_html, write_junit
@@ -23,6 +30,9 @@ from quorate.races.finder.survey import RESPONSE, real_time_s
 _PROGRESS_S: Final = 10
 # A CI may kill the run at its own time limit, so the memory is also saved this often.
 _SAVE_S: Final = 60
+# The search stops when this many routes in a row have no verdict for the same reason.
+_EQUAL_FAILURE_COUNT_MAX: Final = 3
+_STOPPED: Final = f"the search has stopped after {_EQUAL_FAILURE_COUNT_MAX} equal failures"
 _INTERRUPTED: Final = "the search was interrupted"
 _NO_REQUESTS: Final = (
     "no test has sent a writing request through RequestFactory, or through a test client of Django, REST framework, "
@@ -64,6 +74,8 @@ class Session:
         self.tests: dict[str, RecordedTest] = {}
         self.failed_tests: set[str] = set()
         self._results: list[SearchResult] = []
+        # The last of the equal failures at which the search has stopped.
+        self._obstacle: SearchResult | None = None
 
     def search(self, say: Callable[[str], object]) -> Report:
         """Search, accept and write files as the options say. `say` gets the lines of progress."""
@@ -84,6 +96,8 @@ class Session:
         rest = BEYOND_BUDGET
         try:
             self._run(tests, targets, say)
+            if self._obstacle is not None:
+                rest = _STOPPED
         except RerunFailed as failure:
             errors.append(str(failure))
             rest = "the process of the search has ended early"
@@ -104,6 +118,9 @@ class Session:
         elif rest == _INTERRUPTED:
             report.is_interrupted = True
             report.problem = _INTERRUPTED
+        elif self._obstacle is not None:
+            report.closing_lines += self._obstacle.traceback.splitlines()
+            report.problem = f"{_STOPPED}: {reason_of(self._obstacle)}"
         else:
             report.problem = self._lack_of_coverage(report)
         self._conclude(report)
@@ -139,7 +156,7 @@ class Session:
             self._results.append(result)
         files = {test.test: test.file for test in tests}
         plan = SearchPlan(agenda, test_ids, modules, options.switch_count_max, options.redis, options.databases)
-        plan = plan._replace(files=files, uncut=self._memory.cut_numbers)
+        plan = plan._replace(files=files, uncut=self._memory.cut_numbers, has_trial=not self._results)
         if orm := sys.modules.get("sqlalchemy.orm"):
             orm.close_all_sessions()
         close_idle_connections()
@@ -148,14 +165,21 @@ class Session:
         if agenda.peek() and left_s > 0:
             request_count = sum(len(test.requests) for test in tests)
             say(f"find-races: searching {counted(request_count, 'writing request')} for up to {left_s:g} s")
-        while agenda.peek() and left_s > 0:
+        failures: list[SearchResult] = []
+
+        def add(result: SearchResult) -> None:
+            progress.add(result)
+            if result.ending.is_verdict or (failures and failures[-1].reason != result.reason):
+                failures.clear()
+            if result.ending is Ending.UNKNOWN and not result.target.is_pair:
+                failures.append(result)
+            if len({failure.target.name for failure in failures}) >= _EQUAL_FAILURE_COUNT_MAX:
+                self._obstacle = failures[-1]
+                raise Stop
+
+        while agenda.peek() and left_s > 0 and self._obstacle is None:
             result_count = len(self._results)
-            run_plan(
-                self._command,
-                plan._replace(budget_s=left_s),
-                progress.add,
-                min(options.process_count, agenda.open_count),
-            )
+            run_plan(self._command, plan._replace(budget_s=left_s), add, min(options.process_count, agenda.open_count))
             if len(self._results) == result_count:
                 raise RerunFailed("the process of the search has ended without running a test")
             left_s -= max(result.spent_s for result in self._results[result_count:])

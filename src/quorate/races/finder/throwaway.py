@@ -59,6 +59,11 @@ def throwaway_postgresql() -> Iterator[None]:
         yield
 
 
+def is_throwaway(host: object) -> bool:
+    """Return whether a host is the server of `--races-postgresql`."""
+    return host is not None and host == os.environ.get(_VARIABLE)
+
+
 @contextlib.contextmanager
 def _server() -> Iterator[str]:
     try:
@@ -103,16 +108,16 @@ def _redirect_django(host: str, module: Any) -> None:
 
 
 def wrap_create_engine(change: Callable[[Any, dict[str, Any]], Any]) -> None:
-    """Pass the URL and the options of each later engine to a function, which may edit them and returns a URL."""
+    """Pass the URL and the options of each later engine to a function, which may edit them and returns a URL.
 
-    def install(sqlalchemy: Any) -> None:
-        def create(real: Any, url: object, **options: Any) -> Any:
-            return real(change(sqlalchemy.engine.make_url(url), options), **options)
+    Any module may have imported `create_engine` already. So the hook is in the first method that this function calls.
+    """
 
-        wrap(sqlalchemy.engine.create, "create_engine", create)
-        sqlalchemy.create_engine = sqlalchemy.engine.create_engine = sqlalchemy.engine.create.create_engine
+    def prepare(real: Any, url: Any, options: dict[str, Any]) -> Any:
+        own = dict(options)
+        return real(change(url, own), own)
 
-    when_imported("sqlalchemy", install)
+    when_imported("sqlalchemy", lambda module: wrap(module.engine.URL, "_instantiate_plugins", prepare))
 
 
 class _EngineDatabases:
@@ -128,6 +133,8 @@ class _EngineDatabases:
 
     def change(self, url: Any, options: dict[str, Any]) -> Any:
         """See `wrap_create_engine`."""
+        if is_throwaway(url.query.get("host")):  # Alembic makes a second engine from the URL of the first
+            options["connect_args"] = {"cursor_factory": cursor_class(url.get_driver_name())}
         if url.get_backend_name() != "sqlite":
             return url
         for name in [name for name in options if name.startswith("pool_") or name in ("connect_args", "max_overflow")]:
