@@ -27,6 +27,10 @@ _UUID: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 _Filling: TypeAlias = list[tuple[str, Gap, str]]
 """For each gap of a record: the name of its field, the gap, and what another run has in it."""
+# The columns of this many wrong rows name the symptoms.
+_COMPARED_COUNT_MAX: Final = 10
+TOO_MANY: Final = "too many"
+TOO_FEW: Final = "too few"
 
 
 class Observation(NamedTuple):
@@ -36,11 +40,25 @@ class Observation(NamedTuple):
     spans: Spans
 
 
+class Difference(str):
+    """A sentence about a wrong subject."""
+
+    # `TOO_MANY`, `TOO_FEW`, or the names of the wrong columns. Unlike the sentence, they have no values.
+    symptoms: frozenset[str] = frozenset()
+
+    @classmethod
+    def of(cls, sentence: str, symptoms: Iterable[str]) -> "Difference":
+        """Return a sentence with its symptoms."""
+        difference = cls(sentence)
+        difference.symptoms = frozenset(symptoms)
+        return difference
+
+
 class Mismatch(NamedTuple):
     """How a run differs from the nearest right outcome."""
 
     # Subject → a sentence that begins with it. Empty if the run is right.
-    differences: dict[str, str]
+    differences: dict[str, Difference]
     expected: Outcome
 
     def detail(self, subject: str) -> str:
@@ -333,7 +351,7 @@ class Comparison:
         self._tokens.update(text for one in reference.varying for _, text in one.symbols)
         return reference
 
-    def differences(self, found: Observation, reference: Reference) -> dict[str, str]:
+    def differences(self, found: Observation, reference: Reference) -> dict[str, Difference]:
         """Return each subject in which a run differs from a reference, with a sentence about it."""
         outcome = self._visible(found.outcome)
         rest = outcome - reference.exact
@@ -343,7 +361,7 @@ class Comparison:
                 rest -= own
                 self.left_out.add(group)
             elif not own:
-                return {group: f"{group}: {min(counts)} too few"}
+                return {group: Difference.of(f"{group}: {min(counts)} too few", [TOO_FEW])}
         pairing = _Pairing(reference.varying, Observation(rest, found.spans), self._fixtures)
         # A cache may always lose an entry, so its entries must not keep the others from being paired.
         cached = [one for one in reference.varying if _group_of(one.record) == "cache"]
@@ -357,7 +375,7 @@ class Comparison:
         for one in [*pairing.missing, *(_Expected(record, {}) for record in (reference.exact - outcome).elements())]:
             sides[one.record.subject][1].append(one)
         wrong = {
-            name: f"{name}: {_sentence(surplus, missing, pairing)}"
+            name: Difference.of(f"{name}: {_sentence(surplus, missing, pairing)}", _symptoms(surplus, missing, pairing))
             for name, (surplus, missing) in sides.items()
             if surplus or not name.startswith("cache ")
         }
@@ -376,6 +394,16 @@ class Comparison:
                 self.chosen_ids.add(name)
             else:
                 self.loose[gap.kind].add(name)
+
+
+def _symptoms(surplus: list[Record], missing: list[_Expected], pairing: _Pairing) -> set[str]:
+    if len(surplus) != len(missing):
+        return {TOO_MANY if len(surplus) > len(missing) else TOO_FEW}
+    nearest = [
+        min((pairing.wrong_fields(expected, found) for expected in missing), key=len)
+        for found in surplus[:_COMPARED_COUNT_MAX]
+    ]
+    return {path.removeprefix(".").partition(".")[0] or "value" for paths in nearest for path in paths}
 
 
 def _sentence(surplus: list[Record], missing: list[_Expected], pairing: _Pairing) -> str:

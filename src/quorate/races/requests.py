@@ -17,7 +17,7 @@ from quorate.kernel.annotations import signature_of
 from quorate.kernel.errors import UsageError
 from quorate.races.bounds import RaceSearch
 from quorate.races.card import FAULTS, INVARIANT, ONCE, ONCE_OR_NEVER, SERIAL, Card, Refutation
-from quorate.races.comparison import Comparison, Mismatch, Observation, Reference
+from quorate.races.comparison import Comparison, Difference, Mismatch, Observation, Reference
 from quorate.races.cures import crash_cure, explain, find_race, marks_of, shown, title_of
 from quorate.races.details import Details, varying_names
 from quorate.races.django_templates import compiled_templates
@@ -364,7 +364,7 @@ class _Proof:
         nearest = min(wrong, key=lambda beginning: len(wrong[beginning]))
         return Mismatch(wrong[nearest], references[nearest].observations[0].outcome)
 
-    def _is_known(self, _trace: Trace, differences: Mapping[str, str]) -> bool:
+    def _is_known(self, _trace: Trace, differences: Mapping[str, Difference]) -> bool:
         """Return whether some differences add nothing to the verdict."""
         return not differences
 

@@ -134,7 +134,7 @@ _DJANGO_SUBTLE_BODIES = {
     ),
     "board": "row = {load}\nif row.state != 'open':\n    return HttpResponse(status=409)\nrow.state = 'used'\nrow.save()",
 }
-# The rules for differences that are probably harmless know these words.
+# Such words must not excuse a difference.
 _TABLE_NAMES = ("Ticket", "Voucher", "AuditLog", "Notification")
 _ENDINGS = ("History", "LogEntry", "Notification")
 _ROUTE_WORDS = ("remove", "delete", "logout", "token", "get")

@@ -81,11 +81,8 @@ def test_more_tests_never_hide_a_race(project, seed):
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(6))
 def test_other_names_of_tables_and_routes_hide_no_race(project, seed):
-    """Only a row too many in what is called a log, without a refusal, may have a line instead of a finding."""
     suite = with_other_names(generate_subtle(seed), seed)
 
     report = report_of(project, suite)
 
-    planted = set().union(*suite.races)
-    assert double_clicks(LISTED, report) | double_clicks("", report) == planted, report
-    assert all(name.startswith("finish") for name in planted - double_clicks(LISTED, report)), report
+    assert double_clicks(LISTED, report) == set().union(*suite.races), report

@@ -223,9 +223,26 @@ def test_a_remembered_finding_fails_again_at_its_present_line_also_in_another_fo
 def test_runs_with_a_short_budget_continue_each_other(bank):
     """The first run ends in its first search, and the second one completes that."""
     assert "nothing was searched" in find(bank, "pytest", "--races-budget=1e-9", status=1)
-    find(bank, "pytest", "--races-budget=1e-9", status=0)
+    assert "Run again to continue, or accept" in find(bank, "pytest", "--races-budget=1e-9", status=1)
 
     report = find(bank, "pytest", status=0)
 
     assert remembered(report)[0] == 1, report
     assert "races: 5 of 5 writing requests covered" in report
+
+
+def test_without_a_budget_old_verdicts_wait_but_a_new_route_fails_until_it_is_accepted(bank):
+    find(bank, "pytest", status=0)
+    (bank.path / "bank/models.py").write_text(FILES["bank/models.py"] + "\nclass Unused:\n    pass\n")
+    assert "4 of them can wait" in find(bank, "pytest", "--races-budget=0", status=0)
+    view = "def take(request, pk):\n    Account.objects.get(pk=pk).take()\n    return HttpResponse()\n"
+    (bank.path / "bank/views.py").write_text(
+        f"{FILES['bank/views.py']}{view}urlpatterns += [path('take/<int:pk>', take)]"
+    )
+    (bank.path / "bank_suite.py").write_text(FILES["bank_suite.py"] + "    def test_take(self): self.send('take')")
+
+    report = find(bank, "pytest", "--races-budget=0", status=1)
+
+    assert re.findall("no verdict for (.*): the budget", report) == ["POST /take/<int:pk>"]
+    find(bank, "pytest", "--races-budget=0", "--races-accept", status=0)
+    find(bank, "pytest", "--races-budget=0", status=0)

@@ -101,18 +101,17 @@ def test_cures_and_harmless_responses_do_not_fail(project):
 
 
 @long
-def test_logs_and_questions_do_not_fail_and_do_not_hide_a_token_that_works_twice(project):
+def test_questions_do_not_fail_and_do_not_hide_a_token_that_works_twice(project):
     serious, harmless = project.find_in("Incidental", "-vv", status=1).split("differences that are probably harmless")
 
     # The mock that has run out of answers is reported, and its StopIteration is not.
     expected = {"race POST /sign_in/<key> -> response", "race POST /settle/<int:pk> -> mock bank.get_receipt"}
     expected |= {"race POST /approve/<key> -> response", "race POST /set_up_otp/<key> -> response"}
+    expected |= {"race POST /reopen/<int:pk> -> shop_change", "race POST /sign_in/<key> -> shop_change"}
     assert entries(serious) == {*expected, "race POST /remind/<int:pk> -> mail"}, serious
     assert entries(harmless) == {
-        "race POST /reopen/<int:pk> -> shop_change",
         "race POST /reopen/<int:pk> -> mock bank.get_rate",
         "race POST /reopen/<int:pk> + POST /settle/<int:pk> -> mock bank.get_receipt",
-        "race POST /sign_in/<key> -> shop_change",
         "race POST /sign_in/<key> -> mock bank.verify",
         "race POST /withdraw/<int:pk> -> mail",
         "race POST /withdraw/<int:pk> -> response",
@@ -175,7 +174,9 @@ def test_an_accepted_finding_accepts_no_other_operation_of_its_route(project):
         "race POST /operate -> shop_booking | in operate | changes version"
         in (project.path / "accepted-races.txt").read_text()
     )
-    assert re.findall("listed as (.*)", report) == ["race POST /operate -> shop_booking | in operate | changes note"]
+    assert re.findall("listed as (.*)", report) == [
+        "race POST /operate -> shop_booking | in operate | changes note | wrong: note"
+    ]
 
 
 @long

@@ -51,12 +51,34 @@ def test_a_plain_insert_does_not_excuse_that_no_search_has_a_verdict(search, arg
 
 def test_the_least_coverage_is_an_option(search):
     tests = [INSERT, TAKE, CLAIM]
+    search(tests, "--races-accept", held=["take"])
 
     assert search(tests, held=["take"]).failure == ""
     assert search(tests, "--races-coverage=66", held=["take"]).failure == ""
     assert search(tests, "--races-coverage=67", held=["take"]).failure.startswith(
         "only 66% of the requests are covered"
     )
+
+
+def test_a_request_without_a_verdict_fails_until_it_is_accepted_and_again_when_its_statements_change(search):
+    report = search([TAKE, CLAIM], held=["take"])
+
+    assert report.failure == "code that is new or has changed has no verdict"
+    assert "no verdict for POST /claim: an upload" in report.closing_lines
+    assert search([TAKE, CLAIM], "--races-accept", held=["take"]).failure == ""
+    assert search([TAKE, CLAIM], held=["take"]).failure == ""
+    changed = recorded(("POST /claim", step(COUNT, 1), step(LOG, 1), step(LOG, 1)), test="claim")
+    assert search([TAKE, changed], held=["take"]).failure == report.failure
+
+
+def test_accepting_rewrites_a_line_of_an_older_format_in_its_place(search, tmp_path):
+    header = "# Findings that pytest --find-races accepts, format"
+    (path := tmp_path / "accepted-races.txt").write_text(f"{header} 1\n# Rare.\nrace POST /take -> seat\nrace X -> y\n")
+
+    search([TAKE], "--races-accept", held=["take"], failures={"seat": failure("wrong.", symptoms=frozenset({"taken"}))})
+
+    line = "race POST /take -> seat | in a library | changes taken | wrong: taken"
+    assert path.read_text() == f"{header} 3\n# Rare.\n{line}\nrace X -> y\n"
 
 
 def test_a_shard_without_requests_passes_only_with_a_least_coverage_of_0(search):

@@ -281,7 +281,7 @@ def test_a_target_without_a_verdict_is_replaced_a_few_times_and_covers_nothing()
 
     assert (order(replaced), order(given_up)) == ("ab", "abc")
     assert coverage_of("race", tests, (), replaced, "").covered_count == 5
-    assert list(coverage_of("race", tests, (), given_up, "").gaps) == ["an upload"]
+    assert {gap.reason for gap in coverage_of("race", tests, (), given_up, "").gaps} == {"an upload"}
 
 
 def test_refused_requests_alone_are_not_a_result():
@@ -290,7 +290,7 @@ def test_refused_requests_alone_are_not_a_result():
     coverage = coverage_of("race", tests, (), [], "no time")
 
     assert (coverage.covered_count, coverage.is_meaningful) == (1, False)
-    assert coverage.gaps == {"no time": ["POST /take in a"]}
+    assert [gap[:3] for gap in coverage.gaps] == [("POST /take", "a", "no time")]
 
 
 PUBLIC_ID = "0d5c3a4e-1b2f-4c6d-8e9f-0a1b2c3d4e5f"
@@ -374,7 +374,7 @@ def test_a_double_click_at_the_read_of_a_login_does_not_stand_for_the_pairs_of_i
     pair = sighting("/b", read, "z", earlier=Position(1), earlier_name="POST /a")
     double_click = sighting("/a", read, "y")
 
-    assert [finding.sightings for finding in merged([pair, double_click])] == [[pair], [double_click]]
+    assert [finding.sightings for finding in merged([pair, double_click])] == [[double_click], [pair]]
 
 
 @pytest.mark.parametrize(
@@ -401,6 +401,47 @@ def test_a_pair_does_not_revive_the_accepted_double_click_of_its_read():
 
     assert pair.entry == "race POST /a + POST /b -> orders"
     assert first_new(finding, {"race POST /a -> orders"}) is None
+
+
+def with_symptoms(found, *symptoms):
+    return found._replace(failure=found.failure._replace(symptoms=frozenset(symptoms)))
+
+
+def test_a_pair_in_which_another_column_goes_wrong_is_neither_merged_nor_accepted_with_the_double_click():
+    double_click = with_symptoms(sighting("/a", "x", "y"), "visits")
+    pair = with_symptoms(sighting("/b", "x", "z", earlier=Position(1), earlier_name="POST /a"), "is_banned")
+
+    findings = merged([pair, double_click])
+
+    assert double_click.line == "race POST /a -> orders | in a library | wrong: visits"
+    assert [first_new(finding, {double_click.line}) for finding in findings] == [None, pair]
+
+
+@pytest.mark.parametrize(("symptoms", "is_accepted"), [(["a"], True), (["a", "c"], False), (["too many"], False)])
+def test_a_line_accepts_only_its_symptoms(symptoms, is_accepted):
+    accepted = Accepted([with_symptoms(sighting("/a"), "a", "b").line])
+
+    assert with_symptoms(sighting("/a"), *symptoms).is_accepted(accepted) == is_accepted
+
+
+def test_one_update_needs_no_search_unless_it_may_fail_or_has_a_read_beside_it():
+    atomic = step(TAKE, 1, is_read_committed=True)
+    with_subquery = step(f"{TAKE} AND EXISTS (SELECT * FROM seat)", 1, is_read_committed=True)
+
+    assert titles(recorded(("POST /a", step(COUNT, 1), atomic))) == []
+    for steps in ([step(TAKE, 1)], [step(READ, 1), atomic], [with_subquery]):
+        assert titles(recorded(("POST /a", *steps))) == ["POST /a"]
+
+
+def test_urgent_code_comes_before_frequent_code():
+    tests = [
+        recorded(*map(take, range(5)), test="old"),
+        recorded(("POST /new", step(COUNT, 1), step(LOG, 1)), test="new"),
+    ]
+    targets = [target for test in tests for target in test.targets]
+
+    assert Agenda(tests, targets).peek()[1].test == "old"
+    assert Agenda(tests, targets, targets[-1].settles).peek()[1].test == "new"
 
 
 def test_a_pair_of_other_routes_is_new_although_it_shares_the_read_of_an_accepted_double_click():
@@ -447,7 +488,7 @@ def test_accepting_keeps_old_entries_and_comments(tmp_path, encoding):
 
     add_accepted(path, ["crash POST /b -> mail"])
 
-    assert path.read_text(encoding).startswith(old.replace("format 1", "format 2"))
+    assert path.read_text(encoding).startswith(old.replace("format 1", "format 3"))
     assert read_accepted(path).lines == {"race POST /a -> orders", "crash POST /b -> mail"}
 
 
@@ -482,10 +523,10 @@ def test_a_new_line_accepts_no_other_operation_of_its_route(functions, columns, 
 
 
 def test_the_line_of_a_generic_view_does_not_accept_its_whole_route():
-    accepted = Accepted([line_of("race POST /a -> orders", Operation())])
+    accepted = Accepted([line_of("race POST /a -> orders", Operation(), [])])
 
-    assert accepted.has("race POST /a -> orders", Operation())
-    assert not accepted.has("race POST /a -> orders", Operation("pay"))
+    assert accepted.lines_for("race POST /a -> orders", Operation(), frozenset())
+    assert not accepted.lines_for("race POST /a -> orders", Operation("pay"), frozenset())
 
 
 @pytest.mark.parametrize(
@@ -507,7 +548,7 @@ def test_only_a_lookup_says_that_its_columns_are_unique(query, columns):
     assert looked_up_columns(query) == columns
 
 
-@pytest.mark.parametrize("ending", ["3", "1\nPOST /a"])
+@pytest.mark.parametrize("ending", ["4", "1\nPOST /a"])
 def test_another_format_or_a_broken_line_is_refused(tmp_path, ending):
     (path := tmp_path / "accepted").write_text(f"{HEADER} {ending}")
 

@@ -30,49 +30,17 @@ def has_harmless_row(table, row, *verbs):
 
 
 @pytest.mark.parametrize(
-    ("table", "row", "is_log"),
+    ("table", "row", "verbs"),
     [
-        ("django_admin_log", {"action_flag": 2}, True),
-        ("shop_auditlog", {}, True),
-        ("shop_historicalorder", {"name": "tea"}, True),
-        ("shop_change", {"old_state": "a", "new_state": "b", "processed": "2020-01-01"}, True),
-        ("shop_change", {"old_state": "a", "new_state": "b", "processed": None}, False),
-        ("shop_change", {"old_balance": 2, "new_balance": 1}, False),
-        ("mail_log", {"is_sent": False}, False),
-        ("payment_history", {"amount": 5}, False),
-        ("shop_order", {"coupon_id": 1}, False),
-        ("site_blog", {}, False),
-        ("shop_catalog", {}, False),
+        ("blog_entry", {}, ["insert"]),
+        ("django_admin_log", {"action_flag": 2}, ["insert"]),
+        ("shop_historicalorder", {"name": "tea"}, ["insert"]),
+        ("shop_change", {"old_state": "a", "new_state": "b"}, ["insert"]),
+        ("api_notification", {}, ["delete", "insert", "update"]),
     ],
 )
-def test_a_log_is_told_from_a_ledger_a_queue_and_other_tables(table, row, is_log):
-    assert has_harmless_row(table, {"id": 1, **row}, "insert") == is_log
-
-
-@pytest.mark.parametrize("verb", ["select", "update", "delete"])
-def test_a_log_that_the_requests_also_use_is_not_harmless(verb):
-    """A limit on logins may count its rows."""
-    assert not has_harmless_row("login_log", {"id": 1}, verb, "insert")
-
-
-@pytest.mark.parametrize(
-    ("table", "row", "verbs", "is_left_over"),
-    [
-        ("api_notification", {}, ["delete", "insert", "update"], True),
-        ("api_notification", {}, ["insert"], False),
-        ("api_notification", {}, ["select", "delete", "insert"], False),
-        ("api_notification", {"sent": None}, ["delete", "insert"], False),
-        ("api_token", {}, ["delete", "insert"], False),
-    ],
-)
-def test_a_notification_is_harmless_only_if_the_next_request_clears_it(table, row, verbs, is_left_over):
-    assert has_harmless_row(table, {"id": 1, **row}, *verbs) == is_left_over
-
-
-def test_a_notification_that_is_cleared_too_soon_is_not_harmless():
-    expected = Counter([Record.of("notifications", {"id": 1})])
-
-    assert not is_harmless("notifications", Counter(), expected, [statement("delete", "notifications")])
+def test_no_name_excuses_a_row_too_many(table, row, verbs):
+    assert not has_harmless_row(table, {"id": 1, **row}, *verbs)
 
 
 def calls_of(*bodies, mock="mock it"):

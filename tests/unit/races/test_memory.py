@@ -1,5 +1,6 @@
 """A verdict is remembered only while nothing has changed that it depends on. If in doubt, the search runs again."""
 
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -210,13 +211,13 @@ def runs(tmp_path, usage):
         ("shop/views.py", "def other", "@helpers.guarded\ndef other"),
         ("shop/views.py", "class Base", "@receiver(post_save)\ndef new(): ...\nclass Base"),
         ("shop/views.py", "def other()", "def other(flag=helpers.unused())"),
-        ("shop/views.py", '"/other"', '"/pay"'),
         ("shop/views.py", "0  # the subclass", "self._check()\n    def _check(self): ..."),
         ("shop/views.py", "0  # the subclass", "0\n    def _save_table(self): ..."),
         # Which modules are loaded.
         ("shop/views.py", "import helpers", "import helpers, idle"),
         ("shop/views.py", "import os", "from gevent import monkey\nimport os"),
         ("shop/urls.py", "receivers, ", ""),
+        ("shop/urls.py", "views.pay)", "wrapped(views.pay))"),
     ],
 )
 def test_a_change_of_what_a_search_has_used_outdates_it(runs, name, old, new):
@@ -241,6 +242,8 @@ def test_a_change_of_what_a_search_has_used_outdates_it(runs, name, old, new):
         ("shop/views.py", "SIZE, hold", "SIZE, TRIES, hold"),
         ("shop/views.py", "def other()", "@helpers.only_if(True)\ndef other(count: int = 1)"),
         ("shop/views.py", "status=200", "status=201"),
+        ("shop/views.py", "class Base", '@app.post("/new")\ndef new(): ...\nclass Base'),
+        ("shop/urls.py", "refused)]", 'refused)]\nurlpatterns += [path("new", views.Form.as_view(), name="new")]'),
         ("shop/views.py", "0  # the method", "self._extra()\n    def _extra(self): ..."),
         ("test_other.py", "0  # the other test", "1\ndef test_new(): ..."),
         ("test_new.py", "", "def test_new(): ..."),
@@ -268,15 +271,46 @@ def test_a_new_module_that_a_view_imports_keeps_it_only_if_it_has_no_effects(run
     [
         recorded(("POST /take", step(f"{READ} FOR UPDATE", 1), step(TAKE, 1))),
         recorded(("POST /take", step(READ, 1, transaction=1), step(TAKE, 1, transaction=1))),
-        recorded(("POST /take", step(READ, 1, rows=[{"left": 1}]), step(TAKE, 1))),
-        recorded(take(1), surroundings={"another schema"}),
+        recorded(take(1), schemas={"another table"}),
+        recorded(take(1), view="another.view"),
     ],
 )
-def test_other_statements_transactions_values_or_schemas_outdate_it_but_other_ids_do_not(runs, test):
+def test_other_statements_transactions_tables_or_views_change_it_but_other_values_do_not(runs, test):
     runs.run()
 
     assert runs.run(test=recorded(take(7))).is_remembered
+    assert runs.run(test=recorded(("POST /take", step(READ, 1, rows=[{"left": 1}]), step(TAKE, 1)))).is_remembered
     assert runs.run(test=test) is None
+    assert runs.memory.changed == test.targets[0].settles
+
+
+@pytest.mark.parametrize(
+    ("name", "old", "new", "can_wait"),
+    [
+        ("shop/views.py", "0  # the view", "1", False),
+        ("shop/views.py", "class Base:", "class Base:\n    limit = 1", False),
+        ("shop/helpers.py", "_store = {}", "_store = {1: 2}", False),
+        ("shop/views.py", "class Form:", "class Form:\n    limit = 1", True),
+        ("test_pay.py", "import test_base", "import test_base\ndef test_new(): ...", True),
+        ("conftest.py", "", "new = 1", True),
+    ],
+)
+def test_an_outdated_verdict_can_wait_unless_its_own_code_has_changed(runs, name, old, new, can_wait):
+    runs.run()
+    runs.edit(name, old, new)
+
+    for _ in range(2):
+        assert runs.run(Ending.OUT_OF_TIME) is None
+        assert (bool(runs.memory.waiting), bool(runs.memory.changed)) == (can_wait, not can_wait)
+    assert runs.memory.cut_numbers == {0}
+
+
+@pytest.mark.parametrize(("ending", "can_wait"), [(Ending.HELD, True), (Ending.FOUND, False)])
+def test_after_a_change_of_a_setting_only_a_finding_cannot_wait(runs, ending, can_wait):
+    runs.run(ending)
+
+    assert runs.run(test=recorded(take(1), surroundings={"another setting"})) is None
+    assert bool(runs.memory.waiting) == can_wait
 
 
 def test_other_surroundings_or_the_option_outdate_all(runs):
@@ -306,14 +340,14 @@ def test_a_finding_is_reported_again_at_the_present_lines(runs):
     card = SurveyCard("pay", "race", {"serial": 2}, refuted={"serial": Refutation("wrong", "1x2", [])})
     card.refuted["serial"].story.append((0.0, "request 1", "shop/views.py:35", "SELECT 1"))
     card._finding, card._marks, card._remarks = "Race: wrong.", {0: "stale read"}, [("read", "shop/views.py:35")]
-    failure = Failure(card, ("shop/views.py:35 ['seat']",), place="shop/views.py:35")
+    failure = Failure(card, ("shop/views.py:35 ['seat']",), place="shop/views.py:35", symptoms=frozenset({"taken"}))
     runs.run(Ending.FOUND, SurveyCard("pay", "race", {}, failures={"seat": failure, "mail": failure}))
     assert runs.run().card.failures["seat"] == failure
 
     runs.edit("shop/views.py", "0  # the other view", "(\n1\n)")
 
     failures = runs.run().card.failures
-    assert failures["seat"][1:] == (("shop/views.py:37 ['seat']",), False, False, "shop/views.py:37")
+    assert failures["seat"][1:] == (("shop/views.py:37 ['seat']",), False, False, "shop/views.py:37", {"taken"})
     assert str(failures["seat"].card) == str(card).replace(":35", ":37")
     assert failures["seat"].card is failures["mail"].card
 
@@ -329,7 +363,10 @@ def test_a_search_that_was_cut_runs_again_and_the_budget_does_not_cut_it_twice(r
     assert runs.memory.cut_numbers == ({0} if ending is Ending.OUT_OF_TIME else set())
 
 
-@pytest.mark.parametrize("damage", [lambda text: text[:-9], lambda text: text.replace('"format":1', '"format":2')])
+@pytest.mark.parametrize(
+    "damage",
+    [lambda text: text[:-9], lambda text: text.replace('"format":2', '"format":3'), lambda _: '{"a":' * 100_000],
+)
 def test_a_memory_that_cannot_be_read_is_replaced(runs, damage):
     runs.run()
     path = runs.folder / "memory/verdicts.json"
@@ -343,3 +380,13 @@ def test_a_folder_that_cannot_be_written_is_named(tmp_path):
     (tmp_path / "file").touch()
 
     assert "Choose a --races-memory" in Memory(tmp_path / "file/memory", Path(), {}, is_fresh=False).save()
+
+
+@pytest.mark.parametrize(("body", "can_wait"), [("0  # the view", True), ("1", False)])
+def test_the_verdicts_of_format_1_are_outdated_and_wait_unless_their_code_has_changed(runs, body, can_wait):
+    (runs.folder / "memory").mkdir()
+    shutil.copy(Path(__file__).parents[2] / "releases/race-verdicts-1.json", runs.folder / "memory/verdicts.json")
+    runs.edit("shop/views.py", "0  # the view", body)
+
+    assert runs.run() is None
+    assert (bool(runs.memory.waiting), bool(runs.memory.changed)) == (can_wait, not can_wait)

@@ -55,7 +55,7 @@ def test_beyond_the_cap_the_extreme_values_are_searched_and_the_others_are_not_c
     results = [SearchResult(0, target, Ending.HELD) for target in targets if target.witness not in surplus]
     assert {result.target.test for result in results} > {"1", "100"}
     coverage = coverage_of("race", tests, (), results, "the budget", surplus)
-    assert (coverage.covered_count, list(coverage.gaps)) == (3, [TOO_MANY_VALUES])
+    assert (coverage.covered_count, {gap.reason for gap in coverage.gaps}) == (3, {TOO_MANY_VALUES})
 
 
 def test_ids_and_free_text_make_no_further_witness_but_a_state_does():
@@ -96,7 +96,8 @@ def test_further_witnesses_come_last_and_their_requests_are_not_covered_before()
     *results, last = searched(*tests)
 
     assert (results[-1].target.kind, last.target.test) == ("crash", "b")
-    assert coverage_of("race", tests, (), results, "no time").gaps == {"no time": ["POST /withdraw in b"]}
+    [gap] = coverage_of("race", tests, (), results, "no time").gaps
+    assert gap[:3] == ("POST /withdraw", "b", "no time")
 
 
 def edit(test, method="PATCH", **changes):
@@ -182,8 +183,8 @@ def test_further_rivals_are_tried_or_counted_until_one_shows_a_race(ending, sear
 
     untried = untried_pairs(targets, blocked, results, "no time")
 
-    assert (len(results), sum(map(len, untried.values()))) == (search_count, untried_count)
-    assert all("at most 3 rivals" in reason for reason in untried)
+    assert (len(results), len(untried)) == (search_count, untried_count)
+    assert all("at most 3 rivals" in gap.reason for gap in untried)
 
 
 def test_a_pair_that_one_test_has_is_not_also_listed_as_not_tried():
@@ -204,7 +205,10 @@ def test_each_pair_that_is_not_tried_has_its_reason():
 
     untried = untried_pairs(targets, blocked, [SearchResult(0, targets[0], Ending.UNKNOWN, "refused")], "no time")
 
-    assert {reason.partition(";")[0]: titles for reason, titles in untried.items()} == {
+    titles = {}
+    for gap in untried:
+        titles.setdefault(gap.reason.partition(";")[0], []).append(gap.title)
+    assert titles == {
         "refused": ["POST /0 + POST /take"],
         "no time": ["POST /1 + POST /take"],
         "the requests name their rows in different ways": ["POST /drop + POST /take"],

@@ -14,6 +14,7 @@ prediction  finds the candidates of a test, and the targets whose search would s
 borrowing   adds the targets that pair actions of different tests
 session     has the targets searched after the last test, through plans; agenda chooses them
 memory      keeps the results for later runs, by their surroundings and their needs; outlines and sources read the code
+demands     says which verdicts the run must have
 findings    merges the results; accepted keeps the accepted ones; coverage counts the requests and the pairs
 report      prints both; report_files writes them as HTML and JUnit XML
 

@@ -4,14 +4,14 @@ import contextlib
 import heapq
 import math
 from collections import Counter, defaultdict
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final, TypeAlias
 
 from quorate.races.finder.prediction import KINDS, RecordedTest, Target, candidate_of
 
 # A target may fail for a reason of its own, such as an upload. So a candidate gets this many, if it has them.
 _ATTEMPT_COUNT_MAX: Final = 3
-_Rank: TypeAlias = tuple[int, bool, bool, float, int, int]
+_Rank: TypeAlias = tuple[bool, int, bool, bool, float, int, int]
 
 
 def add_limits(tests: Sequence[RecordedTest]) -> None:
@@ -80,14 +80,15 @@ def _extremes(traits: set[str]) -> set[str]:
 class Agenda:
     """The targets that are left. The next one is that whose open candidates do most to cover requests.
 
-    Races come before crashes, and those with a borrowed request come in between, because they cover no request. Last
-    come the further witnesses of settled candidates. So a new test never takes the budget from a candidate, and never
-    replaces the witness that has shown a race. Within each group, the tests after which Django empties the database
-    come last, because a test that follows one of them needs a new database.
+    The targets that settle something `urgent` come before all others. In both parts, races come before crashes, and
+    those with a borrowed request come in between, because they cover no request. Last come the further witnesses of
+    settled candidates. So a new test never replaces the witness that has shown a race. Within each group, the tests
+    after which Django empties the database come last, because a test that follows one of them needs a new database.
     """
 
-    def __init__(self, tests: Sequence[RecordedTest], targets: Sequence[Target]) -> None:
+    def __init__(self, tests: Sequence[RecordedTest], targets: Sequence[Target], urgent: Collection[str] = ()) -> None:
         self._targets = targets
+        self._urgent = frozenset(urgent)
         # Each request is worth one, and shares that among its candidates.
         self._weights: defaultdict[str, float] = defaultdict(float)
         for candidates in [own for test in tests for request in test.requests for own in request.candidates.values()]:
@@ -115,7 +116,8 @@ class Agenda:
         candidates = target.candidates & self._open
         gain = math.fsum(self._weights.get(candidate, 1) for candidate in candidates)
         group = KINDS.index(target.kind) if candidates else len(KINDS)
-        return group, target.borrowed is not None, target.is_flushed, -gain, target.position.number, index
+        can_wait = self._urgent.isdisjoint(target.settles & self._open)
+        return can_wait, group, target.borrowed is not None, target.is_flushed, -gain, target.position.number, index
 
     def peek(self) -> tuple[int, Target] | None:
         """Return the next target with its index. A rank only gets worse, so only the first must be up to date."""

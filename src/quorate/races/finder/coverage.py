@@ -1,10 +1,10 @@
 """Counts the requests whose candidates and witness are settled, and finds out why other requests and pairs are not."""
 
-from collections import defaultdict
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
+from quorate.races.finder.accepted import unsearched_line
 from quorate.races.finder.plans import Ending, SearchResult
 from quorate.races.finder.prediction import Kind, RecordedTest, SeenRequest, Target
 
@@ -12,6 +12,23 @@ BEYOND_BUDGET: Final = "the budget has ended before their search; run again to c
 TOO_MANY_VALUES: Final = "the same code was searched with other values; raise --races-values to try these too"
 TEST_FAILED: Final = "their test has failed"
 _OBSTACLE_OF_TASK: Final = "a task of their test uses the network or a child process; mock that call"
+
+
+class Gap(NamedTuple):
+    """A request or a pair without a verdict."""
+
+    title: str
+    test: str
+    reason: str
+    # Its candidates and witnesses that are not settled.
+    unsettled: set[str]
+    # See `SeenRequest`.
+    statements: str
+
+    @property
+    def line(self) -> str:
+        """Its line in the file of accepted findings."""
+        return unsearched_line(self.title, self.statements)
 
 
 @dataclass
@@ -24,17 +41,16 @@ class Coverage:
     search_count: int = 0
     # The pairs of different tests that were searched.
     borrowed_count: int = 0
-    # Why some predicted pairs were not tried → their titles.
-    untried_pairs: dict[str, list[str]] = field(default_factory=dict)
-    # Why some requests are not covered → each of them, with its test.
-    gaps: defaultdict[str, list[str]] = field(default_factory=lambda: defaultdict(list))
+    # The predicted pairs that were not tried, and the requests that are not covered.
+    untried_pairs: list[Gap] = field(default_factory=list)
+    gaps: list[Gap] = field(default_factory=list)
     # Whether the result says anything. Requests that were refused are always covered, so they alone do not count.
     is_meaningful: bool = False
 
     @property
     def covered_count(self) -> int:
         """The number of requests that were searched, are equal to one that was, or need no search."""
-        return self.request_count - sum(map(len, self.gaps.values()))
+        return self.request_count - len(self.gaps)
 
 
 def coverage_of(
@@ -68,14 +84,14 @@ def coverage_of(
     covered: list[SeenRequest] = []
     requests = [(test.test, request) for test in tests for request in test.requests]
     for test_id, request in requests:
-        unsettled = sorted(_needs_of(request, kind) - settled)
+        unsettled = sorted(request.needs(kind) - settled)
         # Without a candidate, an obstacle means that the recording is not complete, or is of another database.
         if unsettled or (request.obstacle and not request.candidates[kind]):
             reason = request.obstacle or own_reasons.get((test_id, request.name))
             if not reason and test_id in failed_tests:
                 reason = TEST_FAILED
             reason = reason or next((reasons[name] for name in unsettled if name in reasons), rest)
-            coverage.gaps[reason].append(f"{request.name} in {test_id}")
+            coverage.gaps.append(Gap(request.name, test_id, reason, set(unsettled), request.statements))
         else:
             covered.append(request)
     coverage.request_count = len(requests)
@@ -85,15 +101,9 @@ def coverage_of(
     return coverage
 
 
-def _needs_of(request: SeenRequest, kind: Kind) -> set[str]:
-    if kind == "race" and request.witness:
-        return request.candidates[kind] | {request.witness}
-    return request.candidates[kind]
-
-
 def untried_pairs(
     targets: Sequence[Target], blocked: Sequence[tuple[Target, str]], results: Sequence[SearchResult], rest: str
-) -> dict[str, list[str]]:
+) -> list[Gap]:
     """Return `Coverage.untried_pairs`. Pairs with the same witness are one, and a finding needs no further rivals."""
     pairs = {target.witness: (target, reason) for target, reason in blocked}
     pairs |= {target.witness: (target, rest) for target in targets if target.is_pair}
@@ -103,11 +113,11 @@ def untried_pairs(
         elif result.target.witness in pairs:
             pairs[result.target.witness] = result.target, reason_of(result)
     found = [result.target for result in results if result.ending is Ending.FOUND and result.target.borrowed]
-    titles = defaultdict(list)
-    for target, reason in pairs.values():
-        if not any(map(target.repeats, found)):
-            titles[reason].append(target.title)
-    return dict(titles)
+    return [
+        Gap(target.title, target.test, reason, {target.witness}, target.statements)
+        for target, reason in pairs.values()
+        if not any(map(target.repeats, found))
+    ]
 
 
 def _obstacles(kind: Kind, tests: Sequence[RecordedTest], failed_tests: Collection[str]) -> dict[str, str]:
@@ -121,7 +131,7 @@ def _obstacles(kind: Kind, tests: Sequence[RecordedTest], failed_tests: Collecti
         else:
             reachable.update(*(target.settles for target in test.targets))
         for request in test.requests:
-            found |= dict.fromkeys(_needs_of(request, kind), obstacle)
+            found |= dict.fromkeys(request.needs(kind), obstacle)
     return {candidate: obstacle for candidate, obstacle in found.items() if candidate not in reachable}
 
 

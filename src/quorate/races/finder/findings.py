@@ -37,7 +37,7 @@ class Sighting(NamedTuple):
     @property
     def line(self) -> str:
         """Its line in the file of accepted findings."""
-        return line_of(self.entry, self.result.target.operation_on(self.subject))
+        return line_of(self.entry, self.result.target.operation_on(self.subject), self.failure.symptoms)
 
     def _entry_of(self, title: str, subject: str) -> str:
         return f"{self.result.target.kind} {title} -> {subject}".strip()
@@ -60,8 +60,17 @@ class Sighting(NamedTuple):
             return target.kind, target.title
         return self.cause
 
+    @property
+    def symptoms(self) -> set[tuple[str, str]]:
+        """Each of them with its subject."""
+        return {(self.subject, symptom) for symptom in self.failure.symptoms}
+
     def is_accepted(self, accepted: Accepted) -> bool:
-        """Return whether the file has its line, or that of an alias.
+        """Return whether a line accepts it."""
+        return bool(self.accepting_lines(accepted))
+
+    def accepting_lines(self, accepted: Accepted) -> set[str]:
+        """Return the lines of a file that accept it, for its own route or for an alias.
 
         A token that works twice is listed under a mock until a rule recognizes that this mock only asks. So such an
         entry accepts the response too.
@@ -70,16 +79,19 @@ class Sighting(NamedTuple):
         if self.subject == RESPONSE and self.result.card is not None:
             failures = self.result.card.failures
             subjects += [name for name in failures if name.startswith("mock ") and failures[name].is_harmless]
-        return any(
-            accepted.has(self._entry_of(target.title, subject), target.operation_on(subject))
+        return {
+            line
             for target in [self.result.target, *self.aliases.values()]
             for subject in subjects
-        )
+            for line in accepted.lines_for(
+                self._entry_of(target.title, subject), target.operation_on(subject), self.failure.symptoms
+            )
+        }
 
 
 @dataclass
 class Finding:
-    """The sightings of one `Sighting.group`."""
+    """Sightings of one `Sighting.group`. Those of the first search have the symptoms of all others."""
 
     sightings: list[Sighting]
 
@@ -124,20 +136,33 @@ def _is_of_session(write: str) -> bool:
 def merged(sightings: Iterable[Sighting]) -> list[Finding]:
     """Return the findings among some sightings.
 
-    A route may have several. Otherwise one race in a middleware would merge the findings of all routes. If a request
-    races with itself at a read, its races with others at that read add nothing, and need no entries.
+    A route may have several. Otherwise one race in a middleware would merge the findings of all routes. What a search
+    has found at one read joins another finding only if that has all its symptoms, so the story of a finding tells all
+    that its lines accept.
     """
-    by_group = defaultdict(list)
+    by_search = defaultdict(list)
     for sighting in sightings:
-        by_group[sighting.group].append(sighting)
-    return [Finding(_without_implied_pairs(own)) for own in by_group.values()]
+        by_search[sighting.group, sighting.result.number, sighting.result.target.title].append(sighting)
+    by_group: defaultdict[tuple[str, ...], list[Finding]] = defaultdict(list)
+    for own in sorted(by_search.values(), key=lambda own: (own[0].result.target.is_pair, -len(_symptoms_of(own)))):
+        findings = by_group[own[0].group]
+        known = next((finding for finding in findings if _symptoms_of(own) <= _symptoms_of(finding.sightings)), None)
+        if known is None:
+            findings.append(Finding(own))
+        elif not _is_implied(own[0].result.target, known):
+            known.sightings += own
+    return [finding for findings in by_group.values() for finding in findings]
 
 
-def _without_implied_pairs(sightings: list[Sighting]) -> list[Sighting]:
-    """Many views may share a read, as in a helper that loads their row. A pair of other views is news then."""
-    singles = [sighting for sighting in sightings if not sighting.result.target.is_pair]
+def _symptoms_of(sightings: Iterable[Sighting]) -> set[tuple[str, str]]:
+    return {symptom for sighting in sightings for symptom in sighting.symptoms}
+
+
+def _is_implied(target: Target, finding: Finding) -> bool:
+    """Return whether a pair only repeats the double click of one of its routes, and so needs no line.
+
+    Many views may share a read, as in a helper that loads their row. A pair of other views is news then.
+    """
+    singles = [sighting for sighting in finding.sightings if not sighting.result.target.is_pair]
     routes = {route for sighting in singles for route in (sighting.result.target.name, *sighting.aliases)}
-    pairs = [sighting for sighting in sightings if sighting.result.target.is_pair]
-    return singles + [
-        pair for pair in pairs if routes.isdisjoint((pair.result.target.name, pair.result.target.earlier_name))
-    ]
+    return target.is_pair and not routes.isdisjoint((target.name, target.earlier_name))

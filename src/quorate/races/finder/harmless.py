@@ -1,8 +1,8 @@
-"""Recognizes the differences of a race that do no harm, such as rows in a log and calls of a mock that only ask.
+"""Recognizes the differences of a race that do no harm, such as calls of a mock that only ask.
 
-An order too many looks just like an entry too many in a log, so these rules go by names. Each is narrow, because a
-hidden bug costs more than a needless finding. They hide nothing: such a difference has a line in every report, and
-`single_use` or `--races-strict` makes it a finding.
+Each rule is narrow, because a hidden bug costs more than a needless finding. None excuses a row by the name of its
+table: an order too many looks just like an entry too many in a log. The rules hide nothing: such a difference has a
+line in every report, and `single_use` or `--races-strict` makes it a finding.
 """
 
 import re
@@ -15,11 +15,6 @@ from quorate.races.interleaving import Event
 from quorate.races.outcomes import Outcome, Record
 from quorate.races.points import Point
 
-_LOG_NAME: Final = re.compile(r"(?:^|_|audit|access|activity|change|event)logs?$|log_?entr|history$|_historical")
-_NOTIFICATIONS: Final = ("notification", "notifications")
-_AMOUNTS: Final = {"amount", "balance", "cents", "cost", "credit", "credits", "points", "price", "quantity", "total"}
-_PROGRESS: Final = {"delivered", "done", "handled", "notified", "processed", "published", "sent"}
-_UNSET: Final = ("None", "False", "0")
 _QUESTIONS: Final = {
     *("get", "fetch", "find", "lookup", "read", "retrieve", "search", "now"),
     *("is", "has", "was", "did", "can", "should"),
@@ -43,15 +38,7 @@ def is_harmless(subject: str, found: Outcome, expected: Outcome, points: Sequenc
         return _only_ask(records) and all(point.exhausted_mock != subject for point in points)
     if subject == "mail":
         return _excess(found, expected, subject) > 0 and _announces_removal_again(points)
-    if _without_stamps(found, subject) == _without_stamps(expected, subject):
-        return True
-    uses = [point for point in points if point.kind == "statement" and subject.lower() in point.subjects]
-    if not uses or any(point.has_check for point in uses) or any(map(_has_value_or_work, records)):
-        return False
-    if uses[0].verb == "delete" and subject.lower().endswith(_NOTIFICATIONS):
-        # Each request clears the old ones and adds its own. One is left over, until the next request clears it.
-        return _excess(found, expected, subject) > 0
-    return all(point.verb == "insert" for point in uses) and all(map(_is_log_entry, records))
+    return _without_stamps(found, subject) == _without_stamps(expected, subject)
 
 
 def repeats_oauth_code(found: Outcome, expected: Outcome) -> bool:
@@ -149,22 +136,6 @@ def _excess(found: Outcome, expected: Outcome, subject: str) -> int:
 
 def _words_of(name: str) -> list[str]:
     return [word.lower() for word in _WORD.findall(name)]
-
-
-def _has_value_or_work(row: Record) -> bool:
-    """A history of amounts is a ledger, and a row that waits to be sent is a job."""
-    for path, value in row.fields:
-        words = _words_of(path)
-        if _AMOUNTS.intersection(words) or (_PROGRESS.intersection(words) and value in _UNSET):
-            return True
-    return False
-
-
-def _is_log_entry(row: Record) -> bool:
-    """A log has such a name, or notes changes in columns such as `old_status` and `new_status`."""
-    columns = {path.removeprefix(".") for path, _ in row.fields}
-    notes_change = any(f"new_{name.removeprefix('old_')}" in columns for name in columns if name.startswith("old_"))
-    return notes_change or _LOG_NAME.search(row.subject.lower()) is not None
 
 
 def _only_ask(calls: Iterable[Record]) -> bool:

@@ -1,11 +1,14 @@
 """Keeps the results of searches for later runs, and gives one back only while nothing has changed that it depends on.
 
-Three things must be the same. The *surroundings* of the run: packages, variables and options. The *key* of the target:
-its place, and all that the suite has just recorded of its test, which is the statements with their transactions and
-values, the schema and the settings. And the code that its search has used; see `needs`.
+Three things must be the same. The *surroundings* of the run: packages, variables, options and settings. The *key* of
+the target: its place, and all that the suite has just recorded of its test, which is the routes, the statements with
+their transactions, and the tables. And the code that its search has used; see `needs`.
 
-The file is JSON, because a CI restores it from a cache. It is only a hint: one that cannot be read, or has
-another format, is replaced.
+An outdated verdict stays until a search replaces it. If its key and its own code are the same, it *waits*: a run may
+pass without it. So a new package does not fail a pull request whose budget is too short for the whole suite.
+
+The file is JSON, because a CI restores it from a cache. It is only a hint: one that cannot be read, or has an unknown
+format, is replaced. The verdicts of format 1 have other keys and no symptoms, so they all wait.
 """
 
 import contextlib
@@ -26,11 +29,12 @@ from quorate.races.finder.prediction import RecordedTest, Target
 from quorate.races.finder.sources import Sources
 from quorate.races.finder.survey import Failure, SurveyCard
 
-_FORMAT: Final = 1
+_FORMAT: Final = 2
 _FILE: Final = "verdicts.json"
 # The oldest entries go first. Those of tests that no longer exist leave in no other way.
 _ENTRY_COUNT_MAX: Final = 20_000
-_RECORDING: Final = "the statements, the schema or the settings"
+_RECORDING: Final = "the routes, statements or tables of a test"
+_SETTINGS: Final = "the settings or the functions of the database"
 _PLACE: Final = re.compile(r"(?<![\w./-])([\w./-]++):(\d{1,9})")
 _NOT_KEPT: Final = ("failures", "modules", "templates")
 
@@ -46,6 +50,12 @@ class _Entry(msgspec.Struct):
     own: Needs
     # Whether a later run may use it in place of a search.
     is_final: bool
+    # `RecordedTest.surroundings`; "" in format 1.
+    surroundings: str = ""
+    # What has changed in the surroundings of a later run, or "".
+    outdated_by: str = ""
+    # Whether the budget has ended the search that should have replaced it.
+    is_cut: bool = False
 
 
 class _Content(msgspec.Struct):
@@ -68,6 +78,10 @@ class Memory:
         self.changes: Counter[str] = Counter()
         # The numbers of the targets at which the budget of the previous run has ended.
         self.cut_numbers: set[int] = set()
+        # Candidates and witnesses whose verdicts wait, and those whose own code has changed since their verdicts.
+        self.waiting: set[str] = set()
+        self.changed: set[str] = set()
+        self._waiting_numbers: set[int] = set()
         self._sources: dict[tuple[str, ...], Sources] = {}
         # By the name of each `Usage.common`.
         self._changes: dict[str, Changes] = {}
@@ -77,25 +91,39 @@ class Memory:
     def _read(self) -> None:
         try:
             content = msgspec.json.decode((self._folder / _FILE).read_bytes(), type=_Content)
-        except (OSError, msgspec.DecodeError):
+        except (OSError, msgspec.DecodeError, RecursionError):
+            return
+        if content.format not in (1, _FORMAT):
             return
         now, then = self._content.surroundings, content.surroundings
-        if changed := [name for name in now | then if now.get(name) != then.get(name)]:
-            self.changes[min(changed)] = len(content.entries)
-        elif content.format == _FORMAT:
-            self._content = content
+        changed = [name for name in now | then if now.get(name) != then.get(name)]
+        cause = min(changed, default="") if content.format == _FORMAT else "the format of the memory"
+        for entry in content.entries.values():
+            entry.outdated_by = entry.outdated_by or cause
+        self._content = _Content(_FORMAT, now, content.entries, content.commons)
 
     def recall(self, tests: Mapping[str, RecordedTest], targets: Sequence[Target]) -> list[SearchResult]:
-        """Return the results that still hold, and forget the others of these targets."""
+        """Return the results that still hold, and sort the other verdicts into `waiting` and `changed`."""
         self._tests = tests
         entries = self._content.entries
         results = []
         for number, target in enumerate(targets):
             if (entry := entries.get(place := _place_of(target))) is None:
                 continue
-            if change := self._change_of(entry, target):
-                self.changes[change] += 1
+            if entry.common not in self._content.commons:
                 del entries[place]
+            elif change := (own_change := self._own_change_of(entry, target)) or self._change_of(entry, target):
+                self.changes[change] += 1
+                if not entry.is_final:
+                    del entries[place]
+                # A finding must not pass because its search has to wait.
+                if own_change or entry.ending is Ending.FOUND:
+                    self.changed |= target.settles
+                elif entry.is_final:
+                    self.waiting |= target.settles
+                    self._waiting_numbers.add(number)
+                if entry.is_cut:
+                    self.cut_numbers.add(number)
             elif entry.ending is Ending.OUT_OF_TIME:
                 self.cut_numbers.add(number)
             elif entry.is_final:
@@ -103,12 +131,22 @@ class Memory:
                 results.append(SearchResult(number, target, entry.ending, entry.reason, card, is_remembered=True))
         return results
 
+    def waiting_count(self, results: Sequence[SearchResult]) -> int:
+        """Return how many verdicts still wait after the searches of this run."""
+        return len(
+            self._waiting_numbers - {result.number for result in results if result.ending is not Ending.OUT_OF_TIME}
+        )
+
     def add(self, result: SearchResult) -> None:
         """Keep the result of a search. One without a verdict may be due to chance, so it is final when it repeats."""
         if result.usage is None or result.ending is Ending.ERROR:
             return
         target = result.target
-        former = self._content.entries.pop(_place_of(target), None)
+        former = self._content.entries.get(_place_of(target))
+        if former is not None and former.is_final and result.ending is Ending.OUT_OF_TIME:
+            former.is_cut = True
+            return
+        self._content.entries.pop(_place_of(target), None)
         is_repeated = former is not None and (former.ending, former.reason) == (result.ending, result.reason)
         is_refused = result.card is not None and result.card.is_refused
         common = digest_of(msgspec.json.encode(result.usage.common, order="sorted"))
@@ -121,6 +159,7 @@ class Memory:
             common,
             result.usage.own,
             is_final=result.ending.is_verdict or is_repeated or is_refused,
+            surroundings=self._tests[target.test].surroundings,
         )
 
     def save(self) -> str:
@@ -144,18 +183,24 @@ class Memory:
         parts: list[object] = [self._tests[target.test].digest]
         if rival := target.borrowed:
             message = rival.message
-            parts += [self._tests[rival.test].digest, message.method, sorted(message.values()), message.copies]
+            parts += [self._tests[rival.test].digest, message.method, message.copies]
         return digest_of(repr(parts))
 
+    def _own_change_of(self, entry: _Entry, target: Target) -> str:
+        """Return what has changed in the code or the key of an entry, or ""."""
+        has_other_key = bool(entry.surroundings) and entry.key != self._key_of(target)
+        return self._changes_of(entry).first_of_code(entry.own) or (_RECORDING if has_other_key else "")
+
     def _change_of(self, entry: _Entry, target: Target) -> str:
-        """Return what outdates an entry, or ""."""
-        if entry.common not in self._content.commons:
-            return "the memory itself"
+        """Return what else outdates an entry, or ""."""
+        change = entry.outdated_by or self._changes_of(entry).first(entry.own)
+        return change or ("" if entry.surroundings == self._tests[target.test].surroundings else _SETTINGS)
+
+    def _changes_of(self, entry: _Entry) -> Changes:
         if entry.common not in self._changes:
             common = self._content.commons[entry.common]
             self._changes[entry.common] = Changes(self._sources_of(common), common)
-        change = self._changes[entry.common].first(entry.own)
-        return change or ("" if entry.key == self._key_of(target) else _RECORDING)
+        return self._changes[entry.common]
 
     def _sources_of(self, needs: Needs) -> Sources:
         return self._sources.setdefault(tuple(needs.roots), Sources(self._directory, needs.roots))
@@ -205,7 +250,8 @@ def _decoded(text: str) -> SurveyCard | None:
     fields, failures = msgspec.json.decode(text)
     cards = [_card_of(own) for own in fields]
     for subject, (number, cause, *rest) in failures.items():
-        cards[0].failures[subject] = Failure(cards[number], tuple(cause), *rest)
+        failure = Failure(cards[number], tuple(cause), *rest)
+        cards[0].failures[subject] = failure._replace(symptoms=frozenset(failure.symptoms))
     return cards[0]
 
 

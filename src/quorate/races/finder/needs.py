@@ -9,6 +9,9 @@ A verdict depends on:
 - the templates that it has rendered, and the other files that its process has read until then;
 - the whole of each module without markers, such as a conftest, and of the file of its test, with the files of tests
   that this imports. Of the other files of tests only `Outline.effects` counts.
+
+Any of these outdates a verdict. But only the functions that the search has run, and the names and classes that those
+use, are *its code*. A change of that needs a new verdict in the same run.
 """
 
 from collections.abc import Iterable, Iterator
@@ -97,6 +100,7 @@ class Collector:
         elif name not in need.functions:
             need.functions[name] = outline.functions[name]
             self._follow(path, [Reference("", (name,)), *outline.references[name]])
+            self.add_name(path, name.partition(".")[0])
 
     def add_name(self, path: str, name: str) -> None:
         """Add a global name, and for a function its header."""
@@ -116,6 +120,9 @@ class Collector:
         if name == ALL:
             self._follow(path, [Reference("", (own,)) for own in {*outline.names, *outline.imports} - {ALL}])
             self._follow(path, outline.imports.get(ALL, ()))
+        if name in outline.definitions:
+            need.names[f"{name}="], references = outline.definitions[name]
+            self._follow(path, references)
         if name in outline.headers and use != "route":  # a search notes the views of its own requests
             need.names[f"{name}()"] = outline.headers[name].digest
             self._follow(path, outline.headers[name].references)
@@ -156,6 +163,11 @@ class Changes:
     def first(self, own: Needs) -> str:
         """Return the name of something that has changed, or ""."""
         return self._common_change or self._first_of(own)
+
+    def first_of_code(self, own: Needs) -> str:
+        """Return the same for the code of a search alone."""
+        files = {path: need for path, need in own.files.items() if need.part == "names"}
+        return self._first_of(Needs(files, own.attributes))
 
     def _first_of(self, needs: Needs) -> str:
         paths = [path for path, need in needs.files.items() if not self._is_met(path, need)]

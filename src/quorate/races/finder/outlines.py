@@ -3,6 +3,8 @@
 Three kinds of statements only give a name its value: an import at the top, a constant, and a plain function. They
 matter only to the code that uses that name. Any other statement may act on the whole program, as a class of a model
 or a receiver of a signal does, and belongs to the *skeleton*. So does a name that the file binds twice.
+
+A route that only names its view belongs to neither. The recording of a request shows which view it has reached.
 """
 
 import ast
@@ -77,6 +79,8 @@ class Outline:
     # The digest of what each name outside of the skeleton is, and the headers of those that are functions.
     names: dict[str, str] = field(default_factory=dict)
     headers: dict[str, Header] = field(default_factory=dict)
+    # The classes and the assigned names of the skeleton: the digest of each, and what it uses.
+    definitions: dict[str, tuple[str, set[Reference]]] = field(default_factory=dict)
     # By their names: the digest of the headers of the private methods that their own classes use.
     helpers: dict[str, str] = field(default_factory=dict)
     functions: dict[str, Function] = field(default_factory=dict)
@@ -146,8 +150,23 @@ class _Splitter:
                     self._outline.names[name] = _digest(node)
                 case ast.FunctionDef() | ast.AsyncFunctionDef() if self._is_plain(node.name) and not _keeps_state(node):
                     self._add_function(node)
+                case ast.Assign([ast.Name("urlpatterns")], ast.List(routes)) | ast.AugAssign(
+                    ast.Name("urlpatterns"), ast.Add(), ast.List(routes)
+                ):
+                    for route in itertools.filterfalse(_only_names_view, routes):
+                        self._add_to_skeleton(ast.Expr(route), "")
                 case _:
-                    self._add_to_skeleton(node, "")
+                    self._add_definition(node)
+
+    def _add_definition(self, node: ast.stmt) -> None:
+        outline = self._outline
+        start, others = len(outline.skeleton), outline.skeleton_references
+        outline.skeleton_references = set()
+        self._add_to_skeleton(node, "")
+        match node:
+            case ast.ClassDef(name) | ast.Assign([ast.Name(name)]) | ast.AnnAssign(ast.Name(name)):
+                outline.definitions[name] = digest_of(repr(outline.skeleton[start:])), outline.skeleton_references
+        outline.skeleton_references = others | outline.skeleton_references
 
     def _is_plain(self, name: str) -> bool:
         return self._binding_counts[name] == 1 and not name.startswith("__")
@@ -170,11 +189,6 @@ class _Splitter:
     def _add_function(self, node: _Definition) -> None:
         outline = self._outline
         routes = [decorator for decorator in node.decorator_list if _is_route(decorator)]
-        for route in routes:
-            assert isinstance(route, ast.Call)
-            methods = [keyword for keyword in route.keywords if keyword.arg == "methods"]
-            outline.skeleton.append(node.name + _digest(route.func, route.args[0], *methods))
-            outline.skeleton_references.update(_references_in([route.func, *methods]))
         decorators = [_reference_to(_callee_of(own)) for own in node.decorator_list if own not in routes]
         parts = _header_of(node)
         outline.names[node.name] = "a function"
@@ -243,6 +257,16 @@ def _is_route(decorator: ast.expr) -> bool:
     match decorator:
         case ast.Call(ast.Attribute(_, method), [ast.Constant(str(path)), *_]):
             return method in _ROUTE_METHODS and path[:1] in ("", "/")
+    return False
+
+
+def _only_names_view(route: ast.expr) -> bool:
+    """Return whether a route of Django has a plain view or class, whose own code a search notes."""
+    match route:
+        case ast.Call(ast.Name("path" | "re_path"), [ast.Constant(), ast.Call(ast.Attribute(view, "as_view"), [], [])]):
+            return _reference_to(view) is not None and all(keyword.arg == "name" for keyword in route.keywords)
+        case ast.Call(ast.Name("path" | "re_path"), [ast.Constant(), view]):
+            return _reference_to(view) is not None and all(keyword.arg == "name" for keyword in route.keywords)
     return False
 
 

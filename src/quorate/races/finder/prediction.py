@@ -59,7 +59,11 @@ class Recording:
     has_cookies: bool = False
     # Whether it has sent a mail or called a mock.
     has_sent: bool = False
-    # The digests of the settings, and of the schemas that it has used.
+    # The import path of its view, or "".
+    view: str = ""
+    # The digests of the tables that it has used.
+    schemas: set[str] = field(default_factory=set)
+    # Those of the settings, and of the rest of the schema that it may depend on.
     surroundings: set[str] = field(default_factory=set)
 
     @property
@@ -107,6 +111,8 @@ class Target(msgspec.Struct):
     traits: list[str] = []
     # For each table that it writes; and under "" for all other subjects.
     operations: dict[str, Operation] = {}
+    # See `SeenRequest`; for a pair, of both actions.
+    statements: str = ""
 
     @property
     def settles(self) -> set[str]:
@@ -123,6 +129,7 @@ class Target(msgspec.Struct):
         self.operations = {table: self.operation_on(table).joined(other.operation_on(table)) for table in tables}
         self.writes = self.writes | other.writes
         self.earlier_name = other.name
+        self.statements = candidate_of(sorted([self.statements, other.statements]))
 
     def repeats(self, found: "Target") -> bool:
         """Return whether it only tries a further rival for the reads at which a borrowed one has shown a race."""
@@ -150,6 +157,14 @@ class SeenRequest(msgspec.Struct):
     numbers: dict[str, tuple[int, ...]] = {}
     # That of its double click, or "".
     witness: str = ""
+    # A digest of its steps and transactions, without lines and values.
+    statements: str = ""
+
+    def needs(self, kind: Kind) -> set[str]:
+        """Return what must be settled to cover it."""
+        if kind == "race" and self.witness:
+            return self.candidates[kind] | {self.witness}
+        return self.candidates[kind]
 
 
 class RowChange(msgspec.Struct):
@@ -185,8 +200,11 @@ class RecordedTest(msgspec.Struct):
     modules: list[str] = []
     # The absolute path of its file.
     file: str = ""
-    # Of its statements with their transactions and values, of the schema and of the settings. It has no line numbers.
+    # Of its routes, views, statements, transactions and tables. It has no line numbers, and no values: fixtures may
+    # draw those at random.
     digest: str = ""
+    # Of `Recording.surroundings`.
+    surroundings: str = ""
 
 
 def candidate_of(*parts: object) -> str:
@@ -256,8 +274,23 @@ class _Analysis:
         target = Target(kind, test, recording.position, recording.name, is_flushed=recording.is_flushed)
         target.writes = {f"{step.line} {[rows.table]}" for _, step, rows in self.writes}
         target.status = recording.status
+        target.statements = self.statements
         target.operations = self._operations
         return target
+
+    @functools.cached_property
+    def statements(self) -> str:
+        """See `SeenRequest`."""
+        return candidate_of([step.form for step in self.steps], _transaction_numbers(self.steps))
+
+    @property
+    def is_one_atomic_change(self) -> bool:
+        """Whether it only meets its double click in one update or delete, for which PostgreSQL makes that wait."""
+        if len(self.writes) != 1 or any(step.is_opaque for step in self.steps):
+            return False
+        _, change, _ = self.writes[0]
+        readers = [step for _, step, rows in self.reads if self.rival_of(rows)]
+        return change.is_read_committed and len(change.reads) == 1 and all(step is change for step in readers)
 
     @functools.cached_property
     def _operations(self) -> dict[str, Operation]:
@@ -296,6 +329,7 @@ def _is_incidental(step: Step) -> bool:
 def predict(test: str, recordings: Sequence[Recording]) -> RecordedTest:
     """Return the requests of a test with their candidates, and its targets."""
     recorded = RecordedTest(test, digest=candidate_of(*map(_summary_of, recordings)))
+    recorded.surroundings = candidate_of([sorted(recording.surroundings) for recording in recordings])
     analyses = [_Analysis(recording) for recording in recordings]
     analyses = [analysis for analysis in analyses if analysis.may_write]
     for index, analysis in enumerate(analyses):
@@ -314,6 +348,7 @@ def predict(test: str, recordings: Sequence[Recording]) -> RecordedTest:
         if recording.method not in JOBS:
             request = SeenRequest(recording.name, analysis.candidates, analysis.has_written, recording.obstacle)
             request.witness = analysis.witness
+            request.statements = analysis.statements
             if not analysis.tables:
                 request.numbers = {step.name: step.numbers for step in analysis.steps if step.numbers}
             recorded.requests.append(request)
@@ -323,9 +358,13 @@ def predict(test: str, recordings: Sequence[Recording]) -> RecordedTest:
 
 def _summary_of(recording: Recording) -> tuple[object, ...]:
     """Return what an action does in each run of the same code."""
+    steps = [(step.verb, step.text) for step in recording.steps], _transaction_numbers(recording.steps)
+    return recording.name, recording.view, recording.status, steps, sorted(recording.schemas)
+
+
+def _transaction_numbers(steps: Sequence[Step]) -> list[int]:
     numbers: dict[object, int] = {}
-    steps = [(step.verb, step.text, numbers.setdefault(step.transaction, len(numbers))) for step in recording.steps]
-    return recording.name, recording.status, steps, values_of(recording.steps), sorted(recording.surroundings)
+    return [numbers.setdefault(step.transaction, len(numbers)) for step in steps]
 
 
 def _depends_on_rows(analysis: _Analysis) -> bool:
@@ -432,6 +471,8 @@ def _own_candidates(analysis: _Analysis, following: Sequence[_Analysis]) -> set[
     name = analysis.recording.name
     if analysis.is_unseen:
         return {candidate_of("unseen", name)}
+    if analysis.is_one_atomic_change:
+        return set()
     found = {
         candidate_of("opaque", analysis.opaque_name(step), analysis.guards(index, index))
         for index, step in enumerate(analysis.steps)

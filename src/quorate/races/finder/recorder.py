@@ -18,7 +18,7 @@ from quorate.races.finder.clients import watch_clients, without_ids, wrap
 from quorate.races.finder.databases import why_not_copied, why_not_postgresql
 from quorate.races.finder.prediction import CACHE, RecordedTest, Recording, predict
 from quorate.races.finder.steps import ANY_TABLE, Rows, Shape, Step, comparable, shape_of
-from quorate.races.finder.surroundings import schema_digest, settings_digest
+from quorate.races.finder.surroundings import schema_digests, settings_digest
 from quorate.races.finder.tasks import watch_tasks
 from quorate.races.finder.views import DirectViews
 from quorate.races.native_clients import watch_native_clients
@@ -101,7 +101,7 @@ class Recorder(Listener):
         self._module_count = 0
         # By the name of a database. Each is read at its first use after a change of a schema.
         self._hidden_code: dict[object, _HiddenCode] = {}
-        self._schema_digests: dict[object, str] = {}
+        self._schema_digests: dict[object, dict[str, str]] = {}
         # For each connection: how many transactions the actions have ended, and how many blocks of `atomic` are open.
         self._ended_counts: Counter[object] = Counter()
         self._depths: Counter[object] = Counter()
@@ -177,6 +177,12 @@ class Recorder(Listener):
         """See `Listener`."""
         if self._current is not None:
             self._current.route = pattern
+
+    def on_view(self, view: object) -> None:
+        """See `Listener`."""
+        if self._current is not None:
+            owner = getattr(view, "view_class", None) or getattr(view, "cls", view)
+            self._current.view = f"{getattr(owner, '__module__', '')}.{getattr(owner, '__qualname__', '')}"
 
     def on_status(self, status: int) -> None:
         """See `Listener`."""
@@ -254,7 +260,7 @@ class Recorder(Listener):
             if step := self._statement(cursor.cursor, wrapper.alias, sql, parameters, is_many=is_many):
                 self._set_obstacle("" if hasattr(wrapper, "_join") else why_not_postgresql(wrapper.vendor))
                 if wrapper.vendor == "postgresql" and not hasattr(wrapper, "_join"):
-                    self._note_schema(wrapper.alias, wrapper.connection)
+                    self._note_schema(step, wrapper.alias, wrapper.connection)
                 if self._current is not None and hasattr(wrapper, "_join"):  # the embedded tables
                     self._current.can_be_undone = False
                 if self._depths[wrapper.alias]:
@@ -297,7 +303,7 @@ class Recorder(Listener):
             if step := self._statement(cursor, url, sql, parameters, is_many=is_many):
                 self._set_obstacle(obstacle := why_not_copied(connection.dialect, url.database, self._databases))
                 if not obstacle:
-                    self._note_schema(url, connection.connection.dbapi_connection)
+                    self._note_schema(step, url, connection.connection.dbapi_connection)
                 if not getattr(connection.connection.dbapi_connection, "autocommit", False):
                     step.transaction = (id(connection), self._ended_counts[url], self._session_end_count)
 
@@ -325,12 +331,15 @@ class Recorder(Listener):
         listen("after_commit", end)
         listen("after_rollback", end)
 
-    def _note_schema(self, database: object, connection: Any) -> None:
+    def _note_schema(self, step: Step, database: object, connection: Any) -> None:
         if database not in self._schema_digests:
             with contextlib.closing(connection.cursor()) as cursor:
-                self._schema_digests[database] = schema_digest(cursor)
+                self._schema_digests[database] = schema_digests(cursor)
         if self._current is not None:
-            self._current.surroundings.add(self._schema_digests[database])
+            digests = self._schema_digests[database]
+            hides_tables = step.is_opaque or ANY_TABLE in step.tables
+            self._current.schemas.update(digests[table] for table in step.tables & digests.keys())
+            self._current.surroundings.update(digests.values() if hides_tables else [digests[""]])
 
     def _set_obstacle(self, obstacle: str) -> None:
         if self._current is not None and obstacle:
@@ -355,6 +364,7 @@ class Recorder(Listener):
             if database not in self._hidden_code:
                 self._hidden_code[database] = _HiddenCode.of(cursor.connection)
             self._hidden_code[database].add_to(step, shape)
+            step.is_read_committed = step.verb in ("update", "delete") and _is_read_committed(cursor.connection)
         else:
             # SQLAlchemy's adapters of asynchronous drivers have fetched the whole result.
             if isinstance(fetched := getattr(cursor, "_rows", None), list | deque):
@@ -446,6 +456,12 @@ def _is_of_psycopg(cursor: Any) -> bool:
     """Return whether a cursor is a plain one of psycopg 2 or 3, which has its whole result."""
     packages = {kind.__module__.partition(".")[0] for kind in type(cursor).__mro__}
     return not packages.isdisjoint(("psycopg", "psycopg2")) and not getattr(cursor, "name", None)
+
+
+def _is_read_committed(connection: Any) -> bool:
+    with connection.cursor() as cursor:
+        cursor.execute("SELECT WHERE current_setting('transaction_isolation') = 'read committed'")
+        return bool(cursor.rowcount)
 
 
 def _look_at_result(step: Step, cursor: Any) -> None:

@@ -3,7 +3,7 @@
 import os
 import re
 import zlib
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from quorate.races.columns import side_by_side
-from quorate.races.finder.coverage import Coverage, reason_of
+from quorate.races.finder.coverage import BEYOND_BUDGET, Coverage, Gap, reason_of
 from quorate.races.finder.findings import Finding, Sighting, sightings_of
 from quorate.races.finder.options import Options
 from quorate.races.finder.plans import Ending, SearchResult
@@ -48,6 +48,10 @@ class Report:
     closing_lines: list[str] = field(default_factory=list)
     # What has changed since an earlier run → how many of its results that has outdated.
     changes: Counter[str] = field(default_factory=Counter)
+    # How many of those verdicts wait for a later run.
+    waiting_count: int = 0
+    # See `Demands`.
+    unmet: list[Gap] = field(default_factory=list)
     # Why the search fails the session apart from its findings, or "".
     problem: str = ""
     has_error: bool = False
@@ -97,13 +101,25 @@ class Report:
         lines: list[str] = []
         told: set[str] = set()
         for kind, coverage in self.coverage.items():
-            gaps = {reason: requests for reason, requests in coverage.gaps.items() if reason not in told}
-            told.update(coverage.gaps)
+            gaps = [gap for gap in coverage.gaps if gap.reason not in told]
+            told.update(gap.reason for gap in gaps)
             lines += self._reasons(gaps, "request", f"not searched for {TITLES[kind]}")
             lines += self._reasons(coverage.untried_pairs, "pair", "not tried")
         return lines
 
-    def _reasons(self, examples: Mapping[str, list[str]], noun: str, fate: str) -> Iterator[str]:
+    def unmet_lines(self) -> list[str]:
+        """Return which new or changed code has no verdict, and what to do about that."""
+        causes = {gap.title: gap.reason.partition("\n")[0] for gap in self.unmet}
+        lines = [f"no verdict for {title}: {reason}" for title, reason in sorted(causes.items())]
+        if len(lines) > _REASON_COUNT_MAX and not self.options.is_verbose:
+            lines[_REASON_COUNT_MAX:] = [f"and for {len(lines) - _REASON_COUNT_MAX} more; see -v"]
+        remedy = "Run again to continue" if BEYOND_BUDGET in causes.values() else "Remove these causes"
+        return [*lines, f"{remedy}, or accept what is left with --races-accept."]
+
+    def _reasons(self, gaps: Sequence[Gap], noun: str, fate: str) -> Iterator[str]:
+        examples = defaultdict(list)
+        for gap in gaps:
+            examples[gap.reason].append(f"{gap.title} in {gap.test}")
         reasons = sorted(examples, key=lambda reason: -len(examples[reason]))
         count_max = len(reasons) if self.options.is_verbose else _REASON_COUNT_MAX
         for reason in reasons[:count_max]:
@@ -125,7 +141,7 @@ class Report:
                 details.append(f"{coverage.needless_count} without need of a search")
             if coverage.borrowed_count:
                 details.append(f"{counted(coverage.borrowed_count, 'pair')} from different tests")
-            if untried_count := sum(map(len, coverage.untried_pairs.values())):
+            if untried_count := len(coverage.untried_pairs):
                 details.append(f"{counted(untried_count, 'predicted pair')} not tried")
             if accepted_count := len(_of_kind(self.accepted, kind)):
                 details.append(counted(accepted_count, "accepted finding"))
@@ -139,6 +155,10 @@ class Report:
             lines.append(f"memory: {remembered_count} of {searches} remembered")
             causes = self.changes.most_common(None if self.options.is_verbose else _CHANGE_COUNT_MAX)
             lines += [f"  {count} outdated by a change of {cause}" for cause, count in causes if count]
+            if self.waiting_count:
+                lines.append(
+                    f"  {self.waiting_count} of them can wait for a later run, because their own code is the same"
+                )
         return lines
 
 

@@ -1,6 +1,7 @@
 """Gathers the recorded tests of a suite, has them searched after the last one, and makes the report."""
 
 import sys
+from collections import defaultdict
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
@@ -17,6 +18,7 @@ from quorate.races.finder.coverage import (
     untried_pairs,
 )
 from quorate.races.finder.databases import close_idle_connections
+from quorate.races.finder.demands import Demands
 from quorate.races.finder.findings import Finding, Sighting, merged, sightings_of
 from quorate.races.finder.memory import Memory
 from quorate.races.finder.options import Options
@@ -76,6 +78,8 @@ class Session:
         self._results: list[SearchResult] = []
         # The last of the equal failures at which the search has stopped.
         self._obstacle: SearchResult | None = None
+        # The lines of older formats that have accepted something → the lines that say exactly what.
+        self._replacements: defaultdict[str, set[str]] = defaultdict(set)
 
     def search(self, say: Callable[[str], object]) -> Report:
         """Search, accept and write files as the options say. `say` gets the lines of progress."""
@@ -92,10 +96,12 @@ class Session:
             blocked += test.blocked
             if test.test in self.failed_tests:
                 blocked += [(target, TEST_FAILED) for target in test.targets if target.is_pair]
+        self._results += self._memory.recall(self.tests, targets)
+        demands = Demands(tests, targets, self._memory, self._accepted)
         errors = []
         rest = BEYOND_BUDGET
         try:
-            self._run(tests, targets, say)
+            self._run(tests, targets, demands, say)
             if self._obstacle is not None:
                 rest = _STOPPED
         except RerunFailed as failure:
@@ -109,6 +115,8 @@ class Session:
         coverage["race"].untried_pairs = untried_pairs(targets, blocked, self._results, rest)
         report = Report(self._options, self._replay, self._results, coverage, closing_lines=[*errors])
         report.changes = self._memory.changes
+        report.unmet = demands.unmet(coverage.values())
+        report.waiting_count = self._memory.waiting_count(self._results)
         if failure_to_save:
             report.closing_lines.append(failure_to_save)
         self._add_findings(report, targets)
@@ -138,7 +146,8 @@ class Session:
         requests = [request for test in self.tests.values() for request in test.requests]
         needs_search = any(candidates for request in requests for candidates in request.candidates.values())
         has_verdict = any(result.ending.is_verdict for result in self._results)
-        if not races.is_meaningful or (needs_search and not has_verdict):
+        has_no_result = not races.is_meaningful or (needs_search and not has_verdict)
+        if has_no_result and not self._memory.waiting:
             return "nothing was searched; see the reasons above"
         for kind, coverage in report.coverage.items():
             if percent_min and 100 * coverage.covered_count < percent_min * coverage.request_count:
@@ -146,14 +155,15 @@ class Session:
                 return f"only {share} for {TITLES[kind]}, but --races-coverage is {percent_min:g}"
         return ""
 
-    def _run(self, tests: list[RecordedTest], targets: list[Target], say: Callable[[str], object]) -> None:
+    def _run(
+        self, tests: list[RecordedTest], targets: list[Target], demands: Demands, say: Callable[[str], object]
+    ) -> None:
         options = self._options
-        agenda = Agenda(tests, targets)
+        agenda = Agenda(tests, targets, demands.urgent)
         modules = list(dict.fromkeys(name for test in tests for name in test.modules))
         test_ids = sorted({target.test for target in targets})
-        for result in self._memory.recall(self.tests, targets):
+        for result in self._results:
             _learn(agenda, result)
-            self._results.append(result)
         files = {test.test: test.file for test in tests}
         plan = SearchPlan(agenda, test_ids, modules, options.switch_count_max, options.redis, options.databases)
         plan = plan._replace(files=files, uncut=self._memory.cut_numbers, has_trial=not self._results)
@@ -171,9 +181,11 @@ class Session:
             progress.add(result)
             if result.ending.is_verdict or (failures and failures[-1].reason != result.reason):
                 failures.clear()
-            if result.ending is Ending.UNKNOWN and not result.target.is_pair:
+            if result.ending is Ending.UNKNOWN and not result.target.is_pair and not demands.is_accepted(result.target):
                 failures.append(result)
-            if len({failure.target.name for failure in failures}) >= _EQUAL_FAILURE_COUNT_MAX:
+            # To accept what is left, a suite that can be searched at all is searched to its end.
+            goes_on = options.accepts and any(known.ending.is_verdict for known in self._results)
+            if len({failure.target.name for failure in failures}) >= _EQUAL_FAILURE_COUNT_MAX and not goes_on:
                 self._obstacle = failures[-1]
                 raise Stop
 
@@ -199,6 +211,9 @@ class Session:
                 report.new.append(_shown(Finding(new)))
             else:
                 report.accepted.append(_shown(finding))
+            for sighting in finding.sightings:
+                for line in sighting.accepting_lines(self._accepted) & self._accepted.old_lines:
+                    self._replacements[line].add(sighting.line)
         groups = {sighting.group for sighting in serious if sighting.failure.cause}
         harmless = [sighting for sighting in sightings if not self._is_serious(sighting)]
         apart = [sighting for sighting in harmless if not _is_answer(sighting) or sighting.group not in groups]
@@ -210,14 +225,28 @@ class Session:
             return True
         return not _is_answer(sighting) and sighting.is_accepted(self._accepted)
 
+    def _accept(self, report: Report) -> None:
+        path = self._options.accepted_file
+        lines = {sighting.line for shown in report.new for sighting in shown.finding.sightings}
+        unsearched = set() if report.problem else {gap.line for gap in report.unmet} - self._accepted.lines
+        if lines or unsearched or self._replacements:
+            add_accepted(path, lines | unsearched, self._replacements)
+        if lines:
+            report.closing_lines.append(f"The new findings are now accepted in {path}.")
+        if unsearched:
+            report.closing_lines.append(
+                f"{path} now has {counted(len(unsearched), 'more line')} for what was not searched."
+            )
+
     def _conclude(self, report: Report) -> None:
         options = self._options
-        if report.new and options.accepts:
-            lines = {sighting.line for shown in report.new for sighting in shown.finding.sightings}
-            add_accepted(options.accepted_file, lines)
-            report.closing_lines.append(f"The new findings are now accepted in {options.accepted_file}.")
+        if options.accepts:
+            self._accept(report)
         elif report.new:
             report.closing_lines.append("FAILED: fix the new findings, or accept them with --races-accept.")
+        if report.unmet and not options.accepts and not report.problem:
+            report.closing_lines += report.unmet_lines()
+            report.problem = "code that is new or has changed has no verdict"
         if report.problem:
             report.closing_lines.append(f"FAILED: {report.problem}.")
         if options.html_file is not None:

@@ -114,12 +114,17 @@ class Sources:
                     waiting.append((file, f".{names[0]}", names[1:]))
 
     def name_digest(self, path: str, name: str) -> str:
-        """Return what a name is outside of the skeleton, or "". "name()" gives the header of a function."""
+        """Return what a name is outside of the skeleton, or "". "name()" gives the header of a function.
+
+        "name=" gives a class or an assignment of the skeleton.
+        """
         outline = self.outline(path)
         if name == ALL:
             return digest_of(repr(sorted(outline.names.items())))
         if name.endswith("()"):
             return header.digest if (header := outline.headers.get(name[:-2])) else ""
+        if name.endswith("="):
+            return outline.definitions[name[:-1]][0] if name[:-1] in outline.definitions else ""
         return outline.names.get(name, "")
 
     def registered(self, path: str) -> list[str]:

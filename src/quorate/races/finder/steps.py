@@ -55,6 +55,8 @@ class Step:
     is_opaque: bool = False
     # Whether it starts code that the test may never run: a task, or such a callback.
     is_deferred: bool = False
+    # For an update or a delete: whether it is known to wait for another writer of its row, and then to go on.
+    is_read_committed: bool = False
     # Equal for the steps of one transaction.
     transaction: object = field(default_factory=object)
     # For a query: its number of rows, and the integers in its first row that are not ids.
@@ -77,9 +79,19 @@ class Step:
     @functools.cached_property
     def name(self) -> str:
         """What stays the same when the same code runs for other rows."""
+        return f"{self.line} {self.form} {self.saved_by}"
+
+    @property
+    def tables(self) -> set[str]:
+        """Those that it reads or writes."""
+        return {rows.table for rows in [*self.reads, self.write] if rows}
+
+    @property
+    def form(self) -> str:
+        """What stays the same when that code also moves."""
         reads = [f"{rows.table}{sorted(rows.equal)}" for rows in self.reads]
         write = self.write and f"{self.write.table}{sorted(self.write.columns or ())}"
-        return f"{self.line} {self.verb} {reads} {write} {self.saved_by}"
+        return f"{self.verb} {reads} {write}"
 
 
 class _Pattern(NamedTuple):

@@ -5,6 +5,7 @@ import re
 import sys
 import tempfile
 import zlib
+from collections import defaultdict
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
@@ -24,26 +25,32 @@ _DEPTH_MAX: Final = 8
 _OWN: Final = "relnamespace NOT IN (SELECT oid FROM pg_namespace WHERE nspname ~ '^pg_|^information_schema')"
 _SCHEMA: Final = f"""
 WITH own AS (SELECT oid, relname, relkind, relrowsecurity FROM pg_class WHERE oid >= 16384 AND {_OWN})
-SELECT concat_ws(' ', relname, attname, format_type(atttypid, atttypmod), attnotnull, attidentity, relrowsecurity,
+SELECT relname::text,
+    concat_ws(' ', attname, format_type(atttypid, atttypmod), attnotnull, attidentity, relrowsecurity,
         (SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE (adrelid, adnum) = (attrelid, attnum)))
     FROM own JOIN pg_attribute ON attrelid = own.oid WHERE attnum > 0 AND NOT attisdropped AND relkind != 'i'
-UNION ALL SELECT relname || pg_get_constraintdef(c.oid) FROM own JOIN pg_constraint c ON conrelid = own.oid
-UNION ALL SELECT pg_get_indexdef(indexrelid) FROM own JOIN pg_index ON indrelid = own.oid
-UNION ALL SELECT pg_get_triggerdef(t.oid) || tgenabled::text FROM own JOIN pg_trigger t ON tgrelid = own.oid
+UNION ALL SELECT relname, pg_get_constraintdef(c.oid) FROM own JOIN pg_constraint c ON conrelid = own.oid
+UNION ALL SELECT relname, pg_get_indexdef(indexrelid) FROM own JOIN pg_index ON indrelid = own.oid
+UNION ALL SELECT relname, pg_get_triggerdef(t.oid) || tgenabled::text FROM own JOIN pg_trigger t ON tgrelid = own.oid
     WHERE NOT tgisinternal
-UNION ALL SELECT pg_get_ruledef(r.oid) FROM own JOIN pg_rewrite r ON ev_class = own.oid
-UNION ALL SELECT concat(relname, pg_get_expr(polqual, polrelid), pg_get_expr(polwithcheck, polrelid))
+UNION ALL SELECT relname, pg_get_ruledef(r.oid) FROM own JOIN pg_rewrite r ON ev_class = own.oid
+UNION ALL SELECT relname, concat(pg_get_expr(polqual, polrelid), pg_get_expr(polwithcheck, polrelid))
     FROM own JOIN pg_policy ON polrelid = own.oid
-UNION ALL SELECT concat(proname, provolatile, proconfig, prosrc) FROM pg_proc WHERE oid >= 16384
-UNION ALL SELECT current_setting(name) FROM unnest(ARRAY['server_version', 'default_transaction_isolation',
+UNION ALL SELECT '', concat(proname, provolatile, proconfig, prosrc) FROM pg_proc WHERE oid >= 16384
+UNION ALL SELECT '', current_setting(name) FROM unnest(ARRAY['server_version', 'default_transaction_isolation',
     'lock_timeout', 'statement_timeout']) name"""
 
 
-def schema_digest(cursor: Any) -> str:
-    """Ask PostgreSQL for its tables, constraints, indexes, triggers, views, functions, version and isolation level."""
+def schema_digests(cursor: Any) -> dict[str, str]:
+    """Return a digest for each table or view of PostgreSQL, with its constraints, indexes and triggers.
+
+    The empty name has that of the functions, the version and the isolation level.
+    """
     cursor.execute(_SCHEMA)
-    rows = [tuple(row.values()) if isinstance(row, dict) else row for row in cursor.fetchall()]
-    return digest_of("\n".join(sorted(str(row[0]) for row in rows)))
+    parts = defaultdict(list)
+    for table, text in [tuple(row.values()) if isinstance(row, dict) else row for row in cursor.fetchall()]:
+        parts[table.lower()].append(str(text))
+    return {table: digest_of("\n".join(sorted(texts))) for table, texts in parts.items()}
 
 
 def settings_digest() -> str:

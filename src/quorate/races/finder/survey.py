@@ -4,12 +4,13 @@ import dataclasses
 import functools
 import itertools
 import os
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, NamedTuple
 
 from quorate.races.card import Card
-from quorate.races.comparison import Mismatch
+from quorate.races.comparison import Difference, Mismatch
 from quorate.races.cures import RacingPair, crash_cure, find_race, title_of
 from quorate.races.finder.harmless import (
     is_harmless,
@@ -49,6 +50,8 @@ class Failure(NamedTuple):
     is_conflict: bool = False
     # The line of the application at which to show it, such as "shop/views.py:12"; or "".
     place: str = ""
+    # How the subject is wrong in any run of the search: see `Difference`. For an error, the class of its exception.
+    symptoms: frozenset[str] = frozenset()
 
 
 @dataclass
@@ -113,6 +116,7 @@ class _Survey(_Proof):
         self._serial_runs: list[Trace] = []
         # The subjects whose failure has a statement that waits for a lock.
         self._with_waits: set[str] = set()
+        self._symptoms: defaultdict[str, set[str]] = defaultdict(set)
         super().__init__(self._whole, *args)
 
     def _warm_up(self) -> Trace:
@@ -163,9 +167,12 @@ class _Survey(_Proof):
     def _is_mirrored(self, beginning: Order) -> bool:
         return self._extent.are_equal and beginning[:1] == ("2",)
 
-    def _is_known(self, trace: Trace, differences: Mapping[str, str]) -> bool:
-        subjects = {_subject(name, trace) for name in _without_effects_of_exhausted_mocks(trace, differences)}
-        return subjects <= {*self._whole.failures, *self._scenario.ignore}
+    def _is_known(self, trace: Trace, differences: Mapping[str, Difference]) -> bool:
+        found = _symptoms_of(trace, _without_effects_of_exhausted_mocks(trace, differences))
+        return all(
+            subject in self._scenario.ignore or (subject in self._whole.failures and own <= self._symptoms[subject])
+            for subject, own in found.items()
+        )
 
     def _judge(self, trace: Trace, wrong: Mismatch | None, schedule: str) -> bool:
         # An `assert` of a view is an error like any other here, and not the invariant of a test.
@@ -173,6 +180,11 @@ class _Survey(_Proof):
         if wrong is not None and wrong.differences:
             differences = _without_effects_of_exhausted_mocks(trace, wrong.differences)
             self._add_failures(trace, wrong._replace(differences=differences), schedule)
+            failures = self._whole.failures
+            for subject, symptoms in _symptoms_of(trace, differences).items():
+                self._symptoms[subject] |= symptoms
+                if subject in failures:
+                    failures[subject] = failures[subject]._replace(symptoms=frozenset(self._symptoms[subject]))
         return super()._judge(trace, Mismatch({}, trace.outcome), schedule)
 
     def _add_failures(self, trace: Trace, wrong: Mismatch, schedule: str) -> None:
@@ -274,10 +286,24 @@ class _Survey(_Proof):
         return bool(tables) and all(map(self._comparison.is_ignored, tables))
 
 
-def _without_effects_of_exhausted_mocks(trace: Trace, differences: Mapping[str, str]) -> dict[str, str]:
+def _without_effects_of_exhausted_mocks(trace: Trace, differences: Mapping[str, Difference]) -> dict[str, Difference]:
     """A test gives a mock answers for one request. A call too many is a finding, but the error that it gets is not."""
     exhausted = {point.exhausted_mock for point in trace.points}
     return {name: text for name, text in differences.items() if name in exhausted} or dict(differences)
+
+
+def _symptoms_of(trace: Trace, differences: Mapping[str, Difference]) -> dict[str, set[str]]:
+    """Return `Failure.symptoms` for each subject of one run."""
+    found = defaultdict(set)
+    for name, difference in differences.items():
+        subject = _subject(name, trace)
+        if subject == _ERROR:
+            found[subject].add(trace.errors.get(name.partition(" ")[2], "status 500").partition(":")[0])
+        elif subject == RESPONSE:
+            found[subject].add("answer")
+        else:
+            found[subject] |= difference.symptoms or {"value"}
+    return found
 
 
 def _undone_status(trace: Trace, request: str) -> int:
