@@ -18,10 +18,11 @@ from quorate.races.finder.messages import (
     message_of_httpx,
 )
 from quorate.races.finder.plans import Ending, SearchResult
-from quorate.races.finder.prediction import Recording, Target, predict
+from quorate.races.finder.prediction import predict
 from quorate.races.finder.secrets import is_about_secret
 from quorate.races.finder.steps import shape_of
 from quorate.races.finder.survey import Failure, SurveyCard
+from quorate.races.finder.targets import Recording, Target
 from quorate.races.finder.witnesses import Operation
 from quorate.races.points import Point
 from quorate.races.row_sets import RowFilter

@@ -10,6 +10,7 @@ In the processes of the suite:
 
 recorder    notes the statements of each action; steps says which rows each one reads and writes, and cached_rows
             adds those that the session of a test hides
+targets     the data that describes recordings and targets; analysis reads one recording
 prediction  finds the candidates of a test, and the targets whose search would settle them; witnesses tells those apart
 borrowing   adds the targets that pair actions of different tests
 session     has the targets searched after the last test, through plans; agenda chooses them

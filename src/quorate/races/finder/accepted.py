@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from quorate.kernel.errors import UsageError
-from quorate.races.finder.prediction import KINDS
+from quorate.races.finder.targets import KINDS
 from quorate.races.finder.witnesses import Operation
 
 _HEADERS: Final = tuple(f"# Findings that pytest --find-races accepts, format {number}" for number in (1, 2, 3))

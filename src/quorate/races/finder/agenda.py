@@ -7,7 +7,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Sequence
 from typing import Final, TypeAlias
 
-from quorate.races.finder.prediction import KINDS, RecordedTest, Target, candidate_of
+from quorate.races.finder.targets import KINDS, RecordedTest, Target, candidate_of
 
 # A target may fail for a reason of its own, such as an upload. So a candidate gets this many, if it has them.
 _ATTEMPT_COUNT_MAX: Final = 3

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from quorate.races.finder.messages import Message
-from quorate.races.finder.prediction import Borrowed, RecordedTest, RowChange, Target, candidate_of
+from quorate.races.finder.targets import Borrowed, RecordedTest, RowChange, Target, candidate_of
 
 _RIVAL_COUNT_MAX: Final = 3
 _ADVICE: Final = "send both in one test"

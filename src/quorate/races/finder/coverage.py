@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 
 from quorate.races.finder.accepted import unsearched_line
 from quorate.races.finder.plans import Ending, SearchResult
-from quorate.races.finder.prediction import Kind, RecordedTest, SeenRequest, Target
+from quorate.races.finder.targets import Kind, RecordedTest, SeenRequest, Target
 
 BEYOND_BUDGET: Final = "the budget has ended before their search; run again to continue, or raise --races-budget"
 TOO_MANY_VALUES: Final = "the same code was searched with other values; raise --races-values to try these too"

@@ -19,7 +19,7 @@ from quorate.kernel.errors import UsageError
 from quorate.races.finder.alchemy_fixtures import AlchemyFixtures, call_async
 from quorate.races.finder.clients import wrap
 from quorate.races.finder.drivers import watch_drivers
-from quorate.races.finder.prediction import SESSIONS
+from quorate.races.finder.targets import SESSIONS
 from quorate.races.finder.throwaway import ENGINE_PREFIX, is_throwaway, wrap_create_engine
 from quorate.races.fixtures import instances
 from quorate.races.forks import NoVerdict

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Sequence
 from quorate.races.finder.accepted import Accepted, unsearched_line
 from quorate.races.finder.coverage import BEYOND_BUDGET, TEST_FAILED, TOO_MANY_VALUES, Coverage, Gap
 from quorate.races.finder.memory import Memory
-from quorate.races.finder.prediction import KINDS, RecordedTest, Target
+from quorate.races.finder.targets import KINDS, RecordedTest, Target
 
 
 class Demands:

@@ -7,8 +7,8 @@ from typing import Final, NamedTuple
 
 from quorate.races.finder.accepted import Accepted, line_of
 from quorate.races.finder.plans import SearchResult
-from quorate.races.finder.prediction import CACHE, SESSIONS, Target
 from quorate.races.finder.survey import RESPONSE, Failure
+from quorate.races.finder.targets import CACHE, SESSIONS, Target
 
 # These modules load the session or the user of a request, so unrelated routes share their lines.
 _LOGIN_MODULES: Final = (

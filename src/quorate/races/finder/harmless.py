@@ -10,7 +10,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
-from quorate.races.finder.prediction import SESSIONS
+from quorate.races.finder.targets import SESSIONS
 from quorate.races.interleaving import Event
 from quorate.races.outcomes import Outcome, Record
 from quorate.races.points import Point

@@ -25,9 +25,9 @@ from quorate.races.card import Refutation
 from quorate.races.finder.needs import Changes, Needs
 from quorate.races.finder.outlines import digest_of
 from quorate.races.finder.plans import Ending, SearchResult
-from quorate.races.finder.prediction import RecordedTest, Target
 from quorate.races.finder.sources import Sources
 from quorate.races.finder.survey import Failure, SurveyCard
+from quorate.races.finder.targets import RecordedTest, Target
 
 _FORMAT: Final = 2
 _FILE: Final = "verdicts.json"

@@ -22,8 +22,8 @@ from typing import BinaryIO, Final, NamedTuple
 from quorate.races.finder.agenda import Agenda
 from quorate.races.finder.databases import PROCESS_VARIABLE, SeparateDatabases
 from quorate.races.finder.needs import Usage
-from quorate.races.finder.prediction import Target
 from quorate.races.finder.survey import SurveyCard
+from quorate.races.finder.targets import Target
 from quorate.races.finder.usage import USAGE_FILE
 
 _PLAN_FILE: Final = "plan"

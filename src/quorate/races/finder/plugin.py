@@ -13,10 +13,10 @@ from quorate.races.finder import launcher
 from quorate.races.finder.actions import Listener
 from quorate.races.finder.options import Options
 from quorate.races.finder.plans import Command
-from quorate.races.finder.prediction import RecordedTest
 from quorate.races.finder.recorder import Recorder
 from quorate.races.finder.report import Report, pytest_replay
 from quorate.races.finder.session import Session
+from quorate.races.finder.targets import RecordedTest
 
 # The attribute of a test's report that has its `RecordedTest`. xdist sends it to the controller.
 _RECORDED: Final = "quorate_recorded"

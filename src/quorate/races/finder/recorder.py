@@ -16,9 +16,10 @@ from quorate.races.finder.actions import TASK, Action, Listener, Position
 from quorate.races.finder.cached_rows import reads_in
 from quorate.races.finder.clients import watch_clients, without_ids, wrap
 from quorate.races.finder.databases import why_not_copied, why_not_postgresql
-from quorate.races.finder.prediction import CACHE, RecordedTest, Recording, predict
+from quorate.races.finder.prediction import predict
 from quorate.races.finder.steps import ANY_TABLE, Rows, Shape, Step, comparable, shape_of
 from quorate.races.finder.surroundings import schema_digests, settings_digest
+from quorate.races.finder.targets import CACHE, RecordedTest, Recording
 from quorate.races.finder.tasks import watch_tasks
 from quorate.races.finder.views import DirectViews
 from quorate.races.native_clients import watch_native_clients

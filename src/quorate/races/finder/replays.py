@@ -14,7 +14,7 @@ from quorate.races.finder.findings import Finding, sightings_of
 from quorate.races.finder.messages import Message
 from quorate.races.finder.plans import SearchPlan, SearchResult, run_plan
 from quorate.races.finder.plugin import rerun_command
-from quorate.races.finder.prediction import Borrowed, Target
+from quorate.races.finder.targets import Borrowed, Target
 
 
 class Replays:

@@ -15,7 +15,7 @@ from quorate.races.finder.coverage import BEYOND_BUDGET, Coverage, Gap, reason_o
 from quorate.races.finder.findings import Finding, Sighting, sightings_of
 from quorate.races.finder.options import Options
 from quorate.races.finder.plans import Ending, SearchResult
-from quorate.races.finder.prediction import KINDS, Kind
+from quorate.races.finder.targets import KINDS, Kind
 
 TITLES: Final = {"race": "races", "crash": "crashes"}
 _HARMLESS: Final = "differences that are probably harmless"

@@ -23,8 +23,8 @@ from quorate.races.finder.clients import run_async, watch_clients
 from quorate.races.finder.messages import Message
 from quorate.races.finder.needs import Usage
 from quorate.races.finder.plans import Ending, SearchResult, SharedAgenda, read_plan, separate_databases
-from quorate.races.finder.prediction import SESSIONS, Target
 from quorate.races.finder.survey import Extent, SurveyCard, real_time_s, survey
+from quorate.races.finder.targets import SESSIONS, Target
 from quorate.races.finder.tasks import job_of, watch_tasks
 from quorate.races.finder.usage import usage_log
 from quorate.races.finder.views import DirectViews

@@ -23,11 +23,11 @@ from quorate.races.finder.findings import Finding, Sighting, merged, sightings_o
 from quorate.races.finder.memory import Memory
 from quorate.races.finder.options import Options
 from quorate.races.finder.plans import Command, Ending, RerunFailed, SearchPlan, SearchResult, Stop, run_plan
-from quorate.races.finder.prediction import KINDS, SESSIONS, RecordedTest, Target
 from quorate.races.finder.report import TITLES, Report, Shown, counted
 from quorate.races.finder.report_files import write_html, write_junit
 from quorate.races.finder.surroundings import surroundings
 from quorate.races.finder.survey import RESPONSE, real_time_s
+from quorate.races.finder.targets import KINDS, SESSIONS, RecordedTest, Target
 
 _PROGRESS_S: Final = 10
 # A CI may kill the run at its own time limit, so the memory is also saved this often.

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorate.races.cures import RacingPair
-from quorate.races.finder.prediction import SESSIONS
+from quorate.races.finder.targets import SESSIONS
 from quorate.races.interleaving import Trace
 from quorate.races.outcomes import CLIENT_ERROR_MIN, Outcome, Record, result_of, status_of
 from quorate.races.points import Point

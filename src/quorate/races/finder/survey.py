@@ -20,9 +20,9 @@ from quorate.races.finder.harmless import (
     repeats_oauth_code,
     signs_in,
 )
-from quorate.races.finder.prediction import SESSIONS
 from quorate.races.finder.secrets import UNAUTHENTICATED, is_about_secret
 from quorate.races.finder.single_use import are_two_deletes, issues_credential, succeeds_twice
+from quorate.races.finder.targets import SESSIONS
 from quorate.races.forks import NoVerdict
 from quorate.races.interleaving import Plan, Trace
 from quorate.races.orders import Order, Sleepers

@@ -1,0 +1,192 @@
+"""The recordings of a test, and the targets that `prediction` makes of them. Processes exchange these as data."""
+
+import hashlib
+from dataclasses import dataclass, field
+from typing import Final, Literal, TypeAlias
+
+import msgspec
+
+from quorate.races.finder.actions import Position
+from quorate.races.finder.messages import Message
+from quorate.races.finder.steps import Step
+from quorate.races.finder.witnesses import Operation
+
+Kind: TypeAlias = Literal["race", "crash"]
+KINDS: Final[tuple[Kind, ...]] = ("race", "crash")
+
+CACHE: Final = "the cache"
+SESSIONS: Final = "django_session"
+
+
+@dataclass
+class Recording:
+    """What one action has done."""
+
+    position: Position
+    method: str
+    route: str
+    steps: list[Step] = field(default_factory=list)
+    # Whether Django empties the database after its test, and so deletes the rows of the migrations.
+    is_flushed: bool = False
+    # Whether the search can undo its writes, which needs PostgreSQL.
+    can_be_undone: bool = True
+    # Why it cannot be searched, or "".
+    obstacle: str = ""
+    # That of its response, or 0 if it is not known.
+    status: int = 0
+    # See `Action`.
+    message: Message | None = None
+    has_cookies: bool = False
+    # Whether it has sent a mail or called a mock.
+    has_sent: bool = False
+    # The import path of its view, or "".
+    view: str = ""
+    # The digests of the tables that it has used.
+    schemas: set[str] = field(default_factory=set)
+    # Those of the settings, and of the rest of the schema that it may depend on.
+    surroundings: set[str] = field(default_factory=set)
+
+    @property
+    def name(self) -> str:
+        """Such as "POST /coupons/<int:pk>"."""
+        return f"{self.method} {self.route}"
+
+
+class Borrowed(msgspec.Struct):
+    """A request or a job of another test."""
+
+    # It has gaps for values of the request of the target; see `Message.aimed_at`.
+    message: Message
+    # It must write to this table, as it has in its own test; "" if any outcome will do.
+    table: str = ""
+    # Where it comes from.
+    test: str = ""
+    position: Position | None = None
+
+
+class Target(msgspec.Struct):
+    """An action to race against itself, against an earlier one or against a borrowed one; or to crash."""
+
+    kind: Kind
+    test: str
+    position: Position
+    name: str = ""
+    candidates: set[str] = set()
+    earlier: Position | None = None
+    borrowed: Borrowed | None = None
+    # The name of the earlier or borrowed action.
+    earlier_name: str = ""
+    # The tables that get back the content which they had before the earlier action.
+    rewound: list[str] = []
+    is_flushed: bool = False
+    # See `Recording`.
+    status: int = 0
+    # The line and table of each write, in the spelling of `Failure.cause`.
+    writes: set[str] = set()
+    # For each query of a candidate: its `Step.numbers`.
+    numbers: dict[str, tuple[int, ...]] = {}
+    # Equal for the races that have the same candidates, and that read and write alike; "" for a crash.
+    witness: str = ""
+    # The values that make up its witness, each as "place=value".
+    traits: list[str] = []
+    # For each table that it writes; and under "" for all other subjects.
+    operations: dict[str, Operation] = {}
+    # See `SeenRequest`; for a pair, of both actions.
+    statements: str = ""
+
+    @property
+    def settles(self) -> set[str]:
+        """Its candidates and its witness."""
+        return self.candidates | {self.witness} if self.witness else self.candidates
+
+    def operation_on(self, subject: str) -> Operation:
+        """Return its operation for a table or another subject."""
+        return self.operations.get(subject.lower()) or self.operations.get("", Operation())
+
+    def join(self, other: "Target") -> None:
+        """Add the writes and operations of the second action of a pair."""
+        tables = {*self.operations, *other.operations}
+        self.operations = {table: self.operation_on(table).joined(other.operation_on(table)) for table in tables}
+        self.writes = self.writes | other.writes
+        self.earlier_name = other.name
+        self.statements = candidate_of(sorted([self.statements, other.statements]))
+
+    def repeats(self, found: "Target") -> bool:
+        """Return whether it only tries a further rival for the reads at which a borrowed one has shown a race."""
+        return self.borrowed is not None and self.candidates <= found.candidates
+
+    @property
+    def is_pair(self) -> bool:
+        """Whether it has two different actions."""
+        return self.earlier is not None or self.borrowed is not None
+
+    @property
+    def title(self) -> str:
+        """Its name, or both names in an order that does not depend on the test."""
+        return " + ".join(sorted({self.name, self.earlier_name} - {""}))
+
+
+class SeenRequest(msgspec.Struct):
+    """A request that writes, or whose method says that it may."""
+
+    name: str
+    candidates: dict[Kind, set[str]]
+    has_written: bool
+    obstacle: str
+    # If it has not written: the `Step.numbers` of its queries, one of which may be a limit that it has reached.
+    numbers: dict[str, tuple[int, ...]] = {}
+    # That of its double click, or "".
+    witness: str = ""
+    # A digest of its steps and transactions, without lines and values.
+    statements: str = ""
+
+    def needs(self, kind: Kind) -> set[str]:
+        """Return what must be settled to cover it."""
+        if kind == "race" and self.witness:
+            return self.candidates[kind] | {self.witness}
+        return self.candidates[kind]
+
+
+class RowChange(msgspec.Struct):
+    """An update or a delete of a row, by a request or a job."""
+
+    # The action, without candidates.
+    target: Target
+    message: Message | None
+    is_job: bool
+    has_cookies: bool
+    # "table.column" → the place at which the message has its value.
+    keys: dict[str, str]
+    table: str
+    # Equal for the requests that run the same code.
+    name: str
+    is_delete: bool
+    # Those that it assigns, and those of them that get another value than it has read.
+    columns: frozenset[str]
+    changed: frozenset[str]
+    follows_read: bool
+
+
+class RecordedTest(msgspec.Struct):
+    """All that the search needs of one test. xdist sends it to the controller."""
+
+    test: str
+    requests: list[SeenRequest] = []
+    targets: list[Target] = []
+    changes: list[RowChange] = []
+    # The pairs that it predicts, but that cannot be searched in it, each with the reason.
+    blocked: list[tuple[Target, str]] = []
+    # Those that its actions were the first to import.
+    modules: list[str] = []
+    # The absolute path of its file.
+    file: str = ""
+    # Of its routes, views, statements, transactions and tables. It has no line numbers, and no values: fixtures may
+    # draw those at random.
+    digest: str = ""
+    # Of `Recording.surroundings`.
+    surroundings: str = ""
+
+
+def candidate_of(*parts: object) -> str:
+    """Return a short name that is equal for equal parts, also in another process."""
+    return hashlib.blake2b(repr(parts).encode(), digest_size=8).hexdigest()
