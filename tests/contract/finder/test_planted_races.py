@@ -5,6 +5,7 @@ import signal
 
 import pytest
 
+from tests.contract.finder.planted_actors import write_actors
 from tests.contract.finder.planted_suites import generate, generate_subtle, with_more_tests, with_other_names
 from tests.contract.finder.test_find_races import project  # noqa: F401
 from tests.contract.races.conftest import url  # noqa: F401
@@ -86,3 +87,21 @@ def test_other_names_of_tables_and_routes_hide_no_race(project, seed):
     report = report_of(project, suite)
 
     assert double_clicks(LISTED, report) == set().union(*suite.races), report
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("seed", search([1, 0, 2], quick_count=1))
+def test_each_race_with_a_second_actor_is_found_and_none_in_its_cure_and_the_printed_tests_fail(project, seed):
+    expected = write_actors(project.path, seed)
+    options = ("-p", "pytest_django.plugin", "--ds=planted_settings", "--nomigrations")
+
+    report = project.run(*options, "planted_suite.py", *OPTIONS, status=1)
+
+    titles = re.findall(rf"(?m)^{LISTED}race (.*) -> ", report.replace("/<int:pk>/<int:other>", ""))
+    assert set(titles) == expected, report
+    assert re.search(r"(?m)^POST /claim_\S+ has met its double click, another user$", report), report
+    project.paste_tests(report)
+    assert re.search(r"(?m)^\d+ failed in", output := project.run(*options, "printed.py", status=1)), output
+    assert output.count("E       AssertionError: Race: ") == (project.path / "printed.py").read_text().count("def "), (
+        output
+    )

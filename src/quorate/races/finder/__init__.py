@@ -13,6 +13,7 @@ recorder    notes the statements of each action; steps says which rows each one 
 targets     the data that describes recordings and targets; analysis reads one recording
 prediction  finds the candidates of a test, and the targets whose search would settle them; witnesses tells those apart
 borrowing   adds the targets that pair actions of different tests
+rivals      adds those with a rival that no test sends, such as another user
 session     has the targets searched after the last test, through plans; agenda chooses them
 memory      keeps the results for later runs, by their surroundings and their needs; outlines and sources read the code
 demands     says which verdicts the run must have
@@ -22,6 +23,7 @@ report      prints both; report_files writes them as HTML and JUnit XML
 In a second process:
 
 searcher    runs a test up to a target, and searches from there; usage notes the code that this runs
+made_rivals makes those rivals; users copies a user of Django, and loads the objects of a test again
 databases   gives that process its own databases, commits the fixtures with alchemy_fixtures, and undoes a request
 drivers     refuses a connection to any other database
 survey      is `race` or `crash`, but goes on after the first failure; single_use, harmless and secrets rate it

@@ -2,21 +2,27 @@
 
 import contextlib
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import AbstractContextManager
-from typing import Final, Literal, NamedTuple
+from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 
 from quorate.races.finder.messages import Message
 
 Send = Callable[[], object]
+# The values of the columns that tell what a user may do.
+Role = dict[str, bool | int | str | None]
 # Users have pasted tests that name a request by its number. So each new kind of action has a series of its own.
 Series = Literal["request", "call", "command"]
 TASK: Final = "task"
 COMMAND: Final = "command"
 # The methods of the actions that no client sends.
 JOBS: Final = (TASK, COMMAND)
+
+
+class NoRival(Exception):
+    """A rival cannot be made. The message says why."""
 
 
 class Action(NamedTuple):
@@ -34,6 +40,10 @@ class Action(NamedTuple):
     message: Message | None = None
     borrow: Callable[[Message], Send] | None = None
     has_cookies: bool = False
+    # The objects of Django's models that the test gives to the view; see `users`.
+    handed_rows: Sequence[Any] = ()
+    # Returns the same request from a copy of its user; see `users.sign_in_copy`.
+    of_other_user: "Callable[[Role, Collection[str]], Action] | None" = None
 
 
 class Position(msgspec.Struct, frozen=True):

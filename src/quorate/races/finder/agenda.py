@@ -81,9 +81,9 @@ class Agenda:
     """The targets that are left. The next one is that whose open candidates do most to cover requests.
 
     The targets that settle something `urgent` come before all others. In both parts, races come before crashes, and
-    those with a borrowed request come in between, because they cover no request. Last come the further witnesses of
-    settled candidates. So a new test never replaces the witness that has shown a race. Within each group, the tests
-    after which Django empties the database come last, because a test that follows one of them needs a new database.
+    those with a borrowed or made rival come in between, because a double click finds most. Last come the further
+    witnesses of settled candidates. So a new test never replaces the witness that has shown a race. Within each group,
+    the tests after which Django empties the database come last, because a test that follows needs a new database.
     """
 
     def __init__(self, tests: Sequence[RecordedTest], targets: Sequence[Target], urgent: Collection[str] = ()) -> None:
@@ -117,7 +117,15 @@ class Agenda:
         gain = math.fsum(self._weights.get(candidate, 1) for candidate in candidates)
         group = KINDS.index(target.kind) if candidates else len(KINDS)
         can_wait = self._urgent.isdisjoint(target.settles & self._open)
-        return can_wait, group, target.borrowed is not None, target.is_flushed, -gain, target.position.number, index
+        return (
+            can_wait,
+            group,
+            bool(target.borrowed or target.made),
+            target.is_flushed,
+            -gain,
+            target.position.number,
+            index,
+        )
 
     def peek(self) -> tuple[int, Target] | None:
         """Return the next target with its index. A rank only gets worse, so only the first must be up to date."""

@@ -4,7 +4,8 @@ import functools
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from quorate.races.finder.steps import Rows, Step
+from quorate.races.finder.actions import JOBS, Role
+from quorate.races.finder.steps import Rows, Step, comparable
 from quorate.races.finder.targets import (
     CACHE,
     KINDS,
@@ -92,6 +93,44 @@ class Analysis:
     def statements(self) -> str:
         """See `SeenRequest`."""
         return candidate_of([step.form for step in self.steps], transaction_numbers(self.steps))
+
+    @functools.cached_property
+    def role(self) -> Role | None:
+        """That of its user of Django, or None if it has loaded no user."""
+        users = self.recording.users
+        if users is None or not self.recording.has_login:
+            return None
+        row = next((step.rows[0] for step in self.steps if step.rows and users.name in step.tables), None)
+        if row is None:
+            return None
+        values = {name: row[name] for name in sorted(users.role_columns & row.keys())}
+        return {name: value for name, value in values.items() if value is None or isinstance(value, int | str)}
+
+    @functools.cached_property
+    def keys(self) -> dict[str, str]:
+        """See `RowChange`.
+
+        Two places may have the same value, as in /shops/1/orders/1; the first is read first. Among fields, one whose
+        name ends like the column comes first, because an amount may well be equal to an id.
+        """
+        message = self.recording.message
+        if message is None or self.recording.method in JOBS:
+            return {}
+        values = {place: comparable(value) for place, value in message.values().items()}
+        keys: dict[str, str] = {}
+        for rows in [rows for _, step, rows in self.reads if self._may_be_named(step, rows)]:
+            for column, wanted in rows.equal.items():
+                places = [place for place, value in values.items() if wanted == {value}]
+                in_path = [place for place in places if place.startswith("path.")]
+                named = [place for place in places if place.lower().endswith((column, "pk"))]
+                if places := in_path + named or places:
+                    unused = [place for place in places if place not in keys.values()]
+                    keys.setdefault(f"{rows.table}.{column}", unused[0] if unused else places[-1])
+        return keys
+
+    def _may_be_named(self, step: Step, rows: Rows) -> bool:
+        """The id of the user may be equal to one in the path. Only the read of a test's object has no text."""
+        return rows.table not in INCIDENTAL and (bool(step.text) or not self.recording.has_login)
 
     @property
     def is_one_atomic_change(self) -> bool:

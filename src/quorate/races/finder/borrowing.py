@@ -4,7 +4,11 @@ A suite usually edits a row in one test, and deletes another row of that table i
 *host*, can *borrow* the second request: it puts its own row where that request names one, in the path, the query or the
 body, and sends it with its own client. If neither names its row, that is the row of the user. The application still
 gets a real request, with all its checks and locks. If it refuses the rival, for example for lack of rights, the search
-tries another one. A management command or a periodic task needs no aim, and runs on the rows of the host.
+sends it from a user with the role that it had in its own test, or tries another one. A management command or a periodic
+task needs no aim, and runs on the rows of the host.
+
+An insert is a host for the changes of the row to which it refers. A request that changes a table and a cache is one for
+the reading requests that fill a cache from that table.
 
 All pairs would take quadratic time. So each write that follows a read of its row gets a few rivals of each kind,
 those that the suite sends most often. The first one with a verdict settles the candidate, and the others are further
@@ -19,7 +23,7 @@ from typing import Final, NamedTuple
 import msgspec
 
 from quorate.races.finder.messages import Message
-from quorate.races.finder.targets import Borrowed, RecordedTest, RowChange, Target, candidate_of
+from quorate.races.finder.targets import CACHE, Borrowed, RecordedTest, RowChange, Target, candidate_of
 
 _RIVAL_COUNT_MAX: Final = 3
 _ADVICE: Final = "send both in one test"
@@ -40,8 +44,10 @@ class Pairs(NamedTuple):
 def pairs_among(tests: Sequence[RecordedTest]) -> Pairs:
     """Return the pairs among some tests that have passed."""
     by_table: defaultdict[str, defaultdict[str, list[RowChange]]] = defaultdict(lambda: defaultdict(list))
+    of_caches: defaultdict[tuple[str, str], defaultdict[str, list[RowChange]]] = defaultdict(lambda: defaultdict(list))
     for change in [change for test in tests for change in test.changes]:
-        by_table[change.table][change.name].append(change)
+        by_name = of_caches[change.table, change.use] if change.use in ("fill", "eviction") else by_table[change.table]
+        by_name[change.name].append(change)
     pairs = Pairs([], [])
     paired_names = {names for test in tests for names in _names_paired_in(test)}
     for by_name in by_table.values():
@@ -56,6 +62,10 @@ def pairs_among(tests: Sequence[RecordedTest]) -> Pairs:
                     by_kind[_kind_of(hosts[0], rivals[0])].append((hosts, rivals))
             for choices in [*by_kind.values(), [*_edits_through_one_view(hosts)]]:
                 _add_pairs(pairs, choices, paired_names)
+    for table in [table for table, use in of_caches if use == "eviction"]:
+        fills = sorted(of_caches[table, "fill"].values(), key=len, reverse=True)
+        for changes in of_caches[table, "eviction"].values():
+            _add_pairs(pairs, [(sorted(changes, key=_rank_of), rivals) for rivals in fills], paired_names)
     return pairs
 
 
@@ -77,7 +87,7 @@ def _rank_of(host: RowChange) -> tuple[bool, bool, int]:
 
 def _kind_of(host: RowChange, rival: RowChange) -> str:
     """Jobs are few, and the race is often at their own read. So each of them is a kind."""
-    if rival.is_job:
+    if rival.is_job or rival.use != "change":
         return rival.name
     if rival.name == host.name:
         return f"the same view {host.target.name}"
@@ -86,11 +96,12 @@ def _kind_of(host: RowChange, rival: RowChange) -> str:
 
 def _can_race(host: RowChange, rival: RowChange) -> bool:
     """Return whether the writes of different code can meet, after a read of the host or of a job."""
-    if rival.name == host.name or (host.is_delete and rival.is_delete):
+    if rival.name == host.name or rival.use == "insert" or (host.is_delete and rival.is_delete):
         return False
     if not (host.follows_read or (rival.is_job and rival.follows_read)):
         return False
-    return host.is_delete or rival.is_delete or not host.columns.isdisjoint(rival.columns)
+    reads_all = host.use == "insert" and not host.columns
+    return host.is_delete or rival.is_delete or reads_all or not host.columns.isdisjoint(rival.columns)
 
 
 def _edits_through_one_view(hosts: list[RowChange]) -> Iterator[tuple[list[RowChange], list[RowChange]]]:
@@ -157,6 +168,11 @@ def _pair(host: RowChange, rival: RowChange) -> Target:
     edits = [host.target.name, sorted(host.changed), sorted(rival.changed)] if host.name == rival.name else []
     target.witness = candidate_of("witness", sorted([host.name, rival.name]), edits)
     target.borrowed = Borrowed(_with_gaps(rival, host), host.table, rival.target.test, rival.target.position)
+    if host.role and rival.role != host.role:
+        target.borrowed.role = rival.role
+    if rival.use == "fill":
+        target.borrowed.table = CACHE
+        target.rewound = [CACHE]
     return target
 
 

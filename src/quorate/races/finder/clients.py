@@ -10,10 +10,10 @@ import functools
 import importlib
 import io
 import re
-from collections.abc import AsyncIterator, Callable
-from typing import Any
+from collections.abc import AsyncIterator, Callable, Collection
+from typing import Any, Final
 
-from quorate.races.finder.actions import Action, Listener, Send, Series
+from quorate.races.finder.actions import Action, Listener, Role, Send, Series
 from quorate.races.finder.messages import (
     Message,
     environ_with,
@@ -21,8 +21,12 @@ from quorate.races.finder.messages import (
     message_of_environ,
     message_of_httpx,
 )
+from quorate.races.finder.users import after_loading, rows_among, sign_in_copy
 from quorate.races.patching import when_imported
 from quorate.races.points import has_django
+
+# REST framework's `force_authenticate` gives these objects of the test to all requests.
+_FORCED: Final = ("_force_user", "_force_token")
 
 
 def wrap(owner: object, name: str, hook: Callable[..., Any]) -> None:
@@ -81,28 +85,46 @@ def _twin_of(client: Any, *, is_async: bool) -> Any:
     twin.cookies = copy.deepcopy(client.cookies)
     twin.defaults = dict(client.defaults)
     twin.handler = copy.copy(client.handler)
-    # REST framework's `force_authenticate` gives one instance of the user to all requests.
-    for name in vars(twin.handler).keys() & {"_force_user", "_force_token"}:
+    for name in vars(twin.handler).keys() & _FORCED:
         setattr(twin.handler, name, copy.deepcopy(getattr(twin.handler, name)))
     return twin
 
 
+def _forced_rows(client: Any) -> list[Any]:
+    return rows_among(getattr(client.handler, name, None) for name in _FORCED)
+
+
+def _action_of_django(module: Any, real: Any, client: Any, environ: dict[str, Any]) -> Action:
+    def prepare(own: dict[str, Any]) -> Send:
+        twin = _twin_of(client, is_async=False)
+        return functools.partial(after_loading, _forced_rows(twin), functools.partial(real, twin, **own))
+
+    def duplicate() -> Send:
+        own = dict(environ)
+        if "wsgi.input" in own:
+            own["wsgi.input"] = copy.deepcopy(own["wsgi.input"])
+        return prepare(own)
+
+    def borrow(message: Message) -> Send:
+        return prepare(environ_with(environ, message) | {"wsgi.input": module.FakePayload(message.body)})
+
+    def of_other_user(role: Role, tables: Collection[str]) -> Action:
+        twin, own = _twin_of(client, is_async=False), dict(environ)
+        sign_in_copy(twin, own, role, tables)
+        return _action_of_django(module, real, twin, own)
+
+    action = Action(environ.get("REQUEST_METHOD", "GET"), environ.get("PATH_INFO", "/"), duplicate)
+    if isinstance(payload := environ.get("wsgi.input", module.FakePayload(b"")), module.FakePayload):
+        message = message_of_environ(client.defaults | environ, copy.deepcopy(payload).read())
+        action = action._replace(message=message, borrow=borrow)
+    return action._replace(
+        has_cookies=bool(client.cookies), handed_rows=_forced_rows(client), of_other_user=of_other_user
+    )
+
+
 def _watch_django(listener: Listener, module: Any) -> None:
     def request(real: Any, client: Any, **environ: Any) -> Any:
-        def duplicate() -> Send:
-            own = dict(environ)
-            if "wsgi.input" in own:
-                own["wsgi.input"] = copy.deepcopy(own["wsgi.input"])
-            return functools.partial(real, _twin_of(client, is_async=False), **own)
-
-        def borrow(message: Message) -> Send:
-            own = environ_with(environ, message) | {"wsgi.input": module.FakePayload(message.body)}
-            return functools.partial(real, _twin_of(client, is_async=False), **own)
-
-        action = Action(environ.get("REQUEST_METHOD", "GET"), environ.get("PATH_INFO", "/"), duplicate)
-        if isinstance(payload := environ.get("wsgi.input", module.FakePayload(b"")), module.FakePayload):
-            message = message_of_environ(client.defaults | environ, copy.deepcopy(payload).read())
-            action = action._replace(message=message, borrow=borrow, has_cookies=bool(client.cookies))
+        action = _action_of_django(module, real, client, environ)
         with listener.around(action):
             return _answered(listener, real(client, **environ))
 

@@ -1,5 +1,6 @@
 """Counts the requests whose candidates and witness are settled, and finds out why other requests and pairs are not."""
 
+from collections import defaultdict
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
@@ -11,6 +12,7 @@ from quorate.races.finder.targets import Kind, RecordedTest, SeenRequest, Target
 BEYOND_BUDGET: Final = "the budget has ended before their search; run again to continue, or raise --races-budget"
 TOO_MANY_VALUES: Final = "the same code was searched with other values; raise --races-values to try these too"
 TEST_FAILED: Final = "their test has failed"
+NO_RIVAL: Final = "a rival cannot be made"
 _OBSTACLE_OF_TASK: Final = "a task of their test uses the network or a child process; mock that call"
 
 
@@ -79,12 +81,19 @@ def coverage_of(
             coverage.search_count += 1
         else:
             reasons |= dict.fromkeys(result.target.settles, reason_of(result))
-            own_reasons[result.target.test, result.target.name] = reason_of(result)
+            if result.target.made is None:
+                own_reasons[result.target.test, result.target.name] = reason_of(result)
     reasons = _obstacles(kind, tests, failed_tests) | dict.fromkeys(surplus, TOO_MANY_VALUES) | reasons
     covered: list[SeenRequest] = []
+    # Those that lack only a rival which cannot be made.
+    searched: list[SeenRequest] = []
     requests = [(test.test, request) for test in tests for request in test.requests]
     for test_id, request in requests:
-        unsettled = sorted(request.needs(kind) - settled)
+        unmade = {name for name in request.needs(kind) - settled if reasons.get(name, "").startswith(NO_RIVAL)}
+        unsettled = sorted(request.needs(kind) - settled - unmade)
+        excuses = [reasons[name] for name in sorted(unmade)]
+        if kind == "race":
+            excuses += [_without_rival(rival, reason) for rival, reason in request.unmade.items()]
         # Without a candidate, an obstacle means that the recording is not complete, or is of another database.
         if unsettled or (request.obstacle and not request.candidates[kind]):
             reason = request.obstacle or own_reasons.get((test_id, request.name))
@@ -92,12 +101,15 @@ def coverage_of(
                 reason = TEST_FAILED
             reason = reason or next((reasons[name] for name in unsettled if name in reasons), rest)
             coverage.gaps.append(Gap(request.name, test_id, reason, set(unsettled), request.statements))
+        elif excuses:
+            coverage.gaps.append(Gap(request.name, test_id, excuses[0], unmade, request.statements))
+            searched.append(request)
         else:
             covered.append(request)
     coverage.request_count = len(requests)
     coverage.needless_count = sum(1 for request in covered if not request.candidates[kind])
     has_writers = any(request.has_written for _, request in requests)
-    coverage.is_meaningful = any(request.has_written or not has_writers for request in covered)
+    coverage.is_meaningful = any(request.has_written or not has_writers for request in [*covered, *searched])
     return coverage
 
 
@@ -106,7 +118,7 @@ def untried_pairs(
 ) -> list[Gap]:
     """Return `Coverage.untried_pairs`. Pairs with the same witness are one, and a finding needs no further rivals."""
     pairs = {target.witness: (target, reason) for target, reason in blocked}
-    pairs |= {target.witness: (target, rest) for target in targets if target.is_pair}
+    pairs |= {target.witness: (target, rest) for target in targets if target.is_of_suite}
     for result in results:
         if result.ending.is_verdict:
             pairs.pop(result.target.witness, None)
@@ -135,10 +147,42 @@ def _obstacles(kind: Kind, tests: Sequence[RecordedTest], failed_tests: Collecti
     return {candidate: obstacle for candidate, obstacle in found.items() if candidate not in reachable}
 
 
+def rivals_by_route(
+    tests: Sequence[RecordedTest], targets: Sequence[Target], results: Sequence[SearchResult]
+) -> dict[str, dict[str, str]]:
+    """Return the rivals of each route that needs a search, each with "" if it has met that rival, or else a remark."""
+    remarks: dict[str, str] = {}
+    for result in sorted(results, key=lambda result: result.ending.is_verdict):
+        remark = "not made" if result.ending is Ending.NO_RIVAL else "not searched"
+        if result.ending.is_verdict:
+            remark = result.reason if result.target.made and result.ending is Ending.NO_EFFECT else ""
+        remarks |= dict.fromkeys(result.target.settles, remark)
+    found: defaultdict[str, dict[str, str]] = defaultdict(dict)
+    for target in [target for target in targets if target.kind == "race"]:
+        names = [target.witness] if target.is_of_suite else target.candidates
+        remark = max(remarks.get(name, "not searched") for name in names)
+        meetings = [(target.name, target.made.kind if target.made else target.earlier_name or "its double click")]
+        if target.is_of_suite:
+            meetings.append((target.earlier_name, target.name))
+        for route, rival in meetings:
+            found[route][rival] = min(remark, found[route].get(rival, remark))
+    requests = [request for test in tests for request in test.requests]
+    for request in requests:
+        for rival in request.unmade:
+            found[request.name].setdefault(rival, "not made")
+    return {route: found[route] for route in sorted(found.keys() & {request.name for request in requests})}
+
+
+def _without_rival(kind: str, reason: str) -> str:
+    return f"{NO_RIVAL} ({kind}): {reason}"
+
+
 def reason_of(result: SearchResult) -> str:
     """Return why a search has no verdict, in the words of `--find-races`."""
     if result.ending is Ending.OUT_OF_TIME:
         return BEYOND_BUDGET
+    if result.ending is Ending.NO_RIVAL:
+        return _without_rival(result.target.made.kind if result.target.made else "another role", result.reason)
     if result.ending is Ending.ERROR:
         return f"an error of Quorate has ended their search: {result.reason.strip().splitlines()[-1]}"
     return result.reason.replace("a stand-in in `outside`", "a mock").replace("pass redis=", "pass --races-redis=")

@@ -297,10 +297,22 @@ class SeparateDatabases(contextlib.ExitStack):
                 if cursor.fetchone()[0]:
                     cursor.execute(f"SELECT (t.*)::text FROM {SESSIONS} t")
                     self._sessions[wrapper] = [text for (text,) in cursor.fetchall()]
-        connectors = {wrapper.settings_dict["NAME"]: _connector_of(wrapper) for wrapper in self._django_wrappers()}
-        for connect in [*connectors.values(), *self._engine_connectors.values()]:
+        for connect in self._connectors():
             rows = KeptRows(*(self._controls.enter_context(contextlib.closing(connect())) for _ in range(2)))
             self._remembered.append(rows)
+
+    def _connectors(self) -> list[_Connector]:
+        connectors = {wrapper.settings_dict["NAME"]: _connector_of(wrapper) for wrapper in self._django_wrappers()}
+        return [*connectors.values(), *self._engine_connectors.values()]
+
+    def query(self, sql: str) -> list[Any]:
+        """Return the rows of a query among the fixtures, from each database in PostgreSQL that has its tables."""
+        self.commit_fixtures()
+        rows: list[Any] = []
+        for connect in self._connectors():
+            with contextlib.closing(connect()) as control, contextlib.suppress(control.error):
+                rows += control.query(sql)
+        return rows
 
     def begin_action(self) -> None:
         """Handle the start of an action, whose writes `rewind` undoes.

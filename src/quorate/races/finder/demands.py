@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Sequence
 
 from quorate.races.finder.accepted import Accepted, unsearched_line
-from quorate.races.finder.coverage import BEYOND_BUDGET, TEST_FAILED, TOO_MANY_VALUES, Coverage, Gap
+from quorate.races.finder.coverage import BEYOND_BUDGET, NO_RIVAL, TEST_FAILED, TOO_MANY_VALUES, Coverage, Gap
 from quorate.races.finder.memory import Memory
 from quorate.races.finder.targets import KINDS, RecordedTest, Target
 
@@ -20,7 +20,7 @@ class Demands:
             if unsearched_line(request.name, request.statements) not in accepted.lines:
                 new.update(*(request.needs(kind) for kind in KINDS))
         for target in targets:
-            if target.is_pair and not self.is_accepted(target):
+            if target.is_of_suite and not self.is_accepted(target):
                 new |= target.settles
         # The candidates and witnesses that cannot wait for a later run.
         self.urgent = (new - memory.waiting) | memory.changed
@@ -40,4 +40,5 @@ class Demands:
     def _is_unmet(self, gap: Gap) -> bool:
         if gap.reason == BEYOND_BUDGET:
             return not self.urgent.isdisjoint(gap.unsettled)
-        return gap.reason not in (TEST_FAILED, TOO_MANY_VALUES) and gap.line not in self._accepted.lines
+        is_excused = gap.reason.startswith((TEST_FAILED, TOO_MANY_VALUES, NO_RIVAL))
+        return not is_excused and gap.line not in self._accepted.lines

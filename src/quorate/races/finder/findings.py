@@ -56,7 +56,8 @@ class Sighting(NamedTuple):
     def group(self) -> tuple[str, ...]:
         """Equal for the sightings of one finding. The read of a login does not tell which code relies on it."""
         target = self.result.target
-        if target.kind == "race" and any(module in self.cause[1] for module in _LOGIN_MODULES):
+        has_no_line = self.cause[1].startswith(" ")  # the search itself has loaded an object of the test
+        if target.kind == "race" and (has_no_line or any(module in self.cause[1] for module in _LOGIN_MODULES)):
             return target.kind, target.title
         return self.cause
 

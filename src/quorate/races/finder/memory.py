@@ -148,7 +148,7 @@ class Memory:
             return
         self._content.entries.pop(_place_of(target), None)
         is_repeated = former is not None and (former.ending, former.reason) == (result.ending, result.reason)
-        is_refused = result.card is not None and result.card.is_refused
+        is_refused = result.ending is Ending.NO_RIVAL or (result.card is not None and result.card.is_refused)
         common = digest_of(msgspec.json.encode(result.usage.common, order="sorted"))
         self._content.commons[common] = result.usage.common
         self._content.entries[_place_of(target)] = _Entry(
@@ -183,7 +183,7 @@ class Memory:
         parts: list[object] = [self._tests[target.test].digest]
         if rival := target.borrowed:
             message = rival.message
-            parts += [self._tests[rival.test].digest, message.method, message.copies]
+            parts += [self._tests[rival.test].digest, message.method, message.copies, rival.role]
         return digest_of(repr(parts))
 
     def _own_change_of(self, entry: _Entry, target: Target) -> str:
@@ -222,7 +222,8 @@ class Memory:
 def _place_of(target: Target) -> str:
     """Return a name that a target keeps when the code changes."""
     rival = target.borrowed and (target.borrowed.test, target.borrowed.position, target.borrowed.table)
-    return digest_of(repr((target.kind, target.test, target.position, target.earlier, target.rewound, rival)))
+    made = target.made and target.made.kind
+    return digest_of(repr((target.kind, target.test, target.position, target.earlier, target.rewound, rival or made)))
 
 
 def _shifted(text: str, path: str, shifts: Mapping[int, int]) -> str:

@@ -53,7 +53,12 @@ class Message(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
         theirs = other.values()
         new = {place: theirs[source] for place, source in self.copies.items() if source in theirs}
         gaps = {f"{{{index}}}": part for index, part in enumerate(other.path.split("/"))}
-        parts = [new.get(f"path.{index}", gaps.get(part, part)) for index, part in enumerate(self.path.split("/"))]
+        path = "/".join(gaps.get(part, part) for part in self.path.split("/"))
+        return msgspec.structs.replace(self, path=path).with_values(new)
+
+    def with_values(self, new: Mapping[str, str | int]) -> "Message":
+        """Return it with other values at some places."""
+        parts = [new.get(f"path.{index}", part) for index, part in enumerate(self.path.split("/"))]
         query = _form_with(self.query, "query", new)
         return Message(self.method, "/".join(map(str, parts)), query, self.headers, self._body_with(new))
 

@@ -42,6 +42,7 @@ class Ending(enum.Enum):
     HELD = "found nothing"
     NO_EFFECT = "wrote nothing"
     UNKNOWN = "not searched"
+    NO_RIVAL = "its rival cannot be made"
     OUT_OF_TIME = "beyond the budget"
     ERROR = "ended by an error of Quorate"
 

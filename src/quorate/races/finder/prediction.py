@@ -6,19 +6,20 @@ that run the same code have the same candidates. A *target* is one action, or tw
 settle some candidates. A request without candidates needs no search. Targets with the same candidates are different
 *witnesses* if they read or write other values, and each witness gets a search; see `witnesses`.
 
-Here only actions of one test are paired, because only those share rows. `borrowing` pairs those of different tests.
+Here only actions of one test are paired, because only those share rows. `borrowing` pairs those of different tests,
+and `rivals` adds the rivals that no test has.
 
 Source: Warszawski and Bailis, "ACIDRain: Concurrency-Related Attacks on Database-Backed Web Applications", 2017.
 """
 
 from collections.abc import Iterator, Sequence
 from itertools import pairwise
-from typing import Final
+from typing import Any, Final
 
 from quorate.races.finder.actions import JOBS, TASK
 from quorate.races.finder.analysis import CLIENT_ERRORS, INCIDENTAL, Analysis, transaction_numbers
-from quorate.races.finder.messages import Message
-from quorate.races.finder.steps import ANY_TABLE, Rows, comparable
+from quorate.races.finder.rivals import made_targets, why_not_made
+from quorate.races.finder.steps import ANY_TABLE
 from quorate.races.finder.targets import (
     CACHE,
     SESSIONS,
@@ -41,10 +42,13 @@ def predict(test: str, recordings: Sequence[Recording]) -> RecordedTest:
     recorded = RecordedTest(test, digest=candidate_of(*map(_summary_of, recordings)))
     recorded.surroundings = candidate_of([sorted(recording.surroundings) for recording in recordings])
     analyses = [Analysis(recording) for recording in recordings]
+    recorded.changes += [change for analysis in analyses for change in _cache_uses(test, analysis)]
     analyses = [analysis for analysis in analyses if analysis.may_write]
+    own_candidates: dict[Analysis, set[str]] = {}
     for index, analysis in enumerate(analyses):
         if analysis.recording.method not in JOBS:
             target = _add_target(recorded, "race", analysis, _own_candidates(analysis, analyses[index + 1 :]))
+            own_candidates[analysis] = set(target.candidates)
             target.numbers = {step.name: step.numbers for _, step, rows in analysis.reads if analysis.rival_of(rows)}
             if _depends_on_rows(analysis) and target.candidates:
                 target.witness, target.traits = _witness_of(analysis)
@@ -61,9 +65,21 @@ def predict(test: str, recordings: Sequence[Recording]) -> RecordedTest:
             request.statements = analysis.statements
             if not analysis.tables:
                 request.numbers = {step.name: step.numbers for step in analysis.steps if step.numbers}
+            _add_rivals(recorded, request, analysis, own_candidates[analysis])
             recorded.requests.append(request)
         recorded.changes += _row_changes(test, analysis)
     return recorded
+
+
+def _add_rivals(recorded: RecordedTest, request: SeenRequest, analysis: Analysis, candidates: set[str]) -> None:
+    for target in made_targets(recorded.test, analysis, set() if request.obstacle else candidates):
+        assert target.made is not None
+        if obstacle := why_not_made(analysis, target.made):
+            request.unmade[target.made.kind] = obstacle
+        else:
+            [request.rivals[target.made.kind]] = target.candidates
+            request.candidates["race"] |= target.candidates
+            recorded.targets.append(target)
 
 
 def _summary_of(recording: Recording) -> tuple[object, ...]:
@@ -93,16 +109,14 @@ def _traits_of(values: Sequence[Sequence[str]]) -> list[str]:
 
 
 def _row_changes(test: str, analysis: Analysis) -> Iterator[RowChange]:
-    """Yield the last update or delete in each table.
+    """Yield the last update or delete in each table, and each insert that refers to a row which the request names.
 
     If the request names a row that it changes, its deletes in other tables do not count. They are mostly cascades.
     """
     recording = analysis.recording
     if recording.obstacle:
         return
-    is_job = recording.method in JOBS
-    reads = [rows for _, _, rows in analysis.reads if rows.table not in INCIDENTAL]
-    keys = {} if is_job or recording.message is None else _keys_in(recording.message, reads)
+    keys = analysis.keys
     last_writes = {
         rows.table: (index, step, rows)
         for index, step, rows in analysis.writes
@@ -113,12 +127,9 @@ def _row_changes(test: str, analysis: Analysis) -> Iterator[RowChange]:
         if named_tables and table not in named_tables and step.verb == "delete":
             continue
         places = [place for place, _, rows in analysis.reads if place < index and rows.table == table]
-        yield RowChange(
-            analysis.target("race", test),
-            recording.message,
-            is_job,
-            recording.has_cookies,
-            keys,
+        yield _use_of(
+            analysis,
+            test,
             table,
             name=candidate_of(step.name, places and analysis.guards(places[-1], index)),
             is_delete=step.verb == "delete",
@@ -126,25 +137,45 @@ def _row_changes(test: str, analysis: Analysis) -> Iterator[RowChange]:
             changed=changed_columns(analysis.steps, index),
             follows_read=bool(places),
         )
+    for index, _, rows in analysis.reads:
+        if rows.table in last_writes or f"{rows.table}.id" not in keys or "id" not in rows.equal:
+            continue
+        for write_index, step, written in analysis.writes:
+            refers = any(name.endswith("_id") and ids == rows.equal["id"] for name, ids in written.equal.items())
+            if step.verb == "insert" and write_index > index and refers:
+                name = candidate_of(step.name, rows.table, analysis.guards(index, write_index))
+                yield _use_of(analysis, test, rows.table, name=name, use="insert", columns=rows.columns or frozenset())
+                break
 
 
-def _keys_in(message: Message, reads: list[Rows]) -> dict[str, str]:
-    """Return `RowChange.keys`.
+def _cache_uses(test: str, analysis: Analysis) -> Iterator[RowChange]:
+    """Yield the tables that a reading request puts into a cache, or that a writing one changes together with a cache.
 
-    Two places may have the same value, as in /shops/1/orders/1; the first is read first. Among fields, one whose name
-    ends like the column comes first, because an amount may well be equal to an id.
+    A call of Redis or of Quorate may do either.
     """
-    values = {place: comparable(value) for place, value in message.values().items()}
-    keys: dict[str, str] = {}
-    for rows in reads:
-        for column, wanted in rows.equal.items():
-            places = [place for place, value in values.items() if wanted == {value}]
-            in_path = [place for place in places if place.startswith("path.")]
-            named = [place for place in places if place.lower().endswith((column, "pk"))]
-            if places := in_path + named or places:
-                unused = [place for place in places if place not in keys.values()]
-                keys.setdefault(f"{rows.table}.{column}", unused[0] if unused else places[-1])
-    return keys
+    steps = analysis.steps
+    places = [index for index, step in enumerate(steps) if step.verb == "call" or (step.write and CACHE in step.tables)]
+    if not places or analysis.recording.obstacle or analysis.recording.method in JOBS:
+        return
+    if analysis.may_write:
+        for table in sorted(analysis.tables):
+            yield _use_of(analysis, test, table, name=analysis.statements, use="eviction", follows_read=False)
+        return
+    # What it reads before it has asked the cache, such as its user, does not go there.
+    asked = next(index for index, step in enumerate(steps) if step.verb == "call" or CACHE in step.tables)
+    tables = {rows.table for index, _, rows in analysis.reads if asked < index < places[-1]}
+    for table in sorted(tables - {*INCIDENTAL}):
+        yield _use_of(analysis, test, table, name=candidate_of(steps[places[-1]].name, analysis.statements), use="fill")
+
+
+def _use_of(analysis: Analysis, test: str, table: str, **fields: Any) -> RowChange:
+    recording = analysis.recording
+    is_job = recording.method in JOBS
+    target = analysis.target("race", test)
+    role = analysis.role or {}
+    return RowChange(
+        target, recording.message, is_job, recording.has_cookies, analysis.keys, table, role=role, **fields
+    )
 
 
 def _add_target(
@@ -241,12 +272,19 @@ def _add_pairs(recorded: RecordedTest, earlier: Analysis, later: Analysis) -> No
 
 
 def _windows(interrupted: Analysis, other: Analysis) -> Iterator[str]:
-    """Yield a candidate for each write that follows a step on which the other action can have an effect."""
+    """Yield a candidate for each write that follows a step on which the other action can have an effect.
+
+    An action may also write first and check afterwards. If both do so in transactions, each misses the other's write.
+    """
     conflicts = sorted(interrupted.conflicts_with(other), key=lambda conflict: conflict[0])
     if not conflicts or not other.tables:
         return
     first_index, rival = conflicts[0]
-    for index in {index for index, _ in conflicts if index > first_index and interrupted.steps[index].write}:
+    writes = {index for index, _ in conflicts if interrupted.steps[index].write}
+    last_write = max((index for index, _, rows in interrupted.writes if rows.table not in INCIDENTAL), default=0)
+    end = len(interrupted.steps) if interrupted.recording.has_sent else last_write
+    checks = {index for index, _ in conflicts if writes and min(writes) < index < end}
+    for index in (writes | checks) - {first_index}:
         rival_index = next(place for place, step in enumerate(other.steps) if step is rival)
         guards = (interrupted.guards(first_index, index), other.guards(rival_index, rival_index))
         yield candidate_of("pair", interrupted.steps[index].name, rival.name, guards)

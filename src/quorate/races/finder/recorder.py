@@ -21,6 +21,7 @@ from quorate.races.finder.steps import ANY_TABLE, Rows, Shape, Step, comparable,
 from quorate.races.finder.surroundings import schema_digests, settings_digest
 from quorate.races.finder.targets import CACHE, RecordedTest, Recording
 from quorate.races.finder.tasks import watch_tasks
+from quorate.races.finder.users import read_of, user_table
 from quorate.races.finder.views import DirectViews
 from quorate.races.native_clients import watch_native_clients
 from quorate.races.patching import when_imported
@@ -153,6 +154,8 @@ class Recorder(Listener):
         recording = Recording(position, action.method, without_ids(action.path))
         recording.message = action.message
         recording.has_cookies = action.has_cookies
+        has_header = action.message is not None and "authorization" in action.message.headers
+        recording.has_login = action.has_cookies or has_header or bool(action.handed_rows)
         if self._has_outside_effect:
             recording.obstacle = "an earlier request of the test uses the network or a child process; mock that call"
         if has_django():
@@ -161,9 +164,12 @@ class Recorder(Listener):
             wrappers = sys.modules["django.db"].connections.all(initialized_only=True)
             recording.is_flushed = not any(map(internals.is_in_test_case, wrappers))
             recording.surroundings.add(settings_digest())
+            recording.users = user_table()
         self._recordings.append(recording)
         self._current = recording
         self._depths.clear()
+        for row in action.handed_rows:
+            self._add(read_of(row))
         self._cached_reads = {session.hash_key: reads_in(session) for session in sessions()}
         self._outer_code = {frame.f_code for frame, _ in traceback.walk_stack(sys._getframe())}
         self._module_count = len(sys.modules)

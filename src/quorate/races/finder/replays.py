@@ -7,14 +7,14 @@ import pytest
 
 from quorate.kernel.errors import UsageError
 from quorate.races.card import Card
-from quorate.races.finder.actions import Position, Series
+from quorate.races.finder.actions import Position, Role, Series
 from quorate.races.finder.agenda import Agenda
 from quorate.races.finder.databases import close_idle_connections
 from quorate.races.finder.findings import Finding, sightings_of
 from quorate.races.finder.messages import Message
 from quorate.races.finder.plans import SearchPlan, SearchResult, run_plan
 from quorate.races.finder.plugin import rerun_command
-from quorate.races.finder.targets import Borrowed, Target
+from quorate.races.finder.targets import Borrowed, Made, Target
 
 
 class Replays:
@@ -37,6 +37,8 @@ class Replays:
         earlier_fixture: str = "",
         rewind: Sequence[str] = (),
         other_request: Mapping[str, object] | None = None,
+        other_role: Role | None = None,
+        rival: Mapping[str, object] | None = None,
         switches: int = 1,
         retry_conflicts: bool = True,
         ignore: Sequence[str] = (),
@@ -48,7 +50,8 @@ class Replays:
         `rewind` names the tables that get back the content which they had before the earlier request or call.
         `other_request` has the `method`, `path`, `query`, `headers` and `body` of a request that the same client sends;
         "{2}" in its path stands for the second part of the path of the test's request, and its `copies` take further
-        values from that request. See `quorate.races.race` for the rest.
+        values from that request. With `other_role`, a copy of the user with those columns sends it. `rival` describes a
+        rival that the search makes, as a report prints it. See `quorate.races.race` for the rest.
         """
         target = Target("race", test, _position(request, call, command, fixture), rewound=list(rewind))
         if earlier_request or earlier_call or earlier_command:
@@ -57,9 +60,16 @@ class Replays:
             if target.earlier is not None:
                 raise UsageError("give either other_request or an earlier request or call, got both")
             try:
-                target.borrowed = Borrowed(msgspec.convert(other_request, Message))
+                target.borrowed = Borrowed(msgspec.convert(other_request, Message), role=other_role or {})
             except msgspec.ValidationError as cause:
                 raise UsageError(f"other_request is not a request: {cause}") from None
+        if rival is not None:
+            if target.is_pair:
+                raise UsageError("give either rival or another request, got both")
+            try:
+                target.made = msgspec.convert(rival, Made)
+            except msgspec.ValidationError as cause:
+                raise UsageError(f"rival must be as a report prints it: {cause}") from None
         plan = _plan(target, switches, ignore, redis, allow_database)
         return self._card(target, plan._replace(retries_conflicts=retry_conflicts))
 
@@ -85,6 +95,8 @@ class Replays:
         [result] = results
         if sightings := sightings_of(results):
             return Finding(sightings).most_telling.failure.card
+        if result.card is None and result.ending.is_verdict:  # the application does not allow the rival
+            return Card(target.test, target.kind, {})
         return result.card or Card(target.test, target.kind, {}, obstacle=result.reason)
 
 

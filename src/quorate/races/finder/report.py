@@ -50,6 +50,8 @@ class Report:
     changes: Counter[str] = field(default_factory=Counter)
     # How many of those verdicts wait for a later run.
     waiting_count: int = 0
+    # See `rivals_by_route`.
+    rivals: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     # See `Demands`.
     unmet: list[Gap] = field(default_factory=list)
     # Why the search fails the session apart from its findings, or "".
@@ -74,6 +76,7 @@ class Report:
             parts.append((_HARMLESS, self.harmless_lines()))
         if self.options.annotates and not self.options.accepts:
             parts.append(("annotations", [_annotation(shown) for shown in self.new]))
+        parts.append(("the rivals of each route", self.rival_lines()))
         parts += [("not covered", self.gaps()), ("find-races", [*self.totals(), *self.closing_lines])]
         return ((title, lines) for title, lines in parts if lines)
 
@@ -105,6 +108,15 @@ class Report:
             told.update(gap.reason for gap in gaps)
             lines += self._reasons(gaps, "request", f"not searched for {TITLES[kind]}")
             lines += self._reasons(coverage.untried_pairs, "pair", "not tried")
+        return lines
+
+    def rival_lines(self) -> list[str]:
+        """Return one line for each route, with the rivals that it has met, and then the others."""
+        lines = []
+        for route, remarks in self.rivals.items():
+            met = ", ".join(rival for rival, remark in remarks.items() if not remark)
+            others = [f"{rival}: {remark}" for rival, remark in remarks.items() if remark]
+            lines.append("; ".join([f"{route} has met {met or 'no rival'}", *others]))
         return lines
 
     def unmet_lines(self) -> list[str]:
@@ -229,11 +241,15 @@ def pytest_replay(shown: Shown, options: Options) -> list[str]:
         arguments.append(f"earlier_{earlier.series}={earlier.number}")
         if earlier.fixture:
             arguments.append(f"earlier_fixture={earlier.fixture!r}")
-        if target.rewound:
-            arguments.append(f"rewind={target.rewound!r}")
+    if target.rewound:
+        arguments.append(f"rewind={target.rewound!r}")
+    if target.made is not None:
+        arguments.append(f"rival={msgspec.to_builtins(target.made)!r}")
     if target.borrowed is not None:
         message = msgspec.to_builtins(target.borrowed.message, builtin_types=[bytes])
         arguments.append(f"other_request={message!r}")
+        if result.card is not None and result.card.has_own_login:
+            arguments.append(f"other_role={target.borrowed.role!r}")
     if target.kind == "race" and options.switch_count_max != 1:
         arguments.append(f"switches={options.switch_count_max}")
     if shown.sighting.failure.is_conflict:

@@ -5,6 +5,7 @@ call no `on_commit` function that the suite would not call. The action itself is
 """
 
 import contextlib
+import dataclasses
 import functools
 import importlib
 import math
@@ -18,15 +19,17 @@ from typing import Any, Final, NoReturn
 
 from quorate.kernel.errors import UsageError
 from quorate.races.django_templates import compile_templates
-from quorate.races.finder.actions import JOBS, Action, Listener, Position, Send
+from quorate.races.finder.actions import JOBS, Action, Listener, NoRival, Position, Send
 from quorate.races.finder.clients import run_async, watch_clients
+from quorate.races.finder.made_rivals import allowed_count, rival_of, send_all
 from quorate.races.finder.messages import Message
 from quorate.races.finder.needs import Usage
 from quorate.races.finder.plans import Ending, SearchResult, SharedAgenda, read_plan, separate_databases
 from quorate.races.finder.survey import Extent, SurveyCard, real_time_s, survey
-from quorate.races.finder.targets import SESSIONS, Target
+from quorate.races.finder.targets import CACHE, SESSIONS, Borrowed, Made, Target
 from quorate.races.finder.tasks import job_of, watch_tasks
 from quorate.races.finder.usage import usage_log
+from quorate.races.finder.users import clear_local_caches, store_roles
 from quorate.races.finder.views import DirectViews
 from quorate.races.forks import NoVerdict
 from quorate.races.points import has_django
@@ -114,6 +117,8 @@ class Searcher(Listener):
         if self._pending is not None:
             target = self._pending[1]
             with self._ending_on_errors():
+                if position == (target.earlier or target.position):
+                    store_roles(action.handed_rows)
                 if position == target.earlier:
                     self._earlier = action.duplicate(), target.earlier_name or f"{action.method} {action.path}"
                     self._databases.remember(target.rewound)
@@ -134,6 +139,8 @@ class Searcher(Listener):
     def _ending_on_errors(self) -> Iterator[None]:
         try:
             yield
+        except NoRival as obstacle:
+            self._end(Ending.NO_RIVAL, str(obstacle))
         except (NoVerdict, UsageError) as obstacle:
             self._end(Ending.UNKNOWN, str(obstacle))
         except Exception:  # noqa: BLE001  (the test must not catch it)
@@ -143,32 +150,76 @@ class Searcher(Listener):
         if self._began_s is None:
             self._load_modules()
             self._began_s = real_time_s()
-        members = [(action.duplicate(), target.name or f"{action.method} {action.path}")]
+        deadline_s = math.inf if number in self.plan.uncut else self._began_s + self.plan.budget_s
+        extent = Extent(deadline_s, self.plan.needs_one_failure, not target.is_pair)
+        name = target.name or f"{action.method} {action.path}"
+        own = (action.duplicate(), name)
+        if CACHE in target.rewound:
+            clear_local_caches()
+        if target.made is not None:
+            self._search_made(target, target.made, action, extent)
+            return
         if target.earlier is not None:
             if self._earlier is None:
                 raise NoVerdict("run alone, the test does not make both requests in the same order")
-            members.insert(0, self._earlier)
+            card = self._survey([self._earlier, own], self._scenario(target), extent)
         elif target.borrowed is not None:
-            members.insert(0, _borrowed(target.borrowed.message, target.earlier_name, action))
-        elif target.kind == "race":
-            members.append((action.duplicate(), members[0][1]))
-        self._databases.commit_fixtures()
-        self._databases.rewind()
-        deadline_s = math.inf if number in self.plan.uncut else self._began_s + self.plan.budget_s
-        extent = Extent(deadline_s, self.plan.needs_one_failure, not target.is_pair)
-        if target.borrowed is not None:
-            extent = extent._replace(first_table=target.borrowed.table)
-        members = [(functools.partial(shared_sessions.as_request, send, run_async), name) for send, name in members]
-        with shared_sessions.lent():
-            card = survey(members, self._scenario(target), extent, self._databases.login)
-        _import_all(card.modules)
-        compile_templates(card.templates)
+            card = self._survey_borrowed(target, target.borrowed, action, extent)
+        else:
+            members = [own, (action.duplicate(), name)] if target.kind == "race" else [own]
+            card = self._survey(members, self._scenario(target), extent)
         # A pair that runs after its earlier action may have nothing left to do.
         must_write = target.writes and (target.earlier is None or target.rewound)
         # A recording also has the writes that are never committed, such as a flush in a view that only reads.
         is_undone = card.undone_status == target.status != 0
         if card.has_no_effect and must_write and not is_undone:
             self._end(Ending.UNKNOWN, f"run alone, {card.obstacle}")
+        else:
+            self._end(_ending_of(card), card.obstacle, card)
+
+    def _survey(self, members: list[tuple[Send, str]], scenario: Scenario, extent: Extent) -> SurveyCard:
+        self._databases.commit_fixtures()
+        self._databases.rewind()
+        with shared_sessions.lent():
+            card = survey(
+                [(_as_request(send), name) for send, name in members], scenario, extent, self._databases.login
+            )
+        _import_all(card.modules)
+        compile_templates(card.templates)
+        return card
+
+    def _survey_borrowed(self, target: Target, borrowed: Borrowed, action: Action, extent: Extent) -> SurveyCard:
+        def attempt(sender: Action) -> SurveyCard:
+            own = (action.duplicate(), target.name or f"{action.method} {action.path}")
+            members = [_borrowed(borrowed.message, target.earlier_name, sender), own]
+            return self._survey(members, self._scenario(target), extent._replace(first_table=borrowed.table))
+
+        if not borrowed.role or action.of_other_user is None:
+            return attempt(action)
+        # A printed test names no table, and has a role only if it needs one.
+        if borrowed.table and not (card := attempt(action)).is_refused:
+            return card
+        card = attempt(action.of_other_user(borrowed.role, ()))
+        card.has_own_login = True
+        return card
+
+    def _search_made(self, target: Target, made: Made, action: Action, extent: Extent) -> None:
+        """A rival that the application does not allow cannot race, which is a verdict too."""
+        scenario = self._scenario(target)
+        if made.kind == "the limit":
+            self._databases.commit_fixtures()
+            with shared_sessions.lent():
+                count = allowed_count(made, lambda: _as_request(action.duplicate()), scenario, self._databases.login)
+            if count == made.count_max or count <= 1:
+                self._end(Ending.NO_EFFECT, "the same as its double click" if count <= 1 else f"none below {count}")
+                return
+            earlier = [_as_request(action.duplicate()) for _ in range(count - 1)]
+            scenario = dataclasses.replace(scenario, setup=functools.partial(send_all, earlier))
+        name = target.name or f"{action.method} {action.path}"
+        members = [(rival_of(made, action, self._databases), target.earlier_name or name), (action.duplicate(), name)]
+        card = self._survey(members, scenario, extent._replace(first_table=made.table))
+        if card.is_refused:
+            self._end(Ending.NO_EFFECT, "refused")
         else:
             self._end(_ending_of(card), card.obstacle, card)
 
@@ -208,6 +259,10 @@ class Searcher(Listener):
         files = self.plan.files
         tests = [target.test, target.borrowed.test] if target.borrowed else [target.test]
         return self.usage_log.usage([files[test] for test in tests], set(files.values()))
+
+
+def _as_request(send: Send) -> Send:
+    return functools.partial(shared_sessions.as_request, send, run_async)
 
 
 def _borrowed(message: Message, name: str, host: Action) -> tuple[Send, str]:

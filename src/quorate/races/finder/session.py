@@ -15,6 +15,7 @@ from quorate.races.finder.coverage import (
     TOO_MANY_VALUES,
     coverage_of,
     reason_of,
+    rivals_by_route,
     untried_pairs,
 )
 from quorate.races.finder.databases import close_idle_connections
@@ -95,7 +96,7 @@ class Session:
         for test in tests:
             blocked += test.blocked
             if test.test in self.failed_tests:
-                blocked += [(target, TEST_FAILED) for target in test.targets if target.is_pair]
+                blocked += [(target, TEST_FAILED) for target in test.targets if target.is_of_suite]
         self._results += self._memory.recall(self.tests, targets)
         demands = Demands(tests, targets, self._memory, self._accepted)
         errors = []
@@ -114,6 +115,7 @@ class Session:
         coverage = {kind: coverage_of(kind, tests, self.failed_tests, self._results, rest, surplus) for kind in KINDS}
         coverage["race"].untried_pairs = untried_pairs(targets, blocked, self._results, rest)
         report = Report(self._options, self._replay, self._results, coverage, closing_lines=[*errors])
+        report.rivals = rivals_by_route(tests, targets, self._results)
         report.changes = self._memory.changes
         report.unmet = demands.unmet(coverage.values())
         report.waiting_count = self._memory.waiting_count(self._results)

@@ -22,7 +22,7 @@ from quorate.races.finder.harmless import (
 )
 from quorate.races.finder.secrets import UNAUTHENTICATED, is_about_secret
 from quorate.races.finder.single_use import are_two_deletes, issues_credential, succeeds_twice
-from quorate.races.finder.targets import SESSIONS
+from quorate.races.finder.targets import CACHE, SESSIONS
 from quorate.races.forks import NoVerdict
 from quorate.races.interleaving import Plan, Trace
 from quorate.races.orders import Order, Sleepers
@@ -64,8 +64,10 @@ class SurveyCard(Card):
     has_no_effect: bool = False
     # If its last request has written and then rolled back: its status.
     undone_status: int = 0
-    # Whether the rival from another test does nothing to the rows of this one.
+    # Whether the borrowed or made rival does nothing to the rows of this test.
     is_refused: bool = False
+    # Whether a user with `Borrowed.role` has sent the rival.
+    has_own_login: bool = False
     # What its first run had to import and compile.
     modules: Sequence[str] = ()
     templates: Sequence[tuple[int, str]] = ()
@@ -126,6 +128,8 @@ class _Survey(_Proof):
         # FastAPI and Starlette run a plain view in another thread, such as "1.2".
         first = [event.point for event in trace.events if event.actor.partition(".")[0] == "1"]
         tables = {place[1] for point in first for place in point.committed if isinstance(place, tuple)}
+        if any(point.verb == "write" for point in first):
+            tables.add(CACHE)
         if (table := self._extent.first_table) and table not in tables:
             self._whole.is_refused = True
             raise NoVerdict(f"the rival from another test does not write to {table} here: it {first[-1].text}")

@@ -6,9 +6,10 @@ from typing import Final, Literal, TypeAlias
 
 import msgspec
 
-from quorate.races.finder.actions import Position
+from quorate.races.finder.actions import Position, Role
 from quorate.races.finder.messages import Message
 from quorate.races.finder.steps import Step
+from quorate.races.finder.users import UserTable
 from quorate.races.finder.witnesses import Operation
 
 Kind: TypeAlias = Literal["race", "crash"]
@@ -37,6 +38,9 @@ class Recording:
     # See `Action`.
     message: Message | None = None
     has_cookies: bool = False
+    # Whether its client may have signed in, and the users of Django if the project has those.
+    has_login: bool = False
+    users: UserTable | None = None
     # Whether it has sent a mail or called a mock.
     has_sent: bool = False
     # The import path of its view, or "".
@@ -62,10 +66,31 @@ class Borrowed(msgspec.Struct):
     # Where it comes from.
     test: str = ""
     position: Position | None = None
+    # If the user of the target is refused, a copy of that user with this role sends it.
+    role: Role = {}
+
+
+RivalKind: TypeAlias = Literal["another user", "the limit", "a sibling row", "the other order"]
+
+
+class Made(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
+    """A rival that no test sends; see `rivals`."""
+
+    kind: RivalKind
+    # It must write to this table, as the request itself has.
+    table: str
+    # Another user gets copies of the user's rows in these tables.
+    copied: list[str] = []
+    # The place in the message that names the row, or the two that are exchanged.
+    places: list[str] = []
+    # Those in which a sibling is equal to the row.
+    columns: list[str] = []
+    # How often the request is repeated to find its limit.
+    count_max: int = 0
 
 
 class Target(msgspec.Struct):
-    """An action to race against itself, against an earlier one or against a borrowed one; or to crash."""
+    """An action to race against itself, or against an earlier, a borrowed or a made one; or to crash."""
 
     kind: Kind
     test: str
@@ -74,9 +99,10 @@ class Target(msgspec.Struct):
     candidates: set[str] = set()
     earlier: Position | None = None
     borrowed: Borrowed | None = None
-    # The name of the earlier or borrowed action.
+    made: Made | None = None
+    # The name of its rival, unless that is the same request.
     earlier_name: str = ""
-    # The tables that get back the content which they had before the earlier action.
+    # The tables that get back the content which they had before the earlier action. `CACHE` is emptied.
     rewound: list[str] = []
     is_flushed: bool = False
     # See `Recording`.
@@ -118,6 +144,11 @@ class Target(msgspec.Struct):
     @property
     def is_pair(self) -> bool:
         """Whether it has two different actions."""
+        return self.is_of_suite or (self.made is not None and self.made.kind != "the limit")
+
+    @property
+    def is_of_suite(self) -> bool:
+        """Whether it pairs two actions that the suite itself has."""
         return self.earlier is not None or self.borrowed is not None
 
     @property
@@ -139,6 +170,9 @@ class SeenRequest(msgspec.Struct):
     witness: str = ""
     # A digest of its steps and transactions, without lines and values.
     statements: str = ""
+    # The candidate of each rival that is made for it, and why the others cannot be made.
+    rivals: dict[RivalKind, str] = {}
+    unmade: dict[RivalKind, str] = {}
 
     def needs(self, kind: Kind) -> set[str]:
         """Return what must be settled to cover it."""
@@ -148,7 +182,7 @@ class SeenRequest(msgspec.Struct):
 
 
 class RowChange(msgspec.Struct):
-    """An update or a delete of a row, by a request or a job."""
+    """An update or a delete of a row, by a request or a job; or another use of a row that such a change can disturb."""
 
     # The action, without candidates.
     target: Target
@@ -160,11 +194,15 @@ class RowChange(msgspec.Struct):
     table: str
     # Equal for the requests that run the same code.
     name: str
-    is_delete: bool
-    # Those that it assigns, and those of them that get another value than it has read.
-    columns: frozenset[str]
-    changed: frozenset[str]
-    follows_read: bool
+    is_delete: bool = False
+    # Those that it assigns, and those of them that get another value than it has read. For an insert, those read.
+    columns: frozenset[str] = frozenset()
+    changed: frozenset[str] = frozenset()
+    follows_read: bool = True
+    # An "insert" has read the row to which its new row refers. A "fill" has read it for a cache, and an "eviction"
+    # changes both the row and a cache.
+    use: Literal["change", "insert", "fill", "eviction"] = "change"
+    role: Role = {}
 
 
 class RecordedTest(msgspec.Struct):

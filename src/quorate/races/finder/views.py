@@ -19,6 +19,7 @@ from typing import Any
 
 from quorate.races.finder.actions import Action, Listener, Send
 from quorate.races.finder.clients import run_async, wrap
+from quorate.races.finder.users import after_loading, rows_among
 from quorate.races.forks import NoVerdict
 from quorate.races.patching import when_imported
 from quorate.races.source import describe
@@ -86,6 +87,7 @@ class DirectViews:
     def _begin(self, frame: FrameType, request: Any) -> None:
         duplicate = functools.partial(_duplicate, frame, request)
         action = Action(request.method, frame.f_code.co_qualname, duplicate, "call")
+        action = action._replace(handed_rows=_handed_rows(*_arguments_of(frame), request))
         self._action.enter_context(self._listener.around(action))
         self._frame = frame
         self._is_named = False
@@ -151,7 +153,12 @@ def _duplicate(frame: FrameType, request: object) -> Send:
         call = functools.partial(run_async, view, *args, **options)
     else:
         call = functools.partial(BaseHandler().make_view_atomic(view), *args, **options)
-    return functools.partial(_respond, call, dict.fromkeys(variables, request))
+    respond = functools.partial(_respond, call, dict.fromkeys(variables, request))
+    return functools.partial(after_loading, _handed_rows(args, options, request), respond)
+
+
+def _handed_rows(args: list[object], options: dict[str, object], request: object) -> list[Any]:
+    return rows_among([*vars(request).values(), *args, *options.values()])
 
 
 def _respond(call: Send, context: Mapping[contextvars.ContextVar[Any], object]) -> object:

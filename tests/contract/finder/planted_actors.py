@@ -1,0 +1,221 @@
+"""Writes a site of Django from a seed. Each of its races needs a second actor, which no test has.
+
+Each shape has a body with the race and one with its cure. A double click is harmless in both.
+"""
+
+import random
+from textwrap import dedent, indent
+from typing import NamedTuple
+
+_SETTINGS = """from settings import *
+INSTALLED_APPS = ["planted", *(f"django.contrib.{name}" for name in ("auth", "contenttypes", "sessions"))]
+INSTALLED_APPS += ["rest_framework.authtoken"]
+MIDDLEWARE = [
+    "django.contrib.sessions.middleware.SessionMiddleware",
+    "django.contrib.auth.middleware.AuthenticationMiddleware",
+]
+ROOT_URLCONF, AUTH_USER_MODEL = "planted.views", "planted.User"
+REST_FRAMEWORK = {
+    "DEFAULT_AUTHENTICATION_CLASSES": [f"rest_framework.authentication.{name}Authentication" for name in ("Session", "Token")]
+}
+"""
+_MODELS = """from django.contrib.auth.models import AbstractUser
+from django.db import models
+
+class User(AbstractUser):
+    credits = models.IntegerField(default=5)
+"""
+_MODEL = """
+class Box_N(models.Model):
+    user = models.ForeignKey(User, models.CASCADE, null=True)
+    state = models.TextField(default="open")
+    total = models.IntegerField(default=0)
+
+class Item_N(models.Model):
+    box = models.ForeignKey(Box_N, models.CASCADE, related_name="items")
+    number = models.IntegerField(null=True)
+    state = models.TextField(default="open")
+
+    class Meta:
+        unique_together = [("box", "number")]
+"""
+_VIEWS = """from django.core.cache import cache
+from django.db.models import F
+from django.db.transaction import atomic
+from django.http import HttpResponse
+from django.urls import path
+from rest_framework.decorators import api_view
+from planted.models import *
+urlpatterns = []
+"""
+_VIEW = """
+@api_view(["GET", "POST"])
+@atomic
+def {name}_N(request, pk, other):
+{body}
+    return HttpResponse()
+urlpatterns += [path("{name}_N/<int:pk>/<int:other>", {name}_N)]
+"""
+_SUITE = """import pytest
+from rest_framework.authtoken.models import Token
+from rest_framework.test import APIClient
+from planted.models import *
+pytestmark = pytest.mark.django_db
+
+def send(name, pk, other=0, method="post", **role):
+    client, user = APIClient(), User.objects.get_or_create(username="ann", defaults=role)[0]
+    {login}
+    assert getattr(client, method)(f"/{{name}}/{{pk}}/{{other}}").status_code == 200
+"""
+LOGINS = {
+    "session": "client.force_login(user)",
+    "forced": "client.force_authenticate(user)",
+    "token": "client.credentials(HTTP_AUTHORIZATION=f'Token {Token.objects.get_or_create(user=user)[0].key}')",
+}
+_REFUSE = "return HttpResponse(status=409)"
+
+
+class Shape(NamedTuple):
+    # In a view, LOCK is empty for the race, and locks the row for the cure.
+    views: dict[str, str]
+    tests: list[str]
+    # The title of its finding.
+    finding: str
+
+
+_BOX = "Box_N.objects.create().pk"
+SHAPES = {
+    "a loaded user": Shape(
+        {
+            "spend": """
+                user = User.objects.select_for_update().get(pk=request.user.pk) if "LOCK" else request.user
+                user.credits -= 1
+                user.save(update_fields=["credits"])"""
+        },
+        ["send('spend_N', 0)"],
+        "POST /spend_N",
+    ),
+    "another user": Shape(
+        {
+            "claim": f"""
+                box = Box_N.objectsLOCK.get(pk=pk)
+                if box.user_id not in (None, request.user.pk):
+                    {_REFUSE}
+                box.user = request.user
+                box.save()"""
+        },
+        [f"send('claim_N', {_BOX})"],
+        "POST /claim_N + POST /claim_N by another user",
+    ),
+    "the limit": Shape(
+        {
+            "add": """
+                box = Box_N.objectsLOCK.get(pk=pk)
+                if box.items.count() < 4:
+                    box.items.create()"""
+        },
+        [f"send('add_N', {_BOX})"],
+        "POST /add_N",
+    ),
+    "a sibling row": Shape(
+        {
+            "leave": f"""
+                box = Box_N.objectsLOCK.get(pk=Item_N.objects.get(pk=pk).box_id)
+                if not box.items.filter(state="open").exclude(pk=pk).exists():
+                    {_REFUSE}
+                Item_N.objects.filter(pk=pk).update(state="gone")"""
+        },
+        ["box = Box_N.objects.create(); box.items.create(); send('leave_N', box.items.create().pk)"],
+        "POST /leave_N + POST /leave_N for a sibling row",
+    ),
+    "another role": Shape(
+        {
+            "ship": f"""
+                if not request.user.is_staff or not Box_N.objects.filter(pk=pk, state="open").update(state="shipped"):
+                    {_REFUSE}
+                Item_N.objects.create(box_id=pk)""",
+            "cancel": f"""
+                box = Box_N.objectsLOCK.filter(pk=pk, user=request.user).first()
+                if box is None or box.state == "shipped":
+                    {_REFUSE}
+                box.state = "cancelled"
+                box.save()""",
+        },
+        [
+            f"send('ship_N', {_BOX}, is_staff=True)",
+            "send('cancel_N', Box_N.objects.create(user=User.objects.create(username='ann')).pk)",
+        ],
+        "POST /cancel_N + POST /ship_N",
+    ),
+    "an insert": Shape(
+        {
+            "put": f"""
+                if Box_N.objectsLOCK.get(pk=pk).state != "open":
+                    {_REFUSE}
+                Item_N.objects.create(box_id=pk)""",
+            "seal": """
+                box = Box_N.objects.select_for_update().get(pk=pk)
+                box.state, box.total = "sealed", box.items.count()
+                box.save()""",
+        },
+        [f"send('put_N', {_BOX})", f"send('seal_N', {_BOX})"],
+        "POST /put_N + POST /seal_N",
+    ),
+    "a cache": Shape(
+        {
+            "show": """
+                if cache.get(f"total N {pk}") is None:
+                    cache.set(f"total N {pk}", Box_N.objectsLOCK.get(pk=pk).total)""",
+            "raise": """
+                Box_N.objects.filter(pk=pk).update(total=7)
+                cache.delete(f"total N {pk}")""",
+        },
+        [f"send('show_N', {_BOX}, method='get')", f"send('raise_N', {_BOX})"],
+        "GET /show_N + POST /raise_N",
+    ),
+    "write, then check": Shape(
+        {
+            "part": """
+                box = Box_N.objectsLOCK.get(pk=pk)
+                Item_N.objects.bulk_create([Item_N(box=box, number=other)], ignore_conflicts=True)
+                if box.items.count() == 2:
+                    Box_N.objects.filter(pk=pk).update(total=2)"""
+        },
+        [f"pk = {_BOX}; send('part_N', pk, 1); send('part_N', pk, 2)"],
+        "POST /part_N",
+    ),
+    "the other order": Shape(
+        {
+            "move": """
+                changes = [(pk, -1), (other, 1)]
+                for key, change in sorted(changes) if "LOCK" else changes:
+                    Box_N.objects.filter(pk=key).update(total=F("total") + change)"""
+        },
+        [f"send('move_N', {_BOX}, {_BOX})"],
+        "POST /move_N + POST /move_N in the other order",
+    ),
+}
+
+
+def write_actors(folder, seed):
+    """Write each shape with its race and with its cure. Return the titles of the findings, without their parameters."""
+    rng = random.Random(seed)
+    planted = [(shape, has_race) for shape in SHAPES.values() for has_race in (True, False)]
+    # The table of users is shared, so a view with the cure would race with the one that lacks it.
+    planted.remove((SHAPES["a loaded user"], False))
+    rng.shuffle(planted)
+    login = list(LOGINS.values())[seed % len(LOGINS)]
+    files = {"planted/models.py": _MODELS, "planted/views.py": _VIEWS, "planted_suite.py": _SUITE.format(login=login)}
+    findings = set()
+    for number, (shape, has_race) in enumerate(planted):
+        views = [_VIEW.format(name=name, body=indent(dedent(body), " " * 4)) for name, body in shape.views.items()]
+        tests = [f"\ndef test_N_{index}():\n    {body}\n" for index, body in enumerate(shape.tests)]
+        for name, parts in zip(files, ([_MODEL], views, tests), strict=True):
+            text = "".join(parts).replace("_N", f"_{number}").replace(" N ", f" {number} ")
+            files[name] += text.replace("LOCK", "" if has_race else ".select_for_update()")
+        if has_race:
+            findings.add(shape.finding.replace("_N", f"_{number}"))
+    (folder / "planted").mkdir()
+    for name, text in {**files, "planted_settings.py": _SETTINGS}.items():
+        (folder / name).write_text(text)
+    return findings
