@@ -13,6 +13,7 @@ from quorate.races.statement_texts import (
     looked_up_columns,
     may_change_other_columns,
     may_change_result,
+    printable,
     shortened,
 )
 
@@ -51,7 +52,7 @@ def shown(point: Point) -> str:
         text = _key_name(point.bound_text)
     else:
         text = _key_name(point.text)
-    return textwrap.shorten(text, _WIDTH, placeholder=" …")
+    return printable(textwrap.shorten(text, _WIDTH, placeholder=" …"))
 
 
 def _key_name(text: str) -> str:

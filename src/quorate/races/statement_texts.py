@@ -16,6 +16,7 @@ _VALUE_LENGTH_MAX: Final = 42
 _COLUMNS_LENGTH_MAX: Final = 24
 _ASSIGNMENTS_LENGTH_MAX: Final = 80
 _AGGREGATES: Final = ("count", "sum", "min", "max", "avg", "array_agg", "string_agg", "bool_and", "bool_or", "every")
+_CONTROL: Final = re.compile("[\x00-\x09\x0b-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069\ud800-\udfff]")
 _OUTER: Final = ("left", "right", "full")
 
 
@@ -34,6 +35,11 @@ def with_parameters(sql: str, values: Any, rules: LexicalRules) -> str:
             pieces += [sql[copied : mark.start], literal(value if is_plain else str(value))]
             copied = mark.end
     return "".join([*pieces, sql[copied:]])
+
+
+def printable(text: str) -> str:
+    """Return a text whose control characters, except for line breaks, are spelled out. A terminal would obey them."""
+    return _CONTROL.sub(lambda match: ascii(match[0])[1:-1], text)
 
 
 def command_text(arguments: Sequence[bytes]) -> str:

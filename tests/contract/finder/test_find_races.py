@@ -84,6 +84,8 @@ def test_a_race_and_a_crash_are_found_and_the_suite_keeps_its_results(project):
     assert [failure.get("message")[:5] for failure in suite.iter("failure")] == ["Race:", "Crash"]
     page = (project.path / "races.html").read_text()
     assert "<th>request 1: POST /redeem/&lt;int:shop&gt;</th>" in page
+    assert '<a href="#finding-1">1. POST /redeem/&lt;int:shop&gt; (shop/views.py:' in page
+    assert "checked: put the whole request into one transaction" in crashes.replace("not checked", "")
     assert "<strong>stale read</strong>" in page
 
 
@@ -207,6 +209,7 @@ def test_sqlalchemy_is_searched_in_a_copy_of_its_database(project, client, drive
 
     assert f"race POST /bank/{route} -> account" in report
     assert "crashes: 1 of 1 writing request covered, 0 new findings" in report
+    assert "checked: lock account id=1 with with_for_update() at alchemy_suite.py:19" in report, report
     assert "balance=5 instead of balance=10" in project.run("printed.py", status=1, DRIVER=driver)
     assert project.query("SELECT balance FROM account") == [(5,)]
 

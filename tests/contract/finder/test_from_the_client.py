@@ -33,8 +33,9 @@ def site(tmp_path_factory):
 def test_a_suite_of_django_with_tasks_is_searched_on_a_throwaway_server(project, site):
     project.rows = "sqlite://"
 
-    report = project.find_in("Tasks", "--races-postgresql", status=1, PYTHONPATH=site)
+    report = project.find_in("Tasks", "--races-postgresql", "--races-html=races.html", status=1, PYTHONPATH=site)
 
+    assert "<h1>Races and crashes</h1>" in (project.path / "races.html").read_text()
     assert "races: 2 of 2 writing requests covered, 2 new findings" in report, report
 
 

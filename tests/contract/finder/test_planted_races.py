@@ -90,16 +90,23 @@ def test_other_names_of_tables_and_routes_hide_no_race(project, seed):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("seed", search([1, 0, 2], quick_count=1))
+@pytest.mark.parametrize("seed", search([2, 1, 0], quick_count=1))
 def test_each_race_with_a_second_actor_is_found_and_none_in_its_cure_and_the_printed_tests_fail(project, seed):
     expected = write_actors(project.path, seed)
-    options = ("-p", "pytest_django.plugin", "--ds=planted_settings", "--nomigrations")
+    project.rows = "sqlite://"  # the server of the tests does not end a deadlock in a new database
+    options = ("-p", "pytest_django.plugin", "--ds=planted_settings", "--nomigrations", "--races-postgresql")
 
     report = project.run(*options, "planted_suite.py", *OPTIONS, status=1)
 
     titles = re.findall(rf"(?m)^{LISTED}race (.*) -> ", report.replace("/<int:pk>/<int:other>", ""))
     assert set(titles) == expected, report
     assert re.search(r"(?m)^POST /claim_\S+ has met its double click, another user$", report), report
+    cures = dict(re.findall(r"(?m)^  in +POST /([a-z]+)_.*\n(?:  .*\n)*?  cure +(.*)", report))
+    assert re.match(
+        r"checked: lock planted_box_\d+ id=\d+ with select_for_update\(\) at planted/views.py:", cures["add"]
+    )
+    assert cures["move"].startswith("not checked: lock rows in the same order"), report
+    assert re.search(r"(?m)^  planted/views.py:\d+  if box.items.count\(\) < 4:$", report), report
     project.paste_tests(report)
     assert re.search(r"(?m)^\d+ failed in", output := project.run(*options, "printed.py", status=1)), output
     assert output.count("E       AssertionError: Race: ") == (project.path / "printed.py").read_text().count("def "), (

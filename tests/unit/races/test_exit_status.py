@@ -119,3 +119,18 @@ def test_the_answer_of_an_accepted_race_is_no_new_finding(search, tmp_path):
     report = search([TAKE], held=["take"], failures={"seat": failure("wrong."), "response": failure("both succeed.")})
 
     assert (report.failure, len(report.accepted)) == ("", 1)
+
+
+def test_the_report_begins_with_wrong_rows_before_errors_and_spells_out_escape_codes(search):
+    failures = {
+        "error": failure("request 1 fails.")._replace(cause=("another read",)),
+        "seat": failure("seat ends with \x1b[2J. One after the other, that does not happen.", place="a.py:3"),
+    }
+
+    sections = list(search([TAKE], held=["take"], failures=failures).sections())
+
+    assert sections[0] == (
+        "ranked findings",
+        ["1. POST /take (a.py:3). Race: seat ends with \\x1b[2J.", "2. POST /take. Race: request 1 fails."],
+    )
+    assert not [line for _, lines in sections for line in lines if "\x1b" in line]

@@ -341,13 +341,21 @@ def test_a_finding_is_reported_again_at_the_present_lines(runs):
     card.refuted["serial"].story.append((0.0, "request 1", "shop/views.py:35", "SELECT 1"))
     card._finding, card._marks, card._remarks = "Race: wrong.", {0: "stale read"}, [("read", "shop/views.py:35")]
     failure = Failure(card, ("shop/views.py:35 ['seat']",), place="shop/views.py:35", symptoms=frozenset({"taken"}))
+    failure = failure._replace(places=["shop/views.py:35"])
     runs.run(Ending.FOUND, SurveyCard("pay", "race", {}, failures={"seat": failure, "mail": failure}))
     assert runs.run().card.failures["seat"] == failure
 
     runs.edit("shop/views.py", "0  # the other view", "(\n1\n)")
 
     failures = runs.run().card.failures
-    assert failures["seat"][1:] == (("shop/views.py:37 ['seat']",), False, False, "shop/views.py:37", {"taken"})
+    assert failures["seat"][1:] == (
+        ("shop/views.py:37 ['seat']",),
+        False,
+        False,
+        "shop/views.py:37",
+        {"taken"},
+        ["shop/views.py:37"],
+    )
     assert str(failures["seat"].card) == str(card).replace(":35", ":37")
     assert failures["seat"].card is failures["mail"].card
 

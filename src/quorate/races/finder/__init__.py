@@ -26,6 +26,7 @@ searcher    runs a test up to a target, and searches from there; usage notes the
 made_rivals makes those rivals; users copies a user of Django, and loads the objects of a test again
 databases   gives that process its own databases, commits the fixtures with alchemy_fixtures, and undoes a request
 drivers     refuses a connection to any other database
+cure_checks applies a lock and a transaction to the requests of a finding, for a second search
 survey      is `race` or `crash`, but goes on after the first failure; single_use, harmless and secrets rate it
 
 Only plugin, rerun and replays use pytest. `quorate.races.runner` does their work for `manage.py test`. launcher starts

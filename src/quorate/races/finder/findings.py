@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from quorate.races.finder.accepted import Accepted, line_of
 from quorate.races.finder.plans import SearchResult
-from quorate.races.finder.survey import RESPONSE, Failure
+from quorate.races.finder.survey import ERROR, RESPONSE, Failure
 from quorate.races.finder.targets import CACHE, SESSIONS, Target
 
 # These modules load the session or the user of a request, so unrelated routes share their lines.
@@ -18,6 +18,8 @@ _LOGIN_MODULES: Final = (
 )
 # Wrong rows and errors tell more than these, and each of these more than the next.
 _SIDE_EFFECTS: Final = ("cache", "mail", "mock", RESPONSE)
+# In the list of findings, wrong rows come before these, and each of these before the next.
+_LESSER_HARMS: Final = (*_SIDE_EFFECTS, "task", ERROR)
 
 
 class Sighting(NamedTuple):
@@ -100,6 +102,13 @@ class Finding:
     def most_telling(self) -> Sighting:
         """The sighting by which it is told."""
         return min(self.sightings, key=_rank_of)
+
+    @property
+    def rank(self) -> tuple[bool, int]:
+        """Lower for a finding that does more harm. Races come before crashes."""
+        kinds = [sighting.subject.partition(" ")[0] for sighting in self.sightings]
+        harm = min(_LESSER_HARMS.index(kind) if kind in _LESSER_HARMS else -1 for kind in kinds)
+        return self.sightings[0].result.target.kind == "crash", harm
 
 
 def _rank_of(sighting: Sighting) -> int:

@@ -36,7 +36,7 @@ _ENTRY_COUNT_MAX: Final = 20_000
 _RECORDING: Final = "the routes, statements or tables of a test"
 _SETTINGS: Final = "the settings or the functions of the database"
 _PLACE: Final = re.compile(r"(?<![\w./-])([\w./-]++):(\d{1,9})")
-_NOT_KEPT: Final = ("failures", "modules", "templates")
+_NOT_KEPT: Final = ("failures", "modules", "templates", "cures")
 
 
 class _Entry(msgspec.Struct):

@@ -1,11 +1,13 @@
 """The text with which a search ends."""
 
+import linecache
 import os
 import re
 import zlib
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Final, NamedTuple
 
 import msgspec
@@ -16,6 +18,7 @@ from quorate.races.finder.findings import Finding, Sighting, sightings_of
 from quorate.races.finder.options import Options
 from quorate.races.finder.plans import Ending, SearchResult
 from quorate.races.finder.targets import KINDS, Kind
+from quorate.races.statement_texts import printable
 
 TITLES: Final = {"race": "races", "crash": "crashes"}
 _HARMLESS: Final = "differences that are probably harmless"
@@ -50,6 +53,8 @@ class Report:
     changes: Counter[str] = field(default_factory=Counter)
     # How many of those verdicts wait for a later run.
     waiting_count: int = 0
+    # The paths of the application's files start from here.
+    directory: Path = Path()
     # See `rivals_by_route`.
     rivals: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     # See `Demands`.
@@ -68,7 +73,8 @@ class Report:
 
     def sections(self) -> Iterator[tuple[str, list[str]]]:
         """Yield the title and the lines of each part that has any. The last one has the totals."""
-        parts = [(f"new findings of {TITLES[kind]}", self._findings(_of_kind(self.new, kind))) for kind in KINDS]
+        parts = [("ranked findings", self.ranking())]
+        parts += [(f"new findings of {TITLES[kind]}", self._findings(_of_kind(self.new, kind))) for kind in KINDS]
         if self.options.is_verbose:
             parts.append((_HARMLESS, self._findings(self.harmless)))
             parts.append(("all searches", [line for result in self.results for line in _search(result)]))
@@ -78,7 +84,25 @@ class Report:
             parts.append(("annotations", [_annotation(shown) for shown in self.new]))
         parts.append(("the rivals of each route", self.rival_lines()))
         parts += [("not covered", self.gaps()), ("find-races", [*self.totals(), *self.closing_lines])]
-        return ((title, lines) for title, lines in parts if lines)
+        return ((title, list(map(printable, lines))) for title, lines in parts if lines)
+
+    def ranking(self) -> list[str]:
+        """Return one line for each new finding, the most harmful one first."""
+        lines = []
+        for number, (_, sighting) in enumerate(self.new, 1):
+            first_sentence = sighting.failure.card._finding.partition(" One after the other")[0]
+            place = f" ({sighting.failure.place})" if sighting.failure.place else ""
+            lines.append(f"{number}. {sighting.result.target.title}{place}. {first_sentence}")
+        return lines
+
+    def code_lines(self, shown: Shown) -> list[str]:
+        """Return the lines of the application that make the statements of a finding."""
+        lines = []
+        for place in shown.sighting.failure.places:
+            path, _, number = place.rpartition(":")
+            if text := linecache.getline(str(self.directory / path), int(number)).strip():
+                lines.append(f"  {place}  {text}")
+        return lines
 
     def _findings(self, findings: Sequence[Shown]) -> list[str]:
         return [line for shown in findings for line in [*self.finding(shown), "", ""]]
@@ -94,6 +118,8 @@ class Report:
         card = shown.sighting.failure.card
         story = next(iter(card.refuted.values())).story
         lines = [card.summary(), *_places(shown), ""]
+        if code := self.code_lines(shown):
+            lines += [*code, ""]
         if card.kind == "race":
             kept = range(len(story)) if self.options.is_verbose else _telling_steps(story, card._marks)
             lines += [*side_by_side(story, card._marks, card._names, kept), ""]

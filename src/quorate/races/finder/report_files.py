@@ -8,20 +8,28 @@ from xml.etree import ElementTree as ET
 
 from quorate.races.card_page import render_page
 from quorate.races.finder.report import TITLES, Report, Shown
+from quorate.races.statement_texts import printable
 
 _NOT_IN_XML: Final = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
 
 
 def write_html(report: Report, path: Path) -> None:
-    """Write the totals, and each new finding with its whole run."""
-    parts = ["<header><h1>Races and crashes</h1></header>", _panel([*report.totals(), *report.closing_lines])]
-    for shown in report.new:
-        parts += [shown.sighting.failure.card._html(), _panel(report.replay(shown, report.options))]
+    """Write the list of findings, the totals, and each new finding with its whole run."""
+    parts = ["<header><h1>Races and crashes</h1></header>"]
+    links = [f'<a href="#finding-{number}">{escape(line)}</a>' for number, line in enumerate(report.ranking(), 1)]
+    if links:
+        parts.append(f'<section class="panel">{"<br>".join(links)}</section>')
+    parts.append(_panel([*report.totals(), *report.closing_lines]))
+    for number, shown in enumerate(report.new, 1):
+        parts += [f'<div id="finding-{number}"></div>', shown.sighting.failure.card._html()]
+        parts += [_panel(lines) for lines in (report.code_lines(shown), report.replay(shown, report.options)) if lines]
+    if rivals := report.rival_lines():
+        parts += ["<header><h1>The rivals of each route</h1></header>", _panel(rivals)]
     if harmless := report.harmless_lines():
         parts += ["<header><h1>Probably harmless</h1></header>", _panel(harmless)]
     if gaps := report.gaps():
         parts += ["<header><h1>Not covered</h1></header>", _panel(gaps)]
-    path.write_text(render_page("Races and crashes", parts), encoding="utf-8", errors="replace")
+    path.write_text(printable(render_page("Races and crashes", parts)), encoding="utf-8", errors="replace")
 
 
 def _panel(lines: list[str]) -> str:

@@ -21,6 +21,7 @@ from quorate.kernel.errors import UsageError
 from quorate.races.django_templates import compile_templates
 from quorate.races.finder.actions import JOBS, Action, Listener, NoRival, Position, Send
 from quorate.races.finder.clients import run_async, watch_clients
+from quorate.races.finder.cure_checks import Cure, send_with
 from quorate.races.finder.made_rivals import allowed_count, rival_of, send_all
 from quorate.races.finder.messages import Message
 from quorate.races.finder.needs import Usage
@@ -178,14 +179,19 @@ class Searcher(Listener):
             self._end(_ending_of(card), card.obstacle, card)
 
     def _survey(self, members: list[tuple[Send, str]], scenario: Scenario, extent: Extent) -> SurveyCard:
+        def search(cure: Cure | None) -> SurveyCard:
+            own = [(functools.partial(send_with, cure, send) if cure else send, name) for send, name in requests]
+            with shared_sessions.lent():
+                return survey(own, scenario, extent._replace(needs_one_failure=True) if cure else extent, login)
+
         self._databases.commit_fixtures()
         self._databases.rewind()
-        with shared_sessions.lent():
-            card = survey(
-                [(_as_request(send), name) for send, name in members], scenario, extent, self._databases.login
-            )
+        requests, login = [(_as_request(send), name) for send, name in members], self._databases.login
+        card = search(None)
         _import_all(card.modules)
         compile_templates(card.templates)
+        if not self.plan.needs_one_failure:
+            _check_cures(card, search)
         return card
 
     def _survey_borrowed(self, target: Target, borrowed: Borrowed, action: Action, extent: Extent) -> SurveyCard:
@@ -259,6 +265,22 @@ class Searcher(Listener):
         files = self.plan.files
         tests = [target.test, target.borrowed.test] if target.borrowed else [target.test]
         return self.usage_log.usage([files[test] for test in tests], set(files.values()))
+
+
+def _check_cures(whole: SurveyCard, search: Callable[[Cure], SurveyCard]) -> None:
+    """Add to the card of each finding the first cure with which the whole search finds nothing."""
+    endings: dict[str, Ending] = {}
+    cards = {id(failure.card): failure.card for failure in whole.failures.values() if not failure.is_harmless}
+    for card in cards.values():
+        assert isinstance(card, SurveyCard)
+        for cure in card.cures:
+            if cure.text not in endings:
+                endings[cure.text] = Ending.UNKNOWN
+                with contextlib.suppress(NoVerdict, UsageError):
+                    endings[cure.text] = _ending_of(search(cure))
+            if endings[cure.text] is Ending.HELD:
+                card._remarks = [row for row in card._remarks if row[0] != "cure"] + [("cure", f"checked: {cure.text}")]
+                break
 
 
 def _as_request(send: Send) -> Send:

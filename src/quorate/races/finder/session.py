@@ -29,6 +29,7 @@ from quorate.races.finder.report_files import write_html, write_junit
 from quorate.races.finder.surroundings import surroundings
 from quorate.races.finder.survey import RESPONSE, real_time_s
 from quorate.races.finder.targets import KINDS, SESSIONS, RecordedTest, Target
+from quorate.races.statement_texts import printable
 
 _PROGRESS_S: Final = 10
 # A CI may kill the run at its own time limit, so the memory is also saved this often.
@@ -116,6 +117,7 @@ class Session:
         coverage["race"].untried_pairs = untried_pairs(targets, blocked, self._results, rest)
         report = Report(self._options, self._replay, self._results, coverage, closing_lines=[*errors])
         report.rivals = rivals_by_route(tests, targets, self._results)
+        report.directory = self._command.directory
         report.changes = self._memory.changes
         report.unmet = demands.unmet(coverage.values())
         report.waiting_count = self._memory.waiting_count(self._results)
@@ -216,6 +218,7 @@ class Session:
             for sighting in finding.sightings:
                 for line in sighting.accepting_lines(self._accepted) & self._accepted.old_lines:
                     self._replacements[line].add(sighting.line)
+        report.new.sort(key=lambda shown: shown.finding.rank)
         groups = {sighting.group for sighting in serious if sighting.failure.cause}
         harmless = [sighting for sighting in sightings if not self._is_serious(sighting)]
         apart = [sighting for sighting in harmless if not _is_answer(sighting) or sighting.group not in groups]
@@ -297,4 +300,4 @@ class _Progress:
         self._said_s = now_s
         percent = 100 * (agenda.candidate_count - agenda.open_count) // agenda.candidate_count
         search = f"{result.target.kind} {result.target.title}: {result.ending.value}"
-        self._say(f"find-races: [{percent:3}%] {now_s - self._began_s:.0f} s, {search}")
+        self._say(printable(f"find-races: [{percent:3}%] {now_s - self._began_s:.0f} s, {search}"))

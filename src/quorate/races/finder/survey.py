@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 from quorate.races.card import Card
 from quorate.races.comparison import Difference, Mismatch
 from quorate.races.cures import RacingPair, crash_cure, find_race, title_of
+from quorate.races.finder.cure_checks import Cure, cures_of_crash, cures_of_race
 from quorate.races.finder.harmless import (
     is_harmless,
     lists_further_session,
@@ -35,7 +36,8 @@ from quorate.races.wording import crash_sentences
 from quorate.sim import Unsimulated
 
 RESPONSE: Final = "response"
-_ERROR: Final = "error"
+ERROR: Final = "error"
+_WRITE_COUNT_MAX: Final = 3
 
 
 class Failure(NamedTuple):
@@ -52,6 +54,8 @@ class Failure(NamedTuple):
     place: str = ""
     # How the subject is wrong in any run of the search: see `Difference`. For an error, the class of its exception.
     symptoms: frozenset[str] = frozenset()
+    # The lines of the application that make the statements of `cause`, and the writes that follow the first of them.
+    places: Sequence[str] = ()
 
 
 @dataclass
@@ -68,6 +72,8 @@ class SurveyCard(Card):
     is_refused: bool = False
     # Whether a user with `Borrowed.role` has sent the rival.
     has_own_login: bool = False
+    # For a failure: the cures to check.
+    cures: Sequence[Cure] = ()
     # What its first run had to import and compile.
     modules: Sequence[str] = ()
     templates: Sequence[tuple[int, str]] = ()
@@ -273,6 +279,8 @@ class _Survey(_Proof):
             self._explain(trace, wrong)
             pair = find_race(trace, wrong.differences)
             points = [pair.first.point, pair.second.point] if pair else []
+            card.cures = cures_of_race(pair, trace.told_events) if pair else []
+            shown = [*points[:1], *_later_writes(pair, trace)[:_WRITE_COUNT_MAX], *points[1:]] if pair else []
         else:
             victim = next(one.actor for one in trace.events if one.remark == "crash")
             events = [one for one in self._calm.events if not self._is_ignored_commit(one.point)]
@@ -281,9 +289,13 @@ class _Survey(_Proof):
             # What would have followed differs between the routes that share a commit, such as that of a middleware.
             before = itertools.takewhile(lambda one: one.remark != "crash", trace.events)
             points = [one.point for one in before if one.point.committed and not self._is_ignored_commit(one.point)]
+            card.cures = cures_of_crash()
+            shown = points
         self._card = whole
+        card._remarks = [(label, f"not checked: {text}" if label == "cure" else text) for label, text in card._remarks]
         place = next((point.place for point in [*points, *trace.points] if point.place), "")
-        return Failure(card, _cause_of(points), is_conflict=bool(trace.conflicts), place=place)
+        places = list(dict.fromkeys(point.place for point in shown if point.place))
+        return Failure(card, _cause_of(points), is_conflict=bool(trace.conflicts), place=place, places=places)
 
     def _is_ignored_commit(self, point: Point) -> bool:
         tables = [one[1] for one in point.committed if isinstance(one, tuple)]
@@ -296,12 +308,18 @@ def _without_effects_of_exhausted_mocks(trace: Trace, differences: Mapping[str, 
     return {name: text for name, text in differences.items() if name in exhausted} or dict(differences)
 
 
+def _later_writes(pair: RacingPair, trace: Trace) -> list[Point]:
+    own = [event.point for event in trace.told_events if event.actor == pair.first.actor]
+    later = itertools.dropwhile(lambda point: point is not pair.first.point, own)
+    return [point for point in later if point.verb in ("insert", "update", "delete", "write")]
+
+
 def _symptoms_of(trace: Trace, differences: Mapping[str, Difference]) -> dict[str, set[str]]:
     """Return `Failure.symptoms` for each subject of one run."""
     found = defaultdict(set)
     for name, difference in differences.items():
         subject = _subject(name, trace)
-        if subject == _ERROR:
+        if subject == ERROR:
             found[subject].add(trace.errors.get(name.partition(" ")[2], "status 500").partition(":")[0])
         elif subject == RESPONSE:
             found[subject].add("answer")
@@ -334,5 +352,5 @@ def _subject(name: str, trace: Trace) -> str:
         return name
     result = result_of(trace.outcome, actor)
     if actor in trace.errors or (result is not None and status_of(result) == SERVER_ERROR):
-        return _ERROR
+        return ERROR
     return RESPONSE
