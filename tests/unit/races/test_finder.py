@@ -285,6 +285,26 @@ def test_a_target_without_a_verdict_is_replaced_a_few_times_and_covers_nothing()
     assert {gap.reason for gap in coverage_of("race", tests, (), given_up, "").gaps} == {"an upload"}
 
 
+def test_a_request_whose_other_user_cannot_be_made_is_covered_only_if_a_test_has_two_logins():
+    def signed_in(*logins):
+        _, *steps = take(1)
+        return predict(
+            "test",
+            [
+                Recording(Position(number), "POST", "/take", steps, login=login)
+                for number, login in enumerate(logins, 1)
+            ],
+        )
+
+    def reasons(test):
+        return {gap.reason for gap in coverage_of("race", [test], (), searched(test), "").gaps}
+
+    assert reasons(signed_in("ann", "ann")) == {
+        "a rival cannot be made (another user): only a user of Django can be copied"
+    }
+    assert reasons(signed_in("ann", "bob")) == set()
+
+
 def test_refused_requests_alone_are_not_a_result():
     tests = [recorded(take(1), test="a"), recorded(("POST /refused", step(READ, 1)), test="b")]
 

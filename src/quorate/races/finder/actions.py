@@ -39,7 +39,7 @@ class Action(NamedTuple):
     # A job has only the first, and only if its arguments are plain data.
     message: Message | None = None
     borrow: Callable[[Message], Send] | None = None
-    has_cookies: bool = False
+    cookies: str = ""
     # The objects of Django's models that the test gives to the view; see `users`.
     handed_rows: Sequence[Any] = ()
     # Returns the same request from a copy of its user; see `users.sign_in_copy`.

@@ -98,7 +98,7 @@ class Analysis:
     def role(self) -> Role | None:
         """That of its user of Django, or None if it has loaded no user."""
         users = self.recording.users
-        if users is None or not self.recording.has_login:
+        if users is None or not self.recording.login:
             return None
         row = next((step.rows[0] for step in self.steps if step.rows and users.name in step.tables), None)
         if row is None:
@@ -130,7 +130,7 @@ class Analysis:
 
     def _may_be_named(self, step: Step, rows: Rows) -> bool:
         """The id of the user may be equal to one in the path. Only the read of a test's object has no text."""
-        return rows.table not in INCIDENTAL and (bool(step.text) or not self.recording.has_login)
+        return rows.table not in INCIDENTAL and (bool(step.text) or not self.recording.login)
 
     @property
     def is_one_atomic_change(self) -> bool:

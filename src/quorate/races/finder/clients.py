@@ -118,7 +118,7 @@ def _action_of_django(module: Any, real: Any, client: Any, environ: dict[str, An
         message = message_of_environ(client.defaults | environ, copy.deepcopy(payload).read())
         action = action._replace(message=message, borrow=borrow)
     return action._replace(
-        has_cookies=bool(client.cookies), handed_rows=_forced_rows(client), of_other_user=of_other_user
+        cookies=client.cookies.output(), handed_rows=_forced_rows(client), of_other_user=of_other_user
     )
 
 
@@ -184,7 +184,7 @@ def _watch_werkzeug(listener: Listener, module: Any) -> None:
         action = Action(environ["REQUEST_METHOD"], environ.get("PATH_INFO", "/"), duplicate)
         if isinstance(stream := environ.get("wsgi.input"), io.BytesIO):
             message = message_of_environ(environ, read_body())
-            action = action._replace(message=message, borrow=borrow, has_cookies="HTTP_COOKIE" in environ)
+            action = action._replace(message=message, borrow=borrow, cookies=environ.get("HTTP_COOKIE", ""))
         with listener.around(action):
             parts, status, headers = real(app, environ, *args, **options)
             listener.on_status(int(status.partition(" ")[0]))
@@ -211,7 +211,7 @@ def _action_of_httpx(request: Any, prepare: Callable[[Any], Send], series: Serie
         series,
         message_of_httpx(request),
         lambda message: prepare(httpx_request_with(request, message)),
-        "cookie" in request.headers,
+        request.headers.get("cookie", ""),
     )
 
 

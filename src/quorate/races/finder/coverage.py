@@ -84,6 +84,7 @@ def coverage_of(
             if result.target.made is None:
                 own_reasons[result.target.test, result.target.name] = reason_of(result)
     reasons = _obstacles(kind, tests, failed_tests) | dict.fromkeys(surplus, TOO_MANY_VALUES) | reasons
+    of_two_users = _routes_of_two_users(results)
     covered: list[SeenRequest] = []
     # Those that lack only a rival which cannot be made.
     searched: list[SeenRequest] = []
@@ -91,9 +92,7 @@ def coverage_of(
     for test_id, request in requests:
         unmade = {name for name in request.needs(kind) - settled if reasons.get(name, "").startswith(NO_RIVAL)}
         unsettled = sorted(request.needs(kind) - settled - unmade)
-        excuses = [reasons[name] for name in sorted(unmade)]
-        if kind == "race":
-            excuses += [_without_rival(rival, reason) for rival, reason in request.unmade.items()]
+        excuses = _without_rivals(request, unmade, reasons, of_two_users) if kind == "race" else []
         # Without a candidate, an obstacle means that the recording is not complete, or is of another database.
         if unsettled or (request.obstacle and not request.candidates[kind]):
             reason = request.obstacle or own_reasons.get((test_id, request.name))
@@ -147,6 +146,21 @@ def _obstacles(kind: Kind, tests: Sequence[RecordedTest], failed_tests: Collecti
     return {candidate: obstacle for candidate, obstacle in found.items() if candidate not in reachable}
 
 
+def _routes_of_two_users(results: Sequence[SearchResult]) -> set[str]:
+    return {result.target.name for result in results if result.target.has_two_users and result.ending.is_verdict}
+
+
+def _without_rivals(
+    request: SeenRequest, unmade: set[str], reasons: dict[str, str], of_two_users: set[str]
+) -> list[str]:
+    """Return why a request lacks some rivals. `unmade` has the candidates of those that the search could not make."""
+    found = {rival: reasons[name] for rival, name in request.rivals.items() if name in unmade}
+    found |= {rival: _without_rival(rival, reason) for rival, reason in request.unmade.items()}
+    if request.name in of_two_users:
+        found.pop("another user", None)
+    return list(found.values())
+
+
 def rivals_by_route(
     tests: Sequence[RecordedTest], targets: Sequence[Target], results: Sequence[SearchResult]
 ) -> dict[str, dict[str, str]]:
@@ -170,6 +184,8 @@ def rivals_by_route(
     for request in requests:
         for rival in request.unmade:
             found[request.name].setdefault(rival, "not made")
+    for route in _routes_of_two_users(results):
+        found[route]["another user"] = ""
     return {route: found[route] for route in sorted(found.keys() & {request.name for request in requests})}
 
 

@@ -22,7 +22,7 @@ class Demands:
         for target in targets:
             if target.is_of_suite and not self.is_accepted(target):
                 new |= target.settles
-        # The candidates and witnesses that cannot wait for a later run.
+        # The candidates and witnesses to search first.
         self.urgent = (new - memory.waiting) | memory.changed
 
     def is_accepted(self, target: Target) -> bool:
@@ -38,7 +38,8 @@ class Demands:
         return found
 
     def _is_unmet(self, gap: Gap) -> bool:
+        if gap.line in self._accepted.lines:
+            return False
         if gap.reason == BEYOND_BUDGET:
             return not self.urgent.isdisjoint(gap.unsettled)
-        is_excused = gap.reason.startswith((TEST_FAILED, TOO_MANY_VALUES, NO_RIVAL))
-        return not is_excused and gap.line not in self._accepted.lines
+        return not gap.reason.startswith((TEST_FAILED, TOO_MANY_VALUES, NO_RIVAL))

@@ -34,10 +34,10 @@ def _watch_psycopg(choose: Chooser, psycopg: Any) -> None:
     def redirected(parameters: dict[str, Any]) -> dict[str, Any]:
         return parameters | {"dbname": _chosen(choose, "psycopg", parameters, psycopg.OperationalError)}
 
-    def parameters_of(kind: type, *args: object, **options: object) -> dict[str, Any]:
+    def parameters_of(kind: type, /, *args: object, **options: object) -> dict[str, Any]:
         return redirected(real(kind, *args, **options))
 
-    async def parameters_of_async(kind: type, *args: object, **options: object) -> dict[str, Any]:
+    async def parameters_of_async(kind: type, /, *args: object, **options: object) -> dict[str, Any]:
         return redirected(await real_async(kind, *args, **options))
 
     real = psycopg.Connection._get_connection_params.__func__

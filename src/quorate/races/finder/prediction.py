@@ -188,6 +188,8 @@ def _add_target(
     if earlier is not None:
         members.append(earlier)
         target.earlier = earlier.recording.position
+        first, second = earlier.recording, analysis.recording
+        target.has_two_users = first.name == second.name and first.login != second.login
         target.join(earlier.target(kind, recorded.test))
         target.witness = candidate_of("witness", sorted(candidates), sorted([earlier.numbers, analysis.numbers]))
         target.traits = _traits_of([*earlier.numbers, *analysis.numbers])

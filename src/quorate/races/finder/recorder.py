@@ -153,9 +153,9 @@ class Recorder(Listener):
         """See `Listener`."""
         recording = Recording(position, action.method, without_ids(action.path))
         recording.message = action.message
-        recording.has_cookies = action.has_cookies
-        has_header = action.message is not None and "authorization" in action.message.headers
-        recording.has_login = action.has_cookies or has_header or bool(action.handed_rows)
+        recording.has_cookies = bool(action.cookies)
+        header = action.message.headers.get("authorization", "") if action.message else ""
+        recording.login = action.cookies + header + "".join(str(row.pk) for row in action.handed_rows)
         if self._has_outside_effect:
             recording.obstacle = "an earlier request of the test uses the network or a child process; mock that call"
         if has_django():

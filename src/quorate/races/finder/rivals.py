@@ -62,7 +62,7 @@ def _stale_queries(analysis: Analysis) -> Iterator[tuple[int, Rows, Step]]:
 
 def _other_user(analysis: Analysis) -> Made | None:
     users = analysis.recording.users
-    if not analysis.recording.has_login or (users is not None and analysis.role is None):
+    if not analysis.recording.login or (users is not None and analysis.role is None):
         return None
     for _, rows, _ in _stale_queries(analysis):
         if users is not None and (

@@ -233,7 +233,7 @@ class Session:
     def _accept(self, report: Report) -> None:
         path = self._options.accepted_file
         lines = {sighting.line for shown in report.new for sighting in shown.finding.sightings}
-        unsearched = set() if report.problem else {gap.line for gap in report.unmet} - self._accepted.lines
+        unsearched = set() if report.problem else {gap.line for gap in report.unmet}
         if lines or unsearched or self._replacements:
             add_accepted(path, lines | unsearched, self._replacements)
         if lines:

@@ -38,8 +38,8 @@ class Recording:
     # See `Action`.
     message: Message | None = None
     has_cookies: bool = False
-    # Whether its client may have signed in, and the users of Django if the project has those.
-    has_login: bool = False
+    # All with which its client may have signed in, or ""; and the users of Django if the project has those.
+    login: str = ""
     users: UserTable | None = None
     # Whether it has sent a mail or called a mock.
     has_sent: bool = False
@@ -100,6 +100,8 @@ class Target(msgspec.Struct):
     earlier: Position | None = None
     borrowed: Borrowed | None = None
     made: Made | None = None
+    # Whether its test sends the same route with two logins, and so has the rival "another user" by itself.
+    has_two_users: bool = False
     # The name of its rival, unless that is the same request.
     earlier_name: str = ""
     # The tables that get back the content which they had before the earlier action. `CACHE` is emptied.
