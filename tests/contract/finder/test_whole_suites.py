@@ -14,6 +14,7 @@ long = pytest.mark.long
 # ruff: noqa: F811
 
 PAIR = "race POST /cancel/<int:pk> + POST /edit/<int:pk> -> shop_booking"
+NO_USER = "\n1 request not searched for races: a rival cannot be made (another user)"
 
 
 def entries(report):
@@ -40,9 +41,13 @@ FINDINGS = [
     ("LimitInOneTest", {"race POST /claim -> shop_gift"}, "request=3)"),
     ("LimitInFixtures", {"race POST /claim -> shop_gift"}, "test_b_last"),
     ("Trigger", {"race POST /give -> shop_gift"}, "does not see uncommitted rows"),
-    ("Factory", {"race POST shop.bookings.claim -> shop_gift", "race POST shop.views.api -> shop_order"}, "4 of 4"),
+    ("Factory", {"race POST shop.bookings.claim -> shop_gift", "race POST shop.views.api -> shop_order"}, NO_USER),
     ("Login", {"race POST /new_key -> shop_token"}, "the second request gets 401"),
-    ("OwnSave", {"race POST /spend -> shop_wallet"}, "2 by 2 searches"),
+    (
+        "OwnSave",
+        {"race POST /spend -> shop_wallet", "race POST /rename + POST /spend -> shop_wallet"},
+        "2 by 2 searches",
+    ),
     ("CurrentRequest", {"race POST shop.bookings.claim_as_current -> shop_gift"}, "1 of 1"),
     ("Asynchronous", {"race POST /redeem/<int:shop> -> shop_order"}, "1 of 1"),
 ]
@@ -56,7 +61,7 @@ def test_each_kind_of_race_is_found(project, case):
 
     assert entries(report) == expected, report
     assert words in report, report
-    assert "not covered" not in report, report
+    assert ("not covered" in report) == (words == NO_USER), report
 
 
 @long
