@@ -110,9 +110,13 @@ def test_questions_do_not_fail_and_do_not_hide_a_token_that_works_twice(project)
     serious, harmless = project.find_in("Incidental", "-vv", status=1).split("differences that are probably harmless")
 
     # The mock that has run out of answers is reported, and its StopIteration is not.
-    expected = {"race POST /sign_in/<key> -> response", "race POST /settle/<int:pk> -> mock bank.get_receipt"}
+    expected = {"race POST /settle/<int:pk> -> mock bank.get_receipt"}
     expected |= {"race POST /approve/<key> -> response", "race POST /set_up_otp/<key> -> response"}
     expected |= {"race POST /reopen/<int:pk> -> shop_change", "race POST /sign_in/<key> -> shop_change"}
+    expected |= {f"race POST /reopen/<int:pk> + POST /settle/<int:pk> -> shop_{name}" for name in ("booking", "change")}
+    assert (
+        "both requests get 200, and shop_change has 1 row too many. One after the other, the second request" in serious
+    )
     assert entries(serious) == {*expected, "race POST /remind/<int:pk> -> mail"}, serious
     assert entries(harmless) == {
         "race POST /reopen/<int:pk> -> mock bank.get_rate",
