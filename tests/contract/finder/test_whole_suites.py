@@ -183,9 +183,10 @@ def test_an_accepted_finding_accepts_no_other_operation_of_its_route(project):
         "race POST /operate -> shop_booking | in operate | changes version"
         in (project.path / "accepted-races.txt").read_text()
     )
-    assert re.findall("listed as (.*)", report) == [
-        "race POST /operate -> shop_booking | in operate | changes note | wrong: note"
-    ]
+    assert set(re.findall("listed as race POST /operate -> shop_booking . (.*)", report)) == {
+        "in operate | changes note | wrong: note",
+        "in operate | wrong: note, version",
+    }
 
 
 @long
