@@ -234,7 +234,7 @@ def test_runs_with_a_short_budget_continue_each_other(bank):
 def test_without_a_budget_old_verdicts_wait_but_a_new_route_fails_until_it_is_accepted(bank):
     find(bank, "pytest", status=0)
     (bank.path / "bank/models.py").write_text(FILES["bank/models.py"] + "\nclass Unused:\n    pass\n")
-    assert "4 of them can wait" in find(bank, "pytest", "--races-budget=0", status=0)
+    assert "5 of them can wait" in find(bank, "pytest", "--races-budget=0", status=0)
     view = "def take(request, pk):\n    Account.objects.get(pk=pk).take()\n    return HttpResponse()\n"
     (bank.path / "bank/views.py").write_text(
         f"{FILES['bank/views.py']}{view}urlpatterns += [path('take/<int:pk>', take)]"
