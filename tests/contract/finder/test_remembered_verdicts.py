@@ -243,6 +243,7 @@ def test_without_a_budget_old_verdicts_wait_but_a_new_route_fails_until_it_is_ac
 
     report = find(bank, "pytest", "--races-budget=0", status=1)
 
-    assert re.findall("no verdict for (.*): the budget", report) == ["POST /take/<int:pk>"]
+    unmet = re.findall("no verdict for (.*): the budget", report)
+    assert unmet == ["POST /deposit/<int:pk> + POST /take/<int:pk>", "POST /take/<int:pk>"]
     find(bank, "pytest", "--races-budget=0", "--races-accept", status=0)
     find(bank, "pytest", "--races-budget=0", status=0)
