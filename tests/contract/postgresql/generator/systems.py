@@ -2,6 +2,7 @@
 
 import contextlib
 import sqlite3
+import sys
 from datetime import UTC, datetime
 from decimal import Context, Decimal
 from typing import NamedTuple
@@ -13,13 +14,12 @@ from psycopg.types.json import set_json_loads
 import quorate.sql
 import quorate.sync
 from quorate.sql.typed import compiler
-from quorate.sqlbase.syntax import reader as syntax
 from tests.contract.postgresql.generator.fragments import is_ordered, text_of
 from tests.contract.postgresql.generator.scripts import Role, Step
 
 NOT_SUPPORTED = "0A000"
 # The release f88801c7 accepts `::` and PostgreSQL's operators only in a text of this class.
-_Text = getattr(syntax, "Generated", str)
+_Text = getattr(sys.modules.get("quorate.sqlbase.syntax.reader"), "Generated", str)
 
 
 class Answer(NamedTuple):
