@@ -152,6 +152,34 @@ def test_workers_of_the_last_release_double_no_task(site):
     assert site.notes() == [f"{number:03}" for number in range(300)]
 
 
+KEYED = """
+from quorate.django.tasks import with_options
+from shop import *
+def enqueue(schema, key, text):
+    with transaction.atomic():
+        sql(f"SET LOCAL search_path = {schema}, public")
+        return with_options(write, key=key).enqueue(text).id
+"""
+
+
+@pytest.mark.long
+def test_keys_of_the_last_release_still_block_and_their_ids_stay_valid(site):
+    site.cluster.start()
+    site.sql.execute("CREATE SCHEMA ann")
+    site.shell(f"{MIGRATE}{KEYED}enqueue('public', 'new', 'first')")
+    own = site.environment
+    site.environment = own | environment_of(source_tree(PREVIOUS))
+    old_id = site.shell(f"{KEYED}enqueue('public', 'new', 'again'); print(enqueue('ann', 'old', 'second'))")
+    site.environment = own
+    new_id = site.shell(f"{KEYED}enqueue('ann', 'new', 'third'); print(enqueue('ann', 'old', 'again'))")
+    with site.start("django", "quorate_worker"):
+        wait_until(lambda: set(site.states()) == {"ended"})
+
+    assert site.notes() == ["first", "second", "third"]
+    found = site.shell(f"from shop import *\nprint([write.get_result(id).return_value for id in {[old_id, new_id]}])")
+    assert found == str([{"wrote": "second"}] * 2)
+
+
 @pytest.mark.long
 def test_tables_move_into_the_cluster_with_open_tickets(site):
     site.cluster.start()

@@ -1,10 +1,9 @@
 """Enqueues tasks, and finds their results."""
 
 import functools
-import hashlib
 import time
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Any, Final
 
 import msgspec
@@ -12,7 +11,8 @@ from asgiref.sync import sync_to_async
 from django.apps import apps
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
-from django.db import DEFAULT_DB_ALIAS
+from django.db import DEFAULT_DB_ALIAS, connections
+from django.db.backends.base.base import BaseDatabaseWrapper
 
 from quorate.client import Transaction
 from quorate.django.cluster_wrapper import ClusterWrapper
@@ -27,9 +27,11 @@ from quorate.django.tasks.framework import (
     signals,
 )
 from quorate.django.tasks.history import EndState, list_ended, position_of
+from quorate.django.tasks.keys import claim_key, with_key
 from quorate.django.tasks.lookup import TaskState, find_states
 from quorate.django.tasks.options import database_of_call, key_for
 from quorate.django.tasks.records import (
+    KEY_MARK,
     Call,
     Progress,
     find_task,
@@ -51,7 +53,7 @@ from quorate.django.tickets.transactions import (
     warn_of_several,
 )
 from quorate.kernel.errors import UsageError
-from quorate.services import Queue, tickets, to_seconds
+from quorate.services import Queue, decode, tickets, to_seconds
 
 _DEFAULTS: Final[dict[str, Any]] = {
     "LOCATION": "",
@@ -70,8 +72,6 @@ _DEFAULTS: Final[dict[str, Any]] = {
 }
 # The id of a result is that of a ticket, "-" and the name of the queue. Django promises fewer than 64 characters.
 _QUEUE_NAME_COUNT_MAX: Final = 40
-# Begins the id of a task with a key, and no other.
-_KEY_MARK: Final = "_"
 _PAGE_BYTES_MAX: Final = 8 << 20
 _CANCELLED: Final = "the task was cancelled"
 
@@ -87,19 +87,11 @@ def _queue_in(result_id: str) -> str | None:
 
 
 def new_call(task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any], alias: str = DEFAULT_DB_ALIAS) -> Call:
-    """Return a task with its arguments, for the transaction of a database. Raise if a worker could not receive them.
-
-    Its id is new, unless it has a key. All calls with that key get one id, which is also the key of their job. So the
-    queue drops the later ones, and each caller has the id of the task that runs without asking the cluster.
-    """
+    """Return a task with its arguments and a new id. Raise if a worker could not receive them."""
     find_task(task.module_path)
     exact: dict[str, str] = {}
-    start = task_tickets.new_ticket_id(alias)
-    if (key := key_for(task, args, kwargs)) is not None:
-        identity = f"{task.module_path} {key}".encode(errors="surrogatepass")
-        start = _KEY_MARK + hashlib.blake2b(identity).hexdigest()[: ID_LENGTH - len(_KEY_MARK)]
     return Call(
-        id=f"{start}-{task.queue_name}",
+        id=f"{task_tickets.new_ticket_id(alias)}-{task.queue_name}",
         path=task.module_path,
         args=[to_plain(task, str(at), value, exact) for at, value in enumerate(args)],
         kwargs={word: to_plain(task, f"={word}", value, exact) for word, value in kwargs.items()},
@@ -164,7 +156,7 @@ class QuorateBackend(BaseTaskBackend):
     def enqueue(self, task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any]) -> AnyResult:
         """Put a task. Inside a transaction, it is put if and when that commits."""
         choice = choose_transaction(self.location, database_of_call(task))
-        call = self._call_of(task, args, kwargs, choice.wrapper.alias)
+        call = self._call_of(task, args, kwargs, choice.wrapper)
         call.context = capture_context(self.options)
         progress = Progress.of(call)
         result = to_result(progress, "READY", self.alias)
@@ -174,11 +166,14 @@ class QuorateBackend(BaseTaskBackend):
         return result
 
     def _call_of(
-        self, task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any], alias: str = DEFAULT_DB_ALIAS
+        self, task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any], wrapper: BaseDatabaseWrapper | None = None
     ) -> Call:
-        """Return the payload of a new job."""
+        """Return the payload of a new job, for the transaction of a connection."""
         self.validate_task(task)
-        return msgspec.structs.replace(new_call(task, args, kwargs, alias), backend=self.alias)
+        wrapper = wrapper or connections[DEFAULT_DB_ALIAS]
+        call = msgspec.structs.replace(new_call(task, args, kwargs, wrapper.alias), backend=self.alias)
+        key = key_for(task, args, kwargs)
+        return call if key is None else with_key(call, key, wrapper)
 
     def _queue(self, queue_name: str) -> Any:
         """Return a queue. Its name needs the cluster, unlike a ticket."""
@@ -189,11 +184,14 @@ class QuorateBackend(BaseTaskBackend):
         choice = choice or choose_transaction(self.location, None)
         wrapper = choice.wrapper
         delay_s = max(0.0, (call.run_after or 0) - time.time())
-        options: dict[str, Any] = {"key": call.id, "priority": call.priority, "delay": delay_s}
         warn_of_several(choice, "call with_options(task, database=ALIAS).enqueue(…)")
         if choice.can_put:
             assert isinstance(wrapper, ClusterWrapper), "its database is in the cluster"
-            self._queue(call.queue_name).put_in(wrapper, call, **options)
+            queue = self._queue(call.queue_name)
+            if call.id.startswith(KEY_MARK):
+                wrapper._join(functools.partial(self._put_with_key, queue._inner, call, delay_s))
+            else:
+                queue.put_in(wrapper, call, key=call.id, priority=call.priority, delay=delay_s)
             wrapper.uncommitted_tasks.append((call.id, progress))
             choice.on_rollback_of_others(functools.partial(self._withdraw_from_cluster, wrapper, call.id))
             return
@@ -201,24 +199,41 @@ class QuorateBackend(BaseTaskBackend):
             location=self.location,
             choice=choice,
             ticket=self._ticket_of(call, progress, delay_s, wrapper.alias)._replace(due_at=call.run_after or 0),
-            send=lambda: self._queue(call.queue_name).put(call, **options),
+            send=functools.partial(self._send, call, delay_s),
             required_by="REQUIRE_TICKETS" if self.options["REQUIRE_TICKETS"] else "",
             result_id=call.id,
         ).start()
+
+    def _send(self, call: Call, delay_s: float) -> None:
+        queue = self._queue(call.queue_name)
+        if call.id.startswith(KEY_MARK):
+            queue._loop.run(queue._inner.db.run(functools.partial(self._put_with_key, queue._inner, call, delay_s)))
+        else:
+            queue.put(call, key=call.id, priority=call.priority, delay=delay_s)
+
+    async def _put_with_key(self, queue: Queue, call: Call, delay_s: float, tx: Transaction) -> None:
+        if await claim_key(tx, queue, call, self.keep_s, None) != tickets.KeyClaim.DUPLICATE:
+            queue.put_in(tx, call, key=call.id, priority=call.priority, delay=delay_s)
+
+    async def _claim_key(
+        self, tx: Transaction, queue: Queue, payload: bytes, lacks_receipt: Callable[[int], Awaitable[bool]]
+    ) -> tickets.KeyClaim:
+        """See `TicketSource.claim_key`."""
+        return await claim_key(tx, queue, decode(payload, Call, "the task"), self.keep_s, lacks_receipt)
 
     def _ticket_of(self, call: Call, progress: Progress, delay_s: float, alias: str) -> tickets.NewTicket:
         put = self._unnamed_queue._call_of(delay_s, call.id, None, call.priority, None)
         put.queue = call.queue_name
         put.backend = self.alias
         put.outcome_part = progress_part(call.id)
-        if call.id.startswith(_KEY_MARK):
+        if call.id.startswith(KEY_MARK):
             return tickets.NewTicket(put, progress.call, tickets.line_of(call.id), task_tickets.new_ticket_id(alias))
         return tickets.NewTicket(put, progress.call, id=call.id[:ID_LENGTH])
 
     def _withdraw_from_cluster(self, wrapper: ClusterWrapper, result_id: str) -> None:
         """Cancel a task in the transaction that has put it. With a key, the job may be that of an earlier call."""
         for index, (other_id, progress) in enumerate(wrapper.uncommitted_tasks):
-            if other_id == result_id and not (wrapper.needs_rollback or result_id.startswith(_KEY_MARK)):
+            if other_id == result_id and not (wrapper.needs_rollback or result_id.startswith(KEY_MARK)):
                 self._queue(progress.decoded_call().queue_name).cancel_in(wrapper, result_id)
                 wrapper.uncommitted_tasks[index] = ("", progress)  # savepoints count the entries
 
@@ -256,6 +271,9 @@ class QuorateBackend(BaseTaskBackend):
         wanted = [result_id for result_id in result_ids if result_id not in found and _queue_in(result_id)]
         committed = [result_id for result_id in wanted if not task_tickets.is_uncommitted(result_id)]
         found |= self._find_in_cluster(committed)
+        for result_id in committed if task_tickets.sources() else ():
+            if result_id.startswith(KEY_MARK) and result_id in found and found[result_id].status == "FAILED":
+                del found[result_id]  # a ticket may be about to use its key again
         open_tickets = task_tickets.find_open_tickets([result_id for result_id in wanted if result_id not in found])
         for result_id, (_, _, payload) in open_tickets.items():
             found[result_id] = TaskState(Progress(call=payload), "READY")
@@ -286,12 +304,13 @@ class QuorateBackend(BaseTaskBackend):
         """
         if (queue_name := _queue_in(result_id := str(result_id))) is None:
             return False
-        if self._withdraw_uncommitted(result_id) and not result_id.startswith(_KEY_MARK):
+        if self._withdraw_uncommitted(result_id) and not result_id.startswith(KEY_MARK):
             return True
         state = self._find_by_id(result_id)
         if state is None or state.status in ("SUCCESSFUL", "FAILED"):
             return False
         queue = self._queue(queue_name)
+        result_id = state.progress.decoded_call().id  # which may be that of release 0.6.0
         if queue.id_of(result_id) is None:  # only the cluster can keep other processes from offering its ticket
             for source, ticket_id, _ in task_tickets.find_open_tickets([result_id]).values():
                 source.wake([ticket_id])

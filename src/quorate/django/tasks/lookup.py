@@ -6,7 +6,15 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from quorate.django.tasks.records import START_STORED_AFTER_S, Call, Progress, read_progress, report_key
+from quorate.django.tasks.records import (
+    KEY_MARK,
+    START_STORED_AFTER_S,
+    Call,
+    Progress,
+    progress_key,
+    read_progress,
+    report_key,
+)
 from quorate.services import JobInfo, Queue
 
 _START_POLL_COUNT: Final = 10
@@ -26,7 +34,7 @@ async def find_states(queue: Queue, result_ids: Sequence[str]) -> dict[str, Task
     found: dict[str, TaskState] = {}
     for start in range(0, len(result_ids), _CONCURRENT_COUNT):
         page = result_ids[start : start + _CONCURRENT_COUNT]
-        states = await asyncio.gather(*(_find_state(queue, result_id) for result_id in page))
+        states = await asyncio.gather(*(_find_own_or_former(queue, result_id) for result_id in page))
         found |= {result_id: state for result_id, state in zip(page, states, strict=True) if state is not None}
     return found
 
@@ -43,7 +51,22 @@ async def job_of(queue: Queue, result_id: str) -> JobInfo | None:
     return None
 
 
-async def _find_state(queue: Queue, result_id: str) -> TaskState | None:
+def former_id_key(queue: Queue, result_id: str) -> bytes:
+    """Return the key with the id of the task of release 0.6.0 that has made a call a duplicate; see `keys.py`."""
+    return progress_key(queue, result_id) + b"}former"
+
+
+async def _find_own_or_former(queue: Queue, result_id: str) -> TaskState | None:
+    state = await find_state(queue, result_id)
+    if state is None and result_id.startswith(KEY_MARK):
+        former_id = await queue.db.get(former_id_key(queue, result_id), str)
+        if former_id is not None:
+            return await find_state(queue, former_id)
+    return state
+
+
+async def find_state(queue: Queue, result_id: str) -> TaskState | None:
+    """Return the state of a task, if the cluster knows it."""
     # In this order, because a worker stores the outcome before the job ends.
     job = await job_of(queue, result_id)
     progress = await read_progress(queue, result_id)

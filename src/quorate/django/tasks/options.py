@@ -133,7 +133,7 @@ def with_options(task: TaskT, *, database: str | None = None, key: str | None = 
     Args:
         task: A task, perhaps from `using`.
         database: The alias of the database with whose transaction the task commits, whatever other ones are open.
-        key: While a result of this task with this key exists, `enqueue` adds nothing, and returns the same id.
+        key: While this task has this key in this database and schema, `enqueue` adds nothing, and returns the same id.
     """
     if not isinstance(task, base.Task):
         raise UsageError(f"with_options needs a task, got {task!r}")

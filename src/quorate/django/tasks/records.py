@@ -22,6 +22,8 @@ from quorate.django.tasks.values import RESULT, from_plain, to_plain
 from quorate.kernel.stored_names import current_path
 from quorate.services import Queue, decode, objects
 
+KEY_MARK: Final = "_"
+"""Begins the id of a task with a key, and no other."""
 START_STORED_AFTER_S: Final = 0.1
 """A first attempt that ends sooner stores only its outcome."""
 # Release b6904740 has written no larger progress.
@@ -54,6 +56,8 @@ class Call(msgspec.Struct, kw_only=True, omit_defaults=True):
     # Of a job that has replaced an earlier one for a retry: the attempts of the earlier ones, and their receipt's key.
     used_attempts: int = 0
     receipt_key: str = ""
+    # Of a task with a key; see `keys.py`. Release 0.6.0 neither writes nor reads it.
+    former_id: str = ""
 
 
 class _Name(msgspec.Struct):
@@ -82,6 +86,8 @@ class Progress(msgspec.Struct, kw_only=True):
     messages: list[str] = []
     # The JSON of `report_progress`; empty if there was none.
     report: bytes = b""
+    # Whether it has failed, and certainly has no receipt. Release 0.6.0 neither writes nor reads it.
+    frees_key: bool = False
 
     def add_error(self, class_path: str, traceback: str, message: str) -> None:
         """Record the failure of an attempt, and forget the oldest ones."""

@@ -261,6 +261,7 @@ class _Attempt:
             self._number = job.attempt
         if not (stored and job._is_repeated):
             progress.outcome, progress.last_attempted_at = "", time.time()
+            progress.frees_key = False
             progress.started_at = progress.started_at or progress.last_attempted_at
             progress.worker_ids += ["unknown"] * (self._number - 1 - len(progress.worker_ids))  # they died at once
             progress.worker_ids.append(f"{socket.gethostname()[:50]}:{os.getpid()}")
@@ -380,6 +381,7 @@ class _Attempt:
         is_last = not is_retried or not self._policy.has_attempt_after(self._number)
         if is_last or isinstance(error, Drop) or is_final(error):
             progress.outcome, progress.finished_at = "FAILED", time.time()
+            progress.frees_key = job._ticket is None or job._ticket.has_no_receipt
         self._report_error(error)
         self._loop.run(self._save())
         if progress.outcome:

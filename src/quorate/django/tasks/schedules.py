@@ -8,7 +8,7 @@ from django.conf import settings
 from quorate.api import SyncJob
 from quorate.django.tasks.backend import QuorateBackend
 from quorate.django.tasks.framework import AnyTask, InvalidTask, signals
-from quorate.django.tasks.records import Call, Progress, find_task, to_result
+from quorate.django.tasks.records import KEY_MARK, Call, Progress, find_task, to_result
 from quorate.django.tasks.values import plain_json
 from quorate.kernel.annotations import signature_of
 from quorate.kernel.errors import UsageError
@@ -56,6 +56,9 @@ def _declare(app: App, backend: QuorateBackend, name: str, entry: _Entry, task: 
     @app.every(entry.every, name=name, timezone=entry.timezone or settings.TIME_ZONE, lease=backend.options["LEASE"])
     def enqueue(tick: SyncJob[Any]) -> None:
         call, tx = _call_of(backend, task, entry), tick._inner.tx
-        queue.put_in(tx, call, key=call.id, priority=call.priority)
+        if call.id.startswith(KEY_MARK):
+            tick._loop.run(backend._put_with_key(queue, call, 0, tx))
+        else:
+            queue.put_in(tx, call, key=call.id, priority=call.priority)
         result = to_result(Progress.of(call), "READY", backend.alias)
         tx._after_commit += (lambda: signals.task_enqueued.send(type(backend), task_result=result),)

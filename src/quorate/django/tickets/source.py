@@ -7,7 +7,7 @@ import functools
 import math
 import threading
 import time
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from typing import Any, Final
 
 from django.apps import apps
@@ -18,7 +18,7 @@ from django.db.backends.base.creation import TEST_DATABASE_PREFIX
 from django.db.models.signals import post_migrate
 from django.utils.module_loading import import_string
 
-from quorate.client import Database
+from quorate.client import Database, Transaction
 from quorate.django.handlers import JoiningWrapper, watch_blocks
 from quorate.django.host_order import parameters_of
 from quorate.django.locations import Location, _is_testing, broker_urls, locate_project, project_url
@@ -110,12 +110,16 @@ class DjangoSource(tickets.TicketSource):
 
     async def queue_name(self, backend: str, name: str) -> str:
         """See `TicketSource`."""
-        backends = import_string("quorate.django.tasks.framework.task_backends")
-        if backend not in backends.settings or not hasattr(backends[backend], "location"):
-            raise UsageError(f"TASKS[{backend!r}] is not a backend of Quorate")
-        location: Location = backends[backend].location
+        location: Location = _backend_named(backend).location
         await location.count_groups(self.cluster()[0])
         return location.queue_name(name)
+
+    async def claim_key(
+        self, backend: str, tx: Transaction, queue: Any, payload: bytes, lacks_receipt: Callable[[int], Awaitable[bool]]
+    ) -> tickets.KeyClaim:
+        """See `TicketSource`."""
+        claim: tickets.KeyClaim = await _backend_named(backend)._claim_key(tx, queue, payload, lacks_receipt)
+        return claim
 
     def state_of(self, wrapper: BaseDatabaseWrapper) -> TableState:
         """Ask a connection to PostgreSQL, until it is ready. A process that was started before `migrate` notices it."""
@@ -197,6 +201,13 @@ class DjangoSource(tickets.TicketSource):
         if watcher.outbox is None:
             watcher.outbox = DjangoOutbox(self, wrapper)
         return watcher.outbox
+
+
+def _backend_named(alias: str) -> Any:
+    backends = import_string("quorate.django.tasks.framework.task_backends")
+    if alias not in backends.settings or not hasattr(backends[alias], "location"):
+        raise UsageError(f"TASKS[{alias!r}] is not a backend of Quorate")
+    return backends[alias]
 
 
 def _is_for_tests(database: dict[str, Any]) -> bool:

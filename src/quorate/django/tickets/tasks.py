@@ -77,6 +77,13 @@ def _may_be_forbidden(wrapper: BaseDatabaseWrapper) -> bool:
     return running_loop() is not None or _is_testing() or is_busy(wrapper)
 
 
+def may_query(wrapper: BaseDatabaseWrapper) -> bool:
+    """Return whether the calling code can run a statement on a connection now. A test may be forbidden to connect."""
+    if running_loop() is not None or is_busy(wrapper) or wrapper.needs_rollback:
+        return False
+    return wrapper.connection is not None or not _is_testing()
+
+
 def _find_outbox(location: Location, wrapper: BaseDatabaseWrapper) -> DjangoOutbox | Obstacle | None:
     """Return None for a transaction that is read-only, and so has no rows with which a task could commit."""
     if obstacle := obstacles.obstacle_in_settings(wrapper) or obstacles.obstacle_in_location(location):

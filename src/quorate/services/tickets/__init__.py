@@ -53,6 +53,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.tickets.jobs import ShiftTickets
     from quorate.services.tickets.links import ThreadLink, in_read_committed
     from quorate.services.tickets.sources import (
+        KeyClaim,
         Outbox,
         Rows,
         RunStatement,
@@ -70,6 +71,7 @@ __all__ = [
     "Access",
     "Duty",
     "Interruption",
+    "KeyClaim",
     "NewTicket",
     "Outbox",
     "PutCall",

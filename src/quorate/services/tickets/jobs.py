@@ -149,6 +149,11 @@ class JobTicket:
             is_first=attempt.is_first,
         )
 
+    @property
+    def has_no_receipt(self) -> bool:
+        """Whether its rows have certainly not committed. A lost connection may hide a commit."""
+        return not (self.duty.is_done or self.is_foreign) and self.duty.interruption is None
+
     async def check(self, source_id: str) -> bool:
         """Read the ticket and its receipt. Return False if the job has lost its cause, and is cancelled."""
         finding = await self.gates.search.find(source_id, self.duty.key)

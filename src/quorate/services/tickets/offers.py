@@ -7,6 +7,7 @@ anywhere. Marks last at least an hour, so an offer gives up if it has read its t
 import asyncio
 import contextlib
 import enum
+import functools
 import itertools
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -22,8 +23,9 @@ from quorate.services.queues.puts import put_command
 from quorate.services.queues.queue import Queue
 from quorate.services.tickets import evidence, marks, statements, witnesses
 from quorate.services.tickets.calls import CommandCall, PutCall, RunCall, StoredCall
+from quorate.services.tickets.jobs import ticket_of
 from quorate.services.tickets.schemas import SchemaLink
-from quorate.services.tickets.sources import SourceError
+from quorate.services.tickets.sources import KeyClaim, SourceError, TicketSource
 from quorate.services.tickets.statements import TicketState
 from quorate.services.values import PAYLOAD_BYTES_MAX
 from quorate.services.workflows.history import Event
@@ -118,10 +120,17 @@ class Offer:
     """One transaction for some tickets of one queue or stream, or for one ticket of a run."""
 
     def __init__(
-        self, db: Database, link: SchemaLink, source_id: str, tickets: Sequence[OpenTicket], read_at: float
+        self,
+        db: Database,
+        source: TicketSource,
+        link: SchemaLink,
+        source_id: str,
+        tickets: Sequence[OpenTicket],
+        read_at: float,
     ) -> None:
         self._read_at = read_at
         self._db = db
+        self._source = source
         self._link = link
         self._source_id = source_id
         self._tickets = tickets
@@ -326,18 +335,42 @@ class Offer:
             if ticket.call.outcome_part:
                 tx.delete(prefix + ticket.call.outcome_part)
 
+    async def _lacks_receipt(self, queue: Queue, job_id: int) -> bool:
+        """Return whether these tables have the ticket of a job, but no receipt for it."""
+        rows = await self._link.fetch(statements.READ, [await ticket_of(queue, job_id)])
+        return any(not has_receipt for *_, has_receipt in rows)
+
+    async def _claim_keys(self, tx: Transaction, queue: Queue, tickets: list[OpenTicket]) -> dict[str, KeyClaim]:
+        """Return the claims of those that are tasks of Django with a key, by their lines. A line has one key."""
+        claims = {}
+        lacks_receipt = functools.partial(self._lacks_receipt, queue)
+        for ticket in tickets:
+            assert isinstance(ticket.call, PutCall), "the tickets are of one kind"
+            if ticket.call.backend and ticket.line and ticket.line not in claims:
+                payload = await self._payload_of(ticket)
+                claims[ticket.line] = await self._source.claim_key(
+                    ticket.call.backend, tx, queue, payload, lacks_receipt
+                )
+        return claims
+
     async def _put_jobs(self, tx: Transaction, queue: Queue, tickets: list[OpenTicket]) -> dict[str, Verdict]:
         fates: dict[str, Verdict] = {}
         jobs = []
         new_marks: list[bytes] = []
-        earlier_jobs = await self._jobs_of(tx, queue, [one for one in tickets if one.line])
+        claims = await self._claim_keys(tx, queue, tickets)
+        with_keys = [one for one in tickets if one.line and claims.get(one.line) != KeyClaim.FREED]
+        earlier_jobs = await self._jobs_of(tx, queue, with_keys)
         for ticket in tickets:
             call = ticket.call
             assert isinstance(call, PutCall), "the tickets are of one kind"
+            key = marks.mark_key(messages.parts_prefix(queue.key), ticket.id)
+            if claims.get(ticket.line) == KeyClaim.DUPLICATE:
+                _release(tx, key)
+                fates[ticket.id] = ENDED
+                continue
             payload = await self._payload_of(ticket)
             if len(payload) > PAYLOAD_BYTES_MAX:
                 payload = queue.payloads.store(tx, payload)
-            key = marks.mark_key(messages.parts_prefix(queue.key), ticket.id)
             if call.is_again:  # its job stands for several calls, so it must not depend on one ticket
                 label = call.traceparent
                 _release(tx, key)

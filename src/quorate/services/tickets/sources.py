@@ -3,13 +3,14 @@
 import abc
 import asyncio
 import contextlib
+import enum
 import hashlib
 import logging
 import math
 import secrets
 import threading
 import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final, Protocol, TypeAlias
 
 import msgspec
@@ -32,6 +33,17 @@ _INSERT_BYTES_MAX: Final = 1 << 20
 
 class SourceError(QuorateError):
     """The tickets of a database cannot be used now."""
+
+
+class KeyClaim(enum.Enum):
+    """What `TicketSource.claim_key` has found."""
+
+    # The queue decides whether the job is a duplicate.
+    UNCHANGED = enum.auto()
+    # The transaction takes the key from a job that has failed.
+    FREED = enum.auto()
+    # The job must not be put.
+    DUPLICATE = enum.auto()
 
 
 class SourceLink(Protocol):
@@ -149,6 +161,13 @@ class TicketSource(abc.ABC):
     async def queue_name(self, backend: str, name: str) -> str:
         """Return the full name of a queue of Django's tasks."""
         raise UsageError(f"only Django can offer a task of the queue {name!r} of TASKS[{backend!r}]")
+
+    async def claim_key(
+        self, backend: str, tx: Transaction, queue: Any, payload: bytes, lacks_receipt: Callable[[int], Awaitable[bool]]
+    ) -> KeyClaim:
+        """Prepare the put of a task of Django that has a key; see `django/tasks/keys.py`."""
+        del tx, queue, payload, lacks_receipt
+        raise UsageError(f"only Django can offer a task of TASKS[{backend!r}]")
 
     def wake(self, ticket_ids: Collection[str], committed: Sequence[NewTicket] = ()) -> None:
         """Offer or check some tickets in the background, and sweep for a while. Any thread may call this.

@@ -202,7 +202,7 @@ class TicketVisit:
         if not tickets:
             return None
         try:
-            fates = await Offer(self._db, self._link, self._source_id, tickets, self._begun_at).make()
+            fates = await Offer(self._db, self._source, self._link, self._source_id, tickets, self._begun_at).make()
         except OUTAGES:
             raise
         except (DefiniteError, UsageError, msgspec.DecodeError) as refusal:

@@ -7,7 +7,7 @@ import unittest
 from datetime import timedelta
 from unittest import mock
 
-from cases import calls, finished, notes, setUpModule, swept, tasks, unoffered, until  # noqa: F401  (workers)
+from cases import calls, finished, notes, setUpModule, swept, tasks, unoffered, until, worker_fails_once_after_commit  # noqa: F401  (workers)
 from django.db import transaction
 from django.utils import timezone
 from shop import note, plain, sql, task, write
@@ -77,6 +77,15 @@ def outlast():
 @task_options(key=lambda order, _text: f"order {order}")
 def confirm(_order, text):
     note(text)
+
+
+@task
+@task_options(key=lambda order, _card: str(order))
+@exactly_once
+def charge(_order, card):
+    note(card)
+    if card == "declined":
+        raise ValueError(card)
 
 
 @task
@@ -155,6 +164,53 @@ class Options(unittest.TestCase):
         until(lambda: set(swept()) <= {"ended"})
         assert [len({result.id for result in group}) for group in (results, results + others)] == [1, 3]
         assert sorted(notes()) == ["first", "own", "second"]
+
+    def test_a_key_belongs_to_one_schema_of_one_database(self):
+        sql("CREATE SCHEMA ann; CREATE SCHEMA bob")
+        results = [confirm.enqueue(3, "public"), with_options(confirm, database="other").enqueue(3, "other")]
+        for schema in ("ann", "bob", "ann"):
+            with transaction.atomic():
+                sql(f"SET LOCAL search_path = {schema}, public")
+                results.append(confirm.enqueue(3, schema))
+        assert [BACKEND.get_result(finished(result).id).args[1] for result in results] == [
+            "public",
+            "other",
+            "ann",
+            "bob",
+            "ann",
+        ]
+        assert sorted(notes()) == ["ann", "bob", "other", "public"]
+
+    def test_a_failure_frees_the_key_and_the_next_call_replaces_the_dead_letter(self):
+        def without_ticket(order, card):
+            with mock.patch("quorate.django.tickets.publications.outbox_for", return_value=None):
+                return charge.enqueue(order, card)
+
+        for order, enqueue in enumerate([charge.enqueue, without_ticket]):
+            self.setUp()
+            failed = finished(enqueue(order, "declined"))
+            dead_letter = tasks.id_of(failed.id)
+            assert failed.status == "FAILED"
+            result = finished(enqueue(order, "new card"))
+            assert (result.id, result.status, result.errors) == (failed.id, "SUCCESSFUL", [])
+            assert not tasks.retry(dead_letter)
+            assert BACKEND.get_result(enqueue(order, "third card").id).args[1] == "new card"
+            assert notes() == ["new card"]
+
+    def test_a_result_is_ready_again_as_soon_as_its_key_is_used_again(self):
+        finished(charge.enqueue(4, "declined"))
+        with unoffered():
+            result = charge.enqueue(4, "new card")
+        assert BACKEND.get_result(result.id).status == "READY"
+        assert finished(result).status == "SUCCESSFUL"
+
+    def test_a_failure_after_the_commit_keeps_the_key(self):
+        with worker_fails_once_after_commit():
+            first = finished(charge.enqueue(5, "first"))
+        assert first.status == "FAILED"
+        charge.enqueue(5, "again")
+        until(lambda: "new" not in swept())
+        assert (BACKEND.get_result(first.id).args[1], notes()) == ("first", ["first"])
 
     def test_the_context_travels_through_retries_and_further_tasks(self):
         with restore({"tenant": "bakery"}):
