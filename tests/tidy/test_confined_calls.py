@@ -61,7 +61,7 @@ LINE_COUNTS = {
     "services/held_functions.py": 1,
     "services/isolation.py": 8,
     "services/queues/schedules.py": 1,
-    "services/workflows/argument_digests.py": 2,
+    "services/argument_digests.py": 2,
     "services/workflows/code_digests.py": 6,
     "services/workflows/constants.py": 6,
     "services/workflows/interpreter.py": 1,

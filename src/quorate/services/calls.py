@@ -5,11 +5,12 @@ import functools
 import inspect
 import re
 import string
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
 
 from quorate.kernel.annotations import hint_of, signature_of
 from quorate.kernel.errors import UsageError
+from quorate.services.argument_digests import digests_by_name
 from quorate.services.values import check_type, decode, encode
 
 KEY_BYTES_MAX: Final = 300
@@ -43,6 +44,15 @@ class Signature:
             if " object at 0x" in key:
                 raise UsageError(f"a key must be the same in all processes, got {key!r}; use an attribute such as id")
         return keys
+
+    def digests(self, args: tuple[Any, ...], kwargs: dict[str, Any], ignored: Collection[str]) -> dict[str, str]:
+        """Return the digests of the arguments of a call."""
+        return digests_by_name(self._signature.bind(*args, **kwargs), ignored)
+
+    def check_parameters(self, names: Sequence[str], what: str) -> None:
+        """Raise UsageError unless the function has parameters with some names."""
+        if isinstance(names, str) or not set(names) <= self._signature.parameters.keys():
+            raise UsageError(f"{what} must be a list of parameters of {self.name}(), got {names!r}")
 
     @functools.cached_property
     def _result_type(self) -> Any:

@@ -80,7 +80,7 @@ class ServiceMethods(Database):
     @overload
     async def start(self, workflow: Startable[T, *Args], *args: *Args, id: str | None = None) -> Run[T]: ...
     async def start(self, workflow: Any, *args: Any, id: Any = None, **kwargs: Any) -> Run[Any]:  # type: ignore[misc]  # noqa: A002
-        """Start a workflow. If it already has a run with this id, return that run and ignore the arguments."""
+        """Start a workflow. If it has a run with this id, return that run; raise KeyReused for other arguments."""
         return await start_run(self, bound(workflow, args, kwargs), id)
 
     async def start_in(

@@ -6,15 +6,16 @@ that finds "begun" knows that an earlier call was interrupted, and that this cal
 
 import contextlib
 import functools
-from collections.abc import Awaitable, Callable, Coroutine
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextvars import ContextVar
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, Literal, ParamSpec, TypeVar
 
 import msgspec
 
 from quorate.client import Database, Held, Transaction
 from quorate.kernel.errors import Conflict, DefiniteError, IndefiniteError, OperationError, UsageError
+from quorate.services.argument_digests import differing_names
 from quorate.services.calls import Signature
 from quorate.services.telemetry import observe
 from quorate.services.values import Span, to_seconds
@@ -40,6 +41,8 @@ class _Record(msgspec.Struct, array_like=True):
     fingerprint: bytes
     # None: the call has begun.
     result: bytes | None = None
+    # The digests of the arguments of a function, by name. Release 0.6.0 neither writes nor reads them.
+    arguments: dict[str, str] = {}
 
 
 @dataclass
@@ -77,6 +80,7 @@ class Claim:
     may_repeat: bool
     no_effect: Errors
     fingerprint: bytes = b""
+    arguments: dict[str, str] = field(default_factory=dict)
 
     async def run(self, lease_s: float, *, wait: bool) -> bytes:
         """Return the recorded result; first do the work if there is no result."""
@@ -145,10 +149,15 @@ class Claim:
         record = None if data is None else msgspec.msgpack.decode(data, type=_Record)
         if record is not None and record.fingerprint != self.fingerprint:
             raise KeyReused("the idempotency key was used for a different request; use a new key")
+        if record is not None and (names := differing_names(record.arguments, self.arguments)):
+            raise KeyReused(
+                f"{self.key!r} was used with another value of {', '.join(names)}; use a new key, or declare "
+                f"once(…, ignore={names}) if the result does not depend on that"
+            )
         return record
 
     async def _write(self, tx: Transaction, held: Held, result: bytes | None) -> None:
-        record = msgspec.msgpack.encode(_Record(self.fingerprint, result))
+        record = msgspec.msgpack.encode(_Record(self.fingerprint, result, self.arguments))
         tx.require(held)
         tx.execute("SET", self.key, record, "PX", round(self.keep_s * 1000))
         try:
@@ -171,6 +180,7 @@ def once(
     resolve: Callable[..., Awaitable[Any]] | Literal["repeat"] | None = None,
     no_effect: Errors = (),
     lease: Span = 15,
+    ignore: Sequence[str] = (),
 ) -> Callable[[Callable[P, Awaitable[R]]], Callable[P, Coroutine[Any, Any, R]]]:
     """Decorate a function so that it runs once per key in the cluster. Other calls wait for its result.
 
@@ -182,12 +192,14 @@ def once(
             again. A function: run it instead, with the same arguments; it finds out what happened and finishes the job.
         no_effect: Errors of the function that mean that nothing happened, so that it may run again.
         lease: How long other calls wait for a process that is gone.
+        ignore: Parameters that may differ among the calls with one key. Another difference raises KeyReused.
     """
     keep_s, lease_s = to_seconds(keep, "keep", least=1), to_seconds(lease, "lease", least=1)
     check_resolve(resolve)
 
     def decorate(function: Callable[P, Awaitable[R]]) -> Callable[P, Coroutine[Any, Any, R]]:
         signature = Signature(function, [key])
+        signature.check_parameters(ignore, "ignore")
 
         @functools.wraps(function)
         async def call(*args: P.args, **kwargs: P.kwargs) -> Any:
@@ -200,7 +212,8 @@ def once(
                 return signature.encode(await chosen(*args, **kwargs))
 
             with observe("once.call", signature.name):
-                claim = Claim(db, name, work, keep_s, resolve == "repeat", no_effect)
+                arguments = signature.digests(args, kwargs, ("self", "cls", *ignore))
+                claim = Claim(db, name, work, keep_s, resolve == "repeat", no_effect, arguments=arguments)
                 return signature.decode(await claim.run(lease_s, wait=True))
 
         return call

@@ -208,7 +208,7 @@ def test_a_stored_fingerprint_keeps_its_meaning():
 DIGESTS = f"""
 import collections, dataclasses, datetime, decimal, functools, logging, os, pathlib, uuid, numpy
 from tests.unit.services.test_replay_arguments import load
-from quorate.services.workflows.argument_digests import digest_of
+from quorate.services.argument_digests import digest_of
 print(load({EVERYTHING!r})._code_digest)
 from shop_app import Box, Model, Row, act
 @dataclasses.dataclass

@@ -157,10 +157,11 @@ class SyncStateServices(Twin[Client]):
         resolve: Callable[..., Any] | Literal["repeat"] | None = None,
         no_effect: type[Exception] | tuple[type[Exception], ...] = (),
         lease: Span = 15,
+        ignore: Sequence[str] = (),
     ) -> Callable[[Callable[P, R]], Callable[P, R]]:
         """Decorate a function so that it runs once per key in the cluster; see `Client.once`."""
         resolve = in_own_thread(resolve) if callable(resolve) else resolve
-        once = self._inner.once(key, keep=keep, resolve=resolve, no_effect=no_effect, lease=lease)
+        once = self._inner.once(key, keep=keep, resolve=resolve, no_effect=no_effect, lease=lease, ignore=ignore)
 
         def decorate(function: Callable[P, R]) -> Callable[P, R]:
             inner = once(in_own_thread(function))

@@ -18,6 +18,7 @@ import msgspec
 from quorate.base.common import queue_messages as messages
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import Conflict, Refused
+from quorate.services.once import KeyReused
 from quorate.services.queues.lookup import Counts
 from quorate.services.queues.puts import put_command
 from quorate.services.queues.queue import Queue
@@ -206,9 +207,12 @@ class Offer:
         title = f"run {call.run_id!r} of {call.workflow!r}"
         _release(tx, key)
         if call.is_start:
+            try:
+                await records.start(tx, msgspec.json.decode(await self._payload_of(ticket), type=Start))
+            except KeyReused as error:
+                return TicketFate(TicketState.FAILED, str(error))
             if info is not None:
                 return ENDED
-            await records.receive(tx, msgspec.json.decode(await self._payload_of(ticket), type=Start))
         elif info is None or info.has_ended:
             return TicketFate(TicketState.FAILED, f"{title} has ended or does not exist, so it has not got the signal")
         elif await records.read(b"LLEN", records.key(call.run_id, "inbox")) >= INBOX_COUNT_MAX:

@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from quorate.base.payloads import shape_of
-from quorate.services.workflows.argument_digests import captured_by, hash_texts, scalar_text
+from quorate.services.argument_digests import captured_by, hash_texts, scalar_text
 from quorate.services.workflows.constants import codes_in, deployed_part
 
 # Raise it when the digests of arguments change, so that stored ones count as those of other code.

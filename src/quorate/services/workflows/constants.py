@@ -16,7 +16,7 @@ import types
 from collections.abc import Callable, Iterator
 from typing import Any, Final
 
-from quorate.services.workflows.argument_digests import scalar_text
+from quorate.services.argument_digests import scalar_text
 
 _VOLATILE_CALLS: Final = frozenset({
     "random", "randint", "choice", "sample", "urandom", "token_hex", "token_urlsafe", "uuid1", "uuid4", "uuid7",

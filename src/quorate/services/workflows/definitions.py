@@ -26,9 +26,9 @@ import msgspec
 
 from quorate.kernel.annotations import signature_of
 from quorate.kernel.errors import UsageError
+from quorate.services.argument_digests import digest_of
 from quorate.services.values import Span, check_integer, check_name, check_type, decode, to_seconds
 from quorate.services.workflows import arguments
-from quorate.services.workflows.argument_digests import digest_of
 from quorate.services.workflows.code_digests import code_digest
 from quorate.services.workflows.history import NULL, Event, Paused, to_data
 from quorate.services.workflows.interpreter import Interpreter, WorkflowBase, current

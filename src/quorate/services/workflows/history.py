@@ -138,6 +138,8 @@ class RunInfo(msgspec.Struct, frozen=True, omit_defaults=True):
     restart_count: int = 0
     # Why a running run cannot continue: it or a child has no worker. Not stored; only `Run.info` sets it.
     reason: str = ""
+    # Of the call that has started it with an id, by parameter. Release 0.6.0 neither writes nor keeps them.
+    argument_digests: dict[str, str] | None = None
 
     @property
     def has_ended(self) -> bool:

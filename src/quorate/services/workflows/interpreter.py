@@ -19,9 +19,9 @@ from typing import Any, Final, TypeVar, cast
 import msgspec
 
 from quorate.kernel.errors import BadPayload, TooLarge, UsageError
+from quorate.services.argument_digests import context_digests
 from quorate.services.isolation import use_of_asyncio, without_event_loop
 from quorate.services.values import decode
-from quorate.services.workflows.argument_digests import context_digests
 from quorate.services.workflows.history import (
     INTERRUPTED,
     STOPPED,

@@ -22,7 +22,9 @@ import msgspec
 from quorate.base.common import queue_messages as messages
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import UsageError
+from quorate.services.argument_digests import differing_names
 from quorate.services.objects.payloads import Payloads
+from quorate.services.once import KeyReused
 from quorate.services.queues.queue import Queue
 from quorate.services.values import check_name, decode
 from quorate.services.workflows.history import HAS_REFERENCE, VALUE_BYTES_MAX, Address, Error, Event, RunInfo
@@ -217,6 +219,16 @@ class Records:
                     self.post(tx, address.id, message.event)
         elif info is None:
             self.begin(tx, self.create(tx, message)[0])
+
+    async def start(self, tx: Transaction, message: Start) -> None:
+        """Create a run unless it exists. Raise KeyReused if it was started with other arguments."""
+        if (info := await self.info(message.address.id, tx)) is None:
+            self.begin(tx, self.create(tx, message)[0])
+        elif names := differing_names(info.argument_digests or {}, message.info.argument_digests or {}):
+            raise KeyReused(
+                f"run {info.address.id!r} of {info.address.workflow!r} was started with another value of "
+                f"{', '.join(names)}; use a new id, or get that run with workflow_run()"
+            )
 
     def create(self, tx: Transaction, message: Start) -> tuple[RunInfo, bytes]:
         """Store a run that does not exist; return its state and its first stored event. `begin` must follow."""

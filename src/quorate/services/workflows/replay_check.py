@@ -19,7 +19,7 @@ from collections import Counter, defaultdict
 from collections.abc import Sequence
 from typing import Any, Final
 
-from quorate.services.workflows.argument_digests import name_digest
+from quorate.services.argument_digests import name_digest
 from quorate.services.workflows.code_digests import context_variables_of
 from quorate.services.workflows.history import Event
 from quorate.services.workflows.operations import Call, Operation

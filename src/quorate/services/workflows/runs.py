@@ -13,6 +13,7 @@ import msgspec
 from quorate.base.payloads import decode_for_display
 from quorate.client import Database, SqlConnection, Transaction
 from quorate.kernel.errors import Conflict, Overloaded, Refused, Stopped, UsageError
+from quorate.services.argument_digests import digests_by_name
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.telemetry import traceparent, tracestate
 from quorate.services.tickets.calls import NewTicket, RunCall, line_of
@@ -436,14 +437,17 @@ def _prepare(db: Database, call: BoundWorkflow[Any], run_id: str | None) -> tupl
     workflow = call.workflow
     token = f"{db.executor.rng.getrandbits(128):032x}"
     run: Run[Any] = Run(db, workflow, token if run_id is None else run_id)
+    encoded = workflow.encode_arguments(call.args, call.kwargs)
+    digests = None if run_id is None else digests_by_name(workflow._signature.bind(*call.args, **call.kwargs))
     info = RunInfo(
         Address(workflow.name, run.id, token),
         workflow.keep_s,
         traceparent=traceparent(),
         tracestate=tracestate(),
         timeout_s=workflow.timeout_s,
+        argument_digests=digests,
     )
-    return run, Start(info, workflow.encode_arguments(call.args, call.kwargs))
+    return run, Start(info, encoded)
 
 
 async def start_run(
@@ -451,7 +455,7 @@ async def start_run(
 ) -> Run[Any]:
     """See `Client.start` and `Client.start_in`."""
     run, message = _prepare(db, call, run_id)
-    start = functools.partial(run._records.receive, message=message)
+    start = functools.partial(run._records.start, message=message)
     if tx is None:
         try:
             run._eager = await eager.create(run._records, message)

@@ -15,13 +15,13 @@ import msgspec
 
 from quorate.base.common.queue_messages import parts_prefix
 from quorate.client import Database, Held, Transaction
+from quorate.services.argument_digests import hash_texts
 from quorate.services.handler_calls import has_django_block
 from quorate.services.tickets import duties
 from quorate.services.tickets.calls import RunOwner
 from quorate.services.tickets.evidence import LostCommit, RunEvidence, read_fields
 from quorate.services.tickets.gates import gates_of, needs_sweeps
 from quorate.services.values import decode
-from quorate.services.workflows.argument_digests import hash_texts
 from quorate.services.workflows.history import STOPPED, Address, Event, RunInfo, to_data
 from quorate.services.workflows.interpreter import Interpreter
 from quorate.services.workflows.operations import Call

@@ -10,8 +10,9 @@ import copyreg
 import enum
 import functools
 import hashlib
+import inspect
 import types
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from datetime import UTC, datetime
 from decimal import Decimal
@@ -57,6 +58,22 @@ def digest_of(*values: object, is_copy: bool = True) -> str:
     return _Walk().text(values, _DEPTH_MAX, is_copy=is_copy)
 
 
+def digests_by_name(bound: inspect.BoundArguments, ignored: Collection[str] = ()) -> dict[str, str]:
+    """Return the digest of the data in each argument of a call, to compare it with a later call under the same key."""
+    bound.apply_defaults()
+    walk = _Walk(is_exact=False)
+    return {
+        name: hash_texts([walk.text(value, _DEPTH_MAX, is_copy=False)])
+        for name, value in bound.arguments.items()
+        if name not in ignored
+    }
+
+
+def differing_names(stored: Mapping[str, str], given: Mapping[str, str]) -> list[str]:
+    """Return the arguments that two calls both have, with other values. A deployment may add or remove parameters."""
+    return [name for name, digest in given.items() if stored.get(name, digest) != digest]
+
+
 def context_digests(context: contextvars.Context, base: contextvars.Context) -> str:
     """Return `:NAME=VALUE`, both as digests, for each variable that has been set in a copy of a context."""
     changed = [(one.name, value) for one, value in context.items() if one not in base or base[one] is not value]
@@ -69,7 +86,9 @@ def name_digest(name: str) -> str:
 
 
 class _Walk:
-    def __init__(self) -> None:
+    def __init__(self, *, is_exact: bool = True) -> None:
+        # If not, the order of a mapping does not count, and a tuple equals a list.
+        self._is_exact = is_exact
         # The value is kept, so that no other one gets its id.
         self._seen: dict[tuple[int, int, bool], tuple[str, object]] = {}
 
@@ -81,6 +100,8 @@ class _Walk:
                 label, parts = _split(value, is_copy=is_copy)
             except Exception:  # noqa: BLE001  (an object that hides its state must not fail the run)
                 label, parts = type(value).__name__, []
+            if not self._is_exact:
+                label = {"mapping": "{}", "tuple": "list"}.get(label, label)
             is_copy = is_copy and not isinstance(value, types.FunctionType)
             texts = [self.text(part, depth - 1, is_copy=is_copy) for part in parts]
             self._seen[key] = hash_texts([label, *(sorted(texts) if label == "{}" else texts)]), value
