@@ -44,6 +44,7 @@ _COMMANDS: Final[dict[str, tuple[str, str | dict[str, str]]]] = {
             "keyspaces": "keyspaces:keyspaces",
             "ranges": "keyspaces:ranges",
             "tickets": "tickets:tickets",
+            "owner": "project_owner:owner",
             "move": "moving:app",
             "incident": "incident:incident",
             "snapshot": "data:snapshot",

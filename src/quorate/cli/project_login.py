@@ -23,6 +23,9 @@ def rules_of_project(project: str) -> list[str]:
         *(f"~quorate:{kind}:{{{prefix}{project}:*" for prefix in ("", "schedule.") for kind in ("queues", "queue")),
         # All projects share these: the reports for the alert on waiting tickets, and the search for cycles of locks.
         *("~quorate:tickets:*", "~quorate:lock-wait:*"),
+        # Those that a project has unless it is the owner of the plain names; see `services/scopes.py`.
+        *(f"~quorate:{kind}:{{workflow.{project}::*" for kind in ("queues", "queue", "workflow")),
+        *(f"~quorate:{start}{project}::*" for start in ("stream:{", "once:", "request:", "leader:{", "barrier:{")),
         f"~django:{{{project}:*",
         f"bucket={project}",
         f"~{project}:*",
@@ -35,7 +38,7 @@ def rules_of_project(project: str) -> list[str]:
 def login(
     project: Annotated[str, typer.Argument(help="The name at the end of the application's URL, such as shop.")],
     access: Access,
-    workflow: Annotated[list[str] | None, typer.Option(help="Also allow this workflow; may be repeated.")] = None,
+    workflow: Annotated[list[str] | None, typer.Option(help="Allow a workflow of the owner; may be repeated.")] = None,
     new_password: Annotated[
         bool, typer.Option("--new-password", help="Add a password to a login that exists. The old one stays valid.")
     ] = False,

@@ -63,8 +63,8 @@ class Database:
         b'hello'
     """
 
-    # The URL of its cluster, if it is the client of a project or an app; see `services/scopes.py`.
-    _project_cluster = ""
+    # A `Project` of `services/scopes.py`, if it is the client of a Django project or an app.
+    _project: Any = None
 
     def __init__(self, executor: Executor, on_close: Callable[[], Awaitable[None]] | None = None) -> None:
         self.executor = executor
@@ -272,7 +272,7 @@ class Database:
         """
         return Lock(
             self.executor,
-            to_bytes(name),
+            self._lock_name(name),
             lease,
             wait=wait,
             timeout=timeout,
@@ -285,7 +285,7 @@ class Database:
         """Return one of the places of a semaphore. At most `slots` clients hold one; all must give the same number."""
         return Lock(
             self.executor,
-            to_bytes(name),
+            self._lock_name(name),
             lease,
             slots,
             timeout=timeout,
@@ -293,6 +293,14 @@ class Database:
             keeper=self.keeper,
             combiner=self._combiner,
         )
+
+    def _lock_name(self, name: Key) -> bytes:
+        """Return the stored name of a lock. Those of services are stored names already."""
+        given = to_bytes(name)
+        if self._project is None or given.startswith(b"quorate:"):
+            return given
+        prefix: str = self._project.prefix_for(given.decode(errors="replace"))
+        return prefix.encode() + given
 
     def transaction(self, *, while_held: Held | None = None) -> Transaction:
         """Return a transaction. Leaving its block applies all writes, or none if a key that it read has changed.
@@ -343,7 +351,7 @@ class Database:
         return await self._write(to_command(args))
 
     def _write(self, args: list[bytes]) -> Awaitable[Any]:
-        observe(self._project_cluster, args)
+        observe(self._project, args)
         return self.executor.write(args)
 
     def spawn(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:

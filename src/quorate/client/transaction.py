@@ -31,15 +31,15 @@ _READS_AT_ONCE_COUNT = 256
 current_work = ContextVar("quorate_work", default="")
 """The queue, stream or workflow whose handler the calling code belongs to. Its SQL transactions report that."""
 
-key_observers: list[Callable[[str, list[bytes]], None]] = []
-"""Functions of frameworks. Each gets the URL of a project's cluster and a write of its client, in any thread."""
+key_observers: list[Callable[[Any, list[bytes]], None]] = []
+"""Functions of frameworks. Each gets a project and a write of its client, in any thread."""
 
 
-def observe(cluster: str, args: list[bytes]) -> None:
-    """Show a command to `key_observers`. `cluster` is empty for a client that no project owns."""
-    if cluster:
+def observe(project: object, args: list[bytes]) -> None:
+    """Show a command to `key_observers`. `project` is None for a client that no project owns."""
+    if project is not None:
         for observer in key_observers:
-            observer(cluster, args)
+            observer(project, args)
 
 
 def to_command(args: tuple[Key | float, ...]) -> list[bytes]:
@@ -137,7 +137,7 @@ class Transaction:
     def _add(self, args: list[bytes]) -> None:
         if self._has_ended:
             raise UsageError("the transaction has ended; write to it inside its block or handler")
-        observe(getattr(self.db, "_project_cluster", ""), args)
+        observe(getattr(self.db, "_project", None), args)
         self._commands.append(Command(0, args))
         self._has_tried = False
 

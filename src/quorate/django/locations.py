@@ -21,6 +21,8 @@ from django.db.backends.base.creation import TEST_DATABASE_PREFIX
 from django.db.utils import load_backend
 
 from quorate.api import CONNECTION_OPTIONS, SyncDatabase, parse_url, shared_client
+from quorate.api.asynchronous import connect
+from quorate.api.blocking.database import run_with_new_client
 from quorate.api.url_parts import url_of_parts, with_client_options
 from quorate.base.common.slots import place_of
 from quorate.base.common.urls import SCHEME, split_url
@@ -43,6 +45,9 @@ _RUN_MARK: Final = secrets.token_hex(4)
 # Set for the whole process, because other threads deliver the tasks of the one that has the connection.
 _uses_real_rows: Final = threading.Event()
 _BROKER_SETTINGS: Final = ("CELERY_BROKER_WRITE_URL", "CELERY_BROKER_URL", "BROKER_URL")
+
+# By the URL of the cluster, and the number of `broker_urls`.
+_projects: Final[dict[tuple[str, int], scopes.Project]] = {}
 
 broker_urls: Final[list[str]] = []
 """Those that Celery has used in this process. Its app may have them from elsewhere than the settings."""
@@ -74,8 +79,19 @@ class Location:
     def client(self) -> SyncDatabase:
         """The client that the process shares."""
         db = shared_client(self.url)
-        db._inner._project_cluster = self.cluster
+        db._inner._project = self.project
         return db
+
+    @property
+    def project(self) -> scopes.Project:
+        """The project in this cluster. All its locations share the name of the first."""
+        key = (self.cluster, len(broker_urls))
+        if key not in _projects:
+            names = [name_in(url) for url in _project_urls() if _is_in_cluster(url, self.cluster)] or [self.name]
+            open_client = functools.partial(connect, self.cluster, **self.options)
+            run_apart = functools.partial(run_with_new_client, open_client)
+            _projects.setdefault(key, scopes.Project(self.cluster, names[0], run_apart, task_names=names[1:]))
+        return _projects[key]
 
     @property
     def _group_count(self) -> int:
@@ -87,6 +103,7 @@ class Location:
     async def count_groups(self, db: Database) -> None:
         """Ask any client of the cluster for what `queue_name` needs, so that it does not block."""
         if "groups" not in (known := self.client._inner.extensions):
+            await self.project.learn(db)
             known["groups"] = json.loads(await db.executor.admin([b"STATUS"]))["counters"].get("groups", 1)
 
     def queue_name(self, name: str, *, prefix: str = "") -> str:
@@ -251,6 +268,23 @@ def _has_no_real_rows(settings: Mapping[str, Any]) -> bool:
     return name == settings["TEST"]["NAME"] or name.startswith((TEST_DATABASE_PREFIX, "file:memorydb_"))
 
 
+def _project_urls() -> list[str]:
+    """Return the URLs under which the project may have queues. The first is that of `client`."""
+    databases = [connections.settings[DEFAULT_DB_ALIAS], *connections.settings.values()]
+    backends = getattr(project_settings, "TASKS", {})
+    locations = [
+        entry.get("OPTIONS", {}).get("LOCATION") for entry in (backends.get("default", {}), *backends.values())
+    ]
+    urls = [*map(real_url, databases), *locations, *_broker_settings()]
+    return [url for url in dict.fromkeys(urls) if url and is_url(url) and split_url(url).name]
+
+
+def _is_in_cluster(url: str, cluster: str) -> bool:
+    """An embedded store is assumed to be, because locating it would start it."""
+    parts = _parse(url)
+    return bool(parts.directory or _addresses_in(parts.cluster) & _addresses_in(cluster))
+
+
 def _scope_of_tests(cluster: str) -> scopes.NameScope | None:
     """Return the names for queues, runs and streams, while tests run and the project uses that cluster."""
     if not _is_testing() or hooks.redirect(cluster):  # a simulated cluster has nothing real
@@ -269,8 +303,8 @@ def _scope_of_tests(cluster: str) -> scopes.NameScope | None:
     return scopes.NameScope(name, (f"{name}:", *(f"{one.name}:" for one in own)))
 
 
-def _note_keys_of_tests(cluster: str, args: list[bytes]) -> None:
-    if _is_testing() and not hooks.redirect(cluster):
+def _note_keys_of_tests(project: scopes.Project, args: list[bytes]) -> None:
+    if project.cluster and _is_testing() and not hooks.redirect(project.cluster):
         real_keys.note_command(args)
 
 

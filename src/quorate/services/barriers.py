@@ -20,6 +20,7 @@ from quorate.kernel import TimeSpan
 from quorate.kernel.errors import Conflict, ConnectionLost, Fenced, LeaseLost
 from quorate.services.read_write_locks import read_places, wait_for_end
 from quorate.services.running import RETRY_S
+from quorate.services.scopes import project_of
 from quorate.services.values import check_integer, check_name
 
 PARTY_COUNT_MAX: Final = 250
@@ -31,7 +32,8 @@ class Barrier(Lock):
 
     def __init__(self, db: Database, name: str, parties: int, lease: TimeSpan, timeout: TimeSpan | None) -> None:
         self._party_count = check_integer(parties, "parties", 1, PARTY_COUNT_MAX)
-        key = f"quorate:barrier:{{{check_name(name, 'the name of a barrier')}}}".encode()
+        prefix = project_of(db).prefix_for(check_name(name, "the name of a barrier"))
+        key = f"quorate:barrier:{{{prefix}{name}}}".encode()
         super().__init__(db.executor, key, lease, parties, timeout=timeout, releases=db.releases, keeper=db.keeper)
         self._db = db
         self._given_name = name

@@ -14,7 +14,7 @@ import msgspec
 from quorate.client import Database
 from quorate.kernel.errors import Conflict, OperationError, TooLarge, UsageError
 from quorate.services.middleware import App, Message, Receive, Response, Scope, Send, header, problem
-from quorate.services.once import Attempt, Claim, InDoubt, KeyReused, check_resolve
+from quorate.services.once import Attempt, Claim, InDoubt, KeyReused, check_resolve, prefix_of_key
 from quorate.services.telemetry import observe
 from quorate.services.values import PAYLOAD_BYTES_MAX, Span, to_seconds
 
@@ -96,11 +96,12 @@ class IdempotencyMiddleware:
             return msgspec.msgpack.encode(response)
 
         db = self._db() if callable(self._db) else self._db
-        name = "quorate:request:" + _digest(self._caller(scope), key).hex()
+        digest = _digest(self._caller(scope), key).hex()
         fingerprint = _digest(scope["method"], scope["path"], scope["query_string"], body)
-        claim = Claim(db, name, work, self._keep_s, self._resolve == "repeat", _NotProcessedError, fingerprint)
         try:
             try:
+                name = f"quorate:request:{await prefix_of_key(db, digest)}{digest}"
+                claim = Claim(db, name, work, self._keep_s, self._resolve == "repeat", _NotProcessedError, fingerprint)
                 with observe("once.request", scope["method"]):
                     response = msgspec.msgpack.decode(await claim.run(self._lease_s, wait=False), type=Response)
                 if exchange is None:

@@ -9,20 +9,22 @@ from quorate.client import Database, Held, Lock
 from quorate.kernel import TimeSpan
 from quorate.kernel.errors import Fenced
 from quorate.services.running import OUTAGES, RETRY_S
+from quorate.services.scopes import project_of
 from quorate.services.sigterm import leaving_on_sigterm
 from quorate.services.values import check_name
 
 
-def leader_key(name: str) -> bytes:
+def leader_key(db: Database, name: str) -> bytes:
     """Return the name of the lock of an election, which is also the key that names its leader."""
-    return f"quorate:leader:{{{check_name(name, 'the name of an election')}}}".encode()
+    prefix = project_of(db).prefix_for(check_name(name, "the name of an election"))
+    return f"quorate:leader:{{{prefix}{name}}}".encode()
 
 
 class Leadership(Lock):
     """A candidate's lock. A candidate may wait for months, so it also waits through outages of the cluster."""
 
     def __init__(self, db: Database, name: str, candidate: str, lease: TimeSpan) -> None:
-        super().__init__(db.executor, leader_key(name), lease, releases=db.releases, keeper=db.keeper)
+        super().__init__(db.executor, leader_key(db, name), lease, releases=db.releases, keeper=db.keeper)
         self._db = db
         self._candidate = check_name(candidate, "candidate")
         self._sigterm = contextlib.ExitStack()

@@ -6,7 +6,7 @@ import ssl
 from collections.abc import Callable
 from typing import Any, Concatenate, ParamSpec, TypeVar, TypeVarTuple, overload
 
-from quorate.client import Database, Key, Lock, SqlConnection, Transaction, to_bytes
+from quorate.client import Database, Key, Lock, SqlConnection, Transaction
 from quorate.services.actors.caller import caller_of
 from quorate.services.actors.host import host_actors
 from quorate.services.actors.records import ActorBase
@@ -139,11 +139,11 @@ class ServiceMethods(Database):
 
     def read_lock(self, name: Key, *, lease: Span = 15.0, wait: bool = True, timeout: Span | None = None) -> Lock:
         """Return a lock that readers share. It waits for each `write_lock` that was asked for earlier; see `lock`."""
-        return ReadLock(self, to_bytes(name), lease, wait=wait, timeout=timeout)
+        return ReadLock(self, self._lock_name(name), lease, wait=wait, timeout=timeout)
 
     def write_lock(self, name: Key, *, lease: Span = 15.0, wait: bool = True, timeout: Span | None = None) -> Lock:
         """Return a lock that excludes every `read_lock` and every other `write_lock` of this name; see `lock`."""
-        return WriteLock(self, to_bytes(name), lease, wait=wait, timeout=timeout)
+        return WriteLock(self, self._lock_name(name), lease, wait=wait, timeout=timeout)
 
     def barrier(self, name: str, parties: int, *, lease: Span = 15.0, timeout: Span | None = None) -> Lock:
         """Enter the block when `parties` clients have arrived, and continue after it when all of them have left it.
@@ -168,7 +168,7 @@ class ServiceMethods(Database):
 
     async def leader(self, name: str) -> str | None:
         """Return the candidate that leads an election, or None."""
-        candidate = await self.get(leader_key(name))
+        candidate = await self.get(leader_key(self, name))
         return None if candidate is None else candidate.decode(errors="replace")
 
     host_actors = host_actors

@@ -17,6 +17,7 @@ from quorate.client import Database, Held, Transaction
 from quorate.kernel.errors import Conflict, DefiniteError, IndefiniteError, OperationError, UsageError
 from quorate.services.argument_digests import differing_names
 from quorate.services.calls import Signature
+from quorate.services.scopes import project_of
 from quorate.services.telemetry import observe
 from quorate.services.values import Span, to_seconds
 
@@ -166,6 +167,13 @@ class Claim:
             tx.leave()
 
 
+async def prefix_of_key(db: Database, key: str) -> str:
+    """Return what separates an idempotency key from those of other projects."""
+    project = project_of(db)
+    await project.learn(db)
+    return project.prefix_for(key)
+
+
 def check_resolve(resolve: object) -> None:
     """Raise UsageError unless a value says what to do after an interrupted call."""
     if not callable(resolve) and resolve not in (None, "repeat"):
@@ -203,7 +211,8 @@ def once(
 
         @functools.wraps(function)
         async def call(*args: P.args, **kwargs: P.kwargs) -> Any:
-            name = "quorate:once:" + signature.keys(args, kwargs)[0]
+            [filled] = signature.keys(args, kwargs)
+            name = f"quorate:once:{await prefix_of_key(db, filled)}{filled}"
 
             async def work(attempt: Attempt) -> bytes:
                 chosen = resolve if attempt.is_in_doubt else function

@@ -26,7 +26,8 @@ class App:
     """The queues, schedules, workflows, consumers and actors of an application. Declaring them does not connect.
 
     Args:
-        url: As for `quorate.connect`; by default the addresses in QUORATE_AT, or 127.0.0.1:6380.
+        url: As for `quorate.connect`; by default the addresses in QUORATE_AT, or 127.0.0.1:6380. It may end with the
+            name of a project, as in "quorate://db1/shop", which separates its services from those of other projects.
         directory: In place of a URL: the directory of an embedded store, which only one process can use.
         options: For `quorate.connect` or `quorate.open`. The login defaults to QUORATE_USER, QUORATE_PASSWORD,
             QUORATE_CERTIFICATE, QUORATE_KEY and QUORATE_AUTHORITY.
@@ -136,7 +137,7 @@ class App:
         await asyncio.to_thread(self._connection.close)  # a directory can be opened only once
         with contextlib.ExitStack() as binding:  # ends last, because closing waits for workers that use the app
             async with self._connection.context() as db:
-                db._project_cluster = self._connection.project_cluster
+                db._project = self._connection.project
                 binding.enter_context(self._connection.bind(db))
                 yield db
 

@@ -2,8 +2,10 @@
 
 import asyncio
 import contextlib
+import functools
 import logging
 import os
+import re
 import threading
 from collections.abc import Iterator, Mapping
 from contextlib import AbstractAsyncContextManager
@@ -11,16 +13,18 @@ from pathlib import Path
 from typing import Any, Final
 
 from quorate.api.asynchronous import connect, open_, parse_url
-from quorate.api.blocking.database import BorrowedDatabase, SyncDatabase
+from quorate.api.blocking.database import BorrowedDatabase, SyncDatabase, run_with_new_client
 from quorate.client import Database, WrongSettings, abandon
 from quorate.kernel.errors import UsageError
 from quorate.kernel.processes import per_process
 from quorate.services import OUTAGES, RETRY_S, Client, refuse_in_workflow
+from quorate.services.scopes import NO_PROJECT, Project, project_of
 from quorate.workers.forwarding import ForwardingExecutor
 
 log = logging.getLogger("quorate.worker")
 
 _LOGIN: Final = ("user", "password", "certificate", "key", "authority")
+_NAMED_URL: Final = re.compile(r"(quorate://.+)/([\w.-]+)/?")
 _OPEN_OPTIONS: Final = ("keyspaces", "allow_hidden_keys")
 
 
@@ -41,6 +45,14 @@ async def wait_for_cluster(db: Database) -> None:
             return
 
 
+def _split_name(url: str) -> tuple[str, str]:
+    """Return the URL of the cluster, and the name of the project at its end, if any. Raise UsageError."""
+    named = _NAMED_URL.fullmatch(url) if isinstance(url, str) else None
+    cluster, name = (url, "") if named is None else (named[1], named[2])
+    parse_url(cluster)
+    return cluster, name
+
+
 def _without(options: dict[str, Any], login: dict[str, str]) -> dict[str, Any]:
     """Return the options that the login in a URL does not replace."""
     return {name: value for name, value in options.items() if name not in login}
@@ -52,14 +64,18 @@ class Connection:
     def __init__(self, url: str | None, directory: str | Path | None, options: dict[str, Any]) -> None:
         if url is not None and directory is not None:
             raise UsageError("an app has either a URL or a directory")
+        self._name = ""
         if url is not None:
-            parse_url(url)
+            url, self._name = _split_name(url)
         known = (*_LOGIN, "timeout") if directory is None else _OPEN_OPTIONS
         if unknown := sorted(options.keys() - known):
             raise UsageError(f"the options of this app are {', '.join(known)}, got {unknown[0]!r}")
         self.url, self.directory, self.options = url, directory, options
         # Where the parts of the login come from that the options lack.
         self.environment: Mapping[str, str] = os.environ
+        # Set for the app that runs the tasks of a Django project.
+        self.given_project: Project | None = None
+        self._projects: dict[str, Project] = {}
         self._lock = threading.Lock()
         self._own: SyncDatabase | None = None
         self._bound: SyncDatabase | None = None
@@ -67,8 +83,10 @@ class Connection:
         self._views: dict[tuple[asyncio.AbstractEventLoop, asyncio.AbstractEventLoop], Client] = {}
 
     def use_url(self, url: str) -> None:
-        """Connect to another cluster than the code says."""
+        """Connect to another cluster than the code says. Without a name in the URL, the app keeps its own."""
+        url, name = _split_name(url)
         _addresses, login = parse_url(url)
+        self._name, self._projects = name or self._name, {}
         self.close()
         options = _without(self.options, login) if self.directory is None else {}
         self.url, self.directory, self.options = url, None, options
@@ -80,11 +98,16 @@ class Connection:
         return connect(self.cluster_url, **self.options | self.login)
 
     @property
-    def project_cluster(self) -> str:
-        """The `_project_cluster` of its client, without connecting."""
+    def project(self) -> Project:
+        """The project of its client, without connecting."""
         if (bound := self._bound) is not None:
-            return bound._inner._project_cluster
-        return self.cluster_url if self.directory is None else ""
+            return project_of(bound._inner)
+        if self.directory is not None:
+            return NO_PROJECT
+        if (url := self.cluster_url) not in self._projects:
+            run_apart = functools.partial(run_with_new_client, self.context)
+            self._projects.setdefault(url, Project(url, self._name, run_apart, is_name_new=True))
+        return self.given_project or self._projects[url]
 
     @property
     def cluster_url(self) -> str:
@@ -110,7 +133,7 @@ class Connection:
         with self._lock:
             if self._own is None or self._own._loop.is_closed:
                 self._own = SyncDatabase(self.context())
-                self._own._inner._project_cluster = self.project_cluster
+                self._own._inner._project = self.project
             return self._own
 
     def client(self) -> Client:
@@ -124,7 +147,7 @@ class Connection:
         if (view := self._views.get(loops := (loop, home._loop.event_loop))) is None:
             view = Client(ForwardingExecutor(home._inner, loops[1]))
             view.result_wait = home._inner.result_wait
-            view._project_cluster = home._inner._project_cluster
+            view._project = home._inner._project
             with self._lock:
                 self._views = {key: one for key, one in self._views.items() if not key[0].is_closed()} | {loops: view}
         return view

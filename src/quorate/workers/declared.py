@@ -23,6 +23,7 @@ from quorate.services import (
     payload_type,
     result_type,
 )
+from quorate.services.scopes import Project
 from quorate.workers.connection import Connection
 
 P = ParamSpec("P")
@@ -88,8 +89,8 @@ class AppQueue(Queue):
         self.app = app
 
     @property
-    def _project_cluster(self) -> str:
-        return self.app._connection.project_cluster
+    def _project(self) -> Project:
+        return self.app._connection.project
 
     @property
     def payloads(self) -> objects.Payloads:
@@ -143,8 +144,8 @@ class AppStream(Stream):
         self.app = app
 
     @property
-    def _project_cluster(self) -> str:
-        return self.app._connection.project_cluster
+    def _project(self) -> Project:
+        return self.app._connection.project
 
     @property
     def sync(self) -> SyncStream:

@@ -1,7 +1,7 @@
 """The synchronous version of `Client`."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Self, TypeVar
@@ -122,6 +122,14 @@ class SyncDatabase(SyncServices):
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+
+
+def run_with_new_client(
+    open_client: Callable[[], AbstractAsyncContextManager[Client]], work: Callable[[Client], Coroutine[Any, Any, None]]
+) -> None:
+    """Run a function with a client of its own. Unlike a call of any other client, this may block on any event loop."""
+    with SyncDatabase(open_client()) as db:
+        db._loop.run(work(db._inner))
 
 
 class BorrowedDatabase(SyncDatabase):

@@ -291,6 +291,9 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     deadlines: list[str] = []
     # The oldest ticket that waits in the PostgreSQL of an application, and copies that pass for their original.
     tickets: list[str] = []
+    # The digests of the projects, until their owner is recorded; see `projects.py`. None from release 0.6.0.
+    projects: list[str] | None = None
+    needs_owner: bool = False
     long_commands: list[LongCommandInfo] = []
     # Empty without that port.
     postgresql_address: str = ""

@@ -91,8 +91,10 @@ def create_app(alias: str, queue_names: Sequence[str] = (), *, waits: bool = Fal
         location.client._loop.run(wait_for_cluster(location.client._inner))
     app = App(location.cluster, **location.options)
     app._connection.environment = {}  # the location has the whole login, as for the site
+    app._connection.given_project = location.project
     for name in names:
-        _declare(app, app.queue(location.queue_name(name), **backend.queue_options), backend)
+        # An attempt judges a task of another database itself, because RESTORE_CONTEXT may add that database.
+        _declare(app, app.queue(location.queue_name(name), shared=True, **backend.queue_options), backend)
     declare_schedules(app, backend, names)
     found, lease = list(map(_find_workflow, backend.options["WORKFLOWS"])), backend.options["LEASE"]
     app.steps(

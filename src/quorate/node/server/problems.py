@@ -143,6 +143,11 @@ def _of_applications(
         )
     if (age_s := numbers.get("sql_oldest_blocker_ms", 0) / 1_000) > 30:
         yield Problem(f"SQL transactions wait for one that has been open for {age_s:.0f} s", "QuorateSqlBlocked")
+    if info.needs_owner:
+        yield Problem(
+            "several projects share their workflows, queues, streams and locks. To separate them, name the one that "
+            "keeps what is stored: `quorate cluster owner PROJECT`"
+        )
     for text in info.tickets:
         if numbers.get("oldest_ticket_ms", 0) > _MINUTE_S * 1_000:
             yield Problem(text, "QuorateTicketsWaiting")

@@ -23,6 +23,7 @@ from quorate.node.server.file_logins import FileLogins
 from quorate.node.server.history import History
 from quorate.node.server.monitor import overview_of, report_of
 from quorate.node.server.node import Node
+from quorate.node.server.project_status import describe_projects
 from quorate.node.server.queue_census import QueueCensus
 from quorate.node.server.quota_shares import QuotaShares
 from quorate.node.server.quotas import QuotaGuard
@@ -99,6 +100,7 @@ class Server:
             self.node.on_info.append(self._describe_calls)
             self.node.on_info.append(lambda info: describe_tickets(self.node, info))
             self.node.on_info.append(StreamStatus(self.node).describe)
+            self.node.on_info.append(lambda info: describe_projects(self.node, info))
         if self._logins is not None:
             self._logins.on_http_login = self._configure_http
             self._logins.start()

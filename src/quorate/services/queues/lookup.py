@@ -70,6 +70,7 @@ class StoredQueue(Protocol):
     keep_results_ms: int
     limits: messages.Declared | None
     policy: messages.Policy
+    _is_shared: bool
 
     @property
     def key(self) -> bytes:

@@ -12,7 +12,7 @@ from quorate.services.objects.payloads import Payloads
 from quorate.services.queues.lookup import Counts, JobInfo, JobPage, _digest, find_job, list_jobs, wait_for_result
 from quorate.services.queues.puts import put_command, send_put
 from quorate.services.queues.worker import Handler, Worker
-from quorate.services.scopes import stored_name, visible_names
+from quorate.services.scopes import Project, project_of
 from quorate.services.telemetry import observe, traceparent
 from quorate.services.tickets.calls import CommandCall, NewTicket, PutCall, line_of
 from quorate.services.tickets.jobs import ticket_of
@@ -92,6 +92,7 @@ class Queue:
             at least as long.
         limit: A limit for all jobs together. None keeps the one that another worker has declared.
         group_limit: A limit for the jobs of each `group`, with the same meaning of None.
+        shared: Let a worker with a PostgreSQL of its own run the jobs that have committed in another one.
     """
 
     def __init__(
@@ -107,6 +108,7 @@ class Queue:
         keep_results: Span | None = None,
         limit: Limit | None = None,
         group_limit: Limit | None = None,
+        shared: bool = False,
     ) -> None:
         if "}" in check_name(name, "the name of a queue"):
             raise UsageError(f"the name of a queue must not contain '}}', got {name!r}")
@@ -115,6 +117,7 @@ class Queue:
         first_ms = _to_ms(backoff[0], "the first backoff", 0.001)
         self.db = db
         self.name = name
+        self._is_shared = shared
         self._payloads_by_key: dict[bytes, Payloads] = {}
         self.keep_results_ms = 0 if keep_results is None else _to_ms(keep_results, "keep_results", 1)
         limits = messages.Declared(_to_limit(limit, "limit"), _to_limit(group_limit, "group_limit"))
@@ -129,13 +132,18 @@ class Queue:
         self._capacity = check_integer(capacity, "capacity", 1, messages.CAPACITY_MAX)
 
     @property
-    def _project_cluster(self) -> str:
-        return getattr(self.db, "_project_cluster", "")
+    def _project(self) -> Project:
+        return project_of(self.db)
 
     @property
     def key(self) -> bytes:
         """The key that names it in commands."""
-        return b"%b{%b}" % (messages.HEADER_PREFIX, stored_name(self._project_cluster, self.name).encode())
+        return b"%b{%b}" % (messages.HEADER_PREFIX, self._project.stored_name(self.name).encode())
+
+    @property
+    def _plain_key(self) -> bytes:
+        """The key for a ticket, which must not wait for the cluster; see `tickets/names.py`."""
+        return b"%b{%b}" % (messages.HEADER_PREFIX, self.name.encode())
 
     @property
     def payloads(self) -> Payloads:
@@ -207,8 +215,9 @@ class Queue:
         """Add a job when a transaction is applied. If the queue is full, none of the transaction is applied."""
         if outbox := outbox_of(tx):
             call = self._call_of(delay, key, turn, priority, group, again=again)
+            call.project = self._project.name_for(self.name)
             # A job may have both a key and a turn, so all jobs with either share one line.
-            line = line_of(self.key) if call.key or call.turn else ""
+            line = line_of(self._plain_key) if call.key or call.turn else ""
             outbox.add(NewTicket(call, PayloadBatch.encode(payload), line))
         else:
             add_command(tx, *self._put(tx, [payload], delay, key, turn, priority, group, again=again))
@@ -292,7 +301,7 @@ class Queue:
             job: Its id or key.
             running: Also cancel it if it runs. Its handler is cancelled, `job.tx` is refused, and it is not repeated.
         """
-        command = self._cancel(job, running=running)
+        command = self._cancel(self.key, job, running=running)
         ticket_id = ""
         if any(source.is_postgresql for source in registry.sources):
             ticket_id = await ticket_of(self, job if isinstance(job, int) else await self.id_of(job))
@@ -304,17 +313,19 @@ class Queue:
 
     def cancel_in(self, tx: Transaction | SqlConnection, job: int | str, *, running: bool = False) -> None:
         """Like `cancel`, when a transaction is applied."""
-        *args, which = self._cancel(job, running=running)
         if outbox := outbox_of(tx):
-            outbox.add(NewTicket(CommandCall(messages.parts_prefix(self.key), args), which, line_of(self.key)))
+            key = self._plain_key
+            *args, which = self._cancel(key, job, running=running)
+            call = CommandCall(messages.parts_prefix(key), args, project=self._project.name_for(self.name))
+            outbox.add(NewTicket(call, which, line_of(key)))
         else:
-            add_command(tx, *args, which)
+            add_command(tx, *self._cancel(self.key, job, running=running))
 
-    def _cancel(self, job: int | str, *, running: bool) -> list[bytes]:
+    def _cancel(self, key: bytes, job: int | str, *, running: bool) -> list[bytes]:
         if running and self.name.startswith(_SERVICE_PREFIXES):
             raise UsageError(f"a running job of {self.name!r} cannot be cancelled; cancel the run or end the schedule")
         which = [b"ID", b"%d" % job] if isinstance(job, int) else [b"KEY", _digest(job, "key")]
-        return [b"QUORATE.QABORT" if running else b"QUORATE.QCANCEL", self.key, *which]
+        return [b"QUORATE.QABORT" if running else b"QUORATE.QCANCEL", key, *which]
 
     async def counts(self) -> Counts:
         """Return the numbers of jobs by state."""
@@ -366,4 +377,4 @@ class Queue:
 async def queue_names(db: Database) -> list[str]:
     """Return the names of all queues that have been used."""
     stored = [messages.name_of(item.key) async for item in db.scan(messages.HEADER_PREFIX)]
-    return visible_names(db._project_cluster, stored)
+    return project_of(db).visible_names(stored)

@@ -31,9 +31,9 @@ from quorate.services.running import OUTAGES, RETRY_S, is_final, work_transactio
 from quorate.services.stopping import INTERRUPT, LEAVE_S_MAX, Stoppable, worker_threads
 from quorate.services.telemetry import is_recorded, observe
 from quorate.services.tickets.gates import gates_of
-from quorate.services.tickets.jobs import JobAttempt, ShiftTickets
+from quorate.services.tickets.jobs import FOREIGN_JOB, JobAttempt, ShiftTickets
 from quorate.services.tickets.marks import read_label
-from quorate.services.tickets.sources import registry
+from quorate.services.tickets.sources import SourceError, registry
 from quorate.services.values import decode
 
 log = logging.getLogger("quorate.queues")
@@ -369,7 +369,12 @@ class _Shift:
             has_used_tx=lambda: job._tx is not None,
         )
         job._ticket = self._tickets.ticket_for(delivery, attempt)
-        return job._ticket is None or await self._tickets.admit(job._ticket, delivery)
+        if job._ticket is None:
+            return True
+        is_admitted = await self._tickets.admit(job._ticket, delivery)
+        if job._ticket.is_foreign and not self._queue._is_shared:  # another worker may get the next attempt
+            raise SourceError(FOREIGN_JOB)
+        return is_admitted
 
     async def _run_job(self, delivery: messages.Delivery, step: int, taken_at: float, *, is_first: bool) -> None:
         acknowledgement = (b"QUORATE.QACK", self._key, self._seat.name, delivery.id, step)

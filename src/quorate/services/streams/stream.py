@@ -9,7 +9,7 @@ from quorate.base.payloads import SENT
 from quorate.client import Database, SqlConnection, Transaction, add_command
 from quorate.kernel.errors import UsageError
 from quorate.services.batches import PayloadBatch
-from quorate.services.scopes import stored_name
+from quorate.services.scopes import Project, project_of
 from quorate.services.streams.consumer import Consumer, Handler
 from quorate.services.streams.events import GroupCounts, StoredEvent, read_page
 from quorate.services.telemetry import observe, traceparent
@@ -21,6 +21,10 @@ PARTITION_COUNT_MAX: Final = 256
 BATCH_COUNT_MAX: Final = 1_000
 HANDLED: Final = "handled"
 _HANDLED_KEEP: Final = "7d"
+
+
+def _prefix_of(name: str) -> str:
+    return f"quorate:stream:{{{name}}}:"
 
 
 def _optional(name: str | None, what: str) -> str:
@@ -64,13 +68,13 @@ class Stream:
         self._is_declared = False
 
     @property
-    def _project_cluster(self) -> str:
-        return getattr(self.db, "_project_cluster", "")
+    def _project(self) -> Project:
+        return project_of(self.db)
 
     @property
     def prefix(self) -> str:
         """The beginning of its keys."""
-        return f"quorate:stream:{{{stored_name(self._project_cluster, self.name)}}}:"
+        return _prefix_of(self._project.stored_name(self.name))
 
     async def declare(self) -> None:
         """Create the stream, as its first use does. Raise UsageError if it exists with other fixed settings."""
@@ -107,7 +111,7 @@ class Stream:
     ) -> int:
         """Like `append`, for several events: all or nothing, one after the other. Return the position of the last."""
         with observe("stream.append", self.name):
-            command = self._command(await EventBatch.of_any(payloads), key, id, expected)
+            command = self._command(self.prefix, await EventBatch.of_any(payloads), key, id, expected)
             await self.declare()
             position: int = await self.db.execute(*command)
             return position
@@ -116,22 +120,24 @@ class Stream:
         self, tx: Transaction | SqlConnection, payload: object, *, key: str | None = None, id: str | None = None
     ) -> None:
         """Append an event if and when a transaction is applied."""
-        command = self._command([payload], key, id, None)
         if outbox := outbox_of(tx):
+            prefix = _prefix_of(self.name)  # see `tickets/names.py`
+            command = self._command(prefix, [payload], key, id, None)
             *args, data = (one if isinstance(one, bytes) else str(one).encode() for one in command)
-            outbox.add(NewTicket(CommandCall(self.prefix.encode(), args), data, line_of(self.prefix)))
+            call = CommandCall(prefix.encode(), args, project=self._project.name_for(self.name))
+            outbox.add(NewTicket(call, data, line_of(prefix)))
         else:
-            add_command(tx, *command)
+            add_command(tx, *self._command(self.prefix, [payload], key, id, None))
 
     def _command(
-        self, payloads: Iterable[object], key: str | None, id: str | None, expected: int | None
+        self, prefix: str, payloads: Iterable[object], key: str | None, id: str | None, expected: int | None
     ) -> list[bytes | str | int]:
         if expected is not None and (key is None or self._keep_ms):
             raise UsageError("expected needs a key, and a stream with keep=None")
         data = EventBatch.of(payloads)
         check_integer(len(data), "the number of payloads", 1, BATCH_COUNT_MAX)
         condition = "" if expected is None else check_integer(expected, "expected", 0)
-        settings = (self.prefix, self._layout, self._keep_ms, self._keep_ids_ms)
+        settings = (prefix, self._layout, self._keep_ms, self._keep_ids_ms)
         about = (_optional(key, "key"), _optional(id, "id"), condition, traceparent())
         return ["QUORATE.EAPPEND", *settings, *about, *data]
 

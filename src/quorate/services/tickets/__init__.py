@@ -6,6 +6,7 @@ drivers                     whether a connection of the application can take a s
 binding, destinations       the deployment to which a database belongs, and the one for which a ticket was written
 rivals                      a copy on another server that passes for the same deployment
 relay, visits, offers       from the table to the cluster
+names                       the stored names of the services in a ticket
 sweeps                      which due tickets a process visits
 lanes, holds                the order of a process's own offers; tickets that wait for a commit hook
 links, pruning              our own connections; the removal of receipts and marks

@@ -42,6 +42,8 @@ class PutCall(msgspec.Struct, tag="put", omit_defaults=True):
     outcome_part: bytes = b""
     # None in the tickets of release 0.4.0, which also ignores it. They belong to the deployment of their database.
     destination: Destination | None = None
+    # See `names.py`. Release 0.6.0 neither writes nor reads it.
+    project: str = ""
 
 
 class CommandCall(msgspec.Struct, tag="command", omit_defaults=True):
@@ -51,6 +53,8 @@ class CommandCall(msgspec.Struct, tag="command", omit_defaults=True):
     prefix: bytes
     args: list[bytes]
     destination: Destination | None = None
+    # See `names.py`. Release 0.6.0 neither writes nor reads it.
+    project: str = ""
 
     @property
     def is_event(self) -> bool:
@@ -65,6 +69,8 @@ class RunCall(msgspec.Struct, tag="run", omit_defaults=True):
     run_id: str
     is_start: bool
     destination: Destination | None = None
+    # See `names.py`. Release 0.6.0 neither writes nor reads it.
+    project: str = ""
 
 
 StoredCall: TypeAlias = PutCall | CommandCall | RunCall

@@ -22,6 +22,7 @@ T = TypeVar("T")
 
 # Then the id of the database and the key of the row. The value describes it for a person.
 _FIELD_PREFIX: Final = b"commit "
+SIGNAL_TITLE: Final = b"a signal"
 
 
 class LostCommit(QuorateError):
@@ -54,6 +55,23 @@ class RunEvidence:
                 return await request()
             except (SourceError, *OUTAGES) as error:
                 await asyncio.sleep(self.gates.note_problem(error))
+
+    async def is_foreign(self) -> bool:
+        """Return whether the run has started or written in a database that this worker lacks. Any may signal it."""
+        return await self.patiently(self._is_foreign)
+
+    async def _is_foreign(self) -> bool:
+        for field in await read_fields(self._db, self._progress):
+            source_id, key = field.removeprefix(_FIELD_PREFIX).decode().split(" ", 1)
+            if self.gates.search.has_tables(source_id):
+                continue
+            finding = await self.gates.search.find(source_id, key)
+            has_tables = any(gate.known is not None for gate in self.gates.own_gates())
+            if finding.presence == Presence.FOREIGN and has_tables:
+                title = await self._db.executor.read([b"HGET", self._progress, field], "linearizable")
+                if title not in (None, SIGNAL_TITLE):
+                    return True
+        return False
 
     async def check(self) -> dict[TicketSource, list[str]]:
         """Return the keys of the rows by their database. Raise LostCommit if one is missing."""

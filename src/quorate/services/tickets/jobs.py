@@ -22,6 +22,10 @@ from quorate.services.tickets.sources import SourceError, log, registry
 from quorate.services.tickets.statements import TicketState
 from quorate.services.values import decode
 
+FOREIGN_JOB: Final = (
+    "the job has committed in a database that this worker does not have; give each deployment its own name in the URL "
+    "of the cluster, or declare the queue with shared=True if another service should run its jobs"
+)
 # A mark outlasts the key of its job by this time, because only an offer that finds the mark removes the key.
 _COMMITTED_KEEP_S: Final = 3_600
 # The mark of a removed ticket is kept for this time, in case PostgreSQL loses the removal.
@@ -143,7 +147,7 @@ class JobTicket:
         self.wait_s = 0.0
         self.duty = duties.Duty(
             key=ticket_id,
-            owner=JobOwner(queue.name, job_id),
+            owner=JobOwner(messages.name_of(queue.key), job_id),
             is_over=attempt.is_over,
             has_used_tx=attempt.has_used_tx,
             is_first=attempt.is_first,

@@ -219,7 +219,7 @@ class Offer:
             raise Refused(f"{INBOX_COUNT_MAX:,} signals wait for {title}; start a worker or resume the run")
         else:
             records.post(tx, call.run_id, msgspec.json.decode(await self._payload_of(ticket), type=Event))
-        tx.execute("HSET", progress, field, "its start" if call.is_start else "a signal")
+        tx.execute("HSET", progress, field, "its start" if call.is_start else evidence.SIGNAL_TITLE)
         return OFFERED
 
     async def _fill_with_jobs(self, tx: Transaction, queue: Queue) -> dict[str, Verdict]:

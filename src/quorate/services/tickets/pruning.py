@@ -15,6 +15,7 @@ from quorate.services.queues.queue import Queue
 from quorate.services.tickets import statements
 from quorate.services.tickets.calls import CommandCall, EventOwner, JobOwner, ReceiptOwner, RunCall, decode_call
 from quorate.services.tickets.marks import mark_key
+from quorate.services.tickets.names import with_stored_names, without_project
 from quorate.services.tickets.schemas import SchemaLink
 from quorate.services.tickets.sources import Rows
 from quorate.services.tickets.witnesses import witness_field, witness_key
@@ -30,7 +31,7 @@ async def remove_marks(db: Database, source_id: str, removed: Rows) -> None:
     witnesses_by_key = defaultdict(list)
     for ticket_id, data in removed:
         try:
-            call = decode_call(bytes(data))
+            call = await with_stored_names(db, decode_call(bytes(data)))
         except BadPayload:  # its mark expires
             continue
         if isinstance(call, CommandCall):
@@ -38,7 +39,7 @@ async def remove_marks(db: Database, source_id: str, removed: Rows) -> None:
             if call.is_event:  # no audit removes the witnesses of a stream without consumers
                 witnesses_by_key[witness_key(call.prefix)].append(witness_field(source_id, ticket_id))
         elif isinstance(call, RunCall):
-            prefix = parts_prefix(Records(db, call.workflow).queue.key)
+            prefix = parts_prefix(Records(without_project(db), call.workflow).queue.key)
             keys_by_prefix[prefix].append(mark_key(prefix, ticket_id))
     for key, fields in witnesses_by_key.items():
         with contextlib.suppress(Denied):
@@ -73,7 +74,7 @@ async def prune_receipts(link: SchemaLink, db: Database) -> int:
 
 async def _may_be_needed(db: Database, owner: str) -> bool:
     try:
-        return await _is_unfinished(db, _DECODER.decode(owner))
+        return await _is_unfinished(without_project(db), _DECODER.decode(owner))
     except (msgspec.DecodeError, Denied):  # a later release or another user can tell
         return True
 

@@ -16,6 +16,7 @@ from quorate.base.common.ticket_reports import TicketReport
 from quorate.client import Database, fork_count
 from quorate.kernel.errors import Denied
 from quorate.services.running import RETRY_S
+from quorate.services.scopes import project_of
 from quorate.services.tickets import destinations, statements
 from quorate.services.tickets.binding import SourceBinding, TicketHome, bind, read_binding
 from quorate.services.tickets.calls import NewTicket
@@ -193,6 +194,7 @@ class TicketRelay:
             self._bind_at = -math.inf
         if self._loop.time() < self._bind_at:
             return
+        await project_of(self.db).learn(self.db)
         binding = await bind(self._source, self.link, self.db)
         wait_s: float = GRACE_S
         if binding is None or not binding.is_writable:

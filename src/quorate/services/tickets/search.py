@@ -55,6 +55,10 @@ class RowSearch:
         self._gate_of = gate_of
         self._gates_by_id: dict[str, dict[SourceGate, None]] = {}
 
+    def has_tables(self, source_id: str) -> bool:
+        """Return whether an earlier search has found usable tables with an id."""
+        return source_id in self._gates_by_id
+
     async def find(self, source_id: str, key: str) -> Finding:
         """Look for the ticket and the receipt with a key."""
         known = list(self._gates_by_id.get(source_id, ()))

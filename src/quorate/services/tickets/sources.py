@@ -19,6 +19,7 @@ from quorate.base.common.urls import split_url
 from quorate.client import Database, RemoteExecutor, Transaction, abandon, fork_count
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.kernel.processes import per_process
+from quorate.services.scopes import project_of
 from quorate.services.tickets import statements
 from quorate.services.tickets.calls import Destination, NewTicket, encode_call
 
@@ -130,7 +131,7 @@ class TicketSource(abc.ABC):
 
     def destination(self, db: Database) -> Destination:
         """Return what this process writes into its tickets, given its client. This does not wait for the cluster."""
-        addresses = split_url(db._project_cluster, has_name=False).addresses
+        addresses = split_url(project_of(db).cluster, has_name=False).addresses
         digest = hashlib.blake2b(addresses.encode(), digest_size=6).hexdigest() if addresses else ""
         return Destination(self.name, known_cluster_id(db), digest)
 

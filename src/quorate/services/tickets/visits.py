@@ -15,6 +15,7 @@ from quorate.services.running import OUTAGES
 from quorate.services.tickets import destinations, statements
 from quorate.services.tickets.calls import CommandCall, Destination, NewTicket, PutCall, decode_call, encode_call
 from quorate.services.tickets.duties import warn_once
+from quorate.services.tickets.names import with_stored_names, without_project
 from quorate.services.tickets.offers import OFFERED, NextStep, Offer, OpenTicket, TicketFate, Verdict
 from quorate.services.tickets.schemas import SchemaLink
 from quorate.services.tickets.sources import Rows, SourceError, SourceLink, TicketSource, log
@@ -170,6 +171,7 @@ class TicketVisit:
                     if short_name not in full_names:
                         full_names[short_name] = await self._source.queue_name(*short_name)
                     call.queue = full_names[short_name]
+                call = await with_stored_names(self._db, call)
             except (BadPayload, UsageError) as error:  # another process may be able to
                 self._changes[state, str(error), GRACE_S, state].append(ticket_id)
                 self._held_lines[line] = str(error)
@@ -202,7 +204,8 @@ class TicketVisit:
         if not tickets:
             return None
         try:
-            fates = await Offer(self._db, self._source, self._link, self._source_id, tickets, self._begun_at).make()
+            db = without_project(self._db)
+            fates = await Offer(db, self._source, self._link, self._source_id, tickets, self._begun_at).make()
         except OUTAGES:
             raise
         except (DefiniteError, UsageError, msgspec.DecodeError) as refusal:

@@ -177,8 +177,10 @@ class Workflow(WorkflowBase, Generic[T, P]):
         pause_on: _Errors = _MISTAKES,
         timeout: Span | None = None,
         observers: Sequence[Observer] = (),
+        shared: bool = False,
     ) -> None:
         super().__init__(function, name)
+        self._is_shared = shared
         if not inspect.iscoroutinefunction(function):
             raise UsageError(f"a workflow must be an `async def`, also with quorate.sync, got {function!r}")
         check_workflow_name(self.name)
@@ -294,6 +296,7 @@ def workflow(
     pause_on: _Errors = ...,
     timeout: Span | None = None,
     observers: Sequence[Observer] = (),
+    shared: bool = False,
 ) -> _WorkflowDecorator: ...
 def workflow(
     function: Any = None,
@@ -304,6 +307,7 @@ def workflow(
     pause_on: _Errors = _MISTAKES,
     timeout: Span | None = None,
     observers: Sequence[Observer] = (),
+    shared: bool = False,
 ) -> Any:
     """Make an `async def` a workflow. Its code is replayed, so clocks, random numbers and I/O belong in steps.
 
@@ -314,8 +318,11 @@ def workflow(
         pause_on: If the workflow's own code raises one of these, the run is paused for a fix, and nothing is undone.
         timeout: A run that has not ended this long after its start fails with TimeoutError, and is undone.
         observers: Workers tell them what they do with the runs.
+        shared: Let a worker with a PostgreSQL of its own continue the runs that have committed in another one.
     """
-    declare = functools.partial(Workflow, name=name, keep=keep, pause_on=pause_on, timeout=timeout, observers=observers)
+    declare = functools.partial(
+        Workflow, name=name, keep=keep, pause_on=pause_on, timeout=timeout, observers=observers, shared=shared
+    )
     return declare if function is None else declare(function)
 
 

@@ -11,10 +11,12 @@ from collections.abc import AsyncIterator
 from datetime import datetime
 from typing import Final, NamedTuple, TypeAlias
 
+import msgspec
+
 from quorate.base.common import queue_messages
 from quorate.client import Database
 from quorate.kernel.errors import UsageError
-from quorate.services.scopes import visible_names
+from quorate.services.scopes import project_of
 from quorate.services.values import Span, check_integer, to_seconds
 from quorate.services.workflows.definitions import AnyWorkflow
 from quorate.services.workflows.history import RunInfo, Status
@@ -121,10 +123,15 @@ class _Selection:
         async def fetch(name: str) -> None:
             own = [entry for entry in entries if entry.workflow == name and entry not in self._unlisted]
             found = await self._records[name].infos([run_id_at(entry.position) for entry in own])
-            infos.update(zip(own, found, strict=True))
+            infos.update(zip(own, (info and _under_name(info, name) for info in found), strict=True))
 
         await asyncio.gather(*map(fetch, dict.fromkeys(entry.workflow for entry in entries)))
         return infos
+
+
+def _under_name(info: RunInfo, workflow: str) -> RunInfo:
+    """Return a state with the name by which this client reaches it. The stored one lacks the project."""
+    return msgspec.structs.replace(info, address=msgspec.structs.replace(info.address, workflow=workflow))
 
 
 def _to_ms(moment: Moment, what: str, now: float) -> int:
@@ -148,7 +155,7 @@ def _to_position(cursor: str | None) -> bytes:
 async def _records_of(db: Database, workflow: AnyWorkflow | str | None) -> dict[str, Records]:
     if workflow is None:
         stored = [queue_messages.name_of(item.key) async for item in db.scan(_QUEUES)]
-        names = [name.removeprefix("workflow.") for name in visible_names(db._project_cluster, stored)]
+        names = [name.removeprefix("workflow.") for name in project_of(db).visible_names(stored)]
     else:
         names = [name_of(workflow)]
     return {name: Records(db, name) for name in names}

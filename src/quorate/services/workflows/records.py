@@ -92,7 +92,8 @@ class Records:
         stored_tag = messages.name_of(key)
         self.prefix = f"{_PREFIX}{{{stored_tag}}}:"
         self.payloads = self.queue._payloads_by_key[key] = Payloads(db, key, self._blobs_of)
-        self.index = Index(stored_tag.removeprefix("workflow."))
+        self.stored_name = stored_tag.removeprefix("workflow.")
+        self.index = Index(self.stored_name)
         # Until this time steps are recorded by transactions, because the cluster has refused QUORATE.EXTEND.
         self.refused_until_ns = 0
 

@@ -15,6 +15,7 @@ from quorate.client import Database, SqlConnection, Transaction
 from quorate.kernel.errors import Conflict, Overloaded, Refused, Stopped, UsageError
 from quorate.services.argument_digests import digests_by_name
 from quorate.services.running import OUTAGES, RETRY_S
+from quorate.services.scopes import project_of
 from quorate.services.telemetry import traceparent, tracestate
 from quorate.services.tickets.calls import NewTicket, RunCall, line_of
 from quorate.services.tickets.evidence import LostCommit
@@ -37,7 +38,7 @@ from quorate.services.workflows.history import (
 from quorate.services.workflows.interpreter import Interpreter
 from quorate.services.workflows.live import replay
 from quorate.services.workflows.missing_workers import reason_of
-from quorate.services.workflows.records import Records, Start, to_events
+from quorate.services.workflows.records import Records, Start, check_workflow_name, to_events
 from quorate.services.workflows.replay_check import ACCEPTED, OTHER_ARGUMENTS
 from quorate.services.workflows.restart import Cut, restart
 from quorate.services.workflows.step_receipts import forget_rows
@@ -54,13 +55,17 @@ class Run(Generic[T]):
     """One run of a workflow. `await run` returns its result. All methods raise Refused if it does not exist."""
 
     def __init__(self, db: Database, workflow: AnyWorkflow | str, run_id: str) -> None:
-        self.workflow = name_of(workflow)
+        self.workflow = check_workflow_name(name_of(workflow))
         self.id = check_name(run_id, "the id of a run")
         self._db = db
-        self._records = Records(db, self.workflow)
         self._definition = None if isinstance(workflow, str) else workflow
         self._result_type = Any if isinstance(workflow, str) else workflow.result_type
         self._eager: eager.EagerRun | None = None
+
+    @functools.cached_property
+    def _records(self) -> Records:
+        """Its keys may need the cluster, unlike a ticket."""
+        return Records(self._db, self.workflow)
 
     def __repr__(self) -> str:
         return f"run {self.id!r} of {self.workflow!r}"
@@ -224,7 +229,8 @@ class Run(Generic[T]):
             await send(tx)
 
     def _ticket_for(self, message: Start | Event) -> NewTicket:
-        call = RunCall(self.workflow, self.id, is_start=isinstance(message, Start))
+        project = project_of(self._db).name_for(self.workflow)
+        call = RunCall(self.workflow, self.id, is_start=isinstance(message, Start), project=project)
         return NewTicket(call, msgspec.json.encode(message), line_of(self.workflow, self.id))
 
     async def _signal(self, name: str, value: object, key: str | None, start: Start | None) -> None:
@@ -455,7 +461,10 @@ async def start_run(
 ) -> Run[Any]:
     """See `Client.start` and `Client.start_in`."""
     run, message = _prepare(db, call, run_id)
-    start = functools.partial(run._records.start, message=message)
+
+    async def start(own: Transaction) -> None:
+        await run._records.start(own, message)
+
     if tx is None:
         try:
             run._eager = await eager.create(run._records, message)

@@ -59,6 +59,14 @@ async def _is_excused(evidence: RunEvidence, records: Records, duty: duties.Duty
     return True
 
 
+async def is_foreign(records: Records, run_id: str) -> bool:
+    """Return whether a run belongs to a database that this worker lacks, although it has one of its own."""
+    gates = gates_of(records.db)
+    if gates is None or not gates.has_postgresql:
+        return False
+    return await RunEvidence(records.db, gates, records.key(run_id, "progress")).is_foreign()
+
+
 class StepReceipts:
     """Runs the attempts of one activation. Without a database in PostgreSQL it adds nothing to them."""
 
@@ -184,7 +192,9 @@ class StepReceipts:
 
         return duties.Duty(
             key=self._receipt_of(call),
-            owner=RunOwner(run.workflow, run.id, run.token, generation, self._digest_of(call)),
+            owner=RunOwner(
+                Records(self._db, run.workflow).stored_name, run.id, run.token, generation, self._digest_of(call)
+            ),
             is_over=is_over,
             has_used_tx=lambda: not tx.is_empty,
             encode=encode,

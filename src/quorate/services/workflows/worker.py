@@ -10,6 +10,7 @@ from quorate.client import Database
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.services.queues.job import Job
 from quorate.services.telemetry import observe
+from quorate.services.tickets.evidence import LostCommit
 from quorate.services.values import Span
 from quorate.services.workflows import eager
 from quorate.services.workflows.activation import Activation
@@ -22,10 +23,15 @@ from quorate.services.workflows.repair import Sweep, adopt
 from quorate.services.workflows.replay_check import OTHER_ARGUMENTS
 from quorate.services.workflows.runs import check_workflow
 from quorate.services.workflows.sent_steps import as_workflows
+from quorate.services.workflows.step_receipts import is_foreign
 
 # A worker that has jobs checks a page of the index this often.
 _SWEEP_S: Final = 10
 _CRASH_COUNT_MAX: Final = 10
+_FOREIGN_RUN: Final = (
+    "it has committed in a database that its workers do not have; resume it where they have that database, or declare "
+    "@workflow(shared=True) if another service should run it"
+)
 # During a rolling deployment another worker may fit the history, so the job is returned this often before a pause.
 _RETURN_COUNT_MAX: Final = 8
 
@@ -109,7 +115,19 @@ class _Runner:
             error = Error("Crashes", f"{_CRASH_COUNT_MAX} workers in a row stopped or failed while they ran it")
             records.save(job.tx, msgspec.structs.replace(info, status="paused", error=error), info)
             return
+        if not self._workflow._is_shared and await is_foreign(records, run_id):
+            await self._refuse_foreign(job, run_id)
+            return
         await self._continue(job, info, version)
+
+    async def _refuse_foreign(self, job: Job[Message], run_id: str) -> None:
+        """Leave a run to the workers of its database for some attempts, and then pause it."""
+        if job.attempt <= _RETURN_COUNT_MAX:
+            raise Paused(f"leaving run {run_id!r} to a worker that has its database")
+        info = await self._records.info(run_id, job.tx)
+        if info is not None and info.status == "running":
+            error = Error(LostCommit.__name__, _FOREIGN_RUN)
+            self._records.save(job.tx, msgspec.structs.replace(info, status="paused", error=error), info)
 
     async def _continue(
         self, job: Job[Message], info: RunInfo, version: int, new: eager.EagerRun | None = None

@@ -23,3 +23,4 @@ INSTALLED_APPS = ["quorate.django"]
 DATABASES = dict(zip(["default", "other"], map(database, os.environ["ROWS"].split()), strict=False))
 OPTIONS = {"LOCATION": os.environ["SHOP_DATABASE"], "LEASE": int(os.environ.get("LEASE", "60"))}
 TASKS = {"default": {"BACKEND": "quorate.django.tasks.QuorateBackend", "OPTIONS": OPTIONS}}
+OPTIONS["WORKFLOWS"] = os.environ.get("WORKFLOWS", "").split()
