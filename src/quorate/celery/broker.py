@@ -76,10 +76,12 @@ class Outgoing(msgspec.Struct, frozen=True):
 class OpenTransaction(Protocol):
     """A transaction of the application."""
 
-    def add(self, ticket: tickets.NewTicket, send: Callable[[], None], *, is_required: bool) -> Callable[[], bool]:
+    def add(
+        self, ticket: tickets.NewTicket, send: Callable[[], None], *, is_required: bool | None
+    ) -> Callable[[], bool]:
         """Commit a ticket with it, and return a test of whether that is pending.
 
-        If it cannot have a ticket, call `send` after its commit, or with `is_required` raise UsageError.
+        If it cannot have a ticket, raise UsageError; or call `send` after its commit, if `is_required` is False.
         """
 
 

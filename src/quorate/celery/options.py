@@ -24,7 +24,7 @@ class TransportOptions(NamedTuple):
     lease_s: float
     keep_failed_s: float | None
     is_ordered: bool
-    requires_tickets: bool
+    requires_tickets: bool | None
     unknown_wait_s: float
     # For how long a worker whose threads all stand still keeps its leases.
     blocked_s_max: float
@@ -39,7 +39,7 @@ def read_options(given: dict[str, Any]) -> TransportOptions:
     strategy = given.get("queue_order_strategy", _STRATEGIES[0])
     if strategy not in _STRATEGIES:
         raise ImproperlyConfigured(f"queue_order_strategy must be one of {', '.join(_STRATEGIES)}, got {strategy!r}")
-    if not isinstance(requires_tickets := given.get("require_tickets", False), bool):
+    if not isinstance(requires_tickets := given.get("require_tickets"), bool | None):
         raise ImproperlyConfigured(f"require_tickets must be True or False, got {requires_tickets!r}")
     try:
         lease_s = to_seconds(given.get("lease", _LEASE_S), "lease", least=1)

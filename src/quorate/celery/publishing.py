@@ -37,7 +37,7 @@ def commit_with(alias: str) -> Iterator[None]:
         _alias.reset(token)
 
 
-def publish_task(broker: Broker, outgoing: Outgoing, *, is_ticket_required: bool = False) -> None:
+def publish_task(broker: Broker, outgoing: Outgoing, *, is_ticket_required: bool | None = None) -> None:
     """Publish a task: with the open transaction, or else now."""
     if (collected := tickets.collected_tickets.get()) is not None:  # for `delay_on_commit`
         collected.append(_ticket_of(broker, outgoing))

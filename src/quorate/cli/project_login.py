@@ -80,10 +80,9 @@ INSTALLED_APPS += ["quorate.django", "quorate.django.work_admin"]
 # With Celery
 CELERY_BROKER_TRANSPORT = "quorate.celery:Transport"
 CELERY_BROKER_URL = "{url}"
-CELERY_BROKER_TRANSPORT_OPTIONS = {{"require_tickets": True}}
 CELERY_RESULT_BACKEND = "quorate://"
 # With Django's tasks
-TASKS = {{"default": {{"BACKEND": "quorate.django.tasks.QuorateBackend", "OPTIONS": {{"LOCATION": "{url}", "REQUIRE_TICKETS": True}}}}}}
+TASKS = {{"default": {{"BACKEND": "quorate.django.tasks.QuorateBackend", "OPTIONS": {{"LOCATION": "{url}"}}}}}}
 # With the cache
-CACHES = {{"default": {{"BACKEND": "quorate.django.cache.QuorateCache", "LOCATION": "{url}"}}}}"""  # noqa: E501
+CACHES = {{"default": {{"BACKEND": "quorate.django.cache.QuorateCache", "LOCATION": "{url}"}}}}"""
     )

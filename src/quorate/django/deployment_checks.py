@@ -70,12 +70,6 @@ def _check_task_backends() -> Iterator[checks.Info]:
     if not any(primaries()):
         return
     for alias, options in task_backends().items():
-        if not options.get("REQUIRE_TICKETS"):
-            yield _info(
-                103,
-                f"if a migration or a grant is missing, TASKS[{alias!r}] only warns, and a crash can then lose tasks",
-                'add "REQUIRE_TICKETS": True to its OPTIONS',
-            )
         if options.get("ATTEMPTS", 1) == 1:
             yield _info(
                 104,
@@ -91,12 +85,6 @@ def _celery_app() -> Any:
 
 
 def _check_celery_options(app: Any) -> Iterator[checks.Info]:
-    if any(primaries()) and not (app.conf.broker_transport_options or {}).get("require_tickets"):
-        yield _info(
-            103,
-            "if a migration or a grant is missing, Celery's delay only warns, and a crash can then lose tasks",
-            'add "require_tickets": True to CELERY_BROKER_TRANSPORT_OPTIONS',
-        )
     backend = str(app.conf.result_backend or "")
     remedy = "if you use chords, set CELERY_RESULT_BACKEND to 'quorate://'"
     if backend.startswith(_COUNTING_BACKENDS):

@@ -15,9 +15,9 @@ from quorate.django.tickets.source import declare_broker
 from quorate.django.tickets.tasks import outbox_for
 from quorate.django.tickets.transactions import (
     TransactionChoice,
+    check_several,
     choose_transaction,
     transactions_of_coroutine,
-    warn_of_several,
 )
 from quorate.services import tickets
 
@@ -31,11 +31,12 @@ class _OpenTransaction:
         self._location = location
         self._choice = choice
 
-    def add(self, ticket: tickets.NewTicket, send: Callable[[], None], *, is_required: bool) -> Callable[[], bool]:
-        warn_of_several(self._choice, "publish it in `with quorate.celery.commit_with(ALIAS)`")
-        required_by = on_commit.CELERY_OPTION if is_required else ""
+    def add(
+        self, ticket: tickets.NewTicket, send: Callable[[], None], *, is_required: bool | None
+    ) -> Callable[[], bool]:
+        check_several(self._choice, "publish it in `with quorate.celery.commit_with(ALIAS)`", is_required=is_required)
         publication = Publication(
-            location=self._location, choice=self._choice, ticket=ticket, send=send, required_by=required_by
+            location=self._location, choice=self._choice, ticket=ticket, send=send, is_required=is_required
         )
         publication.start()
         return publication.state.is_pending
@@ -92,7 +93,7 @@ class DjangoTransactions:
         wrapper = connections[alias or DEFAULT_DB_ALIAS]
         if wrapper.connection is None or is_in_transaction(wrapper):
             return False
-        if (outbox := outbox_for(self.location, wrapper, required_by="")) is None:
+        if (outbox := outbox_for(self.location, wrapper, is_required=False)) is None:
             return False
         try:
             outbox.add(ticket)

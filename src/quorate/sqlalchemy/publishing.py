@@ -61,7 +61,9 @@ class _OpenTransaction:
         self._connection = connection
         self._outbox = outbox_on(source, connection)
 
-    def add(self, ticket: tickets.NewTicket, send: Callable[[], None], *, is_required: bool) -> Callable[[], bool]:
+    def add(
+        self, ticket: tickets.NewTicket, send: Callable[[], None], *, is_required: bool | None
+    ) -> Callable[[], bool]:
         del send, is_required  # a ticket that cannot be written always fails the transaction
         self._outbox.add(ticket)
         if (rows := running_rows(self._connection.dialect)) is not None:
@@ -77,7 +79,9 @@ class _HandlerTransaction:
         self._source = source
         self._engine = engine
 
-    def add(self, ticket: tickets.NewTicket, send: Callable[[], None], *, is_required: bool) -> Callable[[], bool]:
+    def add(
+        self, ticket: tickets.NewTicket, send: Callable[[], None], *, is_required: bool | None
+    ) -> Callable[[], bool]:
         with self._engine.begin() as connection:
             return _OpenTransaction(self._source, connection).add(ticket, send, is_required=is_required)
 

@@ -34,7 +34,7 @@ def test_each_trap_in_the_settings_is_named_until_it_is_removed(shop):
         "TASKS": tasks(LOCATION="quorate://default:secret@db1/shop"),
     }
     found = check(shop, careless)
-    assert sorted(number for number, _ in found) == [f"I10{digit}" for digit in "12334458"]
+    assert sorted(number for number, _ in found) == [f"I10{digit}" for digit in "124458"]
     [names] = [text for _, text in found if "tasks of Celery" in text]
     assert "hold_early" in names
     assert "hold_late" not in names
@@ -43,12 +43,11 @@ def test_each_trap_in_the_settings_is_named_until_it_is_removed(shop):
     flags = {"MISS_WHEN_DOWN": True, "SKIP_SETS_WHEN_DOWN": False}
     careful = {
         "CELERY_BROKER_URL": "quorate://shop:secret@db1/shop",
-        "CELERY_BROKER_TRANSPORT_OPTIONS": {"require_tickets": True},
         "CELERY_RESULT_BACKEND": "quorate://",
         "CELERY_TASK_ACKS_LATE": True,
         "DATABASES": {"default": REMOTE | {"OPTIONS": TIMEOUTS}},
         "CACHES": {"default": {"BACKEND": CACHE, "LOCATION": URL, "OPTIONS": flags}},
-        "TASKS": tasks(REQUIRE_TICKETS=True, ATTEMPTS=3),
+        "TASKS": tasks(ATTEMPTS=3),
     }
     assert check(shop, careful) == []
 
@@ -70,7 +69,7 @@ for _ in range(2):
 
 @pytest.mark.long
 def test_the_order_of_text_is_asked_of_the_server(shop):
-    assert [number for number, _ in check(shop, {}, "--database=default")] == ["I103", "I104", "I106"]
+    assert [number for number, _ in check(shop, {}, "--database=default")] == ["I104", "I106"]
     shop.call("connection.cursor().execute(\"CREATE DATABASE by_code TEMPLATE template0 LOCALE 'C'\")")
     rows = shop.environment["ROWS"]
     shop.environment["ROWS"] = re.sub(r"/test_\d+\?", "/by_code?", rows)

@@ -260,3 +260,32 @@ def test_a_site_with_tasks_and_a_cache_loads_neither_the_node_nor_the_sql_engine
     assert [
         name for name in loaded if name.startswith(("quorate.node", "quorate.sql.", "quorate.base.sql", "apsw"))
     ] == []
+
+
+ON_SQLITE = """
+import sys, django
+from django.conf import settings
+backend = {"BACKEND": "quorate.django.tasks.QuorateBackend", "OPTIONS": {"LOCATION": sys.argv[1], **%r}}
+database = {"ENGINE": "django.db.backends.sqlite3", "NAME": ":memory:"}
+settings.configure(DEBUG=%r, INSTALLED_APPS=["quorate.django"], DATABASES={"default": database}, TASKS={"default": backend})
+django.setup()
+from django.core import checks
+from shop import *
+print([message.id for message in checks.run_checks()], plain.enqueue("without a transaction").status)
+with transaction.atomic():
+    print(plain.enqueue("inside one").status)
+"""
+
+
+@pytest.mark.long
+def test_sqlite_needs_a_declaration_except_under_debug(site):
+    site.cluster.start()
+
+    def run(options, is_debug):
+        command = [sys.executable, "-c", ON_SQLITE % (options, is_debug), f"{site.cluster.url}/app"]
+        return subprocess.run(command, cwd=site.directory, capture_output=True, text=True, timeout=60)
+
+    refused = run({}, False)
+    assert refused.stdout == "['quorate.E105'] READY\n"
+    assert "UsageError: tasks get no tickets" in refused.stderr
+    assert [run({}, True).stdout, run({"REQUIRE_TICKETS": False}, False).stdout] == ["[] READY\nREADY\n"] * 2

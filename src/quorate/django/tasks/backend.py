@@ -48,9 +48,9 @@ from quorate.django.tickets.publications import Publication
 from quorate.django.tickets.tasks import ID_LENGTH
 from quorate.django.tickets.transactions import (
     TransactionChoice,
+    check_several,
     choose_transaction,
     open_transactions,
-    warn_of_several,
 )
 from quorate.kernel.errors import UsageError
 from quorate.services import Queue, decode, tickets, to_seconds
@@ -66,7 +66,7 @@ _DEFAULTS: Final[dict[str, Any]] = {
     "LIMIT": None,
     "SCHEDULES": {},
     "WORKFLOWS": (),
-    "REQUIRE_TICKETS": False,
+    "REQUIRE_TICKETS": None,
     "CAPTURE_CONTEXT": None,
     "RESTORE_CONTEXT": None,
 }
@@ -184,7 +184,8 @@ class QuorateBackend(BaseTaskBackend):
         choice = choice or choose_transaction(self.location, None)
         wrapper = choice.wrapper
         delay_s = max(0.0, (call.run_after or 0) - time.time())
-        warn_of_several(choice, "call with_options(task, database=ALIAS).enqueue(…)")
+        remedy = "call with_options(task, database=ALIAS).enqueue(…)"
+        check_several(choice, remedy, is_required=self.options["REQUIRE_TICKETS"])
         if choice.can_put:
             assert isinstance(wrapper, ClusterWrapper), "its database is in the cluster"
             queue = self._queue(call.queue_name)
@@ -200,7 +201,7 @@ class QuorateBackend(BaseTaskBackend):
             choice=choice,
             ticket=self._ticket_of(call, progress, delay_s, wrapper.alias)._replace(due_at=call.run_after or 0),
             send=functools.partial(self._send, call, delay_s),
-            required_by="REQUIRE_TICKETS" if self.options["REQUIRE_TICKETS"] else "",
+            is_required=self.options["REQUIRE_TICKETS"],
             result_id=call.id,
         ).start()
 

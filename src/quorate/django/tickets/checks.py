@@ -9,7 +9,7 @@ from django.apps import apps
 from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
-from django.db import connections, router
+from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.migrations.recorder import MigrationRecorder
 
@@ -20,6 +20,7 @@ from quorate.django.tickets.outbox import run_on
 from quorate.django.tickets.source import DjangoSource, is_routed_away
 from quorate.services import tickets
 
+_OTHER_VENDORS: Final = ("sqlite", "mysql", "oracle")
 _TRANSPORT_OPTIONS: Final = ("CELERY_BROKER_TRANSPORT_OPTIONS", "BROKER_TRANSPORT_OPTIONS")
 
 
@@ -32,21 +33,17 @@ def task_backends() -> dict[str, dict[str, Any]]:
     }
 
 
-def _backend_options() -> list[dict[str, Any]]:
-    return list(task_backends().values()) or ([{}] if project_url() else [])  # Celery's broker has no options
-
-
 def _are_required() -> bool:
-    of_celery = (getattr(settings, name, None) or {} for name in _TRANSPORT_OPTIONS)
-    if has_celery_broker() and any(options.get("require_tickets") for options in of_celery):
-        return True
-    return any(options.get("REQUIRE_TICKETS") for options in _backend_options())
+    """Return False if the project has declared for all its kinds of tasks that they need no tickets."""
+    declared = [options.get("REQUIRE_TICKETS") for options in task_backends().values()]
+    if has_celery_broker():
+        of_celery = (getattr(settings, name, None) for name in _TRANSPORT_OPTIONS)
+        declared.append(next(filter(None, of_celery), {}).get("require_tickets"))
+    return any(value is not False for value in declared)
 
 
-def _message(alias: str, obstacle: Obstacle, number: int, *, is_error: bool) -> checks.CheckMessage:
-    if is_error:
-        return checks.Error(obstacle.describe(alias), hint=obstacle.remedy, id=f"quorate.E{number}")
-    return checks.Warning(obstacle.describe(alias), hint=obstacle.remedy, id=f"quorate.W{number}")
+def _error(alias: str, obstacle: Obstacle, number: int) -> checks.Error:
+    return checks.Error(obstacle.describe(alias), hint=obstacle.remedy, id=f"quorate.E{number}")
 
 
 def primaries() -> Iterator[BaseDatabaseWrapper]:
@@ -70,33 +67,42 @@ def _is_only_read(alias: str) -> bool:
         return False
 
 
+def _check_engine() -> Iterator[checks.Error]:
+    """Only the default database is known to have the transactions of tasks."""
+    wrapper = connections[DEFAULT_DB_ALIAS]
+    obstacle = obstacles.obstacle_in_settings(wrapper) if wrapper.vendor in _OTHER_VENDORS else None
+    if obstacle is not None and not obstacle.is_tolerated:
+        yield _error(wrapper.alias, obstacle._replace(remedy=f"{obstacle.remedy}. {obstacles.DECLARATION}"), 105)
+
+
 def check_settings(**_options: object) -> list[checks.CheckMessage]:
     """Report the databases and the backends whose tasks get no tickets."""
-    if not _backend_options():
+    if not _are_required():
         return []
-    found: list[checks.CheckMessage] = []
+    found: list[checks.CheckMessage] = list(_check_engine())
     for wrapper in primaries():
         if obstacle := obstacles.obstacle_in_settings(wrapper):
             remedy = f'{obstacle.remedy}. If it is a replica, name its primary in its setting TEST["MIRROR"]'
-            if _is_only_read(wrapper.alias):  # with the id of the warning, which a project may have silenced
+            if _is_only_read(wrapper.alias):
                 found.append(checks.Info(obstacle.describe(wrapper.alias), hint=remedy, id="quorate.W101"))
             else:
-                found.append(_message(wrapper.alias, obstacle._replace(remedy=remedy), 101, is_error=_are_required()))
+                found.append(_error(wrapper.alias, obstacle._replace(remedy=remedy), 101))
             continue
-        for options in _backend_options():
+        for options in task_backends().values():
             url = options.get("LOCATION", "")
             is_further = is_url(url) and url != project_url()
-            if is_further and (obstacle := obstacles.obstacle_in_location(locate_service(url))):
-                found.append(_message(wrapper.alias, obstacle, 102, is_error=bool(options.get("REQUIRE_TICKETS"))))
+            is_required = options.get("REQUIRE_TICKETS") is not False
+            if is_further and is_required and (obstacle := obstacles.obstacle_in_location(locate_service(url))):
+                found.append(_error(wrapper.alias, obstacle, 102))
     return found
 
 
 def check_grants(databases: Sequence[str] | None = None, **_options: object) -> list[checks.CheckMessage]:
     """Report missing tables and grants."""
-    found = []
+    found: list[checks.CheckMessage] = []
     for alias in databases or ():
         source = tickets.source_named(alias)
-        if not isinstance(source, DjangoSource) or not source.is_postgresql or not _backend_options():
+        if not isinstance(source, DjangoSource) or not source.is_postgresql or not _are_required():
             continue
         run = functools.partial(run_on, connections[alias])
         if not run(tickets.statements.READ_WRITABLE)[0][0]:
@@ -107,15 +113,16 @@ def check_grants(databases: Sequence[str] | None = None, **_options: object) -> 
                 role, skipped = forbidden[0]
                 obstacle = obstacles.missing_grant(role, skipped)
                 cause = f"{obstacle.cause} on the schema {skipped!r}"
-                found.append(_message(alias, obstacle._replace(cause=cause), 104, is_error=_are_required()))
-            elif _has_migrated(connections[alias]):  # never an error, which would stop the `migrate` that corrects it
-                remedy = f"run `manage.py migrate quorate zero --fake --database {alias}`, and {source.tables_remedy}"
+                found.append(_error(alias, obstacle._replace(cause=cause), 104))
+            elif _has_migrated(connections[alias]):
+                command = f"manage.py migrate quorate zero --fake --skip-checks --database {alias}"
+                remedy = f"run `{command}`, and {source.tables_remedy}"
                 obstacle = obstacles.missing_tables(source)._replace(remedy=remedy)
-                found.append(_message(alias, obstacle, 103, is_error=False))
+                found.append(_error(alias, obstacle, 103))
         elif missing := run(tickets.statements.READ_MISSING_GRANTS, schema):
             obstacle = obstacles.missing_grant(missing[0][0], schema)
             cause = f"{obstacle.cause} on {', '.join(table for _, table in missing)}"
-            found.append(_message(alias, obstacle._replace(cause=cause), 104, is_error=_are_required()))
+            found.append(_error(alias, obstacle._replace(cause=cause), 104))
     return found
 
 

@@ -1,8 +1,9 @@
 """Why the transactions of a database get no tickets. `enqueue` and `check` say the same."""
 
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from django.apps import apps
+from django.conf import settings
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 
@@ -10,12 +11,19 @@ from quorate.django.locations import Location, _is_testing, locate_project
 from quorate.django.tickets.source import DjangoSource, is_routed_away
 from quorate.services import tickets
 
+DECLARATION: Final = (
+    'To accept that risk, set "REQUIRE_TICKETS": False in the OPTIONS of TASKS, or for Celery "require_tickets": False '
+    "in CELERY_BROKER_TRANSPORT_OPTIONS"
+)
+
 
 class Obstacle(NamedTuple):
     """A cause, and what to do about it."""
 
     cause: str
     remedy: str
+    # Whether a task is only logged by default, and not refused.
+    is_tolerated: bool = False
 
     def describe(self, alias: str) -> str:
         """Return the sentence without the remedy."""
@@ -29,9 +37,10 @@ def obstacle_in_settings(wrapper: BaseDatabaseWrapper) -> Obstacle | None:
         return Obstacle(
             "it has the embedded tables, which commit only with tasks of Django in their own cluster and Raft group",
             "give TASKS its URL as LOCATION; for Celery, use PostgreSQL",
+            is_tolerated=True,
         )
     if wrapper.vendor != "postgresql":
-        return Obstacle(f"it is {wrapper.display_name}", "use PostgreSQL")
+        return Obstacle(f"it is {wrapper.display_name}", "use PostgreSQL", is_tolerated=settings.DEBUG or _is_testing())
     if not apps.is_installed("quorate.django"):
         return Obstacle("its tables are missing", 'add "quorate.django" to INSTALLED_APPS, and run migrate')
     source = tickets.source_named(alias)

@@ -17,7 +17,6 @@ from quorate.django.tickets.transactions import choose_transaction, transactions
 from quorate.django.tickets.watchers import watcher_of
 from quorate.services import tickets
 
-CELERY_OPTION: Final = "require_tickets"
 # With these options, a message may go to another broker than that of its app.
 _OTHER_BROKER: Final = ("connection", "producer")
 
@@ -48,7 +47,9 @@ def _on_commit(app: Any, publish: Callable[[], object], *, may_have_ticket: bool
     hook = PublishingHook(publish, functools.partial(_prepare, app, publish))
     if wrapper.in_atomic_block:
         watcher_of(wrapper)
-        if _required_by(app) and not is_busy(wrapper):  # so that the error names this line, and not the commit
+        if _is_required(app) is not False and not is_busy(
+            wrapper
+        ):  # so that the error names this line, and not the commit
             _find_outbox(app)
         wrapper.on_commit(hook)
         return
@@ -65,14 +66,15 @@ def _url_of(app: Any) -> str:
     return str(url) if is_url(url) and not app.conf.task_always_eager else ""
 
 
-def _required_by(app: Any) -> str:
-    return CELERY_OPTION if (app.conf.broker_transport_options or {}).get(CELERY_OPTION) else ""
+def _is_required(app: Any) -> bool | None:
+    is_required: bool | None = (app.conf.broker_transport_options or {}).get("require_tickets")
+    return is_required
 
 
 def _find_outbox(app: Any) -> DjangoOutbox | None:
     url = _url_of(app)
     declare_broker(url)
-    return outbox_for(locate_service(url), connections[DEFAULT_DB_ALIAS], required_by=_required_by(app))
+    return outbox_for(locate_service(url), connections[DEFAULT_DB_ALIAS], is_required=_is_required(app))
 
 
 def _prepare(app: Any, publish: Callable[[], object]) -> PreparedCalls | None:
@@ -89,7 +91,7 @@ def _prepare(app: Any, publish: Callable[[], object]) -> PreparedCalls | None:
     try:
         publish()
     except Exception as raised:
-        if _required_by(app) or isinstance(raised, SoftTimeLimitExceeded):
+        if _is_required(app) or isinstance(raised, SoftTimeLimitExceeded):
             raise
         error = raised
     finally:

@@ -3,7 +3,7 @@
 the connection                                       the task
 is another thread's, or in the middle of a COPY      waits until the connection is free, at the latest for the commit
 can have tickets                                     gets one
-cannot, and is in a block                            is sent after the commit, or refused if tickets are required
+cannot, and is in a block                            is refused; or sent after the commit, if that is declared
 cannot, and is not in a block                        is sent now
 """
 
@@ -48,8 +48,8 @@ class Publication:
     ticket: tickets.NewTicket
     # Gives the task to the cluster without its ticket.
     send: Callable[[], object]
-    # The name of the setting that requires a ticket; empty if none does.
-    required_by: str
+    # The setting that requires a ticket; see `outbox_for`.
+    is_required: bool | None
     # Of a task of Django, whose transaction can look it up and cancel it. Empty for one of Celery.
     result_id: str = ""
 
@@ -89,7 +89,7 @@ class Publication:
         wrapper = self.choice.wrapper
         if self.state.is_over:
             return
-        if (outbox := outbox_for(self.location, wrapper, required_by=self.required_by)) is not None:
+        if (outbox := outbox_for(self.location, wrapper, is_required=self.is_required)) is not None:
             self._add_to(outbox)
         elif wrapper.in_atomic_block:  # no commit can include both
             self._send_after_commit()

@@ -49,11 +49,12 @@ def never_commits(wrapper: BaseDatabaseWrapper) -> bool:
     return internals.is_in_test_case(wrapper)
 
 
-def outbox_for(location: Location, wrapper: BaseDatabaseWrapper, *, required_by: str) -> DjangoOutbox | None:
+def outbox_for(location: Location, wrapper: BaseDatabaseWrapper, *, is_required: bool | None) -> DjangoOutbox | None:
     """Return where a task gets its ticket; None if it gets none.
 
-    A transaction that could have written rows but cannot have the ticket gets a warning, or a UsageError if
-    `required_by` names a setting. Without a transaction nothing can be lost, because the caller puts the task at once.
+    A transaction that could have written rows but cannot have the ticket gets a UsageError, or a warning if the user
+    has declared that. `is_required` is None if the settings do not say. Without a transaction nothing can be lost,
+    because the caller puts the task at once.
     """
     found: DjangoOutbox | Obstacle | None = None
     if wrapper.in_atomic_block:
@@ -65,8 +66,10 @@ def outbox_for(location: Location, wrapper: BaseDatabaseWrapper, *, required_by:
     if not isinstance(found, Obstacle):
         return found
     text = f"{found.describe(wrapper.alias)}; {found.remedy}"
-    if required_by and (wrapper.in_atomic_block or (wrapper.connection and not wrapper.autocommit)):
-        raise UsageError(f"{required_by} is set, but {text}")
+    if is_required is None:
+        is_required = not (found.is_tolerated or never_commits(wrapper))
+    if is_required and (wrapper.in_atomic_block or (wrapper.connection and not wrapper.autocommit)):
+        raise UsageError(f"{text}. {obstacles.DECLARATION}")
     if not never_commits(wrapper):
         tickets.warn_once(text)
     return None

@@ -94,10 +94,16 @@ def _manual_transactions() -> list[BaseDatabaseWrapper]:
     ]
 
 
-def warn_of_several(choice: TransactionChoice, remedy: str) -> None:
-    """Log once which transaction the tasks follow if several are open, and how to choose."""
-    if others := " and ".join(repr(wrapper.alias) for wrapper in choice.others):
-        tickets.warn_once(
-            f"a task commits with the database {choice.wrapper.alias!r}, but a transaction is also open on {others}; "
-            f"it runs even if that one rolls back later. To choose, {remedy}"
-        )
+def check_several(choice: TransactionChoice, remedy: str, *, is_required: bool | None) -> None:
+    """Refuse a task that could outlive the rollback of another open transaction, or log that if it is declared."""
+    others = [wrapper for wrapper in choice.others if not wrapper.settings_dict["TEST"].get("MIRROR")]
+    if not others:
+        return
+    text = (
+        f"a task commits with the database {choice.wrapper.alias!r}, but a transaction is also open on "
+        f"{' and '.join(repr(wrapper.alias) for wrapper in others)}; it would run even if that one rolls back later. "
+        f"To choose, {remedy}"
+    )
+    if is_required is not False and not choice.can_put:
+        raise UsageError(text)
+    tickets.warn_once(text)

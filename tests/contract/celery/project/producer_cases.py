@@ -203,12 +203,12 @@ class CommitHooks(unittest.TestCase):
 
 
 class RequiredTickets(unittest.TestCase):
-    def test_a_role_without_grants_is_refused_only_with_the_option(self):
-        strict = Celery(broker=app.conf.broker_url, set_as_current=False)
-        strict.conf.broker_transport_options = {"require_tickets": True}
-        mail = strict.task(name="mail", shared=False)(calls.record)
+    def test_a_role_without_grants_is_refused_unless_that_is_declared(self):
+        strict, lenient = (Celery(broker=app.conf.broker_url, set_as_current=False) for _ in range(2))
+        lenient.conf.broker_transport_options = {"require_tickets": False}
+        mail, risky_mail = (one.task(name="mail", shared=False)(calls.record) for one in (strict, lenient))
         for publish in (mail.delay, mail.delay_on_commit):
-            with self.assertRaisesRegex(UsageError, "require_tickets is set.*GRANT"), transaction.atomic():
+            with self.assertRaisesRegex(UsageError, "GRANT.*require_tickets"), transaction.atomic():
                 sql("SET LOCAL ROLE pg_monitor")
                 publish("refused")
         with self.assertRaisesRegex(UsageError, "GRANT"), transaction.atomic():
@@ -219,9 +219,9 @@ class RequiredTickets(unittest.TestCase):
             mail.delay("required")
         self.assertEqual((take_all(), notes("lost its role")), (["required"], []))
         with transaction.atomic():
-            record.delay_on_commit("first")
+            risky_mail.delay_on_commit("first")
             sql("SET LOCAL ROLE pg_monitor")
-            record.delay("second")
+            risky_mail.delay("second")
         # After the commit, one hook writes a ticket and the other puts its job directly. Either may arrive first.
         self.assertCountEqual(take_all(), ["first", "second"])
 

@@ -188,8 +188,8 @@ class Layouts(unittest.TestCase):
             [message] = own_checks()
         assert (message.id, "'routed'" in message.msg, "allow_migrate" in message.hint) == ("quorate.E101", True, True)
         with self.assertLogs("quorate.tickets") as logs, transaction.atomic("routed"):
-            results = [plain.enqueue("routed") for _ in range(2)]
-            self.assertRaisesRegex(UsageError, "a router", plain.using(backend="strict").enqueue, "never")
+            results = [plain.using(backend="lenient").enqueue("routed") for _ in range(2)]
+            self.assertRaisesRegex(UsageError, "a router", plain.enqueue, "never")
         assert ["'routed'" in line and "a router" in line for line in logs.output if "no tickets" in line] == [True]
         list(map(finished, results))
         assert notes() == ["routed"] * 2
@@ -205,11 +205,10 @@ class Layouts(unittest.TestCase):
         connections.settings["late"] = dict(connections.settings["other"])
         self.addCleanup(connections.settings.pop, "late")
         self.addCleanup(setattr, tickets.registry, "sources", tickets.registry.sources)
-        strict = plain.using(backend="strict")
         with transaction.atomic("late"):
-            self.assertRaisesRegex(UsageError, r"use_tickets\('late'\)", strict.enqueue, "never")
+            self.assertRaisesRegex(UsageError, r"use_tickets\('late'\)", plain.enqueue, "never")
             quorate.django.use_tickets("late")
-            result = strict.enqueue("late")
+            result = plain.enqueue("late")
             assert sql("SELECT id FROM quorate_tickets", using="late") == [result.id[:22]]
         assert finished(result).status == "SUCCESSFUL"
 
@@ -218,10 +217,10 @@ class Layouts(unittest.TestCase):
             sql("CREATE ROLE clerk; SET LOCAL ROLE clerk")
             [message] = [found for found in checks.run_checks(databases=["default"]) if found.id == "quorate.E104"]
             with self.assertRaisesRegex(UsageError, "'clerk' lacks a grant") as raised:
-                plain.using(backend="strict").enqueue("never")
-            assert str(raised.exception).endswith(message.hint)
+                plain.enqueue("never")
+            assert f"; {message.hint}. To accept" in str(raised.exception)
             sql(f"RESET ROLE; {message.hint.removeprefix('run: ')}; SET LOCAL ROLE clerk")
-            plain.using(backend="strict").enqueue("rolled back")
+            plain.enqueue("rolled back")
             assert "quorate.E104" not in [found.id for found in checks.run_checks(databases=["default"])]
             assert len(sql("SELECT id FROM quorate_tickets")) == 1
 
@@ -234,17 +233,22 @@ class Layouts(unittest.TestCase):
 
     # Several transactions.
 
+    def test_a_task_is_refused_while_two_transactions_are_open(self):
+        with transaction.atomic(), transaction.atomic("other"):
+            self.assertRaisesRegex(UsageError, "also open on 'other'.*with_options", write.enqueue, "never")
+        assert swept() == []
+
     def test_a_task_is_withdrawn_if_a_block_that_was_open_rolls_back_first(self):
         lost = []
         with self.assertLogs("quorate.tickets") as logs, transaction.atomic():
             with rolled_back("other"):
-                lost.append(write.enqueue("inserted"))
+                lost.append(write.using(backend="lenient").enqueue("inserted"))
                 sql("SELECT 1")
-                lost.append(write.enqueue("waiting"))
+                lost.append(write.using(backend="lenient").enqueue("waiting"))
             with transaction.atomic("other"):
-                kept = write.enqueue("kept")
+                kept = write.using(backend="lenient").enqueue("kept")
                 with rolled_back("other"):
-                    lost.append(write.enqueue("savepoint"))
+                    lost.append(write.using(backend="lenient").enqueue("savepoint"))
                 with rolled_back("other"):
                     sql("SELECT 1", using="other")
             with rolled_back("other"):
@@ -261,8 +265,8 @@ class Layouts(unittest.TestCase):
         with transaction.atomic():
             sql("SET TRANSACTION READ ONLY")
             with rolled_back("other"):
-                lost = plain.enqueue("never")
-            kept = plain.enqueue("kept")
+                lost = plain.using(backend="lenient").enqueue("never")
+            kept = plain.using(backend="lenient").enqueue("kept")
         assert (finished(kept).status, notes()) == ("SUCCESSFUL", ["kept"])
         self.assertRaises(TaskResultDoesNotExist, lost.refresh)
 

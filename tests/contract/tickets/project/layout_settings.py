@@ -15,4 +15,4 @@ DATABASES["replica"]["TEST"] = {"MIRROR": "default"}
 DATABASE_ROUTERS = [Router()]
 OPTIONS.update(CAPTURE_CONTEXT="option_cases.capture", RESTORE_CONTEXT="option_cases.restore")
 TASKS["patient"] = TASKS["default"] | {"OPTIONS": OPTIONS | {"ATTEMPTS": 3, "BACKOFF": (0.01, 0.01)}}
-TASKS["strict"] = TASKS["default"] | {"OPTIONS": OPTIONS | {"REQUIRE_TICKETS": True}}
+TASKS["lenient"] = TASKS["default"] | {"OPTIONS": OPTIONS | {"REQUIRE_TICKETS": False}}
