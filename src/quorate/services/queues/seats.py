@@ -19,6 +19,7 @@ from quorate.kernel.errors import QuorateError
 from quorate.services.queues.lookup import StoredQueue
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.stopping import LEAVE_S_MAX
+from quorate.services.tickets.gates import is_on_copy
 
 log = logging.getLogger("quorate.queues")
 
@@ -157,6 +158,9 @@ async def hold_seats(
     db = queue.db
     has_failed = False
     while is_wanted() and not db.is_closed:
+        if await is_on_copy(db):
+            await asyncio.sleep(RETRY_S)
+            continue
         name = b"%016x" % db.executor.rng.getrandbits(64)
         if isinstance(db.executor, RemoteExecutor):
             name = messages.REMOTE_WORKER + name[1:]

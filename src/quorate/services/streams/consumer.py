@@ -26,7 +26,7 @@ from quorate.services.streams.events import Event, GroupCounts, Record, read_pag
 from quorate.services.telemetry import observe
 from quorate.services.tickets import duties
 from quorate.services.tickets.calls import EventOwner
-from quorate.services.tickets.gates import gates_of
+from quorate.services.tickets.gates import gates_of, is_on_copy
 
 log = logging.getLogger("quorate.streams")
 
@@ -86,6 +86,9 @@ class Consumer(Stoppable):
     async def _take_part(self) -> None:
         db, prefix = self.stream.db, f"{self.key}:member:"
         while not db.is_closed:
+            if await is_on_copy(db):
+                await asyncio.sleep(RETRY_S)
+                continue
             try:
                 await self.stream.declare()
                 async with db.lock(f"{prefix}{db.executor.rng.getrandbits(64):016x}", lease=self.lease_s) as held:

@@ -4,7 +4,7 @@ calls, marks, statements    what is stored in a ticket and in the cluster, and a
 sources, grants, schemas    a database with tickets, as an adapter presents it; its roles, and its schemas
 drivers                     whether a connection of the application can take a statement of ours
 binding, destinations       the deployment to which a database belongs, and the one for which a ticket was written
-rivals                      a copy on another server that passes for the same deployment
+originals, rivals           a copy on another server that passes for the same deployment
 relay, visits, offers       from the table to the cluster
 names                       the stored names of the services in a ticket
 sweeps                      which due tickets a process visits

@@ -7,7 +7,9 @@ from typing import NamedTuple
 from quorate.base.common.ticket_reports import REPORT_PREFIX, UNDELIVERED_PREFIX
 from quorate.client import Database
 from quorate.kernel.errors import Denied
-from quorate.services.tickets import destinations, statements
+from quorate.kernel.processes import hooks
+from quorate.services.scopes import project_of
+from quorate.services.tickets import destinations, originals, statements
 from quorate.services.tickets.calls import Destination
 from quorate.services.tickets.links import LimitedLink
 from quorate.services.tickets.marks import SOURCE_ID_LENGTH
@@ -38,6 +40,14 @@ class SourceBinding(NamedTuple):
     schema: str
     # It differs from `source_id` until the first use.
     stored_id: str
+    # Whether another server has its original, which is in use.
+    is_restored_dump: bool = False
+
+    @property
+    def is_copy(self) -> bool:
+        """Whether this process has the URL of another deployment, and a copy of its database."""
+        has_same_url = (self.stored.cluster, self.stored.name) == (self.actual.cluster, self.actual.name)
+        return self.is_restored_dump or (has_same_url and self.stored.database != self.actual.database)
 
     @property
     def report_key(self) -> bytes:
@@ -55,6 +65,11 @@ class SourceBinding(NamedTuple):
             return f"{source.title} is read-only"
         if not self.stored.cluster:
             return f"{source.title} is not bound to a cluster yet"
+        if self.is_restored_dump:
+            return (
+                f"{source.title} is a copy of a database that another server has for this cluster and name; give it "
+                f"its own name in the URL of the cluster. If it replaces that database, run `{source.adopt_command}`"
+            )
         if self.stored == self.actual:
             return ""
         return (
@@ -98,9 +113,12 @@ async def find_tables(source: TicketSource, link: SourceLink, schema: str | None
 
 
 async def read_binding(
-    source: TicketSource, link: SourceLink, db: Database, schema: str | None = None
+    source: TicketSource, link: SourceLink, db: Database, schema: str | None = None, *, renews: bool = False
 ) -> SourceBinding | None:
-    """Return the binding in a schema, by default that of the source; None if it has no tickets."""
+    """Return the binding in a schema, by default that of the source; None if it has no tickets.
+
+    With `renews`, as the relay does regularly, also tell the cluster that a known original is still in use.
+    """
     if source.is_off_limits or (tables := await find_tables(source, link, schema)) is None:
         return None
     rows = await link.fetch(statements.READ_BINDING, schema=tables.schema)
@@ -113,14 +131,36 @@ async def read_binding(
     stored = TicketHome(*home)
     actual = TicketHome(await cluster_id_of(db), source.name, tables.database or stored.database)
     source_id = stored_id if stored.cluster else _derived_id(stored_id, actual.database, tables.schema)
-    return SourceBinding(source_id, stored, actual, tables.is_writable, tables.schema, stored_id)
+    found = SourceBinding(source_id, stored, actual, tables.is_writable, tables.schema, stored_id)
+    system = await _system_of(source, link, db, found)
+    if not system or (system == source.original_system and not renews):
+        return found
+    is_copy = await _record_of(source, db, found).is_copy(system)
+    source.original_system = b"" if is_copy else system
+    return found._replace(is_restored_dump=is_copy)
+
+
+async def _system_of(source: TicketSource, link: SourceLink, db: Database, found: SourceBinding) -> bytes:
+    """Return the identifier of a server that could be mistaken for another one; otherwise b"". No simulated one is."""
+    is_bound = found.is_writable and found.stored == found.actual and found.schema == source.schema
+    if not (is_bound and source.is_postgresql) or hooks.redirect(project_of(db).cluster):
+        return b""
+    return await originals.read_system(link)
+
+
+def _record_of(source: TicketSource, db: Database, found: SourceBinding) -> originals.OriginalRecord:
+    """Shards may have the same binding, so the name that the settings give the database counts too."""
+    return originals.OriginalRecord(db, f"{found.actual.name}/{found.actual.database}/{found.stored_id}/{source.title}")
 
 
 async def bind(
     source: TicketSource, link: SourceLink, db: Database, *, adopts: bool = False, schema: str | None = None
 ) -> SourceBinding | None:
     """Like `read_binding`, but first store the home of a database that has none, or that is adopted."""
-    found = await read_binding(source, link, db, schema)
+    found = await read_binding(source, link, db, schema, renews=True)
+    if found is not None and found.is_restored_dump and adopts:
+        await _record_of(source, db, found).adopt(await originals.read_system(link))
+        found = found._replace(is_restored_dump=False)
     if found is None or not found.is_writable or found.stored == found.actual:
         return found
     tables = SchemaLink(link, found.schema)

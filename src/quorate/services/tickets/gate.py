@@ -118,7 +118,7 @@ class SourceGate:
         return self.known
 
     async def require_up(self) -> None:
-        """Raise SourceError if the server is down now, or has become read-only."""
+        """Raise SourceError if the server is down now, has become read-only, or is a restored dump."""
         binding = await self.binding(0)
-        if binding is not None and self.was_primary and not binding.is_writable:
+        if binding is not None and (binding.is_restored_dump or (self.was_primary and not binding.is_writable)):
             raise SourceError(binding.refusal(self.source))

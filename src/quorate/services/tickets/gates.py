@@ -7,7 +7,9 @@ from typing import Final
 
 from quorate.client import Database, Transaction, fork_count
 from quorate.kernel.errors import QuorateError
+from quorate.kernel.processes import hooks
 from quorate.services.running import OUTAGES, RETRY_S
+from quorate.services.scopes import project_of
 from quorate.services.tickets import witnesses
 from quorate.services.tickets.duties import Duty
 from quorate.services.tickets.gate import SourceGate
@@ -95,6 +97,15 @@ class TicketGates:
         if (source := self._excuses.awaited_by(key)) is not None:
             await self.gate_of(source).require_up()
 
+    async def require_original(self) -> None:
+        """Raise SourceError if all writable databases that answer are copies."""
+        gates = [gate for gate in self.own_gates() if not gate.source.is_mirror]
+        await asyncio.gather(*(gate.binding() for gate in gates), return_exceptions=True)
+        known = [(gate.source, gate.known) for gate in gates if gate.known is not None and gate.known.is_writable]
+        if known and all(binding.is_copy for _, binding in known):
+            source, binding = known[0]
+            raise SourceError(binding.refusal(source))
+
     async def source_id_of(self, source: TicketSource) -> str:
         """Return the id of the tables in which a handler has just committed; empty if it is not available."""
         gate = self.gate_of(source)
@@ -152,6 +163,18 @@ def gates_of(db: Database) -> TicketGates | None:
     gates: TicketGates = db.extensions[name]
     gates.keep_sweeping()
     return gates
+
+
+async def is_on_copy(db: Database) -> bool:
+    """Return whether a worker must take no work now, because it has the URL of production and a copy of its rows."""
+    if hooks.redirect(project_of(db).cluster) or (gates := gates_of(db)) is None:
+        return False
+    try:
+        await gates.require_original()
+    except SourceError as error:
+        gates.note_problem(error)
+        return True
+    return False
 
 
 async def needs_sweeps(db: Database) -> bool:

@@ -212,7 +212,8 @@ class TicketRelay:
 
     @property
     def _is_bound(self) -> bool:
-        return self._binding is not None and self._binding.stored == self._binding.actual
+        binding = self._binding
+        return binding is not None and binding.stored == binding.actual and not binding.is_restored_dump
 
     def _visit(self, binding: SourceBinding) -> TicketVisit:
         return TicketVisit(self._source, self.link, self.db, binding.source_id, binding.schema)
@@ -251,7 +252,8 @@ class TicketRelay:
         has_more = False
         if binding is not None and self._is_bound:
             has_more = await self._offer_due(binding)
-        if binding is not None and self._loop.time() >= self._prune_at:
+        # A restored dump has the key of its original's report.
+        if binding is not None and not binding.is_restored_dump and self._loop.time() >= self._prune_at:
             await self._report(binding)
             if self._is_bound and await self._prune(binding):
                 return True

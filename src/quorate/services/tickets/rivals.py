@@ -1,4 +1,4 @@
-"""Notices two writable servers with the same tickets, as when a staging copy has the LOCATION of production.
+"""Notices two writable servers with the same tickets, as when a physical copy has the LOCATION of production.
 
 The binding cannot tell them apart, and their hosts prove nothing, because a failover changes the host too. But a
 server that a failover has replaced does not return without a restart. So the cluster remembers which servers the

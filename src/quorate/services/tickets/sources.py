@@ -95,6 +95,8 @@ class TicketSource(abc.ABC):
         self.schema: str | None = None
         # When a connection of our own has last found the server gone, by `time.monotonic`.
         self.failed_at = -math.inf
+        # The system identifier that the cluster has last confirmed as the original; see `originals.py`.
+        self.original_system = b""
 
     @abc.abstractmethod
     def cluster(self) -> tuple[Database, asyncio.AbstractEventLoop]:

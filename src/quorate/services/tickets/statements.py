@@ -185,6 +185,7 @@ _IS_UNDELIVERED: Final = f"state = 'failed' AND due_at > {_NOW} + interval '1 ye
 COUNT_UNDELIVERED: Final = f"SELECT count(*) FROM (SELECT 1 FROM quorate_tickets WHERE {_IS_UNDELIVERED} LIMIT 10000) t"
 DISCARD_UNDELIVERED: Final = f"""UPDATE quorate_tickets SET state = 'ended', due_at = {_NOW} WHERE {_IS_UNDELIVERED}
     RETURNING id"""
+READ_SYSTEM: Final = "SELECT CAST(system_identifier AS text) FROM pg_control_system()"
 READ_OLDEST: Final = f"SELECT id, {_AGE} FROM quorate_tickets WHERE state = 'new' ORDER BY number LIMIT 1"
 _DUE_RECEIPTS: Final = f"""ANY (ARRAY(SELECT key FROM quorate_receipts WHERE due_at <= {_NOW}
     ORDER BY due_at LIMIT {PAGE_COUNT} FOR UPDATE SKIP LOCKED))"""
