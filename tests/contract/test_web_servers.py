@@ -25,13 +25,10 @@ SERVERS = {
     "gevent after the import": (GUNICORN + "-k gevent -c python:served_client", {}),
     "gevent before the fork": (GUNICORN + "-k gevent --preload", {"PATCH_FIRST": "1"}),
     "optimized": (GUNICORN + "--threads 3 --preload", {"PYTHONOPTIMIZE": "2"}),
-    "uwsgi": (UWSGI + "--master", {}),
-    "uwsgi without a master": (UWSGI, {}),
     "uwsgi with hooks": (UWSGI + "--master --py-call-uwsgi-fork-hooks", {}),
     "uwsgi with hooks and without a master": (UWSGI + "--py-call-uwsgi-fork-hooks", {}),
     "uwsgi with lazy apps": (UWSGI + "--master --lazy-apps", {}),
 }
-UNSAFE_FORKS = {"uwsgi", "uwsgi without a master"}
 
 
 def command_of(server):
@@ -44,7 +41,7 @@ def command_of(server):
 
 
 @pytest.mark.parametrize("server", SERVERS)
-def test_each_request_gets_its_own_answer(server, make_cluster, capfd):
+def test_each_request_gets_its_own_answer(server, make_cluster):
     command = command_of(server)
     options, variables = SERVERS[server]
     cluster = make_cluster(1)
@@ -77,7 +74,22 @@ def test_each_request_gets_its_own_answer(server, make_cluster, capfd):
         assert answers == [str(number) for number in range(COUNT)]
         assert sql.execute("SELECT count(DISTINCT number), max(n) FROM visits, total").fetchall() == [(COUNT, COUNT)]
         assert int(db.get("count")) == COUNT
-        assert ("Give uWSGI --py-call-uwsgi-fork-hooks" in capfd.readouterr().err) == (server in UNSAFE_FORKS)
+
+
+@pytest.mark.parametrize("master", ["--master", ""])
+def test_uwsgi_is_refused_if_it_would_fork_a_thread_unannounced(master):
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        done = subprocess.run(
+            [*command_of("uwsgi"), *(UWSGI + master).format(listener.fileno()).split()],
+            cwd=Path(__file__).parent,
+            env={**os.environ, "CLUSTER": "quorate://{}:{}".format(*listener.getsockname())},
+            pass_fds=[listener.fileno()],
+            capture_output=True,
+            text=True,
+            timeout=60,
+        )
+    assert done.returncode != 0
+    assert "give uWSGI --py-call-uwsgi-fork-hooks" in done.stderr
 
 
 def test_an_embedded_store_works_under_gevent(tmp_path):

@@ -100,6 +100,7 @@ def create(
     extension: Annotated[
         list[str] | None, typer.Option(help="An extension to create in it; may be repeated, or have commas.")
     ] = None,
+    locale: Annotated[str, typer.Option(help="The ICU locale that sorts text, such as sv; C for code points.")] = "und",
 ) -> None:
     """Create a database with its owner and extensions, and print the settings for an application."""
     owner = owner or name
@@ -118,7 +119,8 @@ def create(
             # Test runners need CREATEDB.
             session.rows(f"CREATE ROLE {quoted_name(owner)} LOGIN CREATEDB PASSWORD '{stored_password(password)}'")
         try:
-            session.rows(f"CREATE DATABASE {quoted_name(name)} OWNER {quoted_name(owner)}")
+            order = "" if locale == "C" else f"TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE {quoted_text(locale)}"
+            session.rows(f"CREATE DATABASE {quoted_name(name)} OWNER {quoted_name(owner)} {order}")
             session.rows(f"REVOKE ALL ON DATABASE {quoted_name(name)} FROM PUBLIC")
             with superuser_session(access, info, name) as inside:
                 for wanted in extensions:

@@ -9,16 +9,12 @@ import contextlib
 import importlib
 import os
 import sys
-import threading
 from collections.abc import Callable
 from typing import Any, Final
 
 from quorate.kernel.errors import UsageError
 
-_UNSAFE_FORK: Final = (
-    "quorate: uWSGI has forked this worker while a thread of Quorate was running, which can make a worker hang at its "
-    "start. Give uWSGI --py-call-uwsgi-fork-hooks or --lazy-apps"
-)
+_FORK_HOOKS: Final = ("py-call-uwsgi-fork-hooks", "py-call-fork-hooks")
 
 _fork_count = 0
 _process_id = os.getpid()
@@ -44,9 +40,6 @@ def _follow_uwsgi(uwsgi: Any) -> None:
     earlier = getattr(uwsgi, "post_fork_hook", lambda: None)
 
     def hook() -> None:
-        # Another thread may hold or await the interpreter's lock at such a fork, and the child then waits for it.
-        if _process_id != os.getpid() and any(thread.name.startswith("quorate") for thread in threading.enumerate()):
-            uwsgi.log(_UNSAFE_FORK)
         _note_fork()
         earlier()
 
@@ -56,6 +49,21 @@ def _follow_uwsgi(uwsgi: Any) -> None:
 os.register_at_fork(after_in_child=_note_fork)
 if hasattr(sys.modules.get("uwsgi"), "masterpid"):
     _follow_uwsgi(sys.modules["uwsgi"])
+
+
+def refuse_unsafe_fork() -> None:
+    """Raise UsageError if uWSGI will fork this process without telling Python. Call it before a thread is started.
+
+    That thread may hold or await the interpreter's lock at such a fork, and the child then waits for it forever.
+    """
+    uwsgi: Any = sys.modules.get("uwsgi")
+    if not hasattr(uwsgi, "masterpid") or uwsgi.worker_id() or any(uwsgi.opt.get(name) for name in _FORK_HOOKS):
+        return
+    if uwsgi.masterpid() == os.getpid() or (not uwsgi.masterpid() and uwsgi.numproc > 1):
+        raise UsageError(
+            "the application uses Quorate before uWSGI forks its workers, which can make them hang; give uWSGI "
+            "--py-call-uwsgi-fork-hooks or --lazy-apps"
+        )
 
 
 def fork_count() -> int:

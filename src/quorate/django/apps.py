@@ -19,13 +19,14 @@ class QuorateConfig(AppConfig):
         """Declare the databases that can have tickets, and learn where their primaries are."""
         from quorate.api.celery_scheme import register_scheme
         from quorate.django.deployment_checks import check_databases, check_deployment
-        from quorate.django.host_order import follow_primaries
+        from quorate.django.host_order import follow_primaries, limit_silence
         from quorate.django.locations import has_celery_broker, project_url
         from quorate.django.pool_checks import watch_pools
         from quorate.django.tickets.checks import check_grants, check_settings
         from quorate.django.tickets.source import declare_sources
         from quorate.django.tickets.watchers import watch_new_connection
 
+        limit_silence()
         follow_primaries()
         watch_pools()
         connection_created.connect(watch_new_connection)

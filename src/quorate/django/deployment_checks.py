@@ -15,12 +15,8 @@ from quorate.base.common.keys import SESSION_MARK
 from quorate.django.locations import is_url, locate_service, project_url
 from quorate.django.tickets.checks import primaries, task_backends
 from quorate.django.tickets.outbox import run_on
-from quorate.postgresql.host_order import SILENCE_OPTIONS
 from quorate.services import handler_calls
 
-_OWN_MACHINE: Final = ("localhost", "127.0.0.1", "::1")
-_CACHE_FLAGS: Final = ("MISS_WHEN_DOWN", "SKIP_SETS_WHEN_DOWN")
-_COUNTING_BACKENDS: Final = ("django-db", "django-cache", "django_celery_results.", "cache+")
 _NAMED_COUNT_MAX: Final = 10
 _READ_DATABASE: Final = "SELECT pg_is_in_recovery(), CAST('Zebra' AS text) < 'apple'"
 
@@ -36,7 +32,7 @@ def check_deployment(**_options: object) -> list[checks.CheckMessage]:
         found += [*_check_login(), *_check_task_backends()]
     if (app := _celery_app()) is not None:
         found += [*_check_celery_options(app), *_check_celery_tasks(app)]
-    return [*found, *_check_timeouts()]
+    return found
 
 
 def _check_login() -> Iterator[checks.Info]:
@@ -50,20 +46,6 @@ def _check_login() -> Iterator[checks.Info]:
             "the application logs in to the cluster as the user 'default', who may use and delete all its data",
             "make a login for the project with `quorate security login NAME`",
         )
-
-
-def _check_timeouts() -> Iterator[checks.Info]:
-    for wrapper in primaries():
-        options = wrapper.settings_dict.get("OPTIONS", {})
-        host = str(options.get("host") or wrapper.settings_dict.get("HOST") or "")
-        if not host or host.startswith("/") or host in _OWN_MACHINE:
-            continue
-        if missing := {name: value for name, value in SILENCE_OPTIONS.items() if name not in options}:
-            yield _info(
-                102,
-                f"if the machine of DATABASES[{wrapper.alias!r}] is switched off, a request can wait for hours",
-                f"add {missing} to its OPTIONS",
-            )
 
 
 def _check_task_backends() -> Iterator[checks.Info]:
@@ -87,9 +69,7 @@ def _celery_app() -> Any:
 def _check_celery_options(app: Any) -> Iterator[checks.Info]:
     backend = str(app.conf.result_backend or "")
     remedy = "if you use chords, set CELERY_RESULT_BACKEND to 'quorate://'"
-    if backend.startswith(_COUNTING_BACKENDS):
-        yield _info(105, "Celery's result backend counts a repeated part of a chord twice", remedy)
-    elif backend and not (is_url(backend) or backend.startswith("rpc:")):
+    if backend and not (is_url(backend) or backend.startswith("rpc:")):
         yield _info(
             106,
             "Celery's results are not in the quorate:// backend, so a restore or an outage can break a chord",
@@ -135,12 +115,6 @@ def _check_caches() -> Iterator[checks.CheckMessage]:
                 f"the KEY_FUNCTION of CACHES[{alias!r}] hides which keys are sessions, so the cluster may evict them",
                 hint="use the session engine cached_db, or give sessions a cache without a KEY_FUNCTION",
                 id="quorate.E107",
-            )
-        if missing := [flag for flag in _CACHE_FLAGS if flag not in options]:
-            yield _info(
-                108,
-                f"while the cluster is down, CACHES[{alias!r}] raises errors, and so fails each request that uses it",
-                f"set {' and '.join(missing)} in its OPTIONS; False keeps the errors, and ends this message",
             )
 
 

@@ -123,7 +123,7 @@ def _declared_block(function: object, block: transaction.Atomic) -> contextlib.A
     handler = handler_calls.running.get()
     attempt = attempts.uncommitted()
     if handler is None and attempt is None:  # no worker runs it
-        handler_calls.warn_if_undeclared()
+        handler_calls.refuse_if_undeclared()
         return block
     wrapper = transaction.get_connection(block.using)
     source = _source_of(wrapper, is_required=True)

@@ -4,16 +4,20 @@ Django reads HOST and PORT for each new connection, and all threads share the en
 written there.
 """
 
+import contextlib
+import os
 import weakref
 from typing import Any, Final
 
+from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
 from quorate.client import binding
-from quorate.postgresql.host_order import PRIMARY_PARAMETER, order_of
+from quorate.postgresql.host_order import PRIMARY_PARAMETER, SILENCE_OPTIONS, order_of
 
+_OWN_MACHINE: Final = ("localhost", "127.0.0.1", "::1")
 # A pool hands out the same connections again, and what they were told at their login may be outdated by then.
 _pooled: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
 
@@ -24,6 +28,19 @@ def follow_primaries() -> None:
     _reorder_all()  # which allocates the memory that children of this process will share
     if _reorder_all not in binding.at_fork:
         binding.at_fork.append(_reorder_all)  # a parent that never connects lacks what its children have learned
+
+
+def limit_silence() -> None:
+    """Give each PostgreSQL on another machine the timeouts that its settings lack, so that no request hangs on it."""
+    for alias, database in connections.settings.items():
+        host = str(parameters_of(database).get("host") or "")
+        if not host or host.startswith("/") or host in _OWN_MACHINE or "service" in database["OPTIONS"]:
+            continue
+        with contextlib.suppress(ImproperlyConfigured):  # the driver of an unused database may be missing
+            if connections[alias].vendor == "postgresql" and not hasattr(connections[alias], "_join"):
+                for name, value in SILENCE_OPTIONS.items():
+                    if f"PG{name.upper()}" not in os.environ:
+                        database["OPTIONS"].setdefault(name, value)
 
 
 def parameters_of(database: dict[str, Any]) -> dict[str, Any]:

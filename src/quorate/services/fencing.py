@@ -12,6 +12,8 @@ from quorate.services.middleware import App, Receive, Scope, Send, header, probl
 _ATTEMPT_COUNT_MAX: Final = 10
 _FIRST_LINE: Final = re.compile(rb"fencing-token: (\d{1,19})\n")
 
+_IDLE = 0  # a transaction status of libpq
+
 
 def _check_token(token: int) -> int:
     if type(token) is not int or not 0 < token < 1 << 63:
@@ -21,6 +23,16 @@ def _check_token(token: int) -> int:
 
 def _fenced(resource: str, token: int) -> Fenced:
     return Fenced(f"{resource!r} has seen a higher token than {token}: another client has taken the lock")
+
+
+def _commits_each_statement(connection: Any) -> bool:
+    """Return whether a connection of sqlite3 or psycopg is outside of a transaction, and begins none by itself."""
+    autocommit = getattr(connection, "autocommit", None)
+    if hasattr(connection, "in_transaction"):
+        has_no_level = getattr(connection, "isolation_level", "") is None
+        is_manual = autocommit is True or (autocommit is not False and has_no_level)
+        return is_manual and not connection.in_transaction
+    return autocommit is True and getattr(getattr(connection, "info", None), "transaction_status", None) == _IDLE
 
 
 def fence_sql(cursor: Any, resource: str, token: int, *, placeholder: str = "%s") -> None:
@@ -34,6 +46,8 @@ def fence_sql(cursor: Any, resource: str, token: int, *, placeholder: str = "%s"
         token: Its fencing token.
         placeholder: How the driver marks a parameter; "?" for sqlite3.
     """
+    if _commits_each_statement(getattr(cursor, "connection", None)):
+        raise UsageError("in autocommit mode, fence_sql protects nothing; call it in a transaction, such as atomic()")
     cursor.execute(
         f"INSERT INTO quorate_fences (resource, token) VALUES ({placeholder}, {placeholder}) ON CONFLICT (resource) "
         "DO UPDATE SET token = excluded.token WHERE quorate_fences.token <= excluded.token",

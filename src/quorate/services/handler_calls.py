@@ -15,6 +15,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from typing import Any, Final, NamedTuple, TypeVar
 
+from quorate.kernel.errors import UsageError
 from quorate.services import held_functions
 from quorate.services.tickets import duties
 from quorate.services.tickets.sources import TicketSource, registry
@@ -64,10 +65,13 @@ def declared_source(function: Any) -> TicketSource | None:
     return next((source for source in function._find_ticket_sources() if source and source.is_postgresql), None)
 
 
-def warn_if_undeclared() -> None:
-    """Log once that `exactly_once` is only a transaction here. Celery must know of it before the task begins."""
+def refuse_if_undeclared() -> None:
+    """Raise UsageError if `exactly_once` would only be a transaction. Celery must know of it before the task begins."""
     if name := undeclared_task.get():
-        duties.warn_once(f"exactly_once is only a transaction in what the task {name} calls; put it on that task too")
+        raise UsageError(
+            f"the task {name} calls a function with exactly_once, but lacks it; put it on that task too, or use a "
+            "plain transaction in that function"
+        )
 
 
 def with_atomic_rows(function: Callable[..., T], caller: Callable[..., T] | None = None) -> Callable[..., T]:

@@ -142,7 +142,7 @@ def join_engine(source: tickets.TicketSource, engine: Engine) -> None:
     attempt = attempts.uncommitted()
     duty = tickets.current_duty()
     if attempt is None:
-        handler_calls.warn_if_undeclared()
+        handler_calls.refuse_if_undeclared()
     if attempt is None or running_rows(engine.dialect):
         return
     if duty is None:

@@ -10,7 +10,6 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 CACHE = "quorate.django.cache.QuorateCache"
 URL = "quorate://db1/shop"
 REMOTE = {"ENGINE": "django.db.backends.postgresql", "NAME": "shop", "HOST": "db1"}
-TIMEOUTS = {"connect_timeout": 5, "tcp_user_timeout": 9_000, "keepalives_idle": 2, "keepalives_interval": 2}
 
 
 def check(shop, settings, *options):
@@ -34,19 +33,18 @@ def test_each_trap_in_the_settings_is_named_until_it_is_removed(shop):
         "TASKS": tasks(LOCATION="quorate://default:secret@db1/shop"),
     }
     found = check(shop, careless)
-    assert sorted(number for number, _ in found) == [f"I10{digit}" for digit in "124458"]
+    assert sorted(number for number, _ in found) == [f"I10{digit}" for digit in "1446"]
     [names] = [text for _, text in found if "tasks of Celery" in text]
     assert "hold_early" in names
     assert "hold_late" not in names
     assert "crash_until" not in names
 
-    flags = {"MISS_WHEN_DOWN": True, "SKIP_SETS_WHEN_DOWN": False}
     careful = {
         "CELERY_BROKER_URL": "quorate://shop:secret@db1/shop",
         "CELERY_RESULT_BACKEND": "quorate://",
         "CELERY_TASK_ACKS_LATE": True,
-        "DATABASES": {"default": REMOTE | {"OPTIONS": TIMEOUTS}},
-        "CACHES": {"default": {"BACKEND": CACHE, "LOCATION": URL, "OPTIONS": flags}},
+        "DATABASES": {"default": REMOTE},
+        "CACHES": {"default": {"BACKEND": CACHE, "LOCATION": URL}},
         "TASKS": tasks(ATTEMPTS=3),
     }
     assert check(shop, careful) == []
@@ -78,3 +76,30 @@ def test_the_order_of_text_is_asked_of_the_server(shop):
     finally:
         shop.environment["ROWS"] = rows
         shop.call("connection.cursor().execute('DROP DATABASE by_code')")
+
+
+def test_a_remote_database_gets_the_timeouts_that_it_lacks(shop):
+    shop.environment["SETTINGS"] = json.dumps({"DATABASES": {"default": REMOTE | {"OPTIONS": {"connect_timeout": 30}}}})
+    output = shop.call(
+        "found = connection.get_connection_params()\nprint(found['connect_timeout'], found['tcp_user_timeout'])"
+    )
+    assert output.split()[-2:] == ["30", "10000"]
+
+
+@pytest.mark.long
+def test_a_chord_that_its_backend_would_miscount_is_refused_before_it_starts(shop):
+    shop.environment["SETTINGS"] = json.dumps({"CELERY_RESULT_BACKEND": "cache+memory://"})
+    output = shop.call(
+        "from celery import chord\nimport quorate\ntry:\n"
+        "    chord([record.s(1), record.s(2) | crash_until.si(1)])(record.s())\n"
+        "except quorate.UsageError as error:\n    print(error)"
+    )
+    assert "crash_until has exactly_once" in output
+
+
+def test_a_task_without_exactly_once_cannot_call_a_function_that_has_it(shop):
+    output = shop.call(
+        "import quorate\nfrom quorate.services import handler_calls\nhandler_calls.undeclared_task.set('caller')\n"
+        "try:\n    exactly_once(print)('ran')\nexcept quorate.UsageError as error:\n    print(error)"
+    )
+    assert output.startswith("the task caller calls a function with exactly_once")

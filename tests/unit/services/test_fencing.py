@@ -24,6 +24,16 @@ def test_sql_refuses_lower_tokens_per_resource() -> None:
                 fence_sql(cursor, "a", token, placeholder="?")
 
 
+def test_sql_refuses_autocommit_outside_of_a_transaction() -> None:
+    with contextlib.closing(sqlite3.connect(":memory:", isolation_level=None)) as sql:
+        cursor = sql.execute("CREATE TABLE quorate_fences (resource TEXT PRIMARY KEY, token BIGINT NOT NULL)")
+        with pytest.raises(UsageError, match="autocommit"):
+            fence_sql(cursor, "a", 2, placeholder="?")
+        sql.execute("BEGIN")
+        fence_sql(cursor, "a", 1, placeholder="?")
+        assert sql.execute("SELECT token FROM quorate_fences").fetchall() == [(1,)]
+
+
 def test_a_slow_request_cannot_write_after_the_next_holder() -> None:
     writes = []
 

@@ -9,6 +9,7 @@ from celery.exceptions import SoftTimeLimitExceeded
 from django.db import DEFAULT_DB_ALIAS, connections
 
 from quorate.django.locations import is_url, locate_service
+from quorate.django.tickets.chords import guard_chords
 from quorate.django.tickets.hooks import PreparedCalls, PublishingHook
 from quorate.django.tickets.outbox import DjangoOutbox, is_busy
 from quorate.django.tickets.source import declare_broker
@@ -26,6 +27,7 @@ def replace_methods() -> None:
     """Replace the two methods for all apps. With another broker, they do what Celery's own do."""
     DjangoTask.delay_on_commit = _delay_on_commit
     DjangoTask.apply_async_on_commit = _apply_async_on_commit
+    guard_chords()
 
 
 def _delay_on_commit(self: Any, *args: object, **kwargs: object) -> None:
@@ -47,9 +49,8 @@ def _on_commit(app: Any, publish: Callable[[], object], *, may_have_ticket: bool
     hook = PublishingHook(publish, functools.partial(_prepare, app, publish))
     if wrapper.in_atomic_block:
         watcher_of(wrapper)
-        if _is_required(app) is not False and not is_busy(
-            wrapper
-        ):  # so that the error names this line, and not the commit
+        # So that the error names this line, and not the commit.
+        if _is_required(app) is not False and not is_busy(wrapper):
             _find_outbox(app)
         wrapper.on_commit(hook)
         return
