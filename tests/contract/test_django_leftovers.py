@@ -74,3 +74,22 @@ def test_a_project_that_had_data_before_is_removed_only_with_consent(site, db):
         cli.set("test_app:quorate-tests:earlier", "ended")
     assert "had data before" not in site.run(*RUN)
     assert keys_of(db, "test_app") == []
+
+
+def test_tests_touch_no_real_file_lock_or_record_of_once(site, db):
+    db.objects("reports").put("report", b"real")
+    charge = db.once(key="charge:7")(lambda: "real")
+    assert charge() == "real"
+
+    with db.lock("report"):
+        site.run(*RUN)
+
+    assert (db.objects("reports").get("report"), charge()) == (b"real", "real")
+    assert [item.key for item in db.scan() if b"test_app" in item.key and b"tickets" not in item.key] == []
+
+
+def test_uploads_stay_as_long_as_the_test_database(site, db):
+    assert "counts: 1 1 1 1" in site.run(*RUN, "--keepdb")
+    assert "counts: 1 2 1 1" in site.run(*RUN, "--keepdb")
+    site.run(*RUN)
+    assert keys_of(db, "test_app") == []

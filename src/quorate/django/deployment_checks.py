@@ -27,7 +27,7 @@ def _info(number: int, text: str, hint: str) -> checks.Info:
 
 def check_deployment(**_options: object) -> list[checks.CheckMessage]:
     """Report the traps that the settings show."""
-    found = list(_check_caches())
+    found: list[checks.CheckMessage] = list(_check_caches())
     if project_url() is not None:
         found += [*_check_login(), *_check_task_backends()]
     if (app := _celery_app()) is not None:

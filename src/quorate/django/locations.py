@@ -300,7 +300,7 @@ def _scope_of_tests(cluster: str) -> scopes.NameScope | None:
     name = own[0].name
     if not any(REAL_NAME in one and name_in(database_url(one)) == name for one in databases):
         name = _temporary_name(own[0].url, os.getpid())
-    return scopes.NameScope(name, (f"{name}:", *(f"{one.name}:" for one in own)))
+    return scopes.NameScope(name, (f"{name}:", *(f"{one.name}:" for one in own)), files_name=own[0].name)
 
 
 def _note_keys_of_tests(project: scopes.Project, args: list[bytes]) -> None:

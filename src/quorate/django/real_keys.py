@@ -30,7 +30,7 @@ def note_command(args: list[bytes]) -> None:
 
 def _warn() -> None:
     log.warning(
-        "the tests have used real keys of the cluster, such as %s. Only databases, caches, queues, runs and streams "
+        "the tests have used real keys of the cluster, such as %s. Only databases, caches, files and services "
         "are separated. Give the tests their own cluster or `directory`, or their own prefix for these keys",
         ", ".join(repr(key.decode(errors="replace")) for key in sorted(_named[os.getpid()])),
     )

@@ -24,7 +24,7 @@ import re
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from quorate.base.common.projects import OWNER_KEY, SERVICE_KINDS, UNDECIDED, digest_of_project
+from quorate.base.common.projects import OWNER_KEY, SERVICE_KINDS, TESTS_PREFIX, UNDECIDED, digest_of_project
 from quorate.base.common.slots import place_of, slot_of
 from quorate.client import Database
 from quorate.kernel.errors import Denied
@@ -43,6 +43,8 @@ class NameScope(NamedTuple):
     own_prefixes: tuple[str, ...]
     # That of the cluster. 0 for tests.
     group_count: int = 0
+    # Of tests: the project that all their processes share, which has their files.
+    files_name: str = ""
 
 
 class Ownership(NamedTuple):
@@ -121,6 +123,13 @@ class Project:
         """Return what precedes the name of a lock or an idempotency key. It leaves a hash tag in force."""
         scope = self._scope_for(name)
         return "" if scope is None or name.startswith(scope.own_prefixes) else scope.name + _SEPARATOR
+
+    def stored_bucket(self, bucket: str) -> str:
+        """Return the name in the keys of a bucket. Only tests have their own; that of their uploads already is."""
+        scope = self.scope_of_tests()
+        if scope is None or bucket.startswith(TESTS_PREFIX) or bucket == scope.files_name:
+            return bucket
+        return scope.files_name + _SEPARATOR + bucket
 
     def visible_names(self, stored_names: Iterable[str]) -> list[str]:
         """Return the names for which `stored_name` returns one of these. Without a name, all are visible."""

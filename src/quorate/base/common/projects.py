@@ -8,6 +8,8 @@ from quorate.base.common.ticket_reports import REPORT_PREFIX
 OWNER_KEY: Final = REPORT_PREFIX + b"~owner"
 """Has the digest of that project, or UNDECIDED. The logins of all projects reach it, also those of release 0.6.0."""
 UNDECIDED: Final = b"undecided"
+TESTS_PREFIX: Final = "test_"
+"""Begins the names that Django's tests give a project."""
 SERVICE_KINDS: Final = ("workflow.", "schedule.")
 """The queues of these services have this before the name of their project."""
 

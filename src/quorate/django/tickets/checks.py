@@ -37,8 +37,8 @@ def _are_required() -> bool:
     """Return False if the project has declared for all its kinds of tasks that they need no tickets."""
     declared = [options.get("REQUIRE_TICKETS") for options in task_backends().values()]
     if has_celery_broker():
-        of_celery = (getattr(settings, name, None) for name in _TRANSPORT_OPTIONS)
-        declared.append(next(filter(None, of_celery), {}).get("require_tickets"))
+        of_celery: list[dict[str, Any]] = [getattr(settings, name, {}) for name in _TRANSPORT_OPTIONS]
+        declared += [options.get("require_tickets") for options in of_celery if options] or [None]
     return any(value is not False for value in declared)
 
 

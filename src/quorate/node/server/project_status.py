@@ -7,14 +7,14 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
-from quorate.base.common.projects import OWNER_KEY, SERVICE_KINDS, UNDECIDED, digest_of_project
+from quorate.base.common.projects import OWNER_KEY, SERVICE_KINDS, TESTS_PREFIX, UNDECIDED, digest_of_project
 from quorate.base.common.queue_messages import HEADER_PREFIX
 from quorate.node.server.node import Node
 from quorate.node.store import Command, NodeInfo, keys_in_order, prefix_end
 from quorate.node.store.state.space import Space
 
 _QUEUES: Final = HEADER_PREFIX + b"{"
-_SKIPPED: Final = (b"test_", *(kind.encode() for kind in SERVICE_KINDS))
+_SKIPPED: Final = [start.encode() for start in (TESTS_PREFIX, *SERVICE_KINDS)]
 _STEP_COUNT_MAX: Final = 200
 
 

@@ -14,6 +14,7 @@ from quorate.client import Database, Transaction
 from quorate.kernel import SECOND
 from quorate.kernel.errors import Corrupt, Refused, UsageError
 from quorate.services.objects.chunks import CHUNK_BYTES, Chunks, new_id
+from quorate.services.scopes import project_of
 from quorate.services.values import Span, check_integer, check_name, to_seconds
 
 OBJECT_NAME_BYTES_MAX: Final = 320
@@ -92,8 +93,19 @@ class Bucket:
             raise UsageError(f"the name of a bucket must not contain braces or '/', got {name!r}")
         self.db = db
         self.name = name
-        self._chunks = Chunks(db, b"quorate:objects:{%b}:" % name.encode(), to_seconds(grace, "grace", least=1))
-        self._names = self._chunks.prefix + b"name:"
+        self._grace_s = to_seconds(grace, "grace", least=1)
+        self._chunks_by_name: dict[str, Chunks] = {}
+
+    @property
+    def _chunks(self) -> Chunks:
+        """Tests have their own, also if the bucket was made before they began; see `services/scopes.py`."""
+        if (name := project_of(self.db).stored_bucket(self.name)) not in self._chunks_by_name:
+            self._chunks_by_name[name] = Chunks(self.db, b"quorate:objects:{%b}:" % name.encode(), self._grace_s)
+        return self._chunks_by_name[name]
+
+    @property
+    def _names(self) -> bytes:
+        return self._chunks.prefix + b"name:"
 
     def _key(self, name: str, what: str = "the name of an object", least: int = 1) -> bytes:
         try:

@@ -14,6 +14,12 @@ from quorate.django.cache import QuorateCache
 from quorate.django.storage import QuorateStorage
 
 URL = settings.OPTIONS["LOCATION"]
+REPORTS = quorate.django.client().objects("reports")
+
+
+@quorate.django.client().once(key="charge:7")
+def charge() -> str:
+    return "of the tests"
 
 
 class Leftovers(TransactionTestCase):
@@ -23,6 +29,9 @@ class Leftovers(TransactionTestCase):
         cache.add("runs", 0)
         cache.incr("runs")
         files.bucket.put(os.urandom(4).hex(), b"content")
+        REPORTS.put("report", b"of the tests")
+        with quorate.django.client().lock("report", wait=False):
+            assert charge() == "of the tests"
         write.enqueue("a")
         app.backend.mark_as_done(app.send_task("any").id, "result")
         if hold := os.environ.get("HOLD"):
