@@ -50,6 +50,7 @@ LINE_COUNTS = {
     "django/postgresql/backup_connector.py": 1,
     "django/postgresql/validation.py": 4,
     "django/tasks/shared_loop.py": 3,
+    "django/tickets/chords.py": 1,
     "django/tickets/on_commit.py": 2,
     "kernel/exports.py": 3,
     "kernel/processes.py": 1,

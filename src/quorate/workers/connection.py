@@ -17,8 +17,7 @@ from quorate.api.blocking.database import BorrowedDatabase, SyncDatabase, run_wi
 from quorate.client import Database, WrongSettings, abandon
 from quorate.kernel.errors import UsageError
 from quorate.kernel.processes import per_process
-from quorate.services import OUTAGES, RETRY_S, Client, refuse_in_workflow
-from quorate.services.scopes import NO_PROJECT, Project, project_of
+from quorate.services import OUTAGES, RETRY_S, Client, refuse_in_workflow, scopes
 from quorate.workers.forwarding import ForwardingExecutor
 
 log = logging.getLogger("quorate.worker")
@@ -74,8 +73,8 @@ class Connection:
         # Where the parts of the login come from that the options lack.
         self.environment: Mapping[str, str] = os.environ
         # Set for the app that runs the tasks of a Django project.
-        self.given_project: Project | None = None
-        self._projects: dict[str, Project] = {}
+        self.given_project: scopes.Project | None = None
+        self._projects: dict[str, scopes.Project] = {}
         self._lock = threading.Lock()
         self._own: SyncDatabase | None = None
         self._bound: SyncDatabase | None = None
@@ -98,15 +97,15 @@ class Connection:
         return connect(self.cluster_url, **self.options | self.login)
 
     @property
-    def project(self) -> Project:
+    def project(self) -> scopes.Project:
         """The project of its client, without connecting."""
         if (bound := self._bound) is not None:
-            return project_of(bound._inner)
+            return scopes.project_of(bound._inner)
         if self.directory is not None:
-            return NO_PROJECT
+            return scopes.NO_PROJECT
         if (url := self.cluster_url) not in self._projects:
             run_apart = functools.partial(run_with_new_client, self.context)
-            self._projects.setdefault(url, Project(url, self._name, run_apart, is_name_new=True))
+            self._projects.setdefault(url, scopes.Project(url, self._name, run_apart, is_name_new=True))
         return self.given_project or self._projects[url]
 
     @property

@@ -22,8 +22,8 @@ from quorate.services import (
     objects,
     payload_type,
     result_type,
+    scopes,
 )
-from quorate.services.scopes import Project
 from quorate.workers.connection import Connection
 
 P = ParamSpec("P")
@@ -89,7 +89,7 @@ class AppQueue(Queue):
         self.app = app
 
     @property
-    def _project(self) -> Project:
+    def _project(self) -> scopes.Project:
         return self.app._connection.project
 
     @property
@@ -144,7 +144,7 @@ class AppStream(Stream):
         self.app = app
 
     @property
-    def _project(self) -> Project:
+    def _project(self) -> scopes.Project:
         return self.app._connection.project
 
     @property

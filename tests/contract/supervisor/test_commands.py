@@ -101,7 +101,7 @@ def test_up_serves_through_a_failover_and_creates_databases_for_any_driver(direc
         django = settings["DATABASES"]["default"]
         names = {"dbname": "NAME", "user": "USER", "password": "PASSWORD", "host": "HOST", "port": "PORT"}
         with psycopg.connect(**{key: django[name] for key, name in names.items()}, **django["OPTIONS"]) as sql:
-            assert sql.execute("SELECT user, similarity('a', 'a')").fetchone() == ("shop", 1)
+            assert sql.execute("SELECT user, similarity('a', 'a'), 'apple' < 'Zebra'").fetchone() == ("shop", 1, True)
         with settings["engine"].connect() as connection:
             assert connection.exec_driver_sql("SELECT current_database()").scalar() == "shop"
         settings["engine"].dispose()

@@ -9,6 +9,7 @@ import pytest
 from quorate.kernel.errors import IndefiniteError, QueueFull, TimedOut, Unreachable
 from quorate.node.store import COMMANDS
 from quorate.races.cluster import Fleet
+from quorate.services import KeyReused
 from quorate.services.workflows import Failed, Paused, Undo, signal, sleep, step, workflow
 from quorate.sim import World
 from tests.searches import search
@@ -213,7 +214,9 @@ def test_such_a_run_has_every_outcome_and_an_existing_one_is_not_replaced(fleet)
             await asyncio.sleep(1)
         assert await (await db.start(counting, "sleep", id="one")) == 45
         await asyncio.sleep(1)
-        assert await (await db.start(counting, "fail", id="one")) == 45
+        with pytest.raises(KeyReused):
+            await db.start(counting, "fail", id="one")
+        assert await (await db.start(counting, "sleep", id="one")) == 45
         await asyncio.sleep(1)
         run = await db.start(counting, "signal")
         await run.signal("more", 1)

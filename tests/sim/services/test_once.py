@@ -109,8 +109,8 @@ def test_errors_conflicts_and_retention() -> None:
             await asyncio.sleep(0.1)
             tx.put("total", total + 1)
 
-        call = db.once("{key}", keep=5, no_effect=KeyError)(act)
-        resolving = db.once("{key}", no_effect=KeyError, resolve=act)(act)
+        call = db.once("{key}", keep=5, no_effect=KeyError, ignore=["outcome"])(act)
+        resolving = db.once("{key}", no_effect=KeyError, resolve=act, ignore=["outcome"])(act)
         for function, key, outcome, error in [
             (call, "declined", KeyError(), KeyError),
             (call, "bug", OSError(), OSError),

@@ -8,6 +8,7 @@ import pytest
 
 from quorate.kernel.errors import Refused, UsageError
 from quorate.races.cluster import Fleet
+from quorate.services import KeyReused
 from quorate.services.workflows import (
     Failed,
     answer,
@@ -245,7 +246,9 @@ def test_a_run_starts_only_if_its_transaction_commits(fleet):
         async with db.transaction() as tx:
             tx.put("order", "placed")
             await db.start_in(tx, cart, ["tea"], id="ann")
-            run = await db.start_in(tx, cart, ["ignored", "too"], id="ann")
+            with pytest.raises(KeyReused):
+                await db.start_in(tx, cart, ["other", "items"], id="ann")
+            run = await db.start_in(tx, cart, ["tea"], id="ann")
         return [info.address.id async for info in db.workflow_runs()], await run.query("count", "tea")
 
     assert fleet.run(main) == (["ann"], 1)

@@ -331,7 +331,7 @@ def test_an_id_names_one_run_until_its_retention_ends(fleet) -> None:
     async def main(db: Client) -> None:
         for nights in (1, 10):
             run = await db.start(stay, Trip(nights), id="r")
-            await db.start(stay, Trip(99), id="r")
+            await db.start(stay, Trip(nights), id="r")
             await run.signal("longer", Trip(2))
             assert await run == Trip(nights + 2)
             assert [(each.name, each.result) for each in await run.steps()] == [

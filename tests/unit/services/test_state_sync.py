@@ -30,7 +30,7 @@ def test_plain_functions_may_call_each_other(db: SyncDatabase) -> None:
     def depth(n: int) -> int:
         return n and depth(n - 1) + 1
 
-    @db.once("k")
+    @db.once("k", ignore=["n"])
     def book(n: int) -> int:
         db.once_transaction().execute("INCR", "booked")
         return depth(n)

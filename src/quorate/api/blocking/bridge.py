@@ -13,9 +13,16 @@ from typing import Any, Concatenate, Generic, ParamSpec, TypeVar, get_args
 from quorate.api.blocking.sockets import SocketPool
 from quorate.base.runtime import new_thread_loop, no_thread
 from quorate.base.system.shutdown import LastingPool
-from quorate.client import ClosedError, abandon, direct_call, enclosing_blocks, fork_count, set_enclosing_blocks
+from quorate.client import (
+    ClosedError,
+    abandon,
+    binding,
+    direct_call,
+    enclosing_blocks,
+    fork_count,
+    set_enclosing_blocks,
+)
 from quorate.client import binding as forks
-from quorate.client.binding import refuse_unsafe_fork
 from quorate.kernel.errors import Stopped, UsageError
 from quorate.services import refuse_in_workflow, running_loop
 
@@ -69,7 +76,7 @@ class Loop:
 
     def _started(self) -> asyncio.AbstractEventLoop:
         if self._loop is None:
-            refuse_unsafe_fork()
+            binding.refuse_unsafe_fork()
             loop = new_thread_loop()
             loop.set_default_executor(LastingPool(thread_name_prefix="asyncio"))  # it looks up the names of hosts
             thread = threading.Thread(target=loop.run_forever, name="quorate", daemon=True)

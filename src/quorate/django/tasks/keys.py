@@ -22,7 +22,6 @@ from quorate.django.tasks.records import KEY_MARK, Call, progress_key, read_prog
 from quorate.django.tickets.outbox import run_on
 from quorate.django.tickets.tasks import ID_LENGTH, may_query
 from quorate.services import Queue, tickets
-from quorate.services.queues.lookup import _digest
 
 _PUBLIC: Final = "public"
 
@@ -70,7 +69,7 @@ async def claim_key(
         delay_s = max(0, (call.run_after or 0) - time.time())
         tx.put(former_id_key(queue, call.id), call.former_id, ttl=keep_s + delay_s)
         return tickets.KeyClaim.DUPLICATE
-    key = _job_id_key(queue, call.id)
+    key = queue._key_of_id(call.id)
     stored_id, key_version = await queue.db.get_versioned(key)
     if stored_id is None:
         return tickets.KeyClaim.UNCHANGED
@@ -95,12 +94,8 @@ async def claim_key(
     return tickets.KeyClaim.FREED
 
 
-def _job_id_key(queue: Queue, result_id: str) -> bytes:
-    return queue_messages.parts_prefix(queue.key) + b"key:" + _digest(result_id, "key")
-
-
 async def _is_of_former_release(queue: Queue, result_id: str) -> bool:
-    if await queue.db.get(_job_id_key(queue, result_id)) is None:
+    if await queue.db.get(queue._key_of_id(result_id)) is None:
         return False
     state = await find_state(queue, result_id)
     return state is not None and not state.progress.decoded_call().former_id

@@ -280,8 +280,11 @@ class Queue:
     async def id_of(self, key: str) -> int | None:
         """Return the id of the job that was put with a key; None if there is none, or `keep_keys` has passed."""
         await wait_for_own_offers()
-        found = await self.db.get(messages.parts_prefix(self.key) + b"key:" + _digest(key, "key"))
+        found = await self.db.get(self._key_of_id(key))
         return None if found is None else int.from_bytes(found)
+
+    def _key_of_id(self, key: str) -> bytes:
+        return messages.parts_prefix(self.key) + b"key:" + _digest(key, "key")
 
     async def jobs(self, state: messages.JobState, *, limit: int = 100, cursor: str | None = None) -> JobPage:
         """Return a page of the jobs in a state other than "done". Pass its `cursor` to get the next one.

@@ -2,12 +2,14 @@
 
 import itertools
 import unittest
+from unittest import mock
 
 from cases import finished, setUpModule  # noqa: F401  (it starts the workers)
 from django.db import transaction
 from shop import note, plain, sql, task
 
 from quorate.django import exactly_once
+from quorate.django.tasks import QuorateBackend
 
 SETTINGS = ("SET TRANSACTION READ ONLY", "SET LOCAL search_path = pg_catalog", "SET LOCAL ROLE pg_monitor")
 
@@ -29,8 +31,15 @@ def strict(setting):
     return enqueue_under(setting)
 
 
+def lenient_put(backend, *args, put=QuorateBackend._put):
+    """Each thread has a backend of its own."""
+    with mock.patch.dict(backend.options, REQUIRE_TICKETS=False):
+        put(backend, *args)
+
+
 class Sessions(unittest.TestCase):
-    def test_a_task_follows_a_transaction_that_cannot_write_its_ticket(self):
+    def test_a_task_follows_a_transaction_that_cannot_write_its_ticket_if_that_is_declared(self):
+        self.enterContext(mock.patch.object(QuorateBackend, "_put", lenient_put))
         for setting in SETTINGS:
             with transaction.atomic():
                 result_id = enqueue_under(setting)
