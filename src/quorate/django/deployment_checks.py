@@ -109,7 +109,6 @@ def _check_caches() -> Iterator[checks.CheckMessage]:
     for alias, cache in settings.CACHES.items():
         if not str(cache.get("BACKEND", "")).startswith("quorate."):
             continue
-        options = cache.get("OPTIONS", {})
         if _hides_sessions(alias):
             yield checks.Error(
                 f"the KEY_FUNCTION of CACHES[{alias!r}] hides which keys are sessions, so the cluster may evict them",
