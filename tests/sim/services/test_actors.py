@@ -281,11 +281,15 @@ def test_synchronous_actors_keep_their_state_from_host_to_host() -> None:
                 assert db.actor(Plain, "a").add(2) == expected
 
 
+class Size(msgspec.Struct):
+    count: int
+
+
 class Careless(Actor):
     counts: dict = {}  # noqa: RUF012
 
     async def count(self, key: int | str, result: Any = 0) -> int:
-        self.counts[key] = 1
+        self.counts[key] = Size(1) if key == 1 else 1  # without an annotation, an object would come back as a dict
         if result == "cancel":
             raise asyncio.CancelledError
         return result

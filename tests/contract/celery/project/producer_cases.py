@@ -17,7 +17,6 @@ from cases import queue, rolled_back
 from celery import Celery
 from celery.exceptions import SoftTimeLimitExceeded
 from django.db import connection, transaction
-from kombu import Exchange
 from kombu.exceptions import EncodeError
 from shop import app, notes, record, write
 
@@ -55,10 +54,10 @@ def copying():
 
 class Sizes(unittest.TestCase):
     def test_a_broadcast_that_the_cluster_would_refuse_is_refused_in_its_transaction(self):
-        everyone = Exchange("everyone", "fanout")
-        with rolled_back():
+        with app.connection() as broker, rolled_back():
+            app.amqp.queues["everyone"](broker.default_channel).declare()
             with self.assertRaisesRegex(TooLarge, "a broadcast may have at most"):
-                record.apply_async(["x" * (17 << 20)], exchange=everyone, declare=[everyone])
+                record.apply_async(["x" * (17 << 20)], queue="everyone", connection=broker)
             self.assertEqual(sql("SELECT 1 FROM quorate_tickets WHERE length(payload) > 1e6"), [])
 
     def test_a_transaction_keeps_no_message_that_postgresql_has(self):
