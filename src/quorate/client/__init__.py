@@ -1,5 +1,7 @@
 """The Python API of the store, and the executors that carry its commands."""
 
+from typing import TYPE_CHECKING
+
 from quorate.base.common.key_positions import operation_name
 from quorate.base.common.range_indexes import Catalog, Indexer, Term, entry_of, entry_span
 from quorate.base.common.range_messages import MoveStatus
@@ -23,13 +25,25 @@ from quorate.client.ranges.inner import InnerTransaction
 from quorate.client.ranges.keyspace import Moment, RangeKeyspace, format_time, to_time, transactional
 from quorate.client.ranges.transaction import ISOLATIONS, Isolation, RangeTransaction
 from quorate.client.remote import RemoteExecutor, SessionForgotten
-from quorate.client.rollout import Rollout
 from quorate.client.tracing import is_tracing, program_span, to_span_context
 from quorate.client.transaction import SqlConnection, Transaction, add_command
 from quorate.client.values import Key, Value, encode_value, to_bytes, value_reader
 from quorate.client.watch import Watch
 from quorate.client.wire import NO_REPLY, Connection, encode_request, new_reader
 from quorate.client.wire import PushNotification as PushNotification
+
+if TYPE_CHECKING:
+    from quorate.client.rollout import Rollout
+else:
+
+    def __getattr__(name: str) -> object:
+        """Load `Rollout` at its first use, because only an operator's programs need it."""
+        if name != "Rollout":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        from quorate.client.rollout import Rollout
+
+        return Rollout
+
 
 __all__ = [
     "CLOSE_GRACE_S",

@@ -49,16 +49,6 @@ async def remove_marks(db: Database, source_id: str, removed: Rows) -> None:
             await db.execute("DEL", *keys)
 
 
-async def report_undelivered(link: SchemaLink, db: Database, key: bytes) -> None:
-    """Tell the cluster how many failed starts and signals wait for a person, for its status."""
-    [[count]] = await link.fetch(statements.COUNT_UNDELIVERED)
-    with contextlib.suppress(Denied):  # tickets need no permission beyond those for their queues
-        if count:
-            await db.put(key, count, ttl=_CHECK_AGAIN_S)
-        elif await db.get(key) is not None:
-            await db.delete(key)
-
-
 async def prune_receipts(link: SchemaLink, db: Database) -> int:
     """Check a page of due receipts, and return their number."""
     if len(await link.fetch(statements.DELETE_SPENT_RECEIPTS)) == statements.PAGE_COUNT:

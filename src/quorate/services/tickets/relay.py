@@ -23,11 +23,12 @@ from quorate.services.tickets.calls import NewTicket
 from quorate.services.tickets.holds import HoldRenewal, TicketHold
 from quorate.services.tickets.lanes import OfferLanes
 from quorate.services.tickets.links import LimitedLink
-from quorate.services.tickets.pruning import prune_receipts, remove_marks, report_undelivered
+from quorate.services.tickets.pruning import prune_receipts, remove_marks
 from quorate.services.tickets.rivals import RivalWatch
 from quorate.services.tickets.schemas import SchemaLink, ask_schemas, other_schemas
 from quorate.services.tickets.sources import TicketSource, log
 from quorate.services.tickets.statements import GRACE_S, PAGE_COUNT, TicketState
+from quorate.services.tickets.summary import report_undelivered
 from quorate.services.tickets.sweeps import DueSweep
 from quorate.services.tickets.visits import TicketVisit
 

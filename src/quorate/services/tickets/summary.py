@@ -1,19 +1,22 @@
 """What `quorate cluster tickets`, `manage.py quorate_tickets` and Django's admin show and do."""
 
 import asyncio
+import contextlib
 from collections.abc import Awaitable, Callable
-from typing import NamedTuple, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from quorate.client import Database
+from quorate.kernel.errors import Denied
 from quorate.services.tickets import destinations, statements
 from quorate.services.tickets.binding import SourceBinding, TicketHome, bind, find_tables, read_binding
 from quorate.services.tickets.calls import Destination
 from quorate.services.tickets.links import LimitedLink, PatientLink
-from quorate.services.tickets.pruning import report_undelivered
 from quorate.services.tickets.schemas import SchemaLink, ask_schemas, other_schemas
 from quorate.services.tickets.sources import SourceError, SourceLink, TicketSource
 
 T = TypeVar("T")
+
+_REPORT_TTL_S: Final = 86_400
 
 
 class TicketCounts(NamedTuple):
@@ -136,3 +139,13 @@ async def _take_refused(tables: SchemaLink, own: Destination) -> None:
     async for page in destinations.unoffered_pages(tables):
         await destinations.readdress(tables, page, own, own.__ne__)
     await tables.fetch(statements.REOPEN_REFUSED)
+
+
+async def report_undelivered(link: SchemaLink, db: Database, key: bytes) -> None:
+    """Tell the cluster how many failed starts and signals wait for a person, for its status."""
+    [[count]] = await link.fetch(statements.COUNT_UNDELIVERED)
+    with contextlib.suppress(Denied):  # tickets need no permission beyond those for their queues
+        if count:
+            await db.put(key, count, ttl=_REPORT_TTL_S)
+        elif await db.get(key) is not None:
+            await db.delete(key)
