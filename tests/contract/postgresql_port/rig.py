@@ -312,7 +312,7 @@ def cancel_a_commit(pair, session, begin_commit):
             session.cancel_safe(timeout=0.5)
         wait_until(
             lambda: pair.value(
-                "SELECT count(*) FROM pg_stat_activity WHERE usename = 'quorate' AND query ~ 'pg_current_snapshot'"
+                "SELECT count(*) FROM pg_stat_activity WHERE usename = 'quorate' AND query ~ 'virtualtransaction'"
             )
         )
         commit = begin_commit()

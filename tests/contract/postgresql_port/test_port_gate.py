@@ -4,6 +4,8 @@ import asyncio
 import contextlib
 import itertools
 import os
+import socket
+import struct
 import time
 
 import asyncpg
@@ -18,8 +20,10 @@ from tests.contract.postgresql_port.rig import (
     PATIENCE_S,
     cancel_a_commit,
     log_in,
+    one_session_for_each_relay,
     query,
     read_to_end,
+    relay_of,
     wait_until,
 )
 
@@ -29,10 +33,10 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 LONG_LEASE = "import quorate.postgresql.channel as channel; channel.LEASE_S = 3_600"
 NO_GATE_FOR_CANCELS = f"""{LONG_LEASE}
 from quorate.postgresql.port import gate
-gate.Gate.begin_cancel = lambda self, pid, now: gate.Cancel(pid, now)"""
+gate.Gate.begin_cancel = lambda self, pid, now, stage: gate.Cancel(pid, now)"""
 BLIND_LOOKS = f"""{LONG_LEASE}
 from quorate.postgresql.port import barriers
-barriers._committers = lambda *arguments: frozenset()"""
+barriers._committers = lambda *arguments: (frozenset(), False)"""
 NUMBERS = itertools.count()
 COUNT_OF_BARRIERS = "SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint"
 
@@ -103,6 +107,30 @@ def test_a_signal_past_the_port_gives_no_success_and_then_shows_no_row(pair, mak
     with port.connect() as reader:
         assert outcome(reader, f"SELECT count(*) FROM {table}") == 1
         wait_until_open(pair, reader)
+
+
+@pytest.mark.parametrize("loss", ["client", "relay"])
+def test_a_terminated_commit_that_has_no_client_shows_no_row(pair, make_port, table, loss):
+    port = make_port(has_tls=False, prelude=LONG_LEASE, held_reply_s=1, hold_s=60).route(1)
+    writer, key = log_in(port)
+    relay = relay_of(port, writer)
+    with contextlib.ExitStack() as stack:
+        reader = next(one for own, one in one_session_for_each_relay(port, stack).items() if own != relay)
+        stack.enter_context(pair.frozen_standby())
+        query(writer, f"INSERT INTO {table} VALUES (1)", until=None)
+        wait_until(lambda: pair.wait_event_of(key.pid) == "SyncRep")
+        if loss == "relay":
+            relay.kill()
+        writer.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        writer.close()
+        port.next_report()
+        port.next_report()
+
+        assert pair.value("SELECT pg_terminate_backend(%s, 30000)", key.pid)
+        port.next_report()
+
+        assert pair.value(f"SELECT count(*) FROM {table}") == 1
+        assert outcome(reader, f"SELECT count(*) FROM {table}") == "unknown"
 
 
 def test_a_commit_that_is_cancelled_past_the_port_succeeds_when_the_standby_has_it(pair, make_port, threads, table):
@@ -202,6 +230,20 @@ def test_a_client_that_stalls_its_cancel_loses_its_session(pair, make_port, tabl
 
     assert read_to_end(writer) == b""
     with port.connect() as reader:
+        wait_until_open(pair, reader)
+
+
+@pytest.mark.parametrize("before", ["", "BEGIN; SELECT pg_current_xact_id();"], ids=["read", "with writes"])
+def test_the_gate_opens_after_the_cancel_of_an_export_that_is_not_read(pair, make_port, before):
+    port = make_port(has_tls=False, cancel_s=0.3 if before else 60).route(1)
+    export, key = log_in(port)
+    with export, port.connect() as reader:
+        query(export, f"{before} SELECT repeat('x', 1000) FROM generate_series(1, 100000)", until=None)
+        wait_until(lambda: pair.wait_event_of(key.pid) == "ClientWrite")
+        port.next_report()  # all buffers are full
+
+        read_to_end(port.open_socket(key.request()))
+
         wait_until_open(pair, reader)
 
 

@@ -92,6 +92,28 @@ def test_a_cancelled_statement_delays_no_reply_while_a_barrier_waits(pair, make_
         session.execute("ROLLBACK")
 
 
+def test_cancels_beside_commits_that_wait_for_no_standby_delay_no_reply(pair, make_port, threads):
+    def commit_locally():
+        with pair.connect() as own:
+            own.execute("SET synchronous_commit = local")
+            while not is_over.wait(0.001):
+                own.execute(f"SELECT {COMMIT}")
+
+    port, is_over = make_port(), threading.Event()
+    with grants(port), port.route(1).connect() as session, port.connect() as reader, pair.frozen_standby():
+        threads.submit(commit_locally)
+        try:
+            for _ in range(5):
+                sleep = threads.submit(session.execute, "SELECT pg_sleep(100)")
+                wait_until(lambda: pair.wait_event_of(session.info.backend_pid) == "PgSleep")
+                session.cancel_safe()
+                assert isinstance(sleep.exception(PATIENCE_S), psycopg.errors.QueryCanceled)
+                session.cancel_safe()  # it is idle
+                assert threads.submit(reader.execute, "SELECT 42").result(PATIENCE_S).fetchone() == (42,)
+        finally:
+            is_over.set()
+
+
 def test_the_cancel_of_a_commit_that_waits_already_delays_only_that_commit(pair, make_port, threads):
     port = make_port()
     with grants(port), port.route(1).connect() as writer, port.connect() as reader:

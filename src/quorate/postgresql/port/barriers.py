@@ -13,6 +13,10 @@ SELECT pg_logical_emit_message(true, 'quorate', '')"""
 _BACKENDS: Final = """SELECT pid, state, extract(epoch FROM query_start), wait_event, backend_xid IS NOT NULL
 FROM pg_stat_activity WHERE pid IN ({})"""
 _OWNERS: Final = "SELECT backend_xid, pid FROM pg_stat_activity WHERE backend_xid IS NOT NULL"
+# The virtual id of a transaction is cleared under the lock that makes its commit visible (ProcArrayEndTransaction).
+_STAGES: Final = """SELECT pid, coalesce(virtualtransaction, CASE state WHEN 'idle' THEN state_change::text END, '')
+FROM pg_stat_activity LEFT JOIN (SELECT pid, virtualtransaction FROM pg_locks WHERE virtualxid = virtualtransaction) own
+USING (pid) WHERE pid IN ({})"""
 _SNAPSHOT: Final = "SELECT pg_current_snapshot(), current_setting('max_prepared_transactions')"
 _COMMITTED: Final = """SELECT id FROM unnest('{{{}}}'::xid8[]) AS id
 WHERE pg_xact_status(id) IS DISTINCT FROM 'aborted'"""
@@ -44,8 +48,7 @@ class Looks:
     """A series of looks at one server.
 
     A commit has become visible between two looks if its transaction has ended in the second snapshot but not in the
-    first, and was not aborted. Its backend is known if it had its id at the first look. While the standbys are far
-    behind, nearly every other commit is one whose wait a cancel has ended. Otherwise a barrier is quick.
+    first, and was not aborted. Its backend is known if it had its id at the first look.
     """
 
     def __init__(self) -> None:
@@ -60,21 +63,23 @@ class Looks:
         _oldest, end, running = snapshot.split(":")
         present = _Transactions(int(end), frozenset(int(xid) for xid in running.split(",") if xid), owners)
         # PREPARE TRANSACTION also waits for the standbys, but its transaction goes on, and any backend may end it.
-        if former is None or prepared_count_max != "0" or present.end > former.end + _NEW_ID_COUNT_MAX:
-            committers = None
-        else:
-            committers = _committers(session, former, present)
+        committers, has_other_commits = None, True
+        if former is not None and prepared_count_max == "0":
+            committers, has_other_commits = _committers(session, former, present)
+        stages = session.rows(_STAGES.format(", ".join(map(str, pids)))) if pids else []
         self._former = present
-        return Sight(backends, committers)
+        return Sight(backends, committers, has_other_commits, {int(pid): stage for pid, stage in stages})
 
 
-def _committers(session: Session, former: _Transactions, present: _Transactions) -> frozenset[int] | None:
-    ended = {*former.running, *range(former.end, present.end)} - present.running
+def _committers(session: Session, former: _Transactions, present: _Transactions) -> tuple[frozenset[int], bool]:
+    """Return the known backends that have committed, and whether others may have."""
+    are_many = present.end > former.end + _NEW_ID_COUNT_MAX
+    new = range(former.end, min(present.end, former.end + _NEW_ID_COUNT_MAX))
+    ended = {*former.running, *new} - present.running
     rows = session.rows(_COMMITTED.format(",".join(map(str, ended)))) if ended else []
-    committed = [int(xid) % _ID_MODULUS for (xid,) in rows]
-    if not all(xid in former.owners for xid in committed):
-        return None
-    return frozenset(former.owners[xid] for xid in committed)
+    committed = {int(xid) % _ID_MODULUS for (xid,) in rows}
+    known = committed & former.owners.keys()
+    return frozenset(former.owners[xid] for xid in known), are_many or known != committed
 
 
 def _backends(session: Session, pids: Collection[int]) -> dict[int, Backend]:
@@ -83,7 +88,7 @@ def _backends(session: Session, pids: Collection[int]) -> dict[int, Backend]:
         int(pid): Backend(
             state,
             start,
-            is_waiting_for_client=event == "ClientRead",
+            is_waiting_for_client=event in ("ClientRead", "ClientWrite"),
             has_written=has_id == "t",
             is_waiting_for_standbys=event == "SyncRep",
         )

@@ -5,7 +5,7 @@ from typing import Final
 
 from quorate.postgresql.port.barriers import Looks
 from quorate.postgresql.port.context import Context, now_s
-from quorate.postgresql.port.gate import Backend, Cancel
+from quorate.postgresql.port.gate import Cancel, Sight
 from quorate.postgresql.port.leases import Leases
 from quorate.postgresql.port.messages import CancelKey
 from quorate.postgresql.port.own_session import OwnSession
@@ -31,9 +31,9 @@ class Cancels:
         await is_handled.wait()
 
     async def run(self) -> None:
-        """Look before each signal, and then for as long as a cancel is harmless."""
+        """Look before each signal, and then for as long as a cancel may be harmless."""
         while True:
-            if self._gate.has_harmless_cancels:
+            if self._gate.needs_looks:
                 await asyncio.sleep(_LOOK_INTERVAL_S)
             else:
                 await self._has_requests.wait()
@@ -49,12 +49,13 @@ class Cancels:
                 sight = None
             self._leases.pass_on(self._gate.finish_look(look, sight, now_s()))
             for key, is_handled in requests.values():
-                self._begin(key, sight.backends.get(key.pid) if sight else None, is_handled)
+                self._begin(key, sight, is_handled)
 
-    def _begin(self, key: CancelKey, backend: Backend | None, is_handled: asyncio.Event) -> None:
+    def _begin(self, key: CancelKey, sight: Sight | None, is_handled: asyncio.Event) -> None:
+        backend, stage = (sight.backends.get(key.pid), sight.stages.get(key.pid, "")) if sight else (None, "")
         # The signal would undo nothing of such a commit. It would end its wait, and all replies would wait instead.
         is_too_late = backend is not None and backend.is_waiting_for_standbys
-        if is_too_late or (cancel := self._gate.begin_cancel(key.pid, now_s())) is None:
+        if is_too_late or (cancel := self._gate.begin_cancel(key.pid, now_s(), stage)) is None:
             is_handled.set()
         else:
             self._context.start(self._send(cancel, key, is_handled))

@@ -7,6 +7,7 @@ port asks the kernel whether each client still answers.
 
 import asyncio
 import contextlib
+import math
 from collections.abc import Iterator
 from typing import Final
 
@@ -45,6 +46,8 @@ class Clients:
                 self._follow_settings(client)
                 tcp = client.tcp
                 limit_s = max(self._context.limits.client_silence_s, tcp.keepalive_s, tcp.user_timeout_ms / 1_000)
-                if client.unanswered_s() > limit_s:
+                if (unanswered_s := client.unanswered_s()) == math.inf:  # also after a reset, while it is not read
+                    client.abort()
+                elif unanswered_s > limit_s:
                     client.abort()
                     self._context.log("vanished", f"has ended a session, because {client.host} no longer answers")

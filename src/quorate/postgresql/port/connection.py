@@ -54,7 +54,7 @@ class Connection:
     async def log_in(self, packet: bytes) -> bool:
         """Send a startup packet, and pass the login. Return whether it has succeeded."""
         self.server.write(packet)
-        self.client.relay_to(self.server, self.on_request)
+        self.client.relay_to(self.server, self.on_request, self.close)
         while message := await self._next_message():
             self.on_reply(message)
             if message == messages.AUTHENTICATION_OK:
@@ -116,8 +116,11 @@ class Connection:
         self._hold(self._deliver_oldest)
 
     def close(self) -> None:
-        """Close the connection to the server."""
-        self.server.close()
+        """End the session. A backend that runs a statement is read until it ends, as it may warn of an exposure."""
+        if self.dialogue.is_running_statement:
+            self.server.read_to_end(lambda data: self.dialogue.on_reply(data, now_s()))
+        else:
+            self.server.close()
 
     async def _next_message(self) -> bytes:
         """Return a message of the server; empty at the end of the connection."""

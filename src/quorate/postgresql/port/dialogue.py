@@ -29,9 +29,10 @@ _CHECK_BYTES_MAX: Final = 2_048
 _DECLARATION: Final = DECLARE_RECONNECTS.encode()
 
 _QUERY, _CALL, _SYNC, _PARSE, _BIND = b"QFSPB"
-_READY, _NOTICE = b"ZN"
+_READY, _NOTICE, _ERROR = b"ZNE"
 # The warnings of syncrep.c after a cancel and after a termination. They are not translated, as `lc_messages` is fixed.
 _EXPOSURE: Final = re.compile(rb"\0Mcanceling (?:the )?wait for synchronous replication")
+_CANCELLED: Final = b"\0C57014\0Mcanceling statement due to user request\0"
 _OUTSIDE_TRANSACTION: Final = b"I"
 _APPLICATION_NAME: Final = b"application_name\0"
 
@@ -72,9 +73,12 @@ class Dialogue:
 
     Args:
         on_exposure: is called before `on_reply` returns the warning that a commit has not waited for the standbys.
+        on_cancelled: is called for the error of a statement that a cancel has ended.
     """
 
-    def __init__(self, on_exposure: Callable[[], None] | None = None) -> None:
+    def __init__(
+        self, on_exposure: Callable[[], None] | None = None, on_cancelled: Callable[[], None] | None = None
+    ) -> None:
         self.application = ""
         # Whether its client has declared that it repeats a request on a new connection.
         self.reconnects = False
@@ -88,8 +92,8 @@ class Dialogue:
         # Whether a drain is about to close it as silent, so that every request is withheld.
         self.is_suspended = False
         self.withheld = b""
-        self._requests, self._replies = Frames(b"QFSPBEDC"), Frames(b"ZSN")
-        self._on_exposure = on_exposure
+        self._requests, self._replies = Frames(b"QFSPBEDC"), Frames(b"ZSNE")
+        self._on_exposure, self._on_cancelled = on_exposure, on_cancelled
         # The ReadyForQuery that are due. The login ends with one.
         self._due_count = 1
         self._lacks_sync = False
@@ -153,6 +157,9 @@ class Dialogue:
             elif head[0] == _NOTICE:
                 if self._on_exposure is not None and _EXPOSURE.search(body):
                     self._on_exposure()
+            elif head[0] == _ERROR:
+                if self._on_cancelled is not None and _CANCELLED in body:
+                    self._on_cancelled()
             elif body.startswith(_APPLICATION_NAME):
                 self.application = body.split(b"\0")[1].decode(errors="replace")
         return data

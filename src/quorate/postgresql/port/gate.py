@@ -13,9 +13,13 @@ shows the rows to all sessions. So a cancel is in progress from before its reque
 a barrier that began when its signal could no longer reach a commit.
 
 Nearly all cancels reach no commit, and a barrier may take long. So the port also *looks* at the server, again and
-again, which waits for no WAL. A look tells which backends may have made a commit visible since the look before. A
-cancel is *harmless* as long as its backend was never among them. While all cancels are harmless, a look does for the
-replies before it what a barrier would do, if the lease lasts. It also ends a harmless cancel as a barrier would.
+again, which waits for no WAL. A look tells which backends have made a commit visible since the look before. A cancel is
+*harmless* as long as its backend was never among them. While all cancels are harmless, a look does for the replies
+before it what a barrier would do, if the lease lasts. It also ends a harmless cancel as a barrier would.
+
+A look cannot name the backend of a commit that has both begun and ended since the look before. Each cancel is then
+judged by its own backend. It stays harmless if that is still where it was before the signal, in the same transaction or
+idle. Otherwise it is in *doubt* until the session gets the error of a cancelled statement, which uses up the signal.
 
 A signal that does not pass the port, as that of `pg_cancel_backend`, can end such a wait too. The port learns of that
 *exposure* only afterwards, from the warning that the session gets. The gate is then shut until a later barrier.
@@ -56,6 +60,10 @@ class Sight(NamedTuple):
     backends: Mapping[int, Backend]
     # The backends whose commits have become visible since the look before; None if that may be any backend.
     committers: frozenset[int] | None
+    # Whether there were further commits, of unknown backends.
+    has_other_commits: bool = False
+    # For some backends, a text that changes with each commit. These were read last.
+    stages: Mapping[int, str] = {}
 
 
 @dataclass(eq=False)
@@ -64,13 +72,22 @@ class Cancel:
 
     pid: int
     begun_at: float
+    # That of its backend before the signal; empty if it is not known.
+    stage: str = ""
     # Whether the server has closed the connection of the request, which it does after it has sent the signal.
     is_signalled: bool = False
-    is_harmless: bool = True
+    may_have_exposed: bool = False
+    is_doubted: bool = False
+    has_failed_statement: bool = False
     # The backend after the signal, as the latest barrier and the latest look have found it. These two run side by side,
     # so neither knows whether the other's row is older than its own.
     at_barrier: Backend | None = None
     at_look: Backend | None = None
+
+    @property
+    def is_harmless(self) -> bool:
+        """Whether it has ended the wait of no commit so far."""
+        return not self.may_have_exposed and (self.has_failed_statement or not self.is_doubted)
 
     @property
     def is_waiting_for_client(self) -> bool:
@@ -127,9 +144,9 @@ class Gate(Generic[Reply]):
         return self._pause_count > 0
 
     @property
-    def has_harmless_cancels(self) -> bool:
+    def needs_looks(self) -> bool:
         """Whether a look can achieve anything."""
-        return any(cancel.is_harmless for cancel in self._cancels.values())
+        return any(not cancel.may_have_exposed for cancel in self._cancels.values())
 
     def hold(self, reply: Reply) -> None:
         """Keep a reply until `acknowledge`, `finish_look`, `renew` or `resume` returns it."""
@@ -170,14 +187,22 @@ class Gate(Generic[Reply]):
         self._release(len(self._held))
         self._release_streamed(len(self._streamed))
 
-    def begin_cancel(self, pid: int, now: float) -> Cancel | None:
+    def begin_cancel(self, pid: int, now: float, stage: str = "") -> Cancel | None:
         """Shut the gate for a cancel request. Return None if one for that backend is still being sent."""
         earlier = self._cancels.get(pid)
         if earlier is not None and not earlier.is_signalled:
             return None
         self.open_until = -math.inf
-        self._cancels[pid] = Cancel(pid, now, is_harmless=earlier is None or earlier.is_harmless)
+        if earlier is None:
+            self._cancels[pid] = Cancel(pid, now, stage)
+        else:
+            self._cancels[pid] = Cancel(pid, now, earlier.stage, may_have_exposed=not earlier.is_harmless)
         return self._cancels[pid]
+
+    def note_failed_statement(self, pid: int) -> None:
+        """Handle a session that has got the error of a cancelled statement."""
+        if pid in self._cancels:
+            self._cancels[pid].has_failed_statement = True
 
     def stalled_cancels(self, begun_before: float) -> list[int]:
         """Return the backends whose old cancels would end if their connections were closed."""
@@ -213,7 +238,9 @@ class Gate(Generic[Reply]):
         # Also the cancels that have begun meanwhile: the next look covers only the time after this one.
         for cancel in self._cancels.values():
             if sight is None or sight.committers is None or cancel.pid in sight.committers:
-                cancel.is_harmless = False
+                cancel.may_have_exposed = True
+            elif sight.has_other_commits and not (cancel.stage and cancel.stage == sight.stages.get(cancel.pid)):
+                cancel.is_doubted = True
         if sight is None:
             return []
         for cancel in look.cancels:
@@ -270,7 +297,7 @@ def _is_past_signal(backend: Backend, earlier: Backend | None) -> bool:
 
     Any other state, such as "disabled", says nothing. Nor does a wait for the client alone, because the flag survives
     the wait for the data of COPY, and the commit can follow at once. But without a transaction id there is nothing to
-    commit yet, and writing a row of COPY turns the flag into an error.
+    commit yet, and writing a row of COPY, or going on with a result, turns the flag into an error.
     """
     if backend.state in _IDLE_STATES:
         return True

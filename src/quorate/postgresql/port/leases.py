@@ -33,8 +33,11 @@ class Leases:
         self.pass_on()
 
     def remove(self, relay: Borrower) -> None:
-        """Handle the end of a relay's process."""
+        """Handle the end of a relay's process. Its backends may still wait with commits, and nothing reads them."""
         self._shared.remove(relay)
+        self.gate.note_exposure()
+        self.pass_on()
+        self.needs_barrier.set()
         self._has_changed.set()
 
     def on_need(self, relay: Borrower, need: Need) -> None:

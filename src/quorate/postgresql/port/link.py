@@ -19,6 +19,10 @@ from quorate.postgresql.port.server_settings import TcpSettings
 
 _BUFFER_BYTES_MAX: Final = 16 << 10
 _RECORD_BYTES_MAX: Final = 16 << 10  # of TLS
+# The event loop reads one socket up to 32 times in a row while each read is full, and the others wait meanwhile.
+_TURN_BYTES: Final = 64 << 10
+# A peer that sends this much after its reader has left is told so by a reset.
+_UNWANTED_BYTES_MAX: Final = 16 << 20
 _LINGER_S: Final = 10.0
 _RETRY_INTERVAL_MS_MAX: Final = 15_000
 
@@ -31,6 +35,7 @@ class Pause(enum.Enum):
     HELD_REPLIES = enum.auto()
     HELD_REQUESTS = enum.auto()
     WITHHELD_REQUEST = enum.auto()
+    END_OF_TURN = enum.auto()
 
 
 class Link(asyncio.Protocol):
@@ -56,6 +61,9 @@ class Link(asyncio.Protocol):
         # The link whose bytes are written to this one, and the link that is told of the end of this one.
         self._source: Link | None = None
         self._follower: Link | None = None
+        self._on_loss: Callable[[], None] | None = None
+        # None until `read_to_end`.
+        self._unwanted_bytes: int | None = None
 
     @staticmethod
     async def connect(address: Address) -> "Link":
@@ -99,15 +107,34 @@ class Link(asyncio.Protocol):
             self._changed.clear()
             await self._changed.wait()
 
-    def relay_to(self, server: "Link", send: Callable[[bytes], None]) -> None:
+    def relay_to(self, server: "Link", send: Callable[[bytes], None], on_loss: Callable[[], None]) -> None:
         """Pass all further bytes of a client to `send`, which writes them to a server, and pass their end on.
 
-        Each link pauses while the other cannot write.
+        Each link pauses while the other cannot write. `on_loss` is called when the client can get no further byte.
         """
         self._source, server._source = server, self
-        self._follower = server
+        self._follower, self._on_loss = server, on_loss
         self._divert(send)
         self._tell_follower()
+
+    def read_to_end(self, receiver: Callable[[bytes], object]) -> None:
+        """End the output, give all further bytes to a function, and close it when the peer does."""
+        if self._unwanted_bytes is not None:
+            return
+        self._unwanted_bytes = 0
+
+        def receive(data: bytes) -> None:
+            receiver(data)
+            self._unwanted_bytes = (self._unwanted_bytes or 0) + len(data)
+            if self._unwanted_bytes > _UNWANTED_BYTES_MAX:
+                self.abort()
+
+        self._end_output()
+        self._divert(receive)
+        for reason in Pause:
+            self.resume(reason)
+        if self._has_input_ended:
+            self.abort()
 
     def pause(self, reason: Pause) -> None:
         """Stop reading until all reasons are gone."""
@@ -202,6 +229,9 @@ class Link(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Give the bytes to the receiver."""
+        if len(data) >= _TURN_BYTES:
+            self.pause(Pause.END_OF_TURN)
+            asyncio.get_running_loop().call_soon(self.resume, Pause.END_OF_TURN)
         if self.tls is None:
             self._receiver(data)
         elif not self._has_input_ended:
@@ -214,12 +244,12 @@ class Link(asyncio.Protocol):
         return True
 
     def connection_lost(self, _error: Exception | None) -> None:
-        """End the input, and close the follower."""
+        """End the input, and tell the follower."""
         self._is_closed = True
         self._end_input()
         # Without cycles, the buffers of TLS are freed at once.
         self._receiver = _ignore
-        self._source = self._follower = None
+        self._source = self._follower = self._on_loss = None
 
     def pause_writing(self) -> None:
         """Pause the source, because the peer reads too slowly."""
@@ -265,12 +295,14 @@ class Link(asyncio.Protocol):
         self._has_input_ended = True
         self._changed.set()
         self._tell_follower()
+        if self._unwanted_bytes is not None:
+            self.abort()
 
     def _tell_follower(self) -> None:
-        if self._follower is None or not self._has_input_ended:
+        if self._follower is None or self._on_loss is None or not self._has_input_ended:
             return
         if self._transport.is_closing():
-            self._follower.close()
+            self._on_loss()
         else:
             # The backend may still run a statement. Its session keeps its place until the server closes the connection.
             self._follower._end_output()

@@ -24,6 +24,7 @@ from quorate.postgresql.port.relay_messages import (
     Abort,
     Adopt,
     Answer,
+    Cancelled,
     Close,
     CloseAfterGate,
     Forward,
@@ -65,7 +66,7 @@ class RelayClient:
         self.number = number
         # None for a moment at the beginning.
         self.link: Link | None = None
-        self.dialogue = Dialogue(surroundings.gate.note_exposure)
+        self.dialogue = Dialogue(self._note_exposure, self._note_cancelled)
         # Its session with the server of this node.
         self.connection: Connection | None = None
         self.is_key_known = asyncio.Event()
@@ -76,6 +77,7 @@ class RelayClient:
         # It interrupts the order in progress.
         self._interruption: asyncio.Timeout | None = None
         self._is_aborted = False
+        self._pid = 0
         # The connection that another port has accepted for it.
         self._remote: Link | None = None
 
@@ -203,8 +205,16 @@ class RelayClient:
         return Connection(link, server, dialogue, gate=self._gate, hold=self._hold, held_bytes_max=bytes_max)
 
     async def _announce_key(self, key: CancelKey) -> None:
+        self._pid = key.pid
         self._answer(Keyed(key.pid, key.secret, self.dialogue.application))
         await self.is_key_known.wait()
+
+    def _note_exposure(self) -> None:
+        self._gate.note_exposure()
+        self._hold(lambda: None)  # the owner must learn of it also if no client is left to get the reply
+
+    def _note_cancelled(self) -> None:
+        self._send(Cancelled(self._pid))
 
     def _hold(self, delivery: Delivery) -> None:
         if self._gate.hold(delivery, self.number):
@@ -230,7 +240,7 @@ class RelayClient:
         assert remote is not None, "the other port has accepted it"
         if work.packet:
             remote.write(work.packet)
-        link.relay_to(remote, remote.write)
+        link.relay_to(remote, remote.write, remote.close)
         await remote.pump(link.write)
 
     def _drop_remote(self) -> None:

@@ -67,6 +67,12 @@ class IsShut(_Message, frozen=True):
     """From now on, the relay holds every reply."""
 
 
+class Cancelled(_Message, frozen=True):
+    """A backend has sent the error of a statement that a cancel has ended."""
+
+    pid: int
+
+
 class NewRoute(_Message, frozen=True):
     """End all sessions with the server of this node, and drop their held replies."""
 
@@ -305,7 +311,7 @@ ToRelay: TypeAlias = (
     | BeginShare
     | TakeStep
 )
-ToOwner: TypeAlias = LogLine | Pong | Need | StreamNeed | ReadNeed | IsShut | Answer | Ended | ShareReport
+ToOwner: TypeAlias = LogLine | Pong | Need | StreamNeed | ReadNeed | IsShut | Cancelled | Answer | Ended | ShareReport
 
 TO_RELAY: Final[msgspec.msgpack.Decoder[ToRelay]] = msgspec.msgpack.Decoder(ToRelay)
 TO_OWNER: Final[msgspec.msgpack.Decoder[ToOwner]] = msgspec.msgpack.Decoder(ToOwner)

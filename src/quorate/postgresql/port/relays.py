@@ -28,6 +28,7 @@ from quorate.postgresql.port.reads.needs import ReadNeeds
 from quorate.postgresql.port.relay_messages import (
     TO_OWNER,
     Answer,
+    Cancelled,
     Ended,
     IsShut,
     Need,
@@ -154,6 +155,8 @@ class Relay:
                 self._read_needs.on_need(self, message)
             case IsShut():
                 self._leases.on_is_shut(self)
+            case Cancelled():
+                self._leases.gate.note_failed_statement(message.pid)
             case ShareReport():
                 if message.drain in self.shares:
                     self.shares[message.drain] = message

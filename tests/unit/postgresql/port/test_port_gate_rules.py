@@ -145,6 +145,24 @@ def test_a_cancel_that_may_have_reached_a_commit_needs_a_barrier(sight):
     assert commit(gate, IDLE) == ["reply"]
 
 
+@pytest.mark.parametrize(
+    ("before", "after", "has_failed", "passed"),
+    [("3/7", "3/7", False, ["reply"]), ("3/7", "", True, ["reply"]), ("3/7", "3/8", False, []), ("", "", False, [])],
+)
+def test_beside_commits_of_unknown_backends_a_cancel_is_judged_by_its_own(before, after, has_failed, passed):
+    gate = Gate()
+    commit(gate)
+    gate.begin_cancel(PID, 0.0, before).is_signalled = True
+    gate.hold("reply")
+    sight = Sight({PID: RUNNING}, frozenset(), has_other_commits=True, stages={PID: after})
+
+    released = gate.finish_look(gate.begin_look(0.0), sight, 0.0)
+    if has_failed:
+        gate.note_failed_statement(PID)
+
+    assert released + look(gate, IDLE) == passed
+
+
 class World:
     """One backend, one reader, the barriers, the looks and the grants, whose steps are interleaved at random.
 
@@ -159,6 +177,11 @@ class World:
         self.backend, self.has_signal = IDLE, False
         self.is_tracked = self.rng.random() < 0.5
         self.passed_count = 0
+        # It rises when a transaction of the backend ends. The second is its value at the last look.
+        self.stage, self.seen_stage = 1, ""
+        # How often a look finds commits of unknown backends.
+        self.noise = random.Random(-seed)
+        self.other_share = self.noise.choice([0, 0, 0.5])
 
     def run(self):
         actors = [self.barriers(), self.statements(), self.cancels(), self.replies(), self.standby(), self.grants()]
@@ -207,9 +230,13 @@ class World:
             seen = self.read_backend()
             yield
             committers = None if former is None else frozenset({PID} if self.visible != former else ())
-            former = self.visible
+            former, has_others = self.visible, self.noise.random() < self.other_share
+            if committers and has_others:
+                committers = frozenset()
             yield
-            sight = Sight({PID: seen}, committers) if self.rng.random() < 0.95 else None
+            self.seen_stage = str(self.stage)
+            sight = Sight({PID: seen}, committers, has_others, {PID: self.seen_stage})
+            sight = sight if self.rng.random() < 0.95 else None
             for reply in self.gate.finish_look(look, sight, self.now):
                 self.deliver(*reply)
 
@@ -237,6 +264,9 @@ class World:
                 while self.replicated < position and not self.has_signal:
                     yield
                 self.visible = position
+            else:
+                self.gate.note_failed_statement(PID)
+            self.stage += 1
             self.backend = IDLE
             for _ in range(self.rng.randint(1, 4)):
                 yield
@@ -244,7 +274,7 @@ class World:
     def cancels(self):
         while True:
             if self.rng.random() < 0.2:
-                cancel = self.gate.begin_cancel(PID, self.now)
+                cancel = self.gate.begin_cancel(PID, self.now, self.seen_stage)
                 for _ in range(self.rng.randrange(8)):
                     yield
                 self.has_signal = True
@@ -263,7 +293,7 @@ class World:
 
 
 class NoGateForCancels(Gate):
-    def begin_cancel(self, pid, now):
+    def begin_cancel(self, pid, now, stage):
         return Cancel(pid, now)
 
 
@@ -337,18 +367,23 @@ class ALookReleasesAll(Gate):
 
 class ALookCoversOnlyEarlierCancels(Gate):
     def finish_look(self, look, sight, now):
-        later = {cancel: cancel.is_harmless for cancel in self._cancels.values() if cancel not in look.cancels}
+        later = {cancel: cancel.may_have_exposed for cancel in self._cancels.values() if cancel not in look.cancels}
         released = super().finish_look(look, sight, now)
-        for cancel, is_harmless in later.items():
-            cancel.is_harmless = is_harmless
+        for cancel, may_have_exposed in later.items():
+            cancel.may_have_exposed = may_have_exposed
         return released
 
 
 class ANewCancelIsHarmless(Gate):
-    def begin_cancel(self, pid, now):
-        cancel = super().begin_cancel(pid, now)
-        cancel.is_harmless = True
+    def begin_cancel(self, pid, now, stage):
+        cancel = super().begin_cancel(pid, now, stage)
+        cancel.may_have_exposed = False
         return cancel
+
+
+class LooksIgnoreUnknownCommits(Gate):
+    def finish_look(self, look, sight, now):
+        return super().finish_look(look, sight and sight._replace(has_other_commits=False), now)
 
 
 SEEDS = range(3_000)
@@ -374,6 +409,7 @@ def test_no_reply_is_stale_or_shows_a_row_that_the_standby_lacks():
         (TrustsAnUntrackedBackend, "removes the row"),
         (TrustsAWaitForTheClient, "removes the row"),
         (LooksIgnoreCommits, "removes the row"),
+        (LooksIgnoreUnknownCommits, "removes the row"),
         (IgnoresAFailedLook, "removes the row"),
         (LooksNeedNoLease, "removes the row|another primary"),
         (ALookReleasesAll, "removes the row"),

@@ -91,10 +91,10 @@ class ReaderConnection(Connection):
             self._queues.replies.hasten()
 
     def close(self) -> None:
-        """Also drop the held requests."""
+        """Drop the held requests, and close the connection to the server, which has no commits."""
         while self._requests:
             self._requests.popleft()[1].cancel()
-        super().close()
+        self.server.close()
 
     def _hold_request(self, delivery: Delivery) -> None:
         self._queues.requests.hold(delivery, self._number)
