@@ -269,7 +269,7 @@ def test_jobs_and_runs_follow_savepoints_and_rollbacks(db, name, two):
     assert rows(sql) == [(1, 1), (2, 1)]
     sql.execute("BEGIN")
     run = db.start_in(sql, ship, 1, id=name)
-    db.start(ship, 2, id=name)
+    db.start(ship, 1, id=name)
     sql.execute("DELETE FROM t")
     sql.commit()
     assert (run.arguments(), rows(sql)) == (db.workflow_run(ship, name).arguments(), [])

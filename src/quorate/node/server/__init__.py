@@ -55,7 +55,7 @@ from quorate.node.server.leaderless.machine_config import load_merges, machine_c
 from quorate.node.server.leaderless.topologies import first_topology
 from quorate.node.server.node import Node
 from quorate.node.server.raft_part import Replica
-from quorate.node.server.raft_recovery import SYSTEM_DB, founding_mark, initial_records, mark_of, open_state
+from quorate.node.server.raft_recovery import SYSTEM_DB, founding_mark, mark_of, open_state
 from quorate.node.server.ranges.exchange import Move
 from quorate.node.server.ranges.part import RangesPart
 from quorate.node.server.ranges.salvage import SavedRange, choose_ranges, saved_ranges, unresolved_writes

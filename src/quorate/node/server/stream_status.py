@@ -6,8 +6,7 @@ from typing import Final
 
 from quorate.kernel import MILLISECOND, seconds
 from quorate.node.server.node import Node
-from quorate.node.store import NodeInfo
-from quorate.node.store.commands.event_holds import overdue_streams
+from quorate.node.store import NodeInfo, overdue_streams
 
 _PAGE_COUNT: Final = 20
 

@@ -37,6 +37,7 @@ from quorate.node.store.backend import LocalBackend, MemberInfo, key_counters
 from quorate.node.store.command import BATCHES, COMMANDS, Batch, CommandSpec, all_keys, find, keys_of, known_name
 from quorate.node.store.commands import phantoms
 from quorate.node.store.commands.arguments import ScanOptions
+from quorate.node.store.commands.event_holds import overdue_streams
 from quorate.node.store.commands.queues import queue_counts
 from quorate.node.store.commands.tenures import LAST_EPOCH, all_tenures, tenure_counts
 from quorate.node.store.commands.transactions import named_keys, needs_space
