@@ -4,7 +4,7 @@ import random
 from dataclasses import dataclass, field
 
 FRAMEWORKS = ("django", "psycopg", "psycopg2", "asyncpg")
-# How a further database has come to be. The last three get no tickets, which needs a warning.
+# How a further database has come to be. The last three get no tickets, which the project declares. That needs a warning.
 ORIGINS = ("migrated", "template", "adopted template")
 DJANGO_ORIGINS = ("declared at run time", "routed", "added at run time", "without a grant")
 WITHOUT_TICKETS = DJANGO_ORIGINS[1:]

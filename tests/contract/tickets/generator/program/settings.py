@@ -24,6 +24,8 @@ class Router:
 def backend(queues, **options):
     location = f"{CLUSTER}/{'preview' if IS_PREVIEW else 'shop'}"
     options = {"LOCATION": location, "LEASE": LEASE_S, "BACKOFF": (0.1, 0.2), **options}
+    if {"routed", "added at run time", "without a grant"} & {*ORIGINS.values()}:
+        options["REQUIRE_TICKETS"] = False
     return {"BACKEND": "quorate.django.tasks.QuorateBackend", "QUEUES": queues, "OPTIONS": options}
 
 
