@@ -114,6 +114,7 @@ CI = Tier(
         "tests/contract/finder/",
         "tests/contract/races/",
         "tests/contract/postgresql_port/test_port_gate.py",
+        "tests/contract/postgresql_port/test_port_roll_calls.py::test_no_reply_passes_",
         "tests/contract/postgresql_port/test_port_routes.py",
         "tests/contract/postgresql_port/test_port_streams.py::test_a_commit_is_streamed_only_",
         "tests/contract/supervisor/test_commands.py",

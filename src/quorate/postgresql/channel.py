@@ -70,6 +70,8 @@ class View(_Message, frozen=True):
     abandoning_epoch: int = 0
     # What the node knows about the names of the members, for a supervisor that starts while the name server is down.
     addresses: dict[str, list[str]] = {}
+    # Whether replies wait for roll calls, and not only for the lease.
+    holds_roll_calls: bool = False
 
 
 class WalBytes(_Message, frozen=True):
@@ -246,6 +248,10 @@ class PortSetup(_Message, frozen=True, kw_only=True):
     # Where the read port listens, and its address for clients; both empty if there is none.
     read_listen: str = ""
     read_address: str = ""
+    # The private memory of a reader's backend; 0 for no limit.
+    reader_bytes_max: int = 0
+    # The folder with the file of each epoch's password.
+    home: str = ""
     # Only that of the first message counts.
     relay_count: int = 1
 
@@ -263,6 +269,25 @@ class Follow(_Message, frozen=True):
     """The server of this node is a standby whose WAL is a prefix of that of an epoch's primary; 0: it is not."""
 
     epoch: int = 0
+
+
+class Crashed(_Message, frozen=True):
+    """The server of this node has ended by itself, as it does when one of its backends is killed."""
+
+
+class Spare(_Message, frozen=True):
+    """On a primary: how many standbys acknowledge WAL, beyond those that a commit needs."""
+
+    count: int = 0
+
+
+class Roll(_Message, frozen=True):
+    """Whom the relays of a primary ask before a reply passes; see `port/roll_calls.py`."""
+
+    epoch: int = 0
+    ports: tuple[str, ...] = ()
+    # That many of them make a majority with the primary. 0: no reply waits for a roll call.
+    count: int = 0
 
 
 class Reach(_Message, frozen=True):
@@ -332,6 +357,8 @@ class PortReport(_Message, frozen=True):
     read_session_count: int = 0
     relays: tuple[RelayLoad, ...] = ()
     processor_s: float = 0.0
+    # The last one that every relay has.
+    roll: Roll = Roll()
 
 
 Message: TypeAlias = (
@@ -349,6 +376,9 @@ Message: TypeAlias = (
     | PortSetup
     | Route
     | Follow
+    | Crashed
+    | Spare
+    | Roll
     | Reach
     | Lease
     | KnownHosts
@@ -357,6 +387,11 @@ Message: TypeAlias = (
     | PortReport
 )
 _DECODER: Final[msgspec.msgpack.Decoder[Message]] = msgspec.msgpack.Decoder(Message)
+
+
+def passfile_name(epoch: int) -> str:
+    """Return the name of the file with the password for an epoch. A member has it only while it follows that epoch."""
+    return f"passfile-{epoch}"
 
 
 def framed(message: Message) -> bytes:

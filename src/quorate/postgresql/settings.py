@@ -43,6 +43,10 @@ _FIXED: Final = {
     "password_encryption": "scram-sha-256",
     # The supervisor tells two states of a starting server apart by their messages.
     "lc_messages": "C",
+    # It finds processes by their titles, and limits the one log itself.
+    "update_process_title": "on",
+    "log_rotation_age": "0",
+    "log_rotation_size": "0",
 }
 READER_DELAYS: Final = {"max_standby_streaming_delay": "1s", "max_standby_archive_delay": "1s"}
 """Fixed on a node with a read port. While replay waits for one reader, all others wait, and so would a promotion."""
@@ -52,6 +56,21 @@ _RESERVED: Final = re.compile(
     r"|data_directory|.*_file|include.*|max_connections|superuser_reserved_connections|allow_alter_system"
     r"|default_transaction_read_only|data_sync_retry|zero_damaged_pages|ignore_checksum_failure|ignore_invalid_pages"
 )
+_WITHOUT_EFFECT: Final = {
+    r"log_(directory|filename|file_mode|truncate_on_rotation)": "a server has one log; see `quorate postgresql logs`",
+    r"ssl_(?!ciphers$|m(in|ax)_protocol_version$).*": "clients negotiate TLS with the port, which does not follow it",
+    r"unix_socket_.*|bonjour.*|krb_.*|gss_.*|oauth_.*|log_hostname|reserved_connections": (
+        "it would have no effect, because the port takes all clients"
+    ),
+}
+# The other values would blind the supervisor or the port, or have no effect there.
+_ALLOWED_VALUES: Final = {
+    "log_destination": ("stderr", "stderr,syslog", "syslog,stderr"),
+    "log_min_messages": ("debug", *(f"debug{level}" for level in "12345"), "info", "notice", "warning", "error", "log"),
+    "client_min_messages": ("debug", *(f"debug{level}" for level in "12345"), "log", "info", "notice", "warning"),
+    "ssl_min_protocol_version": ("TLSv1.2", "TLSv1.3"),
+    "ssl_max_protocol_version": ("", "TLSv1.2", "TLSv1.3"),
+}
 OF_THE_PRIMARY: Final = {
     "max_connections setting": ("max_connections", 100),
     "max_worker_processes setting": ("max_worker_processes", 8),
@@ -75,6 +94,11 @@ def why_refused(name: str, value: str) -> str:
         return "set postgresql.session_count_max, or run `quorate postgresql settings max_connections=N`"
     if name in _FIXED or ("." not in name and _RESERVED.fullmatch(name)):
         return "Quorate sets this itself, because its guarantees depend on it"
+    for pattern, reason in _WITHOUT_EFFECT.items():
+        if "." not in name and re.fullmatch(pattern, name):
+            return reason
+    if (allowed := _ALLOWED_VALUES.get(name)) and value.replace(" ", "").lower() not in map(str.lower, allowed):
+        return f"must be one of {', '.join(map(repr, allowed))}, got {value!r}"
     if name == "wal_level" and value not in ("replica", "logical"):
         return f"must be replica or logical, got {value!r}"
     if name == TRACKING and value not in ("on", "off"):
@@ -157,7 +181,13 @@ def changeable_settings(setup: Setup, *, disk_bytes: int) -> dict[str, str]:
         # Otherwise each vacuum could cancel a report. `supervisor/readers.py` limits the dead rows that this keeps.
         defaults["hot_standby_feedback"] = "on"
         own |= READER_DELAYS
-    return defaults | setup.cluster_settings | setup.settings | own
+    return defaults | given_settings(setup) | own
+
+
+def given_settings(setup: Setup) -> dict[str, str]:
+    """Return those of the user, except for any that an earlier release has stored and this one refuses."""
+    given = setup.cluster_settings | setup.settings
+    return {name: value for name, value in given.items() if not why_refused(name, value)}
 
 
 def server_settings(setup: Setup, *, version: int, disk_bytes: int) -> dict[str, str]:

@@ -27,6 +27,7 @@ from quorate.postgresql.channel import (
     PortReport,
     PortSetup,
     Route,
+    Spare,
     framed,
     read_message,
 )
@@ -182,6 +183,7 @@ class Port:
         relay_count=3,
         is_standby=False,
         has_read_port=False,
+        reader_bytes_max=0,
         **limits,
     ):
         self.pair = pair
@@ -202,6 +204,8 @@ class Port:
             session_count_max=session_count_max,
             address=self.address,
             settings=settings or {},
+            reader_bytes_max=reader_bytes_max,
+            home=str(pair.home),
             relay_count=relay_count,
         )
         program = ["-m", "quorate.postgresql.port"]
@@ -214,6 +218,7 @@ class Port:
         self._reader = threading.Thread(target=self._read)
         self._reader.start()
         self.send(self.setup)
+        self.send(Spare(1))
         wait_until(lambda: self.reports or self.process.poll() is not None)
 
     def _read(self):

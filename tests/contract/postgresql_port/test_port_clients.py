@@ -29,13 +29,12 @@ from tests.contract.postgresql_port.rig import (
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
-WITHOUT_UVLOOP = "import sys; sys.modules['uvloop'] = None"
 SLEEPERS = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'"
 
 
-@pytest.fixture(params=["local", "forwarded", "forwarded without TLS and uvloop"])
+@pytest.fixture(params=["local", "forwarded", "forwarded without TLS"])
 def port(request, make_port):
-    options = {"has_tls": False, "prelude": WITHOUT_UVLOOP} if "without" in request.param else {}
+    options = {"has_tls": False} if "without" in request.param else {}
     primary = make_port(**options).route(1)
     return primary if request.param == "local" else make_port(**options).route(1, primary)
 
@@ -175,3 +174,12 @@ def test_a_renewed_certificate_is_used_and_a_broken_one_is_not(pair, make_port, 
 
         assert served_certificate() != old
         assert connection.execute("SELECT 42").fetchone() == (42,)
+
+
+def test_the_port_follows_the_servers_lowest_version_of_tls(make_port):
+    make_port().route(1).connect(ssl_max_protocol_version="TLSv1.2").close()
+    port = make_port(settings={"ssl_min_protocol_version": "TLSv1.3"}).route(1)
+
+    port.connect().close()
+    with pytest.raises(psycopg.OperationalError, match="protocol version"):
+        port.connect(ssl_max_protocol_version="TLSv1.2")

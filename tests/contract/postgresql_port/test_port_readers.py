@@ -3,13 +3,14 @@
 import asyncio
 import contextlib
 import ssl
+import sys
 import time
 
 import asyncpg
 import psycopg
 import pytest
 
-from quorate.postgresql.channel import LEASE_S, Follow
+from quorate.postgresql.channel import LEASE_S, Crashed, Follow, Spare
 from tests.contract.postgresql_port.rig import HOST, PASSWORD, PATIENCE_S, frozen, wait_until
 from tests.contract.postgresql_port.test_port_cuts import hold_of
 
@@ -152,6 +153,54 @@ def test_each_port_leads_to_a_standby_and_without_one_to_the_primary_read_only(m
     with paused_replay(standby_admin):
         assert [where(leading_to(port, "primary")) for port in ports] == ["primary"] * 3
     assert [where(leading_to(port, route)) for port, route in ports.items()] == ["standby"] * 3
+
+
+def test_readers_get_no_standby_that_commits_need(make_port, make_standby):
+    primary = make_port().route(1)
+    standby = make_standby(primary, reader_request_s=PATIENCE_S)
+
+    primary.send(Spare(0))
+
+    with reader(leading_to(standby, "primary")) as sql:
+        assert not value(sql, "SELECT pg_is_in_recovery()")
+
+
+def test_no_server_takes_readers_while_a_standby_recovers_from_a_crash_with_readers(make_port, make_standby):
+    primary = make_port(has_read_port=True).route(1)
+    standby = make_standby(primary, **PATIENT)
+    with contextlib.closing(reader(standby)):
+        standby.send(Follow(0))
+        standby.send(Crashed())
+        primary.send(Spare(0))
+        for port in (standby, primary):
+            leading_to(port, "")
+            with pytest.raises(psycopg.OperationalError, match="a standby recovers from a crash"):
+                reader(port)
+
+    standby.send(Follow(1))
+    primary.send(Spare(1))
+
+    reader(leading_to(standby, "own standby")).close()
+
+
+@pytest.mark.parametrize("is_on_standby", [True, False])
+def test_a_report_that_exhausts_its_memory_gets_an_error(pair, make_port, make_standby, is_on_standby):
+    """The port runs as the user of the server, as it does under systemd."""
+    if sys.platform != "linux":
+        pytest.skip("only Linux can limit the memory of another process")
+    options = {"reader_bytes_max": 100 << 20, "reader_request_s": PATIENCE_S}
+    if account := pair.programs.account:
+        become = f"os.setgid({account.group_id}); os.setuid({account.user_id})"
+        options["prelude"] = f"import os, encodings.idna, stringprep, quorate.postgresql.port.process; {become}"
+    if is_on_standby:
+        port = make_standby(make_port().route(1), **options)
+    else:
+        port = leading_to(make_port(has_read_port=True, **options).route(1), "primary")
+    with reader(port) as sql:
+        with pytest.raises(psycopg.errors.OutOfMemory):
+            sql.execute("SELECT cardinality(array_agg(repeat('x', 1000) || n)) FROM generate_series(1, 300000) n")
+
+        assert value(sql, "SELECT pg_is_in_recovery()") == is_on_standby
 
 
 def test_readers_get_only_half_of_the_places_of_the_primary(make_port, standby_admin):

@@ -47,6 +47,13 @@ def reader(machine, route="own standby"):
     return contextlib.closing(wait_until(attempt, "a reader on a standby"))
 
 
+def chosen_standby(rig):
+    def find():
+        return next((machine for machine in rig.machines.values() if machine.info().read_route == "own standby"), None)
+
+    return wait_until(find, "a standby that takes readers")
+
+
 def value(sql, statement):
     return sql.execute(statement).fetchone()[0]
 
@@ -98,8 +105,23 @@ def test_the_command_names_the_functions_through_which_its_login_could_write(rig
         assert "may call" not in rig.cli("quorate postgresql reader bank")
 
 
+def test_a_report_that_is_killed_on_its_standby_is_not_repeated_on_a_server_that_commits_need(rig, primary):
+    standby, epoch = chosen_standby(rig), primary.info().epoch
+    [other] = [machine for machine in rig.others(primary) if machine is not standby]
+    with reader(other, "another standby") as report:
+        backend = psutil.Process(report.info.backend_pid)
+        assert backend in standby.server()
+        backend.kill()
+
+        with pytest.raises(psycopg.OperationalError, match="a standby recovers from a crash"):
+            psycopg.connect(other.url().replace(":5432", ":5433"))
+
+    with reader(chosen_standby(rig)):
+        assert primary.info().epoch == epoch
+
+
 def test_a_migration_cancels_a_report_and_the_other_readers_go_on(rig, primary, threads):
-    standby = rig.others(primary)[0]
+    standby = chosen_standby(rig)
     with rig.connect() as sql, reader(standby) as report, reader(standby) as other:
         sql.execute("CREATE TABLE migrated AS SELECT 1 AS n")
         sleep = threads.submit(report.execute, "SELECT pg_sleep(600) FROM migrated")
@@ -118,7 +140,7 @@ def test_a_report_keeps_its_rows_and_status_shows_that(rig, primary):
     def horizon_age():
         return primary.info().load.standby_xmin_age[standby.node]
 
-    standby = rig.others(primary)[0]
+    standby = chosen_standby(rig)
     with rig.connect() as sql, reader(standby) as report:
         report.execute("BEGIN ISOLATION LEVEL REPEATABLE READ")
         total = value(report, "SELECT sum(amount) FROM orders")
@@ -133,7 +155,7 @@ def test_a_report_keeps_its_rows_and_status_shows_that(rig, primary):
 
 
 def test_the_horizon_of_a_dead_standby_is_cleared_and_its_wal_stays(rig, primary):
-    standby = rig.others(primary)[0]
+    standby = chosen_standby(rig)
     slot = f"SELECT xmin IS NOT NULL, restart_lsn FROM pg_replication_slots WHERE slot_name ~ '_{standby.node}$'"
     with primary.superuser() as sql:
         wait_until(lambda: sql.execute(slot).fetchone()[0], "a horizon")
@@ -144,7 +166,7 @@ def test_the_horizon_of_a_dead_standby_is_cleared_and_its_wal_stays(rig, primary
         assert (before[0], sql.execute(slot).fetchone()[1]) == (True, before[1])
     clone_count = standby.count_in_log("cloning")
     rig.heal()
-    with reader(standby):
+    with reader(chosen_standby(rig)):
         assert standby.count_in_log("cloning") == clone_count
 
 
@@ -157,8 +179,12 @@ def test_neither_a_long_report_nor_a_long_lag_holds_the_horizon_beyond_the_limit
         standby.configure(read_transaction_ms_max=limit_ms)
         rig.heal()
 
-    standby = rig.others(primary)[0]
+    standby = chosen_standby(rig)
     restart(3_000)
+    if (other := chosen_standby(rig)) is not standby:
+        other.stop()
+        wait_until(lambda: standby.info().read_route == "primary", "no spare standby")
+        rig.heal()
     with reader(standby) as report, pytest.raises(psycopg.errors.AdminShutdown):
         report.execute("SELECT pg_sleep(600)")
     wait_until(lambda: standby.count_in_log("read_transaction_ms_max sets that limit"), "the reason")
@@ -191,7 +217,8 @@ def test_no_reader_survives_a_promotion_and_no_server_is_restarted_for_that(rig,
         backends = []
         for standby in standbys:
             sessions = [stack.enter_context(contextlib.closing(standby.superuser())) for _ in range(2)]
-            sessions.append(stack.enter_context(reader(standby)))
+            if standby is chosen_standby(rig):
+                sessions.append(stack.enter_context(reader(standby)))
             backends += [psutil.Process(session.info.backend_pid) for session in sessions] + begin_login(standby)
             threads.submit(sessions[0].execute, "SELECT pg_sleep(100) FROM orders")
         postmasters = [standby.server()[0] for standby in standbys]
@@ -222,7 +249,7 @@ def test_the_machine_of_the_primary_spends_under_a_tenth_of_the_processor_time_o
         with sql.cursor().copy(f"COPY ({rows}) TO STDOUT") as copy:
             assert sum(len(block) for block in copy) > 150 << 20
 
-    standby = rig.others(primary)[0]
+    standby = chosen_standby(rig)
     for entrance, route in ((standby, "own standby"), (primary, "another standby")):
         with reader(entrance, route) as sql:
             standby = next(
@@ -247,7 +274,7 @@ def test_a_report_on_a_standby_is_listed_with_its_machine_and_can_be_cancelled_o
         own = [session for session in found if (session["node"], session["pid"]) == (standby.node, pid)]
         return own and own[0]["machine"] and own[0]["state"] == state and own[0]
 
-    standby = rig.others(primary)[0]
+    standby = chosen_standby(rig)
     with reader(standby) as sql:
         pid = sql.info.backend_pid
         sql.execute("BEGIN")

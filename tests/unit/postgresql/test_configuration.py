@@ -42,6 +42,10 @@ server = "a:7280"
         ("", "settings = { max_connections = 500 }", "session_count_max"),
         ("", "settings = { max_slot_wal_keep_size = -1 }", "would fill the disk"),
         ("", 'settings = { work_mem = "1MB\\nfsync = off" }', "one line"),
+        ("", 'settings = { log_directory = "logs" }', "has one log"),
+        ("", 'settings = { log_destination = "csvlog" }', "must be one of 'stderr'"),
+        ("", 'settings = { log_min_messages = "FATAL" }', "must be one of"),
+        ("", 'settings = { ssl_groups = "X25519" }', "the port, which does not follow it"),
     ],
 )
 def test_a_configuration_that_would_break_a_guarantee_is_refused(top, rest, message):

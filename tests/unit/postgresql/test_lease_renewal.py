@@ -128,6 +128,7 @@ def test_only_a_standby_of_a_later_epoch_shows_that_the_primary_is_deposed(stand
 def test_the_port_of_a_deposed_primary_closes_although_its_node_has_not_learnt_of_the_election(monkeypatch):
     routes, callbacks = [], []
     port = SimpleNamespace(set_route=routes.append, set_reach=lambda _reach: None, renew_lease=None, interrupt=None)
+    port.set_roll = lambda _roll: None
     monkeypatch.setattr(router, "PortProcess", lambda *_: port)
     monkeypatch.setattr(router.Router, "_port_setup", lambda _self: None)
     renewal = SimpleNamespace(follow=lambda _role: None)

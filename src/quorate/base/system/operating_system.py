@@ -101,6 +101,15 @@ def memory_directory() -> str | None:
     return "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
 
 
+def limit_private_memory(pid: int, size_bytes: int) -> None:
+    """Have the kernel refuse another process more memory than this, apart from shared memory. Only Linux can.
+
+    Raise OSError, as for the process of another user without the capability CAP_SYS_RESOURCE.
+    """
+    if sys.platform == "linux":
+        resource.prlimit(pid, resource.RLIMIT_DATA, (size_bytes, size_bytes))
+
+
 def raise_file_limit(wanted_count: int) -> None:
     """Raise the soft limit on open files to a number, or as far as the system allows."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)

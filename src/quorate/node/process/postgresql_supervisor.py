@@ -28,6 +28,8 @@ from quorate.postgresql.versions import require_runnable
 
 log = logging.getLogger("quorate.postgresql")
 
+# The ports of earlier releases do not answer roll calls.
+_ROLL_CALL_FORMAT: Final = 7
 _POLL_S: Final = 0.02
 _RETRY_S: Final = 0.2
 # After this silence the status names the supervisor, and after the longer one it is replaced.
@@ -180,7 +182,10 @@ class SupervisorProcess:
             voters = node.members.first.configuration.voters
             unreached = tuple(voter for voter in voters if voter != node.config.node and not node.links.is_up(voter))
             removed, abandoning_epoch = self._stored.removed(), self._stored.drains.abandoning_epoch
-            view = channel.View(data, version, voters, removed, unreached, abandoning_epoch, self._addresses.known)
+            holds_roll_calls = node.formats.current >= _ROLL_CALL_FORMAT and not node.config.lease_reads
+            view = channel.View(
+                data, version, voters, removed, unreached, abandoning_epoch, self._addresses.known, holds_roll_calls
+            )
             if view != last:
                 self._send(last := view)
             await asyncio.sleep(_POLL_S)

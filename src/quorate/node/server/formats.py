@@ -59,6 +59,7 @@ Format 7 added these. The step to it runs a parked command again.
 - FLUSHDB and FLUSHALL keep the services. FLUSHALL in the system database erases them too.
 - Database 0 can have a ledger for the entries of Django's caches alone, with the setting `maxmemory-cache`.
 - Queues count their dead letters without an expiry in the key `kept`. Streams have `holders` and `overdue:`.
+- The replies of PostgreSQL's primary wait for roll calls, which the ports of 0.6.0 do not answer.
 
 These are written in any format, because earlier releases ignore them:
 

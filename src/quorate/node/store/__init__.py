@@ -118,6 +118,7 @@ __all__ = [
     "named_keys",
     "needs_format",
     "needs_space",
+    "overdue_streams",
     "page_audit",
     "phantoms",
     "place_of",

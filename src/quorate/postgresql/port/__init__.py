@@ -26,6 +26,7 @@ In a relay:
 relay             obeys the owner
 relay_client      follows the orders for one client
 connection        one session with the server of this node
+called_connection such a session whose replies wait for roll calls
 streams           such a session for replication; `barrier_queue` holds its bytes, and those of readers
 stream_commands   which of its commands may pass, and what must precede them (no I/O)
 dialogue          follows the messages of a session, with `frames` (no I/O)
@@ -36,6 +37,7 @@ opening           negotiates TLS with a client and with the server
 In both:
 
 relay_messages    what they tell each other; `wire` carries it
+roll_calls        decides when a majority has confirmed the primary (no I/O); `roll_links` carries them
 shared_gate       extends the gate to the relays (no I/O)
 drain             decides when a drain closes a session (no I/O)
 greetings         how a connection to another port begins (no I/O); `approach` opens one

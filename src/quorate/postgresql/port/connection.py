@@ -108,11 +108,7 @@ class Connection:
         if now_s() < self._gate.open_until:
             self.client.write(data)
             return
-        self._held.append(data)
-        self.dialogue.answered_at = math.inf
-        self._held_bytes += len(data)
-        if self._held_bytes >= self._held_bytes_max:
-            self.server.pause(Pause.HELD_REPLIES)
+        self._keep(data)
         self._hold(self._deliver_oldest)
 
     def close(self) -> None:
@@ -133,6 +129,13 @@ class Connection:
     async def _wait_for_replies(self) -> None:
         if self._held:
             await pass_gate(self._gate, self._hold)
+
+    def _keep(self, data: bytes) -> None:
+        self._held.append(data)
+        self.dialogue.answered_at = math.inf
+        self._held_bytes += len(data)
+        if self._held_bytes >= self._held_bytes_max:
+            self.server.pause(Pause.HELD_REPLIES)
 
     def _deliver_oldest(self) -> None:
         data = self._held.popleft()

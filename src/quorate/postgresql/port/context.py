@@ -39,6 +39,8 @@ class Context:
         self.hosts = Hosts()
         # Until then, the lack of a primary is taken for a planned switch.
         self.expects_primary_until = -math.inf
+        # As in `Spare`.
+        self.spare_count = 0
         # Gets the exception of a background task, which is a bug and ends the process.
         self.failure: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         # Towards the supervisor.
@@ -52,7 +54,7 @@ class Context:
 
     def configure(self, setup: PortSetup) -> None:
         """Use a setup for new connections. Raise OSError, and keep the old one, if its certificate is unusable."""
-        self.tls = Tls.load(setup.certificate, setup.key) if setup.certificate else None
+        self.tls = Tls.load(setup.certificate, setup.key, setup.settings) if setup.certificate else None
         self.setup = setup
         self.logs_connections, self.tcp = logs_connections(setup.settings), tcp_settings(setup.settings)
         wanted = Capacity(setup.session_count_max, self.limits.newcomer_count_max)

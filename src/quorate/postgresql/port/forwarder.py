@@ -24,7 +24,7 @@ from quorate.postgresql.port.admission import Newcomers
 from quorate.postgresql.port.approach import greet
 from quorate.postgresql.port.client_handle import ClientHandle
 from quorate.postgresql.port.context import Context, expire, now_s
-from quorate.postgresql.port.greetings import Condition, Greeting, Purpose
+from quorate.postgresql.port.greetings import Condition, Greeting, Offer, Purpose
 from quorate.postgresql.port.link import Link
 from quorate.postgresql.port.messages import CancelKey, Refusal, Request, Startup
 from quorate.postgresql.port.relay_messages import Forward, Greet, Greeted, Hold, Unreachable
@@ -37,10 +37,16 @@ _POLL_S: Final = 0.005
 
 
 class Forwarder:
-    """The route to another node: to the primary, or for readers to a standby."""
+    """The route to another node: to the primary, which is told what `offer` returns, or for readers to a standby."""
 
     def __init__(
-        self, context: Context, route: Route, newcomers: Newcomers[ClientHandle], *, is_to_standby: bool = False
+        self,
+        context: Context,
+        route: Route,
+        newcomers: Newcomers[ClientHandle],
+        *,
+        is_to_standby: bool = False,
+        offer: Callable[[], Offer] = lambda: Offer.NONE,
     ) -> None:
         # When the other port last accepted a connection.
         self.usable_at = -math.inf
@@ -49,7 +55,7 @@ class Forwarder:
         self._context = context
         self._route = route
         self._newcomers = newcomers
-        self._is_to_standby = is_to_standby
+        self._is_to_standby, self._offer = is_to_standby, offer
         self._address = parse_address(route.address, "the address of the primary")
         # Where the last probe was accepted, so that no relay has to find out which addresses of a name are silent.
         self._reached = self._address
@@ -192,7 +198,14 @@ class Forwarder:
 
     def _greeting(self, purpose: Purpose) -> Greeting:
         address, certificate = self._context.setup.address, self._context.certificate_digest
-        return Greeting(self._route.epoch, purpose, address, certificate=certificate, is_reader=self._is_to_standby)
+        return Greeting(
+            self._route.epoch,
+            purpose,
+            address,
+            certificate=certificate,
+            is_reader=self._is_to_standby,
+            offer=self._offer(),
+        )
 
     @contextlib.asynccontextmanager
     async def _attempt(self, timeout_s: float | None) -> AsyncIterator[None]:

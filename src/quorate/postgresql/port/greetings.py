@@ -38,6 +38,18 @@ class Purpose(enum.Enum):
     DRAIN = "drain"
     # A standby asks for barriers; see `reads/questions.py`.
     QUESTIONS = "questions"
+    # A relay of the primary asks a standby whether it still follows the epoch; see `roll_calls.py`.
+    ROLL_CALL = "roll call"
+
+
+class Offer(enum.Enum):
+    """What the standby of a port can do for readers; see `reads/choice.py`."""
+
+    NONE = "none"
+    USABLE = "usable"
+    ONLY_OLD_READERS = "only old readers"
+    # It has crashed while it had readers, and has not recovered yet.
+    CRASHED = "crashed"
 
 
 class Greeting(msgspec.Struct, frozen=True):
@@ -54,6 +66,7 @@ class Greeting(msgspec.Struct, frozen=True):
     number: int = 0
     # Whether it is about readers. A standby's port accepts only those, and the primary's makes them read-only.
     is_reader: bool = False
+    offer: Offer = Offer.NONE
 
 
 class Condition(msgspec.Struct, frozen=True, kw_only=True):
@@ -69,6 +82,9 @@ class Condition(msgspec.Struct, frozen=True, kw_only=True):
     session_tcp: dict[int, TcpSettings] = {}
     # The ports of the standbys that serve readers.
     standby_ports: tuple[str, ...] = ()
+    # Those of them that get new ones, and whether no server does.
+    chosen_ports: tuple[str, ...] = ()
+    refuses_readers: bool = False
 
 
 def encode_greeting(greeting: Greeting, password: str) -> bytes:

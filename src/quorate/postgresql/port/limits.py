@@ -48,6 +48,10 @@ class Limits(NamedTuple):
     stream_held_bytes_max: int = 16 << 20
     # A standby that is further behind takes no new readers.
     reader_lag_s: float = 2.0
+    # New readers wait this long for their standby before they go elsewhere. Meanwhile its crash would be noticed.
+    reader_offer_s: float = 3.0
+    # After such a crash, they are refused until it has recovered, but at most for this long.
+    reader_crash_s: float = 600.0
     # A reader is closed when its request has waited this long. Within a transaction, it has more to lose.
     reader_request_s: float = 5.0
     reader_transaction_request_s: float = 60.0

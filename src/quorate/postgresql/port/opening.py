@@ -4,6 +4,7 @@ import base64
 import hashlib
 import re
 import ssl
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -24,11 +25,15 @@ class Tls(NamedTuple):
     digest: bytes
 
     @staticmethod
-    def load(certificate: str, key: str) -> "Tls":
-        """Read the files, or raise OSError."""
+    def load(certificate: str, key: str, settings: Mapping[str, str]) -> "Tls":
+        """Read the files, and follow the settings of the server. Raise OSError."""
         for_clients = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         for_clients.load_cert_chain(certificate, key, password="")  # without one, OpenSSL would ask the terminal
         for_clients.set_alpn_protocols([_ALPN])
+        for_clients.minimum_version = _version(settings, "ssl_min_protocol_version", ssl.TLSVersion.TLSv1_2)
+        for_clients.maximum_version = _version(settings, "ssl_max_protocol_version", ssl.TLSVersion.MAXIMUM_SUPPORTED)
+        if ciphers := settings.get("ssl_ciphers"):
+            for_clients.set_ciphers(ciphers)
         # As in PostgreSQL, sessions are neither resumed nor negotiated again.
         for_clients.options |= ssl.OP_NO_TICKET | ssl.OP_NO_RENEGOTIATION
         for_clients.num_tickets = 0
@@ -45,6 +50,11 @@ class Tls(NamedTuple):
     def is_certificate_of(self, peer: ssl.SSLObject) -> bool:
         """Return whether the other side of a connection has the certificate of this port."""
         return _digest(peer.getpeercert(binary_form=True) or b"") == self.digest
+
+
+def _version(settings: Mapping[str, str], name: str, default: ssl.TLSVersion) -> ssl.TLSVersion:
+    versions = {"tlsv1.2": ssl.TLSVersion.TLSv1_2, "tlsv1.3": ssl.TLSVersion.TLSv1_3}
+    return versions.get(settings.get(name, "").lower(), default)
 
 
 def _digest(certificate: bytes) -> bytes:

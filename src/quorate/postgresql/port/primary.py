@@ -18,6 +18,7 @@ from quorate.postgresql.port.greetings import Condition
 from quorate.postgresql.port.interrupts import Interrupts
 from quorate.postgresql.port.leases import Leases
 from quorate.postgresql.port.own_session import OwnSession
+from quorate.postgresql.port.reads.choice import Choice
 from quorate.postgresql.port.reads.questions import Answers
 from quorate.postgresql.port.sessions import Sessions
 from quorate.postgresql.session import SqlFailed
@@ -49,6 +50,7 @@ class Primary:
         )
         self.interrupts = Interrupts(context, leases, self._cancels, self._read_session, self.sessions.by_pid)
         self.answers = Answers(context, self._barrier_position)
+        self.choice = Choice(context.limits.reader_offer_s)
         loops = self._run_barriers(), self._enforce_limits(), self._cancels.run()
         self._tasks = [context.start(loop) for loop in loops]
 
@@ -121,7 +123,8 @@ class Primary:
         return self._confirmed_lsn
 
     def _amend(self, condition: Condition) -> Condition:
-        return replace(condition, standby_ports=self.answers.ports)
+        ports, is_refused = self.choice.chosen(self._context.spare_count, now_s())
+        return replace(condition, standby_ports=self.answers.ports, chosen_ports=ports, refuses_readers=is_refused)
 
     async def _run_barriers(self) -> None:
         while True:

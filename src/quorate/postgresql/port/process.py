@@ -20,6 +20,7 @@ from quorate.kernel.errors import ConfigError
 from quorate.postgresql.channel import (
     HEADER,
     BeginDrain,
+    Crashed,
     Drained,
     Follow,
     Interrupt,
@@ -30,9 +31,12 @@ from quorate.postgresql.channel import (
     PortReport,
     PortSetup,
     Reach,
+    Roll,
     Route,
+    Spare,
     decode_message,
     framed,
+    passfile_name,
 )
 from quorate.postgresql.port import event_loop, greetings, messages
 from quorate.postgresql.port.admission import Newcomers
@@ -48,6 +52,8 @@ from quorate.postgresql.port.messages import CancelKey, Refusal, Request, Startu
 from quorate.postgresql.port.primary import Primary
 from quorate.postgresql.port.reads.routes import ReadRoutes
 from quorate.postgresql.port.relays import Child, Relays, fork_relays
+from quorate.postgresql.port.roll_calls import Answers
+from quorate.postgresql.port.roll_links import answer_roll_calls
 from quorate.postgresql.port.session_record import Origin
 
 _TICK_S: Final = 0.1
@@ -87,6 +93,8 @@ class _Port:
         self._route = Route()
         # It follows `_route` once no relay can pass a reply of an earlier route.
         self._reported_route = Route()
+        # The last roll, and the last one that every relay has.
+        self._roll = self._reported_roll = Roll()
         self._target: Primary | Forwarder | None = None
         self._leases = Leases()
         self._relays = Relays(context, self._leases, children)
@@ -115,6 +123,14 @@ class _Port:
                     self._context.start(self._report_route())
                 case Follow(epoch):
                     self._reads.follow(epoch)
+                case Crashed():
+                    self._reads.note_crash()
+                case Spare(count):
+                    self._context.spare_count = count
+                case Roll() as roll:
+                    self._roll = roll
+                    self._relays.set_roll(roll)
+                    self._context.start(self._report_roll(roll))
                 case Reach(is_cut_off):
                     self._is_cut_off = is_cut_off
                 case PortSetup() as setup:
@@ -189,7 +205,7 @@ class _Port:
             self._target = None
         else:
             if route.address:
-                self._target = Forwarder(self._context, route, self._newcomers)
+                self._target = Forwarder(self._context, route, self._newcomers, offer=self._reads.offer)
             else:
                 self._target = Primary(self._context, self._leases, self._newcomers)
             self._holds_for_route_until = now_s() + _NEW_ROUTE_S
@@ -199,6 +215,12 @@ class _Port:
     async def _report_route(self) -> None:
         await self._leases.recall()
         self._report()
+
+    async def _report_roll(self, roll: Roll) -> None:
+        await self._relays.catch_up()
+        if roll is self._roll:
+            self._reported_roll = roll
+            self._report()
 
     def _report(self) -> None:
         if self._leases.are_recalled:
@@ -216,6 +238,7 @@ class _Port:
             read_session_count=self._reads.session_count,
             relays=self._relays.loads(),
             processor_s=time.process_time(),
+            roll=self._reported_roll,
         )
         self._channel.send(report)
 
@@ -317,6 +340,9 @@ class _Port:
         if greeting is None:
             remote.write(messages.DECLINED)
             return
+        if greeting.purpose is Purpose.ROLL_CALL:
+            await self._serve_roll_calls(remote, greeting.epoch)
+            return
         # The owner answers probes itself, so that a slow relay does not make the primary seem lost.
         if greeting.purpose in (Purpose.CLIENT, Purpose.CANCEL):
             await remote.find_relay()
@@ -332,6 +358,7 @@ class _Port:
             return
         remote.write(messages.ACCEPTED)
         if greeting.purpose is Purpose.PROBE:
+            primary.choice.note(greeting.port, greeting.offer, now_s())
             self._newcomers.discard(remote)
             with contextlib.closing(await remote.keep()) as probe:
                 await primary.sessions.other_ports.serve_probe(probe, greeting.port)
@@ -346,6 +373,18 @@ class _Port:
             await self._reads.serve_forwarded(primary, remote, greeting)
         else:
             await primary.sessions.serve(remote, Origin(greeting.client_host, greeting.port, greeting.number))
+
+    async def _serve_roll_calls(self, remote: ClientHandle, epoch: int) -> None:
+        """A folder from a snapshot may have the file of an old epoch, but the route comes from a current record."""
+        if epoch != self._route.epoch or not isinstance(self._target, Forwarder):
+            remote.write(messages.DECLINED)
+            return
+        remote.write(messages.ACCEPTED)
+        self._newcomers.discard(remote)
+        setup = self._context.setup
+        with contextlib.closing(await remote.keep()) as link:
+            answers = Answers(setup.password, epoch, setup.address)
+            await answer_roll_calls(link, answers, f"{setup.home}/{passfile_name(epoch)}")
 
     async def _ready_primary(self, epoch: int, port: str, certificate: bytes) -> Primary | None:
         """For another port, return the primary of an epoch when it is ready; None if this node does not have it."""

@@ -12,7 +12,7 @@ import time
 from typing import NoReturn, assert_never
 
 from quorate.base.system.operating_system import signal_at_parent_death
-from quorate.postgresql.channel import KnownHosts, PortSetup
+from quorate.postgresql.channel import KnownHosts, PortSetup, Roll
 from quorate.postgresql.port import event_loop
 from quorate.postgresql.port.clients import Clients
 from quorate.postgresql.port.connection import Delivery
@@ -40,6 +40,7 @@ from quorate.postgresql.port.relay_messages import (
     TakeStep,
     ToRelay,
 )
+from quorate.postgresql.port.roll_links import Caller
 from quorate.postgresql.port.shared_gate import RelayGate
 from quorate.postgresql.port.shares import RunningShare
 from quorate.postgresql.port.streams import stream_queue
@@ -77,7 +78,7 @@ class _Relay:
                 self._adopt(message)
             case Ping():
                 self._wire.send(Pong(time.process_time()))
-            case Pass() | StreamPass() | Shut() | NewRoute():
+            case Pass() | StreamPass() | Shut() | NewRoute() | Roll():
                 self._follow_gate(message)
             case ReadPass():
                 self._read_queues.on_pass(message)
@@ -104,8 +105,9 @@ class _Relay:
             self._context = Context(start.setup, start.limits, self._wire.send)
         except OSError as cause:
             event_loop.fail(f"cannot load the certificate {start.setup.certificate} in a relay: {cause}")
+        watch, caller = Clients(self._context), Caller(self._context, self._streams)
         self._surroundings = Surroundings(
-            self._context, Clients(self._context), self._gate, self._streams, self._read_queues, self._wire.send
+            self._context, watch, self._gate, caller, self._streams, self._read_queues, self._wire.send
         )
         self._has_started.set()
 
@@ -115,7 +117,7 @@ class _Relay:
         except OSError as cause:  # the files have changed since the owner has read them, so another setup follows
             self._context.log("certificate", f"keeps its old certificate in a relay: {cause}")
 
-    def _follow_gate(self, message: Pass | StreamPass | Shut | NewRoute) -> None:
+    def _follow_gate(self, message: Pass | StreamPass | Shut | NewRoute | Roll) -> None:
         if isinstance(message, Pass):
             for delivery in self._gate.on_pass(message, now_s()):
                 delivery()
@@ -124,8 +126,11 @@ class _Relay:
         elif isinstance(message, Shut):
             self._gate.on_shut()
             self._wire.send(IsShut())
+        elif isinstance(message, Roll):
+            self._surroundings.caller.change_roll(message)
         else:
             self._gate.on_new_route()
+            self._surroundings.caller.calls.drop_replies()
             self._streams.gate.on_new_route()
             for client in self._clients.values():
                 if client.connection is not None:

@@ -12,6 +12,7 @@ from quorate.base.env import Address
 from quorate.postgresql.port import messages
 from quorate.postgresql.port.approach import greet
 from quorate.postgresql.port.barrier_queue import BarrierQueue
+from quorate.postgresql.port.called_connection import CalledConnection
 from quorate.postgresql.port.clients import Clients
 from quorate.postgresql.port.connection import Connection, Delivery, pass_gate
 from quorate.postgresql.port.context import Context, expire
@@ -43,6 +44,7 @@ from quorate.postgresql.port.relay_messages import (
     Unreachable,
     Work,
 )
+from quorate.postgresql.port.roll_links import Caller
 from quorate.postgresql.port.shared_gate import RelayGate
 from quorate.postgresql.port.streams import StreamConnection
 
@@ -53,6 +55,7 @@ class Surroundings(NamedTuple):
     context: Context
     watch: Clients
     gate: RelayGate[Delivery]
+    caller: Caller
     streams: BarrierQueue
     read_queues: ReadQueues
     # To the owner.
@@ -70,7 +73,9 @@ class RelayClient:
         # Its session with the server of this node.
         self.connection: Connection | None = None
         self.is_key_known = asyncio.Event()
-        self._context, self._watch, self._gate, self._streams, self._read_queues, self._send = surroundings
+        self._context, self._watch, self._gate, self._caller, self._streams, self._read_queues, self._send = (
+            surroundings
+        )
         self._next_order: Order | None = None
         self._has_order = asyncio.Event()
         self._order_number = 0
@@ -202,7 +207,9 @@ class RelayClient:
                 lost_slots=lambda: context.setup.lost_slots,
             )
         bytes_max = context.limits.held_bytes_max
-        return Connection(link, server, dialogue, gate=self._gate, hold=self._hold, held_bytes_max=bytes_max)
+        return CalledConnection(
+            link, server, dialogue, gate=self._gate, hold=self._hold, held_bytes_max=bytes_max, caller=self._caller
+        )
 
     async def _announce_key(self, key: CancelKey) -> None:
         self._pid = key.pid

@@ -7,7 +7,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from quorate.postgresql.channel import KnownHosts, LogLine, PortSetup
+from quorate.postgresql.channel import KnownHosts, LogLine, PortSetup, Roll
 from quorate.postgresql.port.drain import Phase, Step
 from quorate.postgresql.port.greetings import Greeting
 from quorate.postgresql.port.limits import Limits
@@ -297,6 +297,7 @@ ToRelay: TypeAlias = (
     Start
     | PortSetup
     | KnownHosts
+    | Roll
     | Ping
     | Pass
     | Shut

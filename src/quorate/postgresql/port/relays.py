@@ -20,7 +20,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple, assert_never
 
 from quorate.base.system.operating_system import processor_s
-from quorate.postgresql.channel import KnownHosts, LogLine, RelayLoad
+from quorate.postgresql.channel import KnownHosts, LogLine, RelayLoad, Roll
 from quorate.postgresql.port import relay as relay_program
 from quorate.postgresql.port.context import Context, now_s
 from quorate.postgresql.port.leases import Leases
@@ -137,6 +137,12 @@ class Relay:
         finally:
             self.candidate_count -= 1
 
+    async def catch_up(self) -> None:
+        """Return when it has handled all earlier messages, or has ended."""
+        answer_count = self.answer_count + 2  # the first answer may be to an earlier question
+        while self.answer_count < answer_count and not self.has_ended.is_set():
+            await self.wait_for_answer()
+
     def _on_message(self, message: ToOwner) -> None:
         match message:
             case Answer():
@@ -180,7 +186,7 @@ class Relays:
     def __init__(self, context: Context, leases: Leases, children: list[Child]) -> None:
         self._context, self._leases = context, leases
         self.read_needs = ReadNeeds()
-        self._hosts = KnownHosts()
+        self._hosts, self._roll = KnownHosts(), Roll()
         self._relays = [Relay(child, context, leases, self.read_needs) for child in children]
         self._choice_numbers = itertools.count(1)
         for relay in self._relays:
@@ -199,6 +205,15 @@ class Relays:
         """Give the addresses of the nodes to the present and the future relays."""
         self._hosts = hosts
         self.broadcast(hosts)
+
+    def set_roll(self, roll: Roll) -> None:
+        """Tell the present and the future relays whom they must ask."""
+        self._roll = roll
+        self.broadcast(roll)
+
+    async def catch_up(self) -> None:
+        """Return when each relay has handled all earlier messages, or has ended."""
+        await asyncio.gather(*(relay.catch_up() for relay in self._relays))
 
     async def choose(self) -> Relay:
         """Return the relay with the fewest clients among those that answer. Equal ones take turns."""
@@ -240,6 +255,7 @@ class Relays:
                 await asyncio.sleep(_RESTART_PAUSE_S)
             else:
                 relay.send(self._hosts)
+                relay.send(self._roll)
                 self._relays.append(relay)
                 return relay
 

@@ -7,6 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.base.system.operating_system import limit_private_memory
 from quorate.postgresql.channel import OPERATOR_SESSION_COUNT
 from quorate.postgresql.port import messages
 from quorate.postgresql.port.admission import Newcomers, Places, Verdict
@@ -90,7 +91,9 @@ class Sessions:
             return None
         return record
 
-    async def serve(self, client: ClientHandle, origin: Origin, request: Request | None = None) -> None:
+    async def serve(
+        self, client: ClientHandle, origin: Origin, request: Request | None = None, *, is_reader: bool = False
+    ) -> None:
         """Serve a client until its end, given its request if that was read already. Raise Refusal or OSError.
 
         The client must have a relay, so that a drain that begins from now on covers it.
@@ -98,7 +101,7 @@ class Sessions:
         record = self.by_number[client.number] = SessionRecord(client, origin)
         try:
             if await self._open(record, request):
-                await self._note_key(record)
+                await self._note_key(record, is_reader=is_reader)
             await client.wait_for_end()
         finally:
             del self.by_number[client.number]
@@ -169,12 +172,14 @@ class Sessions:
         self._newcomers.discard(client)
         return True
 
-    async def _note_key(self, record: SessionRecord) -> None:
+    async def _note_key(self, record: SessionRecord, *, is_reader: bool) -> None:
         keyed = await record.client.result()
         assert isinstance(keyed, Keyed), "it follows the login"
         record.key, record.application = CancelKey(keyed.pid, keyed.secret), keyed.application
         self.by_pid[keyed.pid] = record
         self._settings.apply(record)
+        if is_reader:
+            self._limit_memory(keyed.pid)
         record.client.confirm_key()
         if self._context.logs_connections:
             self._context.log_session(f"a session of PostgreSQL has begun: {record.description}")
@@ -190,6 +195,14 @@ class Sessions:
         client.order(CloseAfterGate(_CANCEL_ANSWER_S))
 
     # -- limits --------
+
+    def _limit_memory(self, pid: int) -> None:
+        """A backend that the kernel kills takes its whole server down. One that is refused memory gets an error."""
+        try:
+            if size_bytes := self._context.setup.reader_bytes_max:
+                limit_private_memory(pid, size_bytes)
+        except OSError as cause:
+            self._context.log("memory", f"cannot limit the memory of a reader: {cause}")
 
     def _why_closed(self, startup: Startup) -> str:
         if startup.user.decode(errors="replace") in (OPERATOR_ROLE, OWN_ROLE):

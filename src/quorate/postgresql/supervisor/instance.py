@@ -21,7 +21,7 @@ from quorate.base.env import Address, parse_address
 from quorate.base.system.operating_system import command_lines, is_port_taken
 from quorate.kernel.errors import TimedOut, UsageError
 from quorate.postgresql.addresses import current_addresses
-from quorate.postgresql.channel import Setup, Tuned
+from quorate.postgresql.channel import Setup, Tuned, passfile_name
 from quorate.postgresql.positions import History, parse_lsn
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import Copy, Readiness, Record
@@ -270,6 +270,7 @@ class Instance:
         settings = with_library(settings, programs)
         settings |= {"cluster_name": self._name, "hba_file": str(home.path / "pg_hba.conf")}
         settings["ident_file"] = str(home.path / "pg_ident.conf")
+        settings |= {"log_directory": str(home.path), "log_filename": self._log.name}  # for `logging_collector`
         if setup.certificate:
             files = {"ssl_cert_file": str(home.path / "server.pem"), "ssl_key_file": str(home.path / "server.key")}
             settings |= {"ssl": "on", **files}
@@ -335,7 +336,7 @@ class Instance:
 
     def passfile(self, epoch: int) -> Path:
         """Return the file with the password for an epoch. A primary asks its standbys whether they still have it."""
-        return self.home.path / f"passfile-{epoch}"
+        return self.home.path / passfile_name(epoch)
 
     def source(self, record: Record, name: str) -> str:
         """Allow the programs of PostgreSQL to log in at the primary under a name, and return their `conninfo`.
@@ -391,6 +392,8 @@ class Instance:
         home.write(home.path / "pg_ident.conf", "")
         self.configure()
         self._identity = home.identity()
+        self._log.touch()
+        programs.give(self._log)
         server = Server(programs, home.data, self._log)
         server.start(*self._options())
         self.server = server

@@ -21,6 +21,7 @@ from quorate.postgresql.channel import (
     DRAIN_S,
     LEASE_S,
     BeginDrain,
+    Crashed,
     Drained,
     Follow,
     Interrupt,
@@ -32,7 +33,9 @@ from quorate.postgresql.channel import (
     PortReport,
     PortSetup,
     Reach,
+    Roll,
     Route,
+    Spare,
     framed,
     read_message,
 )
@@ -58,7 +61,7 @@ class PortProcess:
         self._setup, self._clock = setup, clock
         self._route, self._reach, self._hosts = Route(), Reach(), KnownHosts()
         self._to_node = to_node
-        self._follow = Follow()
+        self._follow, self._spare, self._roll = Follow(), Spare(), Roll()
         # The end of the last drain of this port's own sessions.
         self._drained: Drained | None = None
         self._is_drained = threading.Event()
@@ -81,6 +84,29 @@ class PortProcess:
             if follow != self._follow:
                 self._follow = follow
                 self._send(follow)
+
+    def note_crash(self) -> None:
+        """Tell the port that the server of its node has ended by itself."""
+        with self._lock:
+            self._send(Crashed())
+
+    def set_spare(self, spare: Spare) -> None:
+        """Tell the port of a primary how many standbys may have readers."""
+        with self._lock:
+            if spare != self._spare:
+                self._spare = spare
+                self._send(spare)
+
+    def set_roll(self, roll: Roll) -> None:
+        """Tell the port whom its relays must ask, if that differs."""
+        with self._lock:
+            if roll != self._roll:
+                self._roll = roll
+                self._send(roll)
+
+    def has_roll(self) -> bool:
+        """Return whether every relay has the last roll."""
+        return (report := self.report) is not None and report.roll == self._roll
 
     def set_reach(self, reach: Reach) -> None:
         """Tell the port whether its node is cut off."""
@@ -159,7 +185,15 @@ class PortProcess:
         with other:
             command = [sys.executable, "-P", "-m", "quorate.postgresql.port"]
             process = subprocess.Popen(command, stdin=other.fileno(), process_group=0)
-        first: list[Message] = [self._setup, self._hosts, self._route, self._reach, self._follow]
+        first: list[Message] = [
+            self._setup,
+            self._hosts,
+            self._roll,
+            self._spare,
+            self._route,
+            self._reach,
+            self._follow,
+        ]
         own.sendall(b"".join(map(framed, first)))
         return process, own
 

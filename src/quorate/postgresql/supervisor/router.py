@@ -3,15 +3,19 @@
 import contextlib
 import threading
 from collections.abc import Iterable, Iterator
+from typing import Final
 
 from quorate.postgresql.addresses import known_addresses
-from quorate.postgresql.channel import KnownHosts, PortSetup, Reach, Route, SlotReport
-from quorate.postgresql.settings import session_count_max
+from quorate.postgresql.channel import KnownHosts, PortSetup, Reach, Roll, Route, SlotReport
+from quorate.postgresql.settings import given_settings, session_count_max
 from quorate.postgresql.steps import Leading
 from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.lease_renewal import LeaseRenewal
 from quorate.postgresql.supervisor.node_link import NodeLink
 from quorate.postgresql.supervisor.port_process import PortProcess
+
+# No port is on it, so a reply of an epoch that has ended never passes by it.
+_NO_ROLL: Final = Roll(count=1)
 
 
 class Router:
@@ -20,6 +24,7 @@ class Router:
     def __init__(self, link: NodeLink, instance: Instance) -> None:
         self._link, self._instance = link, instance
         self._leading_epoch = self._deposed_epoch = 0
+        self._members: tuple[int, ...] = ()
         self._is_closed = False
         self._closed_databases: dict[str, str] = {}
         self._lost_slots: dict[str, str] = {}
@@ -30,7 +35,10 @@ class Router:
 
     def lead(self, role: Leading | None) -> None:
         """Note the role in which the server of this node is the primary; None if it is not."""
-        self._leading_epoch = role.epoch if role else 0
+        with self._lock:
+            self._leading_epoch = role.epoch if role else 0
+            if role and role.members:  # while the list is being replaced, the former one still counts
+                self._members = role.members
         self._renewal.follow(role)
         self.update()
 
@@ -61,6 +69,7 @@ class Router:
     def update(self) -> None:
         """Handle a new view."""
         with self._lock:
+            self.port.set_roll(self._roll())
             self.port.set_route(self._route())
             self.port.set_reach(Reach(self._link.seen.is_cut_off))
 
@@ -91,13 +100,25 @@ class Router:
             key=key,
             session_count_max=session_count_max(setup),
             address=self._link.public(setup.listen),
-            settings=setup.cluster_settings | setup.settings,
+            settings=given_settings(setup),
             closed_databases=self._closed_databases,
             lost_slots=self._lost_slots,
             read_listen=setup.read_listen,
             read_address=setup.read_listen and self._link.public(setup.read_listen),
+            reader_bytes_max=setup.memory_bytes // 2,
+            home=str(home.path),
             relay_count=setup.relay_count,
         )
+
+    def _roll(self) -> Roll:
+        seen, own = self._link.seen, self._link.setup.node
+        if not seen.holds_roll_calls:
+            return Roll()
+        if seen.record is None or not self._leading_epoch:
+            return _NO_ROLL
+        nodes = seen.record.nodes
+        ports = tuple(nodes[node].port for node in self._members if node != own and node in nodes)
+        return Roll(self._leading_epoch, ports, len(self._members) // 2)
 
     def _route(self) -> Route:
         record, setup = self._link.seen.record, self._link.setup

@@ -7,6 +7,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.postgresql.channel import Spare
 from quorate.postgresql.election import runs_server
 from quorate.postgresql.record import Record, Stage
 from quorate.postgresql.session import SqlFailed
@@ -110,6 +111,8 @@ class Routine:
             primary.is_read_only = is_read_only
         standbys = [node for node in record.nodes if node != instance.setup.node and runs_server(node, record, signs)]
         primary.look(record, standbys, is_space_tight=self._space.level >= Space.TIGHT)
+        acknowledging_count = len({*primary.lags.acknowledging} & {*record.members})
+        self._router.port.set_spare(Spare(max(0, acknowledging_count - len(record.members) // 2)))
         self._failures.has_damaged_pages |= primary.has_damaged_pages()
         self._failures.note_success()
 

@@ -185,6 +185,7 @@ class Supervisor:
         instance = self._instance
         if instance.was_started and not instance.is_running and not instance.has_lost_files():
             self._become(Unfenced())
+            self._router.port.note_crash()
             reason, may_be_in_copy = instance.why_ended()
             self._upgrader.note_failure(self._link.seen.record, f"the server has ended: {reason}")
             self._failures.note_end_of_server(reason, may_be_in_copy=may_be_in_copy and self._space.level < Space.SHORT)
@@ -358,7 +359,8 @@ class Supervisor:
             case steps.Confirm():
                 assert self._primary is not None and isinstance(self._role, Leading), "the role is Leading"
                 self._do_routine(record, signs)
-                self._become(replace(self._role, is_confirmed=self._primary.confirm(self._role.members)))
+                is_told = not record.next_members or self._instance.wait_until(self._router.port.has_roll, _TICK_S)
+                self._become(replace(self._role, is_confirmed=is_told and self._primary.confirm(self._role.members)))
             case steps.HandOver():
                 self._hand_over(record, signs)
             case steps.Follow() | steps.Repair() | steps.FetchWal() if self._instance.expect_foreign_wal():

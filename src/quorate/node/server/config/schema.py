@@ -230,7 +230,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     trusted_network: bool = False
     # Allow failure drills on this node to clients that know `http_password`. Only for test clusters.
     drills: bool = False
-    # Answer reads under the leader's lease, without a round trip; safe only while clock drift stays within its bound.
+    # Answer reads of keys and of PostgreSQL under a lease, without a round trip. Unsafe if a machine can be paused.
     lease_reads: bool = False
     # Accept Lua scripts on this node.
     scripts: bool = True

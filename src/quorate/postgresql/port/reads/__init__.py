@@ -3,6 +3,7 @@
 In the owner:
 
 routes      listens, and leads each reader to a standby or to the primary
+choice      chooses the standbys for new readers (no I/O)
 standby     serves readers from the server of this node
 questions   what a standby's port asks the primary's port, and both sides of that
 gate        decides when the requests and replies of readers may pass (no I/O)

@@ -1,12 +1,11 @@
-"""Listens on the read port, and leads each reader to the best server.
+"""Listens on the read port, and leads each reader to the server that the primary's port has chosen.
 
-That is the standby of this node, or else another one, or else the primary, where the session is read-only. Readers
-reach another node through its first port, with a greeting. So the primary needs no read port to serve them.
+That is a standby, or else the primary, where the session is read-only. Readers reach another node through its first
+port, with a greeting. So the primary needs no read port to serve them.
 """
 
 import asyncio
 import contextlib
-import itertools
 import logging
 import math
 import socket
@@ -20,11 +19,12 @@ from quorate.postgresql.port.admission import Newcomers
 from quorate.postgresql.port.client_handle import ClientHandle
 from quorate.postgresql.port.context import Context, now_s
 from quorate.postgresql.port.forwarder import Forwarder
-from quorate.postgresql.port.greetings import Greeting, Purpose
+from quorate.postgresql.port.greetings import Greeting, Offer, Purpose
 from quorate.postgresql.port.listener import Listener
 from quorate.postgresql.port.messages import CancelKey, Refusal, Startup
 from quorate.postgresql.port.primary import Primary
 from quorate.postgresql.port.reads.cancels import CancelSearch
+from quorate.postgresql.port.reads.choice import port_for
 from quorate.postgresql.port.reads.standby import Standby
 from quorate.postgresql.port.relay_messages import EndReaders
 from quorate.postgresql.port.relays import Relays
@@ -32,6 +32,9 @@ from quorate.postgresql.port.session_record import Origin
 from quorate.postgresql.session import looks_like_own_process
 
 _RETRY_INTERVAL_S: Final = 0.05
+# The readers of a crashed server have ended at most this long before its supervisor says so.
+_NOTICE_S: Final = 5.0
+_AFTER_CRASH: Final = "a standby recovers from a crash, which a report may have caused by using too much memory"
 
 
 class ReadRoutes:
@@ -56,7 +59,8 @@ class ReadRoutes:
         self._was_primary_draining = False
         # To the other standbys, by the addresses of their first ports.
         self._others: dict[str, Forwarder] = {}
-        self._turns = itertools.count()
+        # When a reader has last left the standby of this node, and when that has crashed with readers.
+        self._served_at = self._crashed_at = -math.inf
         self._count_on_primary = 0
         self._cancels = CancelSearch(context)
 
@@ -72,13 +76,26 @@ class ReadRoutes:
     @property
     def leads_to(self) -> str:
         """Where a new reader would go, in words; empty if nowhere."""
-        if self._listener is None or not self._listener.is_open or (destination := self._destination(0)) is None:
+        if self._listener is None or not self._listener.is_open or (destination := self._destination("")) is None:
             return ""
         if destination is self._standby:
             return "own standby"
         return "primary" if destination is self._target else "another standby"
 
+    def offer(self) -> Offer:
+        """Return what the standby of this node can do."""
+        if self._standby is not None and self._standby.takes_readers:
+            return Offer.USABLE
+        if now_s() < self._crashed_at + self._context.limits.reader_crash_s:
+            return Offer.CRASHED
+        return Offer.ONLY_OLD_READERS if self.session_count else Offer.NONE
+
     # -- the servers --------
+
+    def note_crash(self) -> None:
+        """Handle the end of this node's server. The supervisor has withdrawn it from the readers before."""
+        if self.session_count or now_s() < self._served_at + _NOTICE_S:
+            self._crashed_at = now_s()
 
     def change_route(self, route: Route, target: Primary | Forwarder | None) -> None:
         """End all readers, and use another primary."""
@@ -100,6 +117,8 @@ class ReadRoutes:
 
     def _close_standby(self) -> None:
         if self._standby is not None:
+            if self.session_count:
+                self._served_at = now_s()
             self._standby.close()
             self._standby = None
             self._relays.broadcast(EndReaders())
@@ -111,6 +130,8 @@ class ReadRoutes:
             return
         self._review_listener(self._listener)
         self._review_others(outage_s)
+        if self.offer() is Offer.USABLE:
+            self._crashed_at = -math.inf
         standby, is_primary_draining = self._standby, self._target is not None and self._target.is_draining
         if standby is not None and standby.sessions.count and now_s() > standby.heard_at + outage_s:
             standby.sessions.end_all()
@@ -161,14 +182,16 @@ class ReadRoutes:
         """Have the other standbys drain the readers that come through this port."""
         await asyncio.gather(*(other.drain() for other in self._others.values()))
 
-    def _destination(self, turn: int) -> Standby | Forwarder | Primary | None:
+    def _destination(self, host: str) -> Standby | Forwarder | Primary | None:
+        """Return the server for a client's machine; None if the client must wait."""
         target = self._target
-        if target is None or not target.is_ready() or target.is_draining:
+        if target is None or not target.is_ready() or target.is_draining or target.condition.refuses_readers:
             return None
-        if self._standby is not None and self._standby.takes_readers:
-            return self._standby
-        if others := [other for other in self._others.values() if other.is_ready() and not other.is_draining]:
-            return others[turn % len(others)]
+        if ports := target.condition.chosen_ports:
+            if (port := port_for(host, ports)) == self._context.setup.address:
+                return self._standby if self._standby is not None and self._standby.takes_readers else None
+            other = self._others.get(port)
+            return other if other is not None and other.is_ready() and not other.is_draining else None
         # Otherwise all reports would begin on a new primary, a moment before its standbys can serve them.
         return target if now_s() > self._routed_at + self._context.limits.reader_lag_s else None
 
@@ -176,17 +199,18 @@ class ReadRoutes:
 
     async def serve(self, client: ClientHandle) -> None:
         """Hold a client of the read port until a server takes it. Raise Refusal if none does, or OSError."""
-        context, limits, turn = self._context, self._context.limits, next(self._turns)
+        context, limits = self._context, self._context.limits
         gives_up_at = now_s() + 2 * limits.hold_s
         client.is_direct = True
         async with asyncio.timeout(limits.login_s):
             is_plain_cancel = messages.is_cancel(await client.peek(messages.PACKET_BYTES_MIN))
         request = await client.read_request(limits.login_s) if is_plain_cancel else None
         while not isinstance(request, CancelKey):
-            destination = self._destination(turn)
-            if self._refusal or now_s() > max(gives_up_at, context.expects_primary_until):
+            destination = self._destination(client.host)
+            refusal = _AFTER_CRASH if self._target and self._target.condition.refuses_readers else self._refusal
+            if refusal or now_s() > max(gives_up_at, context.expects_primary_until):
                 if isinstance(request := request or await client.read_request(limits.login_s), Startup):
-                    reason = self._refusal or "no server takes the connection"
+                    reason = refusal or "no server takes the connection"
                     raise Refusal(messages.CANNOT_CONNECT_NOW, f"cannot connect now: {reason}")
             elif destination is None:
                 await asyncio.sleep(_RETRY_INTERVAL_S)
@@ -239,14 +263,17 @@ class ReadRoutes:
         self, server: Standby | Primary, client: ClientHandle, origin: Origin, startup: Startup
     ) -> None:
         if isinstance(server, Standby):
-            await server.sessions.serve(client, origin, _read_only(startup))
+            try:
+                await server.sessions.serve(client, origin, _read_only(startup), is_reader=True)
+            finally:
+                self._served_at = now_s()
             return
         if self._count_on_primary >= (count_max := max(1, self._context.capacity.session_count // 2)):
             text = f"sorry, too many clients already: no standby is usable, and the primary takes {count_max} readers"
             raise Refusal(messages.TOO_MANY_CONNECTIONS, text)
         self._count_on_primary += 1
         try:
-            await server.sessions.serve(client, origin, _read_only(startup))
+            await server.sessions.serve(client, origin, _read_only(startup), is_reader=True)
         finally:
             self._count_on_primary -= 1
 

@@ -75,10 +75,7 @@ class Standby:
         await self._signal(key)
         if has_requests and (relay := client.relay) is not None:
             await self._needs.wait_for_requests(client.number)
-            # The first answer may be to an earlier question. After the second, the relay has written the request.
-            answer_count = relay.answer_count + 2
-            while relay.answer_count < answer_count and not relay.has_ended.is_set():
-                await relay.wait_for_answer()
+            await relay.catch_up()  # it has then written the request
             await self._signal(key)
         return True
 
