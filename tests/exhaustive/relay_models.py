@@ -364,16 +364,17 @@ class DrainWorld:
     """Each relay has one session, which is silent at first and may begin and end transactions."""
 
     # A silence has passed, the deadline, and the time for the last reports.
+    LIMITS = Limits(closing_s=Limits().drain_s - 1.0)
     TIMES = (0.0, 1.0, Limits().drain_s, Limits().drain_s + Limits().drain_report_s)
 
     def __init__(self, relay_count, *, may_end_sessions, share=Share, drain=Drain, **budget):
         self.finding, self.budget, self.moment = "", Counter(budget), 0
         self.may_end_sessions = may_end_sessions
-        self.drain = drain(Limits(), 0.0, may_end_sessions=may_end_sessions)
+        self.drain = drain(self.LIMITS, 0.0, may_end_sessions=may_end_sessions)
         self.relays, self.reports = [], {}
         for number in range(relay_count):
             relay = Relay(None)
-            relay.share, relay.report = share(Limits(), 0.0, may_end_sessions=may_end_sessions), ShareReport(1)
+            relay.share, relay.report = share(self.LIMITS, 0.0, may_end_sessions=may_end_sessions), ShareReport(1)
             relay.dialogue, relay.fate, relay.status = Dialogue(), None, b"I"
             relay.dialogue.on_reply(message(b"Z", b"I"), -1.0)
             self.relays.append(relay)

@@ -5,6 +5,12 @@ from typing import Annotated
 
 import typer
 
+AbandonIfBusy = Annotated[
+    bool, typer.Option("--abandon-if-busy", help="Keep the primary of PostgreSQL if a session would have to be ended.")
+]
+WaitForWork = Annotated[
+    float, typer.Option(help="Seconds that long transactions get before a switchover begins.", min=0, max=86_400)
+]
 AllowSlotLoss = Annotated[
     bool, typer.Option("--allow-slot-loss", help="Continue even if that loses a replication slot of PostgreSQL.")
 ]

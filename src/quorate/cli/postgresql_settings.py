@@ -15,7 +15,7 @@ from rich.table import Column, Table
 
 from quorate.base.common.backend import PostgresqlInfo
 from quorate.cli.access import KNOCK_TIMEOUT_S, Access, for_admin
-from quorate.cli.arguments import AllowSlotLoss
+from quorate.cli.arguments import AbandonIfBusy, AllowSlotLoss, WaitForWork
 from quorate.cli.console import Console
 from quorate.cli.output import echo
 from quorate.cli.postgresql_access import (
@@ -27,6 +27,7 @@ from quorate.cli.postgresql_access import (
     wait_for_standbys,
 )
 from quorate.cli.postgresql_switchover import switch_over
+from quorate.client.long_work import WAIT_S
 from quorate.client.standby_check import SLOT_REMEDY, require_lasting_slots, successor_with_slots
 from quorate.kernel.errors import QuorateError, Refused, Unreachable, UsageError
 from quorate.postgresql.channel import SharedSettings, Tuned
@@ -49,6 +50,8 @@ def settings(
     ] = None,
     reset: Annotated[list[str] | None, typer.Option(help="Give a setting its default again; may be repeated.")] = None,
     timeout: Annotated[float, typer.Option(help="Seconds that each step may take.", min=1, max=86_400)] = 120,
+    abandons: AbandonIfBusy = False,
+    wait: WaitForWork = WAIT_S,
     allow_slot_loss: AllowSlotLoss = False,
 ) -> None:
     """Show the settings, or change them on all nodes, with restarts and a switchover if they need that."""
@@ -66,7 +69,8 @@ def settings(
         if name not in stored:
             _check_spelling(access, name, stored)
             echo(f"{name} was not set by this command, so there is nothing to reset")
-    _SettingsRollout(access, timeout, may_lose_slots=allow_slot_loss).change(shared.of_all, wanted)
+    rollout = _SettingsRollout(access, timeout, wait, may_end_sessions=not abandons, may_lose_slots=allow_slot_loss)
+    rollout.change(shared.of_all, wanted)
 
 
 def _check_spelling(access: Access, name: str, stored: set[str]) -> None:
@@ -123,8 +127,21 @@ class _Refusal(Exception):
     """A server does not work with the settings."""
 
 
+class _Abandoned(Exception):
+    """The primary keeps its sessions, and so its settings."""
+
+
 class _SettingsRollout:
-    def __init__(self, access: Access, timeout_s: float, *, may_lose_slots: bool = False) -> None:
+    def __init__(
+        self,
+        access: Access,
+        timeout_s: float,
+        wait_s: float = WAIT_S,
+        *,
+        may_end_sessions: bool = True,
+        may_lose_slots: bool = False,
+    ) -> None:
+        self._wait_s, self._may_end_sessions = wait_s, may_end_sessions
         self._access, self._timeout_s, self._may_lose_slots = access, timeout_s, may_lose_slots
 
     def change(self, former: dict[str, str], wanted: dict[str, str]) -> None:
@@ -141,6 +158,8 @@ class _SettingsRollout:
             wait_for_standbys(self._access, self._timeout_s, ignored_node=node)
             try:
                 tuned = self._give(node, wanted)
+            except _Abandoned as cause:
+                raise Refused(f"{cause}\nThe standbys have the new settings; repeat the command later") from cause
             except (_Refusal, QuorateError) as cause:
                 echo(f"node {node}: going back to its former settings")
                 self._give(node, former if before == wanted else before)
@@ -163,6 +182,15 @@ class _SettingsRollout:
         info = current_info(self._access)
         return min(left, key=lambda node: (node == info.primary, node not in info.missing_standbys))
 
+    def _switch_over(self, successor: int) -> int:
+        options = {"may_end_sessions": self._may_end_sessions, "may_lose_slots": self._may_lose_slots}
+        try:
+            return switch_over(self._access, successor, wait_s=self._wait_s, **options)
+        except Refused as cause:
+            if self._may_end_sessions:
+                raise
+            raise _Abandoned(cause) from cause  # each further attempt would hold all new connections again
+
     def _give(self, node: int, wanted: dict[str, str]) -> Tuned:
         """Return when the server of a node works with some settings, and all standbys have caught up."""
         access = self._access
@@ -184,8 +212,7 @@ class _SettingsRollout:
                 if info.primary == node and len(info.members) > 1:
                     successor = 0 if self._may_lose_slots else successor_with_slots(info)
                     echo(f"node {node}: switching over, because a restart is needed for {', '.join(names)}")
-                    successor = switch_over(access, successor, may_lose_slots=self._may_lose_slots)
-                    echo(f"node {successor} is now the primary")
+                    echo(f"node {self._switch_over(successor)} is now the primary")
                 raise Refused(f"node {node} has not restarted its server yet")
 
         wait_for(restarted, self._timeout_s)

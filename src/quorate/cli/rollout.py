@@ -10,8 +10,9 @@ from typing import TYPE_CHECKING, Annotated, TypeVar, cast
 import typer
 
 from quorate.cli.access import Access, for_admin, is_wrong_login
-from quorate.cli.arguments import AllowSlotLoss
+from quorate.cli.arguments import AbandonIfBusy, AllowSlotLoss, WaitForWork
 from quorate.cli.output import echo
+from quorate.client.long_work import WAIT_S
 from quorate.kernel import seconds
 from quorate.kernel.errors import QuorateError, Refused, Unreachable, UsageError
 
@@ -64,6 +65,8 @@ def restart(
         bool, typer.Option("--allow-downtime", help="Also restart nodes without which there is no quorum.")
     ] = False,
     force: Annotated[bool, typer.Option("--force", help="The same as --allow-downtime.")] = False,
+    abandons: AbandonIfBusy = False,
+    wait: WaitForWork = WAIT_S,
     allow_slot_loss: AllowSlotLoss = False,
 ) -> None:
     """Restart one node at a time, while all others are healthy. Stop at the first problem."""
@@ -77,7 +80,12 @@ def restart(
     def work(rollout: "Rollout") -> Awaitable[None]:
         run = partial(_execute, words, timeout, rollout) if words else None
         return rollout.restart(
-            run, only=node or (), allows_downtime=allow_downtime or force, allows_slot_loss=allow_slot_loss
+            run,
+            only=node or (),
+            allows_downtime=allow_downtime or force,
+            allows_slot_loss=allow_slot_loss,
+            may_end_sessions=not abandons,
+            wait_s=wait,
         )
 
     _run(access, timeout, work)

@@ -15,6 +15,7 @@ from quorate.base.common.backend import NodeInfo, PostgresqlInfo
 from quorate.base.common.exposure import DECLARATION, why_exposed
 from quorate.base.common.releases import ROLLBACK_FORMAT, minor_of, why_too_old
 from quorate.base.env import Address
+from quorate.client.long_work import WAIT_S, wait_for_long_work
 from quorate.client.remote import RemoteExecutor, to_address
 from quorate.client.standby_check import StandbyCheck, newest_info, require_lasting_slots, successor_with_slots
 from quorate.kernel import MILLISECOND, SECOND, Duration, Instant
@@ -55,10 +56,13 @@ class Rollout:
         only: Collection[int] = (),
         allows_downtime: bool = False,
         allows_slot_loss: bool = False,
+        may_end_sessions: bool = True,
+        wait_s: float = WAIT_S,
     ) -> None:
         """Restart all members or only some. Without a command, each node executes itself again.
 
         The leader comes last, or the primary of a real PostgreSQL if there is one. That node switches over first.
+        Long transactions get `wait_s` before that. Without `may_end_sessions`, a busy session then stops the rollout.
 
         Raises:
             Refused: The message names the problem, and the nodes that remain.
@@ -81,9 +85,9 @@ class Rollout:
                 node = min(left, key=self._lateness)
                 if (group := self._needed_by[node]) and not allows_downtime:
                     raise Refused(f"{group.decode()} has no quorum without node {node}; see --allow-downtime")
-                watches_postgresql = await self._release_postgresql(
-                    node, allows_downtime=allows_downtime, allows_slot_loss=allows_slot_loss
-                )
+                watches_postgresql = await self._release_postgresql(node, wait_s, allows_downtime=allows_downtime)
+                if watches_postgresql:
+                    await self._switch_over(node, allows_slot_loss=allows_slot_loss, may_end_sessions=may_end_sessions)
                 await self._restart_one(node, command, watches_postgresql=watches_postgresql)
                 left.remove(node)
         except QuorateError as cause:
@@ -165,28 +169,38 @@ class Rollout:
         postgresql = self._postgresql()
         return node == postgresql.primary, node not in postgresql.missing_standbys, self._infos[node].role == "leader"
 
-    async def _release_postgresql(self, node: int, *, allows_downtime: bool, allows_slot_loss: bool) -> bool:
-        """Return when PostgreSQL can do without a node. Return whether it must serve again after the restart."""
+    async def _release_postgresql(self, node: int, wait_s: float, *, allows_downtime: bool) -> bool:
+        """Return when a node may leave PostgreSQL. Return whether it must serve again after the restart."""
         postgresql = self._postgresql()
         if node not in postgresql.members or (allows_downtime and not postgresql.can_commit):
             return False
         if len(postgresql.members) < _POSTGRESQL_MEMBER_COUNT_MIN and not allows_downtime:
             raise Refused(f"PostgreSQL has no majority without node {node}; see --allow-downtime")
         await self._until_standbys_replay(ignored_node=node)
+        if wait_s and (primary := self._postgresql().primary) in self._addresses:  # each port may carry sessions
+            await wait_for_long_work(
+                lambda name, *args: self._ask(primary, b"QUORATE." + name, *args),
+                lambda line: self._report(f"node {node}: {line}"),
+                wait_s,
+            )
+        return True
+
+    async def _switch_over(self, node: int, *, allows_slot_loss: bool, may_end_sessions: bool) -> None:
+        """Return when a node does not have the primary, unless it is the only member."""
+        options = () if may_end_sessions else (b"ABANDON-IF-BUSY",)
 
         async def switch_over() -> None:
             await self._read_statuses()
             if self._postgresql().primary == node:
                 successor = 0 if allows_slot_loss else successor_with_slots(self._postgresql())
                 began_at = self._clock.now()
-                primary = await self._ask(node, b"QUORATE.POSTGRESQL", b"SWITCHOVER", b"%d" % successor)
+                primary = await self._ask(node, b"QUORATE.POSTGRESQL", b"SWITCHOVER", b"%d" % successor, *options)
                 await self._report_drains(node, primary=node, since=began_at)
                 self._report(f"node {node}: node {primary} is now the primary of PostgreSQL")
 
-        if self._postgresql().primary == node and len(postgresql.members) > 1:
-            await self._until(switch_over)
+        if self._postgresql().primary == node and len(self._postgresql().members) > 1:
+            await (self._until(switch_over) if may_end_sessions else switch_over())
             await self._until_standbys_replay(ignored_node=node)
-        return True
 
     async def _report_drains(self, node: int, *, primary: int, since: Instant) -> None:
         """Name the sessions that the port of a primary has ended for the restart of a node."""

@@ -10,7 +10,7 @@ from quorate.postgresql.record import Upgrade
 LEASE_S: Final = 1.0
 """A primary may answer for this long after the beginning of a commit or a question that a majority has answered."""
 DRAIN_S: Final = 2.0
-"""The deadline of a drain. Together with the switch that follows, it must stay below the printed `connect_timeout`."""
+"""The default deadline of a drain. With the switch that follows, it must stay below the printed `connect_timeout`."""
 OPERATOR_SESSION_COUNT: Final = 3
 """The port admits this many sessions of the role `postgres` beyond its limit."""
 
@@ -49,6 +49,7 @@ class Setup(_Message, frozen=True, kw_only=True):
     # The node's share of the machine.
     memory_bytes: int = 0
     relay_count: int = 1
+    drain_s: float = DRAIN_S
     # Where the read port listens; empty if there is none. Then the limit for the transactions of readers.
     read_listen: str = ""
     read_transaction_s_max: float = 3_600.0
@@ -252,8 +253,9 @@ class PortSetup(_Message, frozen=True, kw_only=True):
     reader_bytes_max: int = 0
     # The folder with the file of each epoch's password.
     home: str = ""
-    # Only that of the first message counts.
+    # Only those of the first message count. None: that of the port's limits.
     relay_count: int = 1
+    drain_s: float | None = None
 
 
 class Route(_Message, frozen=True):

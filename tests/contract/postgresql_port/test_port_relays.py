@@ -191,7 +191,7 @@ def test_a_drain_ends_beside_a_frozen_relay_and_names_its_sessions(make_port, st
 
 
 def test_a_drain_that_may_be_abandoned_closes_the_silent_sessions_of_all_relays_together(make_port, stack):
-    port = make_port(drain_s=60, drain_silence_s=0.1).route(1)
+    port = make_port(drain_s=60, closing_s=60, drain_silence_s=0.1).route(1)
     busy, *silent = one_session_for_each_relay(port, stack).values()
     busy.execute("BEGIN")
     outcome = port.begin_drain(may_end_sessions=False)

@@ -4,6 +4,7 @@ import contextlib
 import random
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import psycopg
 import pytest
@@ -81,19 +82,35 @@ def test_a_switchover_names_the_sessions_that_it_ends_or_is_abandoned_for_them(r
         busy.execute("BEGIN")
         named = f"a session (process {busy.info.backend_pid}, user 'app', database 'app', application 'report', machine 10.77.0.100), because it was in a transaction"
 
-        printed = rig.cli("quorate postgresql switchover --abandon-if-busy", status=1)
+        printed = rig.cli("quorate postgresql switchover --abandon-if-busy --wait 0", status=1)
 
         assert f"was prevented by {named}" in " ".join(printed.split())
         assert [session.execute("SELECT 42").fetchone() for session in (busy, silent)] == [(42,)] * 2
         assert rig.serving()[1].epoch == epoch
 
-        printed = rig.cli("quorate postgresql switchover")
+        printed = rig.cli("quorate postgresql switchover --wait 1")
 
+        assert f"(process {busy.info.backend_pid}, user 'app', database 'app'): 'BEGIN'" in printed
         assert f"had to end {named}" in printed
         assert "silent outside a transaction: 1" in printed
         busy.close()
     rig.heal()
     assert "is now the primary" in rig.cli("quorate postgresql switchover --abandon-if-busy")
+
+
+@pytest.mark.parametrize("command", ["postgresql settings wal_buffers=3MB", "rollout restart --node {node}"])
+def test_a_command_can_be_abandoned_for_a_migration_and_otherwise_waits_for_it(rig, primary, command):
+    command = f"quorate {command.format(node=primary.node)}"
+    with contextlib.closing(rig.connect()) as migration, ThreadPoolExecutor(1) as thread:
+        migration.execute("BEGIN; CREATE TABLE migrated_by_hand (); DROP TABLE migrated_by_hand")
+
+        assert "is abandoned" in rig.cli(f"{command} --abandon-if-busy --wait 0", status=1, timeout_s=400)
+        printed = thread.submit(rig.cli, command, timeout_s=400)
+        time.sleep(20)
+        migration.execute("COMMIT")
+
+        assert "waiting up to 60 s for a transaction" in printed.result()
+    assert rig.serving()[0] is not primary
 
 
 def test_reads_and_logins_do_not_wait_behind_the_wal_of_a_slow_link(rig, primary):

@@ -92,6 +92,7 @@ def _setup_of(config: Config) -> channel.Setup:
         authority=str(Path(config.tls.authority).absolute()) if table.certificate else "",
         session_count_max=table.session_count_max,
         suspect_after_s=table.suspect_after_ms / 1_000,
+        drain_s=table.drain_ms / 1_000,
         free_bytes_min=config.storage.free_bytes_min,
         settings=table.setting_texts,
         memory_bytes=memory_bytes() // _count_on_machine(config),

@@ -4,8 +4,8 @@ A session is closed where its client will connect again by itself: at a health c
 check will follow. No session is moved, and no statement is repeated. The others go on until the deadline.
 Shortly before it, their health checks get no answer, so that they begin no request that the deadline would cut off.
 
-A silence may also be a request that waits for another system. So a drain that may be abandoned closes no silent session
-until all sessions are silent. From then on it is not abandoned.
+A silence may also be a request that waits for another system. So a silent session is closed only at the last moment. A
+drain that may be abandoned closes none until all sessions are silent. From then on it is not abandoned.
 
 Each relay drains its own *share* of the sessions, so a slow relay delays no other. Only that last rule needs all of
 them, and is a commit in two phases. When each share is quiet, the owner has them prepare: a share that is still quiet
@@ -122,6 +122,7 @@ class Share(Generic[Session]):
         self.remaining: dict[Session, str] = {}
         self._deadline, self._silence_s = begun_at + limits.drain_s, limits.drain_silence_s
         self._last_check_at = self._deadline - limits.last_check_s
+        self._closing_at = self._deadline - limits.closing_s
         self._slow_statement_s = limits.slow_statement_s
         self._may_end_sessions = may_end_sessions
         # As of the last review.
@@ -184,7 +185,7 @@ class Share(Generic[Session]):
             is_silent = self._is_silent(dialogue, now)
             is_between_requests = dialogue.is_idle and now >= dialogue.answered_at
             may_leave = is_silent or dialogue.has_withheld_check or (dialogue.reconnects and is_between_requests)
-            if may_leave and dialogue.finding is Finding.STATELESS:
+            if may_leave and dialogue.finding is Finding.STATELESS and (not is_silent or now >= self._closing_at):
                 if is_silent:
                     silent.append(session)
                 else:

@@ -10,7 +10,7 @@ _NEWCOMER_COUNT_MIN: Final = 16
 
 
 class Limits(NamedTuple):
-    """The limits that no configuration changes."""
+    """The configuration changes only `drain_s`."""
 
     # Without a usable primary, new connections are held for `hold_s`, and all sessions end after `outage_s`. So do
     # those of another port that has been silent for that long.
@@ -30,8 +30,9 @@ class Limits(NamedTuple):
     cancel_s: float = 5.0
     # A client's machine that acknowledges nothing for this long is lost, unless the server's settings say otherwise.
     client_silence_s: float = 60.0
-    # The deadline of a drain, and the silence outside a transaction after which it closes a session.
+    # The deadline of a drain. In its last `closing_s`, it closes sessions with this silence outside a transaction.
     drain_s: float = DRAIN_S
+    closing_s: float = 0.25
     drain_silence_s: float = 1.0
     # For this long after the deadline, the owner waits for the last reports of the relays.
     drain_report_s: float = 0.25

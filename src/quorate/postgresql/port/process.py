@@ -459,6 +459,7 @@ def main(limits: Limits) -> NoReturn:
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C reaches all processes, and the supervisor decides the order
     if (setup := _read_setup()) is None:
         os._exit(0)
+    limits = limits._replace(drain_s=setup.drain_s or limits.drain_s)
     event_loop.run(_run(limits, setup, fork_relays(setup.relay_count)))
 
 

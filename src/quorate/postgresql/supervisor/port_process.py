@@ -49,7 +49,7 @@ _RESTART_PAUSE_S: Final = 1.0
 # The port itself waits until the lease of a frozen relay has run out.
 _CLOSE_S_MAX: Final = 1.0 + LEASE_S
 _POLL_S: Final = 0.05
-_DRAIN_S_MAX: Final = DRAIN_S + 1.5
+_DRAIN_REPORT_S: Final = 1.5
 
 
 class PortProcess:
@@ -150,7 +150,7 @@ class PortProcess:
         while not self._is_drained.wait(_POLL_S):
             if self.report is None or self._process is not process:
                 return True
-            if self._clock.since(began_s) > _DRAIN_S_MAX:
+            if self._clock.since(began_s) > (self._setup.drain_s or DRAIN_S) + _DRAIN_REPORT_S:
                 return False
         return self._drained is not None and not self._drained.is_abandoned
 

@@ -108,6 +108,7 @@ class Router:
             reader_bytes_max=setup.memory_bytes // 2,
             home=str(home.path),
             relay_count=setup.relay_count,
+            drain_s=setup.drain_s,
         )
 
     def _roll(self) -> Roll:

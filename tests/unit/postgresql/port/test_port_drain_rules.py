@@ -101,6 +101,18 @@ def test_a_session_with_state_begins_no_request_shortly_before_the_deadline(now,
     assert [*drain.review({"session": dialogue}, now).values()] == actions
 
 
+def test_a_silent_session_is_closed_only_at_the_last_moment():
+    """Its request may be waiting for a payment service."""
+    drain, dialogue = Share(Limits(), 10.0, may_end_sessions=True), dialogue_after(CHECK)
+    dialogue.finding = Finding.STATELESS
+
+    assert [[*drain.review({"session": dialogue}, now).values()] for now in (10, 11.7, 11.8)] == [
+        [],
+        [],
+        [Action.DISMISS],
+    ]
+
+
 def test_a_drain_expects_cancels_once_a_statement_is_slow_and_not_for_a_login():
     limits, running = Limits(), dialogue_after()
     drain, sessions = Share(limits, 0.0, may_end_sessions=True), {"login": Dialogue(), "running": running}
@@ -245,6 +257,7 @@ class ChecksInTransactions(Dialogue):
 
 class ClosesBetweenStatements(Share):
     def _is_silent(self, dialogue, now):
+        self._closing_at = now
         return dialogue.is_idle and not dialogue.withheld
 
 

@@ -33,6 +33,9 @@ class Postgresql(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     # A primary that is silent for this time is replaced. Greater: longer outages, and fewer failovers in a network that
     # loses packets.
     suspect_after_ms: int = 2_000
+    # Requests in progress get this long before a switchover or a stop. Greater: new connections wait longer, so raise
+    # their `connect_timeout` by as much.
+    drain_ms: int = 2_000
     # Settings of PostgreSQL for this node alone, from its next start on: name → value. They prevail over those of
     # `quorate postgresql settings`.
     settings: dict[str, str | int | float | bool] = {}
@@ -49,7 +52,7 @@ class Postgresql(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         if not (self.app_password.isascii() and self.app_password.isprintable()):
             raise ValueError("app_password must be printable ASCII; change it later with ALTER ROLE")
         ranges = ("session_count_max", 1, 10_000), ("relay_count", 0, 32), ("suspect_after_ms", 500, 600_000)
-        for key, least, most in ranges:
+        for key, least, most in (*ranges, ("drain_ms", 1_500, 10_000)):
             if not least <= getattr(self, key) <= most:
                 raise ValueError(f"{key} must be from {least} to {most}, got {getattr(self, key)}")
         for name, value in self.setting_texts.items():
