@@ -2,6 +2,7 @@
 
 import asyncio
 import functools
+import math
 import os
 import signal
 import time
@@ -36,6 +37,7 @@ from quorate.cli.backup_options import (
 )
 from quorate.cli.backup_owner import detach, owner
 from quorate.cli.backup_postgresql import open_
+from quorate.cli.backup_reach import heading, with_postgresql
 from quorate.cli.backup_undo import undo
 from quorate.cli.output import echo
 from quorate.kernel.errors import DiskError, DiskFull, QuorateError, UsageError
@@ -52,12 +54,11 @@ _KEEP: Final = "Remove what is not needed to restore this much of the past, such
 _GENTLY: Final = "Take only a share of the disk, link, cores and memory, because production runs on this machine."
 _KEEP_FREE: Final = "The storage.free_bytes_min of a node that shares the disk of TMPDIR. The test stays well above it."
 _NEEDS: Final = "The bytes that the copy needs, if the estimate is too low."
+_REACH: Final = f"Fail unless the restore reaches {TIME}."
 _STOP_OLD: Final = "With --config: the new cluster replaces the old one, whose nodes stop. Never give this for a copy."
 _KEEP_SUBSCRIPTIONS: Final = "Leave logical subscriptions enabled, if the old cluster has received nothing since then."
 _NICENESS: Final = 5
 _SEARCH_LAG_S_MAX: Final = 20
-# An idle cluster has a moment every ten minutes.
-_MOMENT_AGE_US_MAX: Final = 660_000_000
 _Keep = Annotated[str | None, typer.Option(help=_KEEP)]
 
 
@@ -167,7 +168,10 @@ def search(
 @app.command()
 def verify(location: RepositoryArgument, backup_key: BackupKey = "") -> None:
     """Check that all backups are complete and undamaged (exit status 1: damaged)."""
-    problems = list(open_timeline(location, backup_key).problems())
+    from quorate.node.backups.reach import problems_of_latest
+
+    timeline = open_timeline(location, backup_key)
+    problems = list(timeline.problems()) or list(problems_of_latest(timeline))
     echo("\n".join(problems) or "all backups are complete, and all checksums match")
     raise typer.Exit(1 if problems else 0)
 
@@ -209,26 +213,30 @@ def restore(
 ) -> None:
     """Create the directories of a new cluster; by default with the latest state."""
     from quorate.node import backups
+    from quorate.node.backups.reach import time_of
     from quorate.node.process.config_file import load_config
 
     if [before, before_index, backup].count(None) < 2 or not (directory or config):
         raise UsageError("give --dir or --config, and at most one of --before, --before-index and --backup")
     if embedded and config:
         raise UsageError("--embedded needs --dir, and no --config")
+    before_us = parse_time(before)
     if stop_old_nodes:
-        check_stop_old_nodes(location, has_configs=bool(config))
+        check_stop_old_nodes(location, before_us, has_configs=bool(config))
     backup_key = key_of_nodes(backup_key, config or ())
-    timeline = open_timeline(location, backup_key)
-    if (before_us := parse_time(before)) is not None:
+    timeline = open_timeline(location, backup_key, before_us)
+    if before_us is not None:
         point = timeline.before(before_us)
     elif before_index is not None:
         point = timeline.before_index(group, before_index)
     else:
         point = timeline.latest() if backup is None else timeline.of_backup(backup)
+    wanted_us = before_us or (math.inf if before_index is None and backup is None else point.before_us)
     if not without_postgresql:
         if embedded and point.backup.cluster.postgresql_id:
             raise UsageError("an embedded store runs no PostgreSQL; restore a cluster, or give --without-postgresql")
-        point = _with_postgresql(timeline, point)
+        point = with_postgresql(timeline, point)
+    echo(heading(point.backup, wanted_us, time_of(timeline, point)))
     if base is not None:
         point = point._replace(backup=timeline.archive.with_base_of(point.backup, base))
     run = functools.partial(_restore, timeline, point, skipped_count=skip_ids, programs=postgresql_programs)
@@ -259,25 +267,6 @@ def _report_new_nodes(nodes: "list[Config]") -> None:
     echo("\n".join(f"the data directory of node {one.node} is {one.data}" for one in nodes))
     echo("users and their passwords are those of the restored time: repeat later removals and changes")
     echo("this is a new cluster: point your backups and restore tests to a new repository")
-
-
-def _with_postgresql(timeline: "backups.Timeline", wanted: "backups.Point") -> "backups.Point":
-    """Return the last moment with rows before a point, and warn if it is much earlier. Raise UsageError."""
-    from quorate.node.backups.repository import to_date
-
-    point, end_us = timeline.with_postgresql(wanted), int(min(wanted.before_us, timeline.end_of(wanted.backup)))
-    if point.moment is not None and point.moment.name and end_us - point.moment.time_us > _MOMENT_AGE_US_MAX:
-        echo(
-            f"warning: PostgreSQL is archived only up to {to_date(point.moment.time_us)}, so everything returns to "
-            f"that time. With --without-postgresql, the other data returns to {to_date(end_us)}"
-        )
-    if point.moment is None and (other := timeline.nearest_with_postgresql(point.backup)):
-        raise UsageError(
-            f"this state has no PostgreSQL, so the restored cluster would have no rows. The nearest backup with "
-            f"PostgreSQL is number {other.number}, of {to_date(other.cluster.time_us)}; choose that, or give "
-            "--without-postgresql"
-        )
-    return point
 
 
 def _restore(
@@ -332,6 +321,7 @@ def test(
     gently: Annotated[bool, typer.Option("--gently", help=_GENTLY, envvar="QUORATE_TEST_GENTLY")] = False,
     keep_free: Annotated[int | None, typer.Option(help=_KEEP_FREE, min=0, envvar="QUORATE_TEST_KEEP_FREE")] = None,
     needs: Annotated[int, typer.Option(help=_NEEDS, min=0, envvar="QUORATE_TEST_NEEDS")] = 0,
+    reach: Annotated[str | None, typer.Option(help=_REACH, envvar="QUORATE_TEST_REACH")] = None,
     backup_key: BackupKey = "",
     postgresql_programs: PostgresqlPrograms = "",
 ) -> None:
@@ -348,6 +338,7 @@ def test(
         keep_free = keep_free or 0
     _stop_at_signals()
     run = functools.partial(rehearse, free_bytes_min=keep_free, is_gentle=gently, needed_bytes_min=needs)
+    run = functools.partial(run, promised_us=parse_time(reach) or 0)
     while True:
         try:
             asyncio.run(run(open_timeline(location, backup_key), echo, programs=postgresql_programs))

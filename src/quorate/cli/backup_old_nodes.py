@@ -7,6 +7,7 @@ neither a new node nor the repository must serve, because to them the loss of a 
 from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
+from quorate.cli.backup_options import location_for
 from quorate.cli.output import echo
 from quorate.kernel.errors import UsageError
 
@@ -15,12 +16,17 @@ if TYPE_CHECKING:
     from quorate.node.server import Config
 
 
-def check_stop_old_nodes(location: str, *, has_configs: bool) -> None:
+def check_stop_old_nodes(location: str, before_us: int | None, *, has_configs: bool) -> None:
     """Raise UsageError unless that option fits the others."""
     from quorate.node import backups
 
     if not has_configs:
         raise UsageError("--stop-old-nodes needs --config, because other restores are only for this machine")
+    if (earlier := location_for(location, before_us)) != (present := location_for(location)):
+        raise UsageError(
+            f"that time is from before the restore of the cluster of {present}, so --stop-old-nodes would not stop its "
+            f"nodes. Stop them yourself, and restore {earlier}"
+        )
     root, number = backups.split_location(location)
     if number is not None:  # a copied cluster has the same numbers of directories as its original
         raise UsageError(
@@ -48,12 +54,13 @@ def _leave_notices(successor: "backups.Successor", locations: Iterable[str], key
     new nodes, which `init --for-restore` has derived from the old one.
     """
     from quorate.base.runtime.encryption import KeyRing
+    from quorate.node.process.lineage import ancestor_of
 
     if not successor.succession.directories:
         yield "warning: this backup does not identify its node, so stop that node yourself"
         return
     candidates = [location.rstrip("/") for location in locations if location]
-    candidates += [location.removesuffix("/restored") for location in candidates]
+    candidates += [ancestor.location for ancestor in map(ancestor_of, candidates) if ancestor]
     is_left = False
     for location in dict.fromkeys(candidates):
         try:

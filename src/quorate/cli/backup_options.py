@@ -2,7 +2,7 @@
 
 import re
 import time
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
@@ -77,15 +77,44 @@ def open_repository(location: str, key_file: str) -> "backups.Repository":
     return histories.of_owner(record)
 
 
-def open_timeline(location: str, key_file: str) -> "backups.Timeline":
-    """Return what can be restored from a location."""
+def open_timeline(location: str, key_file: str, before_us: int | None = None) -> "backups.Timeline":
+    """Return what can be restored from a location, or from the ancestor that has a time. Name its successors."""
     from quorate.node import backups
 
-    # After `init --for-restore`, the file `env` names the repository of a cluster that does not exist yet.
-    while location.endswith("/restored") and not backups.open_objects(location).names("cluster"):
-        echo(f"warning: {location} is still empty; reading the backups from before the restore", err=True)
-        location = location.removesuffix("/restored")
-    return backups.Timeline(open_repository(location, key_file))
+    if (found := location_for(location, before_us)) != location:
+        reason = "is still empty" if location_for(location) == found else "begins after that time"
+        echo(f"warning: {location} {reason}; reading the backups from before the restore, in {found}", err=True)
+    timeline = backups.Timeline(open_repository(found, key_file))
+    for successor in _successors_of(found):
+        echo(f"warning: a cluster that was restored from here has its own backups in {successor}", err=True)
+    return timeline
+
+
+def location_for(location: str, before_us: int | None = None) -> str:
+    """Return a location, or its ancestor if it has no cluster yet, or had none at a time."""
+    from quorate.node import backups
+    from quorate.node.backups.histories import is_used
+    from quorate.node.process.lineage import ancestor_of
+
+    while ancestor := ancestor_of(location):
+        is_earlier = before_us is not None and before_us < ancestor.until_us
+        if not is_earlier and is_used(backups.open_objects(location)):
+            break
+        location = ancestor.location
+    return location
+
+
+def _successors_of(location: str) -> Iterator[str]:
+    from quorate.node import backups
+    from quorate.node.process.lineage import SHARED_PLACE, SUCCESSORS
+
+    objects, places, after = backups.open_objects(location), [SHARED_PLACE], ""
+    with suppress(OSError):  # a login may be limited to the folders of one cluster
+        while name := next(objects.scan(SUCCESSORS, after), ""):
+            folder = name.partition("/")[0]
+            places.append(f"{SUCCESSORS}/{folder}")
+            after = max(name, f"{folder}/~")  # skips its other objects
+        yield from (f"{location.rstrip('/')}/{place}" for place in places if objects.names(f"{place}/backups"))
 
 
 def open_for_writing(location: str, key_file: str) -> "backups.Repository":

@@ -1,5 +1,6 @@
 """`quorate backup open`: a private copy of PostgreSQL as it was at a past time."""
 
+import math
 import signal
 import time
 from contextlib import suppress
@@ -17,12 +18,15 @@ from quorate.cli.backup_options import (
     open_timeline,
     parse_time,
 )
+from quorate.cli.backup_reach import advice_for, heading
 from quorate.cli.output import echo
-from quorate.kernel.errors import UsageError
+from quorate.kernel.errors import Corrupt, UsageError
 
 if TYPE_CHECKING:
     from quorate.node.backups.postgresql.archive import Archive
-    from quorate.node.backups.repository import Repository
+    from quorate.node.backups.postgresql.formats import Moment
+    from quorate.node.backups.repository import Backup, Repository
+    from quorate.node.backups.timeline import Timeline
 
 # By then, a cluster with the usual `log_every` has archived a commit.
 _LAG_US_MAX: Final = 25_000_000
@@ -44,13 +48,16 @@ def open_(
     now_us, before_us = time.time_ns() // 1_000, parse_time(before)
     if before_us is not None and before_us > now_us + _LAG_US_MAX:
         raise UsageError(f"--before is in the future: it is {to_date(now_us)} now, got {to_date(before_us)}")
-    archive = _covering(open_timeline(location, backup_key).repository, before_us)
+    timeline = open_timeline(location, backup_key, before_us)
+    archive = _covering(timeline.repository, before_us)
     backup, moment = archive.around(before_us)
+    wanted_us = math.inf if before_us is None else before_us
+    if moment.commit_us < wanted_us:
+        _require_end_of_archive(timeline, backup, moment, before_us)
+        before_us = None
+    echo(heading(backup, wanted_us, before_us or moment.time_us), err=True)
     if base is not None:
         backup = archive.with_base_of(backup, base)
-    if before_us is not None and moment.commit_us < before_us:
-        echo(f"warning: the archive has no commit between {to_date(moment.commit_us)} and that time", err=True)
-        before_us = None
     programs = backups.find_programs(postgresql_programs, moment)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # removes the temporary data
     with backups.private_copy(programs, archive, backup, moment, before_us=before_us, port=port) as copy:
@@ -65,6 +72,28 @@ def open_(
             echo(f"{copy.url}/{quote(name, safe='')}")
         with suppress(KeyboardInterrupt):
             copy.wait()
+
+
+def _require_end_of_archive(timeline: "Timeline", backup: "Backup", moment: "Moment", before_us: int | None) -> None:
+    """Raise UsageError or Corrupt unless a moment, which is earlier than was wanted, is the last one that was taken."""
+    from quorate.node.backups import Point, reach
+    from quorate.node.backups.postgresql.archive import MOMENT_AGE_US_MAX
+    from quorate.node.backups.repository import to_date
+
+    advice, last = advice_for(f"--before {to_date(moment.commit_us)}"), to_date(moment.commit_us)
+    if before_us is not None:
+        gap = f"{to_date(before_us)} is in a gap: PostgreSQL can be opened up to {last}"
+        if (following := timeline.archive.following(backup)) and following.postgresql:
+            raise UsageError(f"{gap}, and again from {to_date(following.postgresql.moment.commit_us)}. {advice}")
+        if before_us - moment.commit_us > MOMENT_AGE_US_MAX:
+            raise UsageError(f"{gap}. {advice}")
+    try:
+        wanted = Point(backup, before_us or math.inf)
+        reach.require_no_loss(timeline, wanted, wanted._replace(moment=moment))
+    except Corrupt as cause:
+        raise Corrupt(f"{cause}. {advice}") from cause
+    if before_us is not None:
+        echo(f"warning: the archive ends at {last}, so this copy lacks any later commit", err=True)
 
 
 def _covering(repository: "Repository", time_us: int | None) -> "Archive":

@@ -71,7 +71,7 @@ def init(
         return
     if for_restore:
         ids = for_restore.split(",")
-        _print_steps_for_restore(directory, ids, rewrite_for_restore(directory, ids))
+        _print_steps_for_restore(directory, ids, rewrite_for_restore(directory, ids, time.time()))
         return
     if add:
         node, commands = write_next_node(directory, add, replace)
@@ -153,11 +153,9 @@ def _print_steps_for_restore(directory: Path, ids: list[str], repository: str | 
     command = f"quorate backup restore {shlex.quote(repository or 'REPOSITORY')} {options}"
     if not is_local:  # otherwise all nodes would be written to the data directory of this machine
         command += " --dir out"
-    echo(
-        "The previous files end in .old. Give `cluster` a new name in each node-ID.toml, so that old nodes are refused."
-    )
-    echo(f"Then run:\n  . {shown}/env\n  {command}")
-    echo("If the new cluster replaces the old one, and is not a copy for a test, add --stop-old-nodes.")
+    echo("The cluster has a new name, and a repository of its own. The previous files end in .old.")
+    echo(f"For a copy, such as a drill, run:\n  . {shown}/env\n  {command}")
+    echo(f"To replace production, run:\n  . {shown}/env\n  {command} --stop-old-nodes")
     if not is_local:
         echo(f"Copy out/node-ID to the empty data directory of each host, and run `quorate deploy {shown}`.")
 

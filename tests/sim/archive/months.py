@@ -19,6 +19,7 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
+from quorate.cli.backup_reach import with_postgresql
 from quorate.kernel.errors import Corrupt, OperationError, Stopped, UsageError
 from quorate.node.backups import Archiver, Timeline, archiver, ownership
 from quorate.node.backups.folders import MOMENTS, missing_blocks, split_name
@@ -284,7 +285,7 @@ class Site:
             )
         else:
             point = timeline.before(time_ms * 1_000 + 1_000)
-        point = timeline.with_postgresql(point)
+        point = with_postgresql(timeline, point)
         if point.moment.time_us // 1_000 < time_ms:
             raise Corrupt(f"a restore to {time_ms} ends at {point.moment.time_us // 1_000}")
         timeline.archive.pieces(point.backup, point.moment)

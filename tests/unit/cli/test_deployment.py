@@ -1,6 +1,7 @@
 """`quorate init`, references in configurations, and what a supervisor needs from `quorate serve`."""
 
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -13,6 +14,7 @@ from quorate.base.runtime import free_address
 from quorate.cli import app
 from quorate.kernel.errors import ConfigError
 from quorate.node.process.config_file import load_config
+from quorate.node.process.lineage import ancestor_of
 
 
 def quorate(*args):
@@ -88,6 +90,21 @@ def test_the_printed_restore_writes_the_nodes_of_other_hosts_to_a_folder(tmp_pat
 
     assert ("node-3.toml --dir out\n" in printed) == ("quorate deploy" in printed) == is_remote
     assert "a new name" in printed
+
+
+@pytest.mark.slow
+def test_each_restore_gets_a_name_and_a_repository_of_its_own(tmp_path):
+    configs = []
+    for directory in (tmp_path / "drill", tmp_path / "real"):
+        quorate("init", directory, "--nodes=1", f"--backups={tmp_path}/backups")
+        name = load_config(directory / "node-1.toml").cluster
+        commands = re.findall("quorate backup restore .*", quorate("init", directory, "--for-restore", "1").output)
+        configs.append(config := load_config(directory / "node-1.toml"))
+        assert config.cluster != name
+        assert ancestor_of(config.backups.repository).location == f"{tmp_path}/backups"
+        assert config.backups.repository in (directory / "env").read_text()
+        assert commands == [commands[0], f"{commands[0]} --stop-old-nodes"]
+    assert configs[0].backups.repository != configs[1].backups.repository
 
 
 @pytest.mark.parametrize(

@@ -90,6 +90,8 @@ class Archiver:
         clock = executor.env.clock
         self._time = ClusterTime(clock)
         self._published_us = 0
+        # The date of the archived log that the nodes were last told about.
+        self._promised_log_us = 0
         self._published_wal: dict[str, int] = {}
         self._tested_us = 0
         self._since_check = Stopwatch(clock)
@@ -106,6 +108,13 @@ class Archiver:
     def postgresql_id(self) -> int:
         """The system identifier of the PostgreSQL in the newest backup; 0 if it has none."""
         return self._newest.cluster.postgresql_id if self._newest and self._newest.postgresql else 0
+
+    @property
+    def promised_us(self) -> int:
+        """The time that a restore must reach. While no row changes, the status has a later one for the same rows."""
+        if not self.postgresql_id:
+            return self._promised_log_us
+        return last.time_us if (last := self._postgresql.last) else 0
 
     def _note_postgresql(self, work: str, cause: str) -> None:
         if cause not in ("", self._postgresql_problem):
@@ -373,6 +382,7 @@ class Archiver:
         if self._untold_count > 0 or has_moment or has_wal or is_overdue:
             self._untold_count = -1
             self._published_us = cluster.time_us
+            self._promised_log_us = min(head.time_us for head in heads.values())
             time_us = self._moments.restorable_us if has_postgresql else cluster.time_us
             await self._publish(self._log_source, "backup_log", time_us, heads.values())
         return True

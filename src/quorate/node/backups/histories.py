@@ -108,7 +108,7 @@ class Histories:
     def of_owner(self, record: Record) -> Repository:
         """Return what a plain restore takes. Raise UsageError if an operator must choose."""
         is_newest = self._last is not None and self._last[0] == record.number
-        if not is_newest and self.repository(FIRST + 1).objects.names("cluster"):
+        if not is_newest and is_used(self.repository(FIRST + 1).objects):
             raise UsageError(
                 f"the repository has several histories, and writers/{record.number}, which names the owner, cannot be "
                 "read. Read one of them as REPOSITORY/histories/N"
@@ -140,6 +140,11 @@ class Histories:
         while self.repository(number).objects.names("cluster"):
             number += 1
         return number
+
+
+def is_used(objects: Objects) -> bool:
+    """Return whether a cluster has written to a place. Its identity is the oldest object, so it may have expired."""
+    return bool(objects.names("cluster") or objects.names("backups"))
 
 
 def warnings_of(record: Record) -> Iterator[str]:

@@ -121,6 +121,7 @@ class RegularTests:
         # Variables, because after a downgrade the program may not know these options.
         variables = {"TMPDIR": str(self.scratch), "QUORATE_BACKUP_KEY": self.settings.key, "QUORATE_TEST_GENTLY": "1"}
         variables |= {"QUORATE_TEST_KEEP_FREE": str(self.free_bytes_min), "QUORATE_TEST_NEEDS": str(needed_bytes)}
+        variables["QUORATE_TEST_REACH"] = str(self.archiver.promised_us)
         test = await asyncio.create_subprocess_exec(
             *(sys.executable, "-P", "-m", "quorate", "backup", "test", location),
             env=os.environ | variables,

@@ -22,6 +22,7 @@ from quorate.node.backups.objects import Unreadable
 from quorate.node.backups.pacing import CLOCK_ERROR_US_MAX
 from quorate.node.backups.postgresql.unpacking import verify_base
 from quorate.node.backups.postgresql.wal_feed import Wal
+from quorate.node.backups.reach import latest_whole
 from quorate.node.backups.repository import Digest, Repository, is_group
 from quorate.node.backups.restore import Report, embedded_config, restore
 from quorate.node.backups.thawing import is_cold, naming_cold_objects
@@ -78,6 +79,7 @@ async def rehearse(
     free_bytes_min: int | None = None,
     is_gentle: bool = False,
     needed_bytes_min: int = 0,
+    promised_us: int = 0,
 ) -> None:
     """Restore the latest state to one temporary node, check the log between two backups, and record the result.
 
@@ -89,6 +91,7 @@ async def rehearse(
             Without it, the test begins unless the copy certainly does not fit.
         is_gentle: See `Allowance`.
         needed_bytes_min: What a copy needs, if an earlier attempt has shown that the estimate is too low.
+        promised_us: The time that the status calls restorable. The test fails unless it reaches that.
 
     Raises:
         Unrestored: The disk has no room for a copy.
@@ -97,7 +100,7 @@ async def rehearse(
     repository, scratch, allowance = timeline.repository, Path(tempfile.gettempdir()), Allowance(is_gentle=is_gentle)
     oldest_number, point = repository.highest("pruned"), None
     try:
-        point = timeline.with_postgresql(timeline.latest())
+        point = latest_whole(timeline, promised_us)
         estimate = _least_bytes if free_bytes_min is None else _most_bytes
         needed_bytes = max(estimate(point), needed_bytes_min)
         try:

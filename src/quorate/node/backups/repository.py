@@ -37,6 +37,7 @@ from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from functools import cached_property
 from hashlib import sha256
 from io import BytesIO
 from itertools import groupby, islice, takewhile
@@ -78,6 +79,7 @@ _MAGICS: Final = (MAGIC, PAGED_MAGIC, SEALED_MAGIC, POSTGRESQL_MAGIC, CONTINUOUS
 _HEADER_BYTES: Final = len(MAGIC) + sha256().digest_size
 _NO_KEY: Final = bytes(KEY_ID_BYTES)
 _SECRET: Final = ("backups/", "blocks/", "archive/", "log/", "moments/", "wal/")
+_IDENTITY: Final = "cluster/identity"
 _SEGMENT_NAME: Final = re.compile(r"(\d+)-" * 5 + r"(group\.\d+|keyspace\.[\w-]+)")
 # The `Segment.folder` of formats before 5.
 FLAT: Final = -1
@@ -287,16 +289,29 @@ class Repository:
         if magic not in _MAGICS or data[len(MAGIC) : _HEADER_BYTES] != _checksum(name, [body]):
             raise Corrupt(f"{name} in the repository is damaged, or was written by a newer version")
         if magic in (MAGIC, PAGED_MAGIC):
-            self.plain_count += name.startswith(_SECRET)
+            if name.startswith(_SECRET):
+                self._note_plain(name)
             return decompress(body)
         if not name.startswith(_SECRET):
             return decompress(body[len(_NO_KEY) :])
         if magic != SEALED_MAGIC and body[: len(_NO_KEY)] == _NO_KEY:
-            self.plain_count += 1
+            self._note_plain(name)
             return decompress(body[len(_NO_KEY) :])
         sealed = BytesIO(data)  # it copies no `bytes`
         sealed.seek(_HEADER_BYTES)
         return decompress(b"".join(self.keys.unseal(sealed, name.encode(), f"{name} in the repository")))
+
+    def _note_plain(self, name: str) -> None:
+        if self.keys and self._began_encrypted:
+            raise Corrupt(f"{name} is not encrypted, but the repository always was; no backup has written that object")
+        self.plain_count += 1
+
+    @cached_property
+    def _began_encrypted(self) -> bool:
+        """The identity is the first object, and its magic tells whether its writer had a key."""
+        with suppress(Corrupt, Unreadable):  # a restore then only warns
+            return self._fetch(_IDENTITY).startswith(SEALED_MAGIC)
+        return False
 
     def claim(self, cluster: exports.Description, *, has_log: bool = False) -> None:
         """Assign a new repository to a cluster. Raise UsageError if it belongs to another one, or has a newer key.
@@ -322,7 +337,7 @@ class Repository:
             self.write(f"identity/{cluster.history}", None)
 
     def _require_identity(self, cluster: exports.Description) -> None:
-        identity = "cluster/identity"
+        identity = _IDENTITY
         if not self.objects.names("cluster"):
             self.write(identity, (cluster.name, cluster.history))
             if self.objects.create(identity, self.objects.read(identity)):

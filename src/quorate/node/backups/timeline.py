@@ -23,7 +23,7 @@ from quorate.node.backups.chains import require_one_history
 from quorate.node.backups.folders import missing_blocks
 from quorate.node.backups.objects import Unreadable
 from quorate.node.backups.pacing import CLOCK_ERROR_US_MAX, QUIET_S_MAX
-from quorate.node.backups.postgresql.archive import Archive
+from quorate.node.backups.postgresql.archive import Archive, Spans
 from quorate.node.backups.postgresql.formats import Moment
 from quorate.node.backups.postgresql.threads import in_threads
 from quorate.node.backups.pruning import Needs
@@ -96,7 +96,8 @@ class Timeline:
         self.repository = repository
         self._has_all_segments = repository.format < CONTINUOUS
         # A restore test compares the newest backup with the previous one, whose log begins under the one before.
-        listed = repository.flat_segments() if self._has_all_segments else repository.segments_from(newest - 2)
+        # Without the mark of format 5, both formats are listed: a bucket may have expired that mark.
+        listed = repository.segments() if self._has_all_segments else repository.segments_from(newest - 2)
         self._segments = _by_part(listed)
 
     def _list_all(self) -> None:
@@ -297,7 +298,7 @@ class Timeline:
                 if advanced_us >= bound_us:
                     break
                 is_relevant = data and (decisions.DECIDE in data or decisions.ADVANCE in data)
-                for command in _commands(data) if is_relevant else ():
+                for command in commands_in(data) if is_relevant else ():
                     if (command.db, command.args[0]) == (SYSTEM_DB, decisions.ADVANCE):
                         is_joint, advanced_us = True, max(advanced_us, int(command.args[1]))
                     elif (command.db, command.args[0]) == (SYSTEM_DB, decisions.DECIDE):
@@ -369,6 +370,7 @@ class Timeline:
         """Yield lines about the backups and the times between them."""
         self._list_all()
         warnings: list[str] = []
+        spans = Spans()
         # One at a time, because each has the names of all blocks of its base backup.
         for backup, following in pairwise(chained(self._readable_backups(warnings), [None])):
             assert backup is not None, "only the last one is"
@@ -379,8 +381,10 @@ class Timeline:
                 yield f"  log: any time up to {to_date(min(end_us, next_us or end_us))}"
             if backup.postgresql is not None:
                 yield f"  with PostgreSQL: {self.archive.describe(backup)}"
+                spans.add(self.archive, backup)
             if self._segments and next_us and end_us < next_us:
                 yield f"  gap: no log from {to_date(end_us)} to {to_date(next_us)}"
+        yield from spans.describe()
         yield from warnings
         tested_us = self.repository.highest("tested")
         yield f"last successful restore test: {to_date(tested_us) if tested_us else 'never'}"
@@ -398,7 +402,7 @@ class Timeline:
         for part in filter(is_group, sorted(self._segments)):
             for index, (_key, time_us, data) in self.repository.rows(self._segments[part], 0):
                 if time_us and data and word.lower() in data.lower():
-                    for command in (one for whole in _commands(data) for one in parts_of(whole)):
+                    for command in (one for whole in commands_in(data) for one in parts_of(whole)):
                         if any(word.lower() in arg.lower() for arg in command.args):
                             text = repr(b" ".join(command.args[:2])[:80])[2:-1]
                             yield f"{to_date(time_us)}  {part.replace('.', ' ')}  index {index}  {text}"
@@ -470,7 +474,7 @@ def _by_part(segments: list[Segment]) -> dict[str, list[Segment]]:
     return by_part
 
 
-def _commands(data: bytes | None) -> list[Command]:
+def commands_in(data: bytes | None) -> list[Command]:
     """Return the commands of an archived entry."""
     with suppress(Malformed):  # replicas ignore such an entry too
         commands = BATCHES.decode(decode(data or b"", type=Entry).payload[STAMP.size :]).commands

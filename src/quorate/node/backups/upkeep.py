@@ -6,6 +6,7 @@ from collections.abc import Callable
 from quorate.kernel.errors import Corrupt, QuorateError
 from quorate.node.backups.expiry import remove_expired
 from quorate.node.backups.objects import Unreadable
+from quorate.node.backups.reach import problems_of_latest
 from quorate.node.backups.repository import Repository
 from quorate.node.backups.timeline import Timeline
 from quorate.node.backups.waiting import in_thread
@@ -52,7 +53,9 @@ def find_loss(repository: Repository) -> str:
     loss = ""
     for _ in range(2):
         try:
-            Timeline(repository).require_complete()
+            (timeline := Timeline(repository)).require_complete()
+            for problem in problems_of_latest(timeline):
+                raise Corrupt(problem)
         except (Corrupt, Unreadable) as cause:
             loss = str(cause)
         else:

@@ -20,6 +20,7 @@ from quorate.base.runtime.encryption import add_key
 from quorate.kernel.errors import UsageError
 from quorate.node.doors.access import hash_password
 from quorate.node.process.config_file import read_text
+from quorate.node.process.lineage import successor_location
 from quorate.node.process.local_postgresql import NO_POSTGRESQL, check_read_ports, with_read_port
 from quorate.node.server import Backups, parse_toml
 from quorate.postgresql.scram import stored_password
@@ -258,8 +259,10 @@ def _first_reachable(listen: str, addresses: list[str]) -> str:
     return f"127.0.0.1:{address.port}" if address.host in _LOOPBACK else addresses[0]
 
 
-def rewrite_for_restore(directory: Path, nodes: Sequence[str]) -> str:
+def rewrite_for_restore(directory: Path, nodes: Sequence[str], now_s: float) -> str:
     """Make some nodes the founders in all files, so that removed nodes cannot start. Keep the old files as `.old`.
+
+    The cluster gets a new name, so that it refuses the old nodes, and a repository of its own.
 
     Returns:
         The repository that has the backups of the old cluster; empty if the files name none.
@@ -271,11 +274,13 @@ def rewrite_for_restore(directory: Path, nodes: Sequence[str]) -> str:
     except (KeyError, TypeError) as cause:
         raise UsageError(f"{directory} needs a valid file for each of the nodes {', '.join(nodes)}") from cause
     old: str = own[nodes[0]].get("backups", {}).get("repository", "")
+    name, new = f"quorate-{secrets.token_hex(3)}", successor_location(old, now_s)
     for path, config in configs.items():
         write_secret(path.with_suffix(".old"), read_text(path))
         config.pop("join", None)
-        if repository := config.get("backups", {}).get("repository"):  # a restored cluster has another history
-            config["backups"]["repository"] = f"{repository.rstrip('/')}/restored"
+        config["cluster"] = name
+        if old and "backups" in config:
+            config["backups"]["repository"] = new
         _write_config(path, config | tables)
     _write_env(directory, own[nodes[0]] | tables)
     return old.replace("${dir}", str(directory))

@@ -62,6 +62,17 @@ def test_an_object_cannot_be_altered_or_renamed_by_repairing_its_checksum(tmp_pa
             repository.read(name, str)
 
 
+def test_a_repository_that_began_encrypted_refuses_a_plain_backup(tmp_path, key):
+    with quorate.sync.open(tmp_path / "data") as db:
+        quorate.sync.create_backup(db, tmp_path / "backups", key=key)
+        for _ in range(2):
+            quorate.sync.create_backup(db, tmp_path / "plain")
+    for path in (tmp_path / "plain/backups/2", *tmp_path.glob("plain/blocks/*")):
+        path.rename(tmp_path / "backups" / path.relative_to(tmp_path / "plain"))
+    with pytest.raises(Corrupt, match="backups/2 is not encrypted"):
+        restored(tmp_path, key, 2, "never")
+
+
 def test_a_truncated_file_is_refused_before_it_is_read(tmp_path, key):
     with encrypting(file := tmp_path / "file", KeyRing(key)) as plain:
         plain.write_bytes(bytes(32_768))

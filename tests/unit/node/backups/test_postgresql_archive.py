@@ -7,7 +7,7 @@ import tarfile
 import pytest
 from msgspec.structs import replace
 
-from quorate.cli.backup import _with_postgresql
+from quorate.cli.backup_reach import with_postgresql
 from quorate.kernel.errors import Corrupt, UsageError
 from quorate.node.backups import Repository, Timeline, open_objects
 from quorate.node.backups.expiry import remove_expired
@@ -160,7 +160,7 @@ def test_a_restore_of_a_time_before_postgresql_was_added_is_refused(repository, 
 
     def report_of(number):
         timeline = Timeline(repository)
-        _with_postgresql(timeline, timeline.of_backup(number))
+        with_postgresql(timeline, timeline.of_backup(number))
         return capsys.readouterr().out
 
     assert report_of(1) == ""

@@ -1,15 +1,17 @@
 """Reads the moments and the WAL of a repository."""
 
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import Final, TypeAlias
+from itertools import pairwise
+from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
 from quorate.kernel.errors import Corrupt, UsageError
 from quorate.node.backups.folders import MOMENTS, WAL, filed, flat_of
-from quorate.node.backups.pacing import CLOCK_ERROR_US_MAX
+from quorate.node.backups.objects import Unreadable
+from quorate.node.backups.pacing import CLOCK_ERROR_US_MAX, QUIET_S_MAX
 from quorate.node.backups.postgresql.formats import Moment, MomentName, WalPiece
 from quorate.node.backups.postgresql.threads import in_threads
 from quorate.node.backups.repository import CONTINUOUS, Backup, Repository, to_date
@@ -19,6 +21,15 @@ from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES
 _THREAD_COUNT: Final = 3
 Needed: TypeAlias = tuple[WalPiece, int, int]
 """A piece, and the span of it that a recovery uses."""
+MOMENT_AGE_US_MAX: Final = QUIET_S_MAX * 1_000_000 + CLOCK_ERROR_US_MAX
+"""Even an idle cluster has a moment this often."""
+
+
+class Gap(NamedTuple):
+    """The time between two moments, for which the earlier one cannot stand."""
+
+    start_us: int
+    end_us: int
 
 
 def timeline_of_file(history: History, lsn: int) -> int:
@@ -86,6 +97,29 @@ class Archive:
             return f"the moment {to_date(first.time_us)}, on timeline {first.history.timeline}{base}"
         span = f"from {to_date(first.time_us)} to {to_date(names[-1].time_us)}"
         return f"{1 + len(names):,} moments {span}, the last on timeline {names[-1].timeline}{base}"
+
+    def following(self, backup: Backup) -> Backup | None:
+        """Return the next backup that has PostgreSQL and can be read."""
+        for number in self.repository.numbers():
+            with suppress(Corrupt, Unreadable, UsageError):
+                if number > backup.number and (later := self.repository.backup(number)).postgresql is not None:
+                    return later
+        return None
+
+    def gaps(self, backup: Backup, following: Backup | None) -> list[Gap]:
+        """Return the gaps from the moment of a backup to that of the next one with PostgreSQL."""
+        assert backup.postgresql is not None, "it has moments"
+        times = [backup.postgresql.moment.time_us, *(name.time_us for name in self.names(backup))]
+        base = following.postgresql if following else None
+        if base is not None:
+            times = [*(time_us for time_us in times if time_us < base.moment.time_us), base.moment.time_us]
+        steps = [Gap(*pair) for pair in pairwise(times)]
+        gaps = [step for step in steps if step.end_us - step.start_us > MOMENT_AGE_US_MAX]
+        if base is not None and steps and steps[-1] not in gaps:
+            is_continued = base.moment.follows(backup.postgresql.moment)
+            if not is_continued or self.end_lsn(backup, base.moment) < base.first_lsn:
+                gaps.append(steps[-1])
+        return gaps
 
     def _listed(self, first: int, last: float) -> list[WalPiece]:
         """Return the pieces of format 5 that are filed under a span of numbers."""
@@ -194,3 +228,35 @@ class Archive:
             following = backup
         when = "" if before_us is None else f" as of {to_date(before_us)}"
         raise UsageError(f"no backup has PostgreSQL{when}; see `quorate backup list`")
+
+
+class Spans:
+    """The times to which PostgreSQL can be restored, collected from the backups in their order."""
+
+    def __init__(self) -> None:
+        self._previous: Backup | None = None
+        self._gaps: list[Gap] = []
+        self._first_us = self._last_us = 0
+        # Those after the last backup, which the next one may shorten.
+        self._open_gaps: list[Gap] = []
+
+    def add(self, archive: Archive, backup: Backup) -> None:
+        """Add a backup with PostgreSQL."""
+        assert backup.postgresql is not None, "it has moments"
+        if self._previous is None:
+            self._first_us = backup.postgresql.moment.time_us
+        else:
+            self._gaps += archive.gaps(self._previous, backup)
+        self._previous, self._open_gaps = backup, archive.gaps(backup, None)
+        names = archive.names(backup)
+        self._last_us = names[-1].time_us if names else backup.postgresql.moment.time_us
+
+    def describe(self) -> Iterator[str]:
+        """Yield a line for each span, and for each gap between two."""
+        start_us = self._first_us
+        for gap in (*self._gaps, *self._open_gaps):
+            yield f"PostgreSQL: restorable from {to_date(start_us)} to {to_date(gap.start_us)}"
+            yield f"PostgreSQL: gap from {to_date(gap.start_us)} to {to_date(gap.end_us)}"
+            start_us = gap.end_us
+        if self._previous is not None:
+            yield f"PostgreSQL: restorable from {to_date(start_us)} to {to_date(self._last_us)}"

@@ -1,0 +1,60 @@
+"""What `backup restore` and `backup open` say and check before their long work: the cluster, and the times."""
+
+import math
+import shlex
+import sys
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from quorate.kernel.errors import Corrupt, UsageError
+
+if TYPE_CHECKING:
+    from quorate.node import backups
+
+_TIME_OPTIONS: Final = ("--before", "--before-index", "--backup")
+
+
+def with_postgresql(timeline: "backups.Timeline", wanted: "backups.Point") -> "backups.Point":
+    """Return the last moment with rows before a point. Raise UsageError or Corrupt if that is too early."""
+    from quorate.node.backups import reach
+    from quorate.node.backups.repository import to_date
+
+    point = timeline.with_postgresql(wanted)
+    if point.moment is None and (other := timeline.nearest_with_postgresql(point.backup)):
+        raise UsageError(
+            f"this state has no PostgreSQL, so the restored cluster would have no rows. The nearest backup with "
+            f"PostgreSQL is number {other.number}, of {to_date(other.cluster.time_us)}; choose that, or give "
+            "--without-postgresql"
+        )
+    try:
+        reach.require_no_loss(timeline, wanted, point)
+        reach.require_no_gap(timeline, wanted, point)
+    except (Corrupt, UsageError) as cause:
+        raise type(cause)(f"{cause}. {advice_for(reach.option_for(point))}") from cause
+    return point
+
+
+def heading(backup: "backups.Backup", wanted_us: float, reached_us: int) -> str:
+    """Return the first line of a restore. `wanted_us` is that of a `Point`."""
+    from quorate.node.backups.repository import to_date
+
+    if wanted_us == math.inf:
+        wanted = "the latest state"
+    else:
+        wanted = f"the state before {to_date(int(wanted_us))}" if wanted_us else f"backup {backup.number}"
+    return f"cluster {backup.cluster.name!r}: wanted {wanted}; this reaches {to_date(reached_us)}"
+
+
+def advice_for(option: str) -> str:
+    """Return the end of a refusal, with this command for an earlier time."""
+    return f"Nothing was written. For the earlier time, run:\n  {command_with(option, sys.argv[1:])}"
+
+
+def command_with(option: str, words: Sequence[str]) -> str:
+    """Return a command line with an option in place of the one that has chosen its time."""
+    kept = [
+        word
+        for previous, word in zip(["", *words], words, strict=False)
+        if previous not in _TIME_OPTIONS and word.partition("=")[0] not in _TIME_OPTIONS
+    ]
+    return f"{shlex.join(['quorate', *kept])} {option}"
