@@ -61,7 +61,8 @@ def until(condition: Callable[[], object]) -> None:
 
 
 def ask(path: Path, db: int, line: str) -> object:
-    with redis.Redis.from_url(f"redis://{load_config(path).listen.redis}/{db}") as client:
+    config = load_config(path)
+    with redis.Redis.from_url(f"redis://{config.listen.redis}/{db}", password=config.password or None) as client:
         return client.execute_command(*line.split())
 
 

@@ -151,7 +151,7 @@ def test_an_online_backup_is_restored(old, new, size, run, tmp_path):
     with old.running():
         run("backup", "create", tmp_path / "backups", "--at", old.at)
     run("backup", "verify", tmp_path / "backups")
-    run("backup", "restore", tmp_path / "backups", "--config", new.config)
+    run("backup", "restore", tmp_path / "backups", "--release-jobs", "--config", new.config)
     new.check(size)
 
 
@@ -170,7 +170,7 @@ def test_an_archived_log_is_searched_and_restored(new, size, run, start_quorate,
             wait_until(partial(is_archived, backups, time.time_ns() // 1_000))
         archiver.terminate()
     assert "wrote 3" in run("backup", "search", backups, "3")
-    run("backup", "restore", backups, "--config", new.config)
+    run("backup", "restore", backups, "--release-jobs", "--config", new.config)
     with new.running(), quorate.sync.connect(new.url, timeout=120) as db:
         assert db.queue("mail").counts().delayed == size.many // 3
         assert all(db.get(key) == megabyte(number) for number, key in enumerate(keys))

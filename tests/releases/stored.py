@@ -558,7 +558,8 @@ class Verifier:
         restored = self.root / "restored"
         with self.attempt("restored"):
             write_configs(restored / "data", 1)
-            run("backup", "restore", self.root / "backup", "--config", restored / "data" / "node-1.toml")
+            config = restored / "data" / "node-1.toml"
+            run("backup", "restore", self.root / "backup", "--release-jobs", "--config", config)
             with cluster(1, restored), quorate.sync.connect(url_of(self.port, 1), timeout=40) as db:
                 self.check("restored", db, CLUSTER.values())
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, cast
 import msgspec
 import typer
 
+from quorate.base.common.restored_copies import HELD_TEXT, RELEASED_TEXT
 from quorate.cli import data
 from quorate.cli.access import Access, for_admin, for_clients
 from quorate.cli.arguments import check_paths
@@ -30,6 +31,7 @@ from quorate.cli.backup_options import (
     covering,
     export_keys,
     key_of_nodes,
+    location_for,
     open_for_writing,
     open_repository,
     open_timeline,
@@ -37,6 +39,7 @@ from quorate.cli.backup_options import (
 )
 from quorate.cli.backup_owner import detach, owner
 from quorate.cli.backup_postgresql import open_
+from quorate.cli.backup_promotion import promote, release_jobs
 from quorate.cli.backup_reach import heading, with_postgresql
 from quorate.cli.backup_undo import undo
 from quorate.cli.output import echo
@@ -55,10 +58,12 @@ _GENTLY: Final = "Take only a share of the disk, link, cores and memory, because
 _KEEP_FREE: Final = "The storage.free_bytes_min of a node that shares the disk of TMPDIR. The test stays well above it."
 _NEEDS: Final = "The bytes that the copy needs, if the estimate is too low."
 _REACH: Final = f"Fail unless the restore reaches {TIME}."
-_STOP_OLD: Final = "With --config: the new cluster replaces the old one, whose nodes stop. Never give this for a copy."
+_STOP_OLD: Final = "With --config: replace production. The old nodes stop, jobs run, and sequences move ahead."
+_RELEASE_JOBS: Final = "Make a copy that runs its jobs and its pg_cron from the start, with their outside effects."
 _KEEP_SUBSCRIPTIONS: Final = "Leave logical subscriptions enabled, if the old cluster has received nothing since then."
 _NICENESS: Final = 5
 _SEARCH_LAG_S_MAX: Final = 20
+_Restore = Callable[["list[Config]"], None]
 _Keep = Annotated[str | None, typer.Option(help=_KEEP)]
 
 
@@ -210,11 +215,11 @@ def restore(
     base: EarlierBase = None,
     stop_old_nodes: Annotated[bool, typer.Option("--stop-old-nodes", help=_STOP_OLD)] = False,
     keep_subscriptions: Annotated[bool, typer.Option("--keep-subscriptions", help=_KEEP_SUBSCRIPTIONS)] = False,
+    runs_jobs: Annotated[bool, typer.Option("--release-jobs", help=_RELEASE_JOBS)] = False,
 ) -> None:
-    """Create the directories of a new cluster; by default with the latest state."""
+    """Create the directories of a new cluster; by default a copy with the latest state, which runs no jobs."""
     from quorate.node import backups
     from quorate.node.backups.reach import time_of
-    from quorate.node.process.config_file import load_config
 
     if [before, before_index, backup].count(None) < 2 or not (directory or config):
         raise UsageError("give --dir or --config, and at most one of --before, --before-index and --backup")
@@ -225,12 +230,7 @@ def restore(
         check_stop_old_nodes(location, before_us, has_configs=bool(config))
     backup_key = key_of_nodes(backup_key, config or ())
     timeline = open_timeline(location, backup_key, before_us)
-    if before_us is not None:
-        point = timeline.before(before_us)
-    elif before_index is not None:
-        point = timeline.before_index(group, before_index)
-    else:
-        point = timeline.latest() if backup is None else timeline.of_backup(backup)
+    point = _wanted_point(timeline, before_us, before_index, group, backup)
     wanted_us = before_us or (math.inf if before_index is None and backup is None else point.before_us)
     if not without_postgresql:
         if embedded and point.backup.cluster.postgresql_id:
@@ -242,25 +242,59 @@ def restore(
     run = functools.partial(_restore, timeline, point, skipped_count=skip_ids, programs=postgresql_programs)
     run = functools.partial(run, keeps_subscriptions=keep_subscriptions)
     if directory and embedded:
-        if (count := point.backup.cluster.layout.group_count) != 1:
-            raise UsageError(f"an embedded store has one group, but the backup has {count}; restore it as a cluster")
-        run([backups.embedded_config(point.backup.cluster, directory)])
-        echo(f"open {directory} with quorate.open and the same keyspaces; its backups need a new repository")
+        _restore_embedded(run, point, directory)
         return
+    source = location_for(location, before_us)
+    source = source if "://" in source else os.path.abspath(source)
+    purpose = backups.Purpose(source, is_copy=not stop_old_nodes, holds_jobs=not (stop_old_nodes or runs_jobs))
     if directory and not config:
-        programs = backups.find_programs(postgresql_programs, point.moment) if point.moment else None
-        with backups.local_configs(point.backup.cluster, directory.resolve(), port, postgresql=programs) as nodes:
-            run(nodes)
-        echo("warning: these files are for loopback and set no client password; for production, use --config")
-        echo(f"start the cluster: quorate up --nodes {len(nodes)} --dir {directory}")
-        return
-    nodes = [load_config(path) for path in config or ()]
+        _restore_locally(functools.partial(run, purpose=purpose), point, directory, port, postgresql_programs)
+    else:
+        nodes = _load_nodes(config or [], directory)
+        successor = backups.Successor(point.backup, is_declared=stop_old_nodes)
+        run(nodes, successor=successor, purpose=purpose)
+        _report_new_nodes(nodes)
+        deal_with_old_nodes(successor, point, nodes, location, backup_key)
+    if purpose.is_copy:
+        echo(HELD_TEXT if purpose.holds_jobs else RELEASED_TEXT)
+
+
+def _wanted_point(
+    timeline: "backups.Timeline", before_us: int | None, before_index: int | None, group: int, number: int | None
+) -> "backups.Point":
+    if before_us is not None:
+        return timeline.before(before_us)
+    if before_index is not None:
+        return timeline.before_index(group, before_index)
+    return timeline.latest() if number is None else timeline.of_backup(number)
+
+
+def _restore_embedded(run: _Restore, point: "backups.Point", directory: Path) -> None:
+    from quorate.node import backups
+
+    if (count := point.backup.cluster.layout.group_count) != 1:
+        raise UsageError(f"an embedded store has one group, but the backup has {count}; restore it as a cluster")
+    run([backups.embedded_config(point.backup.cluster, directory)])
+    echo(f"open {directory} with quorate.open and the same keyspaces; its backups need a new repository")
+
+
+def _restore_locally(run: _Restore, point: "backups.Point", directory: Path, port: int, folder: str) -> None:
+    from quorate.node import backups
+
+    programs = backups.find_programs(folder, point.moment) if point.moment else None
+    with backups.local_configs(point.backup.cluster, directory.resolve(), port, postgresql=programs) as nodes:
+        run(nodes)
+    echo(f"these files are for loopback, and the password of clients is in {directory / 'password'}")
+    echo(f"start the cluster: quorate up --nodes {len(nodes)} --dir {directory}")
+
+
+def _load_nodes(paths: list[Path], directory: Path | None) -> "list[Config]":
+    from quorate.node.process.config_file import load_config
+
+    nodes = [load_config(path) for path in paths]
     if directory:
-        nodes = [msgspec.structs.replace(one, data=str(directory / f"node-{one.node}")) for one in nodes]
-    successor = backups.Successor(point.backup, is_declared=stop_old_nodes)
-    run(nodes, successor=successor)
-    _report_new_nodes(nodes)
-    deal_with_old_nodes(successor, point, nodes, location, backup_key)
+        return [msgspec.structs.replace(node, data=str(directory / f"node-{node.node}")) for node in nodes]
+    return nodes
 
 
 def _report_new_nodes(nodes: "list[Config]") -> None:
@@ -278,6 +312,7 @@ def _restore(
     programs: str,
     keeps_subscriptions: bool,
     successor: "backups.Successor | None" = None,
+    purpose: "backups.Purpose | None" = None,
 ) -> None:
     from quorate.node import backups
     from quorate.node.backups.founding import has_attempt
@@ -300,6 +335,7 @@ def _restore(
                 skipped_count=skipped_count,
                 keeps_subscriptions=keeps_subscriptions,
                 successor=successor,
+                purpose=purpose,
             )
         )
     except BaseException:
@@ -307,7 +343,9 @@ def _restore(
             echo(f"what has arrived of PostgreSQL stays in {node.data}; the same command continues there", err=True)
         raise
     if not skipped_count:
-        echo("warning: SQL ids and sequences continue from that time, so numbers may repeat; --skip-ids avoids that")
+        has_moved = point.moment is not None and purpose is not None and not purpose.is_copy
+        which = "SQL ids and sequences of the embedded tables" if has_moved else "SQL ids and sequences"
+        echo(f"warning: {which} continue from that time, so numbers may repeat; --skip-ids avoids that")
     echo(
         "warning: a cache or a result backend outside the cluster has not gone back. Clear such a cache. With such a "
         "backend, look for dead letters with ChordError: their chords of Celery cannot call their callbacks"
@@ -390,6 +428,8 @@ def decrypt(
 app.command()(copy)
 app.command()(undo)
 app.command("open")(open_)
+app.command()(release_jobs)
+app.command()(promote)
 app.command()(owner)
 app.command()(detach)
 app.command("pack")(data.save)

@@ -13,6 +13,7 @@ from quorate.kernel.errors import UsageError
 
 if TYPE_CHECKING:
     from quorate.node import backups
+    from quorate.node.replication import Succession
     from quorate.node.server import Config
 
 
@@ -40,23 +41,24 @@ def deal_with_old_nodes(
 ) -> None:
     """Leave the notices if the restore had --stop-old-nodes, and print what remains to be done."""
     if is_declared := successor.succession.is_declared:
-        for line in _leave_notices(successor, [location, nodes[0].backups.repository], key_file):
+        for line in leave_notices(successor.succession, [location, nodes[0].backups.repository], key_file):
             echo(line)
     old, new = point.backup.cluster.members, {node.node: node.redis.get(node.node, "") for node in nodes}
     for line in steps_against_old_nodes(old, new, has_postgresql=point.moment is not None, is_declared=is_declared):
         echo(line)
 
 
-def _leave_notices(successor: "backups.Successor", locations: Iterable[str], key_file: str) -> Iterator[str]:
+def leave_notices(succession: "Succession", locations: Iterable[str], key_file: str) -> Iterator[str]:
     """Write to the repository of the old cluster, and yield lines about the result.
 
     The backups may have come from elsewhere, as those of a survivor do. So `locations` also has the repository of the
     new nodes, which `init --for-restore` has derived from the old one.
     """
     from quorate.base.runtime.encryption import KeyRing
+    from quorate.node.backups.successor import leave_notice
     from quorate.node.process.lineage import ancestor_of
 
-    if not successor.succession.directories:
+    if not succession.directories:
         yield "warning: this backup does not identify its node, so stop that node yourself"
         return
     candidates = [location.rstrip("/") for location in locations if location]
@@ -64,7 +66,7 @@ def _leave_notices(successor: "backups.Successor", locations: Iterable[str], key
     is_left = False
     for location in dict.fromkeys(candidates):
         try:
-            if successor.leave_notice(location, KeyRing(key_file)):
+            if leave_notice(succession, location, KeyRing(key_file)):
                 is_left = True
                 yield f"{location} now tells the old nodes to stop"
         except (OSError, UsageError) as cause:

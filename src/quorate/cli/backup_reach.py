@@ -10,6 +10,7 @@ from quorate.kernel.errors import Corrupt, UsageError
 
 if TYPE_CHECKING:
     from quorate.node import backups
+    from quorate.node.backups.repository import Backup
 
 _TIME_OPTIONS: Final = ("--before", "--before-index", "--backup")
 
@@ -34,7 +35,7 @@ def with_postgresql(timeline: "backups.Timeline", wanted: "backups.Point") -> "b
     return point
 
 
-def heading(backup: "backups.Backup", wanted_us: float, reached_us: int) -> str:
+def heading(backup: "Backup", wanted_us: float, reached_us: int) -> str:
     """Return the first line of a restore. `wanted_us` is that of a `Point`."""
     from quorate.node.backups.repository import to_date
 

@@ -69,6 +69,12 @@ def settings(
     _SettingsRollout(access, timeout, may_lose_slots=allow_slot_loss).change(shared.of_all, wanted)
 
 
+def reset_setting(access: Access, name: str, timeout_s: float) -> None:
+    """Give one shared setting its default again, on all nodes."""
+    former = _ask(access).of_all
+    _SettingsRollout(access, timeout_s).change(former, {key: value for key, value in former.items() if key != name})
+
+
 def _check_spelling(access: Access, name: str, stored: set[str]) -> None:
     """Raise UsageError for a name that is not that of a setting. A reset of a real setting may be repeated."""
     is_unknown = not is_setting_name(name)

@@ -35,13 +35,18 @@ class _Record(NamedTuple):
         return self.manager == _TRANSACTION and not self.kind & 0x70
 
 
-def _records(wal: bytes, start_lsn: int, skipped_bytes: int = 0) -> Iterator[_Record]:
-    """Yield the whole records. One of them begins after `skipped_bytes`, which do not count the headers of pages."""
+def without_page_headers(wal: bytes, start_lsn: int) -> bytes:
+    """Return the bytes of the records in some WAL."""
     parts = []
     for page_lsn in range(start_lsn - start_lsn % _PAGE_BYTES, start_lsn + len(wal), _PAGE_BYTES):
         header_bytes = _PAGE_HEADER_BYTES if page_lsn % SEGMENT_BYTES else _FIRST_PAGE_HEADER_BYTES
         parts.append(wal[max(0, page_lsn + header_bytes - start_lsn) : page_lsn + _PAGE_BYTES - start_lsn])
-    content, offset = b"".join(parts), skipped_bytes
+    return b"".join(parts)
+
+
+def _records(wal: bytes, start_lsn: int, skipped_bytes: int = 0) -> Iterator[_Record]:
+    """Yield the whole records. One of them begins after `skipped_bytes`, which do not count the headers of pages."""
+    content, offset = without_page_headers(wal, start_lsn), skipped_bytes
     while (offset := offset + -offset % 8) + _RECORD_HEADER.size <= len(content):
         size_bytes, transaction, flags, manager = _RECORD_HEADER.unpack_from(content, offset)
         if size_bytes < _RECORD_HEADER.size or offset + size_bytes > len(content):

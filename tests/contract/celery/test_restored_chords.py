@@ -62,9 +62,8 @@ def restore(shop, directory):
     cluster = shop.cluster
     cluster.stop()
     cluster.nodes[1].data.rename(directory / "old")
-    shop.python(
-        "-m", "quorate", "backup", "restore", str(directory / "backups"), "--config", str(cluster.nodes[1].path)
-    )
+    options = ("--release-jobs", "--config", str(cluster.nodes[1].path))
+    shop.python("-m", "quorate", "backup", "restore", str(directory / "backups"), *options)
     cluster.start()
 
 

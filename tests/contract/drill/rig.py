@@ -198,7 +198,7 @@ class Drill:
         """Fill the data directories of a stopped cluster. The source is a repository, and options."""
         out = self.cluster.directory / f"out-{next(self._restores)}"
         configs = " ".join(f"--config {node.path}" for node in cluster.nodes.values())
-        self.operate(f"backup restore {source} {configs} --dir {out}")
+        self.operate(f"backup restore {source} {configs} --dir {out} --release-jobs")
         for node in cluster.nodes.values():
             (out / node.data.name).rename(node.data)
 

@@ -135,7 +135,7 @@ class Drill:
 
     def restore_and_compare(self, lines, options):
         node = LocalNode(self.rig.directory, self.rig.programs, self._password)
-        output = self.cli(f"quorate backup restore {URL} {options} --config {node.config}")
+        output = self.cli(f"quorate backup restore {URL} {options} --config {node.config} --release-jobs")
         assert "now belong to the new cluster" in output
         with node.running() as site:
             count = compare(site, lines)
@@ -147,7 +147,7 @@ class Drill:
         rig = self.rig
         self.configure(repository=f"{URL}/after-{time.time_ns()}")
         configs = " ".join(f"--config {machine.config}" for machine in rig.machines.values())
-        output = self.cli(f"quorate backup restore {repository} {configs} --dir {rig.directory}/out")
+        output = self.cli(f"quorate backup restore {repository} {configs} --dir {rig.directory}/out --release-jobs")
         for machine in rig.machines.values():
             shutil.rmtree(machine.data, ignore_errors=True)
             # As `scp` does, this gives all files to root.

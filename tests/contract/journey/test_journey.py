@@ -60,7 +60,8 @@ def restore_to_empty_machines(rig):
         shutil.rmtree(machine.data)
         machine.edit(f"{rig.directory}/backups", f"{rig.directory}/later-backups")
     configs = " ".join(f"--config {machine.config}" for machine in rig.machines.values())
-    rig.cli(f"quorate backup restore {rig.directory}/backups {configs} --dir {rig.directory}/out", timeout_s=PATIENCE_S)
+    options = f"{configs} --dir {rig.directory}/out --stop-old-nodes"
+    rig.cli(f"quorate backup restore {rig.directory}/backups {options}", timeout_s=PATIENCE_S)
     for machine in rig.machines.values():
         subprocess.run(["cp", "-r", rig.directory / f"out/node-{machine.node}", machine.data], check=True)
     rig.heal()

@@ -74,7 +74,7 @@ class Original:
     @contextlib.contextmanager
     def restored(self, *options):
         node = LocalNode(self.directory, self.programs, PASSWORD, self.layout)
-        self.backup("restore", *options, "--config", node.config)
+        self.backup("restore", *options, "--release-jobs", "--config", node.config)
         with node.running() as site:
             yield site
         shutil.rmtree(node.directory)

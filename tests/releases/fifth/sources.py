@@ -266,7 +266,7 @@ class Sources(Verifier):
         self.count("repository", iter([("histories", sorted(set(histories)), [("1", "owner"), ("2", "fork")])]))
         for name, source in {"owner": repository, "fork": repository / "histories" / "2"}.items():
             write_configs(data := self.root / name / "data", 1)
-            run("backup", "restore", source, "--config", data / "node-1.toml")
+            run("backup", "restore", source, "--release-jobs", "--config", data / "node-1.toml")
             with serving(data, self.port), connect(self.port) as db:
                 self.count(name, iter([("its last write", db.get("history"), name.encode())]))
                 if name == "owner":

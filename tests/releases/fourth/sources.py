@@ -250,7 +250,7 @@ class Sources(Verifier):
     def restored(self) -> None:
         write_configs(data := self.root / "restored" / "data", 1)
         key = ("--backup-key", self.root / "backup-key")
-        run("backup", "restore", self.root / "backup", *key, "--config", data / "node-1.toml")
+        run("backup", "restore", self.root / "backup", *key, "--release-jobs", "--config", data / "node-1.toml")
         with serving(data, self.port), connect(self.port) as db:
             self.check("restored", db, *EMBEDDED.values(), check_quotas)
             self.count("repository", check_repository(self.site("restored", db, PHASES[0])))

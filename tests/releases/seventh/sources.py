@@ -97,13 +97,13 @@ def check_opened(site: Site) -> Checks:
 
 def check_earlier(site: Site) -> Checks:
     [config] = write_configs(site.root / "restored", 1)
-    site.backup("restore", f"--config={config}", "--before", site.notes()["earlier"])
+    site.backup("restore", "--release-jobs", f"--config={config}", "--before", site.notes()["earlier"])
     with site.nodes("restored"):
         yield from check_node(site, 1)
 
 
 def check_latest(site: Site) -> Checks:
-    site.backup("restore", f"--config={site.root / 'restored/node-1.toml'}")
+    site.backup("restore", "--release-jobs", f"--config={site.root / 'restored/node-1.toml'}")
     with site.nodes("restored"):
         yield from check_node(site, STAGES[-1])
         yield from check_slots(site, "slots after a restore", {"kept": (False, True), "lost": (False, True)})

@@ -120,7 +120,8 @@ def check_opened(site: Site) -> Checks:
 
 
 def check_restore(site: Site, stage: int, count: int, *words: str) -> Checks:
-    site.backup("restore", *(f"--config={config}" for config in write_configs(site.root / "restored", count)), *words)
+    configs = write_configs(site.root / "restored", count)
+    site.backup("restore", "--release-jobs", *(f"--config={config}" for config in configs), *words)
     with site.nodes("restored"):
         yield from check_nodes(site, stage)
 

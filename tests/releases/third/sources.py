@@ -217,7 +217,7 @@ class Sources(Verifier):
         self.verify_cluster(is_finalized=True)
 
     def verify_backup(self) -> None:
-        with self.new_node("backup", "restore", self.root / "backup") as db:
+        with self.new_node("backup", "restore", self.root / "backup", "--release-jobs") as db:
             self.check("restored", db, CLUSTER.values())
             self.check_django("cluster", f"{url_of(self.port, 1)}/app")
             exports = [self.root / f"{phase}.export" for phase in PHASES]

@@ -285,6 +285,8 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     # For each peer that has told: the keys of this file that keep strangers out, and that its file lacks. None on a
     # node that needs no password.
     missing_login_keys: dict[NodeId, list[str]] | None = None
+    # Says that the cluster is a restored copy, and whether it runs its jobs; empty if it is not one.
+    restored_copy: str = ""
     # Where the files of other nodes prevail over this one.
     overruled_settings: list[str] = []
     # Certificates and revocation lists that expire soon, limits that are nearly reached, and refused files.

@@ -197,6 +197,13 @@ class TakenWithFirsts(TakenWithNotes):
     first_ids: list[int] = []
 
 
+class TakenWithHold(TakenWithFirsts):
+    """The reply to a step. From format 7."""
+
+    # Whether the cluster is a restored copy that delivers no jobs.
+    is_held: bool = False
+
+
 class Found(Struct, array_like=True):
     """A job that was looked up."""
 

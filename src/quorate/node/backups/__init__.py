@@ -15,6 +15,7 @@ from quorate.node.backups.ownership import Ownership
 from quorate.node.backups.postgresql.founding import find_programs, private_copy
 from quorate.node.backups.postgresql.primary import LocalFiles
 from quorate.node.backups.progress import Progress
+from quorate.node.backups.purpose import Purpose
 from quorate.node.backups.rehearsal import rehearse
 from quorate.node.backups.repository import Repository
 from quorate.node.backups.restore import embedded_config, local_configs, restore, serving

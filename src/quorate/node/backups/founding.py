@@ -69,6 +69,9 @@ class Contents(NamedTuple):
     postgresql: Callable[[Sequence[Config]], AbstractContextManager[Amendment]] | None = None
     # Returns the `successions` of `founding_mark` for the old state of the first group.
     successions: Callable[[KeyValueStore], bytes] | None = None
+    # For a restored copy: returns the `origin` of `founding_mark`, once the first group is loaded.
+    origin: Callable[[], bytes] | None = None
+    holds_jobs: bool = False
 
 
 async def found_cluster(
@@ -254,7 +257,15 @@ async def _found_group(number: int, load: LoadGroup, configs: list[Config], floo
         state, has_genesis = await load(base), first.design.machine.HAS_GENESIS
         successions = contents.successions(state) if contents.successions and number == 1 else b""
         # The members come from the new configurations, not from the old cluster.
-        await founding_mark(state, first.node_ids, floor=floor, has_genesis=has_genesis, successions=successions)
+        await founding_mark(
+            state,
+            first.node_ids,
+            floor=floor,
+            has_genesis=has_genesis,
+            successions=successions,
+            origin=contents.origin() if contents.origin else b"",
+            holds_jobs=contents.holds_jobs,
+        )
         del state  # its cache is not needed for the copies
         for config in (one for one in configs if one is not first):
             with closing(_open_group(config, number)) as copy, closing(base.snapshot()) as source:

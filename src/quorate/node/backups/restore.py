@@ -27,6 +27,8 @@ from quorate.node.backups.founding import (
     require_empty,
 )
 from quorate.node.backups.postgresql.founding import PostgresqlFounding, find_programs, has_served
+from quorate.node.backups.postgresql.sequences import read_used_values
+from quorate.node.backups.purpose import Purpose
 from quorate.node.backups.repository import Image, Pair, is_group
 from quorate.node.backups.scratch import DiskMap
 from quorate.node.backups.successor import Successor
@@ -74,6 +76,7 @@ async def restore(
     allowance: Allowance | None = None,
     is_test: bool = False,
     successor: Successor | None = None,
+    purpose: Purpose | None = None,
 ) -> None:
     """Fill the empty data directories of all nodes of a new cluster; see `found_cluster` for errors.
 
@@ -81,17 +84,21 @@ async def restore(
     A point with a moment also restores PostgreSQL, whose `programs` may be in another folder than those of the nodes.
     Its sequences move `skipped_count` values ahead, and its subscriptions are disabled unless `keeps_subscriptions`.
     A test checks the contents of that PostgreSQL, and gives it to a node that has no [postgresql].
-    Without `successor`, no old node takes the new cluster for its replacement.
+    Without `successor`, no old node takes the new cluster for its replacement. Without `purpose`, it is neither a copy
+    nor a replacement, as an embedded store or a temporary node is.
     """
     backup, layout, floor = point.backup, point.backup.cluster.layout, time.time_ns() // 1_000
     _check_layout(layout, configs)
     postgresql = _postgresql_of(timeline, point, configs, report, programs, allowance or Allowance(), is_test=is_test)
     report(f"restoring {backup}")
+    holds_jobs = purpose is not None and purpose.holds_jobs
+    if postgresql is not None and purpose is not None and not purpose.is_copy:
+        postgresql.used_values = read_used_values(timeline.archive, purpose.origin(point), floor, report)
 
     async def load(image: Image, base: Base) -> KeyValueStore:
         state = await timeline.load_group(point, image, base)
         if postgresql is not None:
-            postgresql.keep_settings(state)
+            postgresql.keep_settings(state, holds_jobs=holds_jobs)
         elif only is None and not backup.cluster.postgresql_id and has_served(state):
             report("warning: PostgreSQL is not restored. The cluster ran one at that time, but no backup had it yet")
         date = timeline.date_of(point, image)
@@ -113,15 +120,14 @@ async def restore(
         if postgresql
         else None,
         successor.take_over if successor else None,
+        partial(_origin_of, purpose, point, postgresql, successor) if purpose and purpose.is_copy else None,
+        holds_jobs,
     )
     with naming_cold_objects(timeline, point):
         counts = await found_cluster(
             contents, configs, partial(_record_routes, layout), floor=floor, is_tested=only is None
         )
-    for name, image in ranges.items():
-        report(f"{image.part}: {counts[name]:,} keys as of {timeline.date_of(point, image)}")
-    _report_leaderless(contents, backup.number, report)
-    _warn_of_plain_data(timeline, report)
+    _report_keyspaces(timeline, point, contents, counts, report)
     if only is None:
         report(
             f"the nodes started and their digests match; locks are released, and new fencing tokens are above {floor}"
@@ -136,13 +142,22 @@ def _pairs_of(timeline: Timeline, point: Point, image: Image, now_us: int) -> It
     return _expiring_earlier(pairs, (image.time_us - min(point.backup.cluster.time_us, now_us)) // 1_000)
 
 
-def _report_leaderless(contents: Contents, backup_number: int, report: Report) -> None:
+def _origin_of(
+    purpose: Purpose, point: Point, postgresql: PostgresqlFounding | None, successor: Successor | None
+) -> bytes:
+    has_stopped_cron = postgresql is not None and postgresql.has_stopped_cron
+    return msgspec.json.encode(purpose.origin(point, has_stopped_cron=has_stopped_cron, has_succession=bool(successor)))
+
+
+def _report_keyspaces(
+    timeline: Timeline, point: Point, contents: Contents, counts: dict[str, int], report: Report
+) -> None:
+    for image in point.backup.logged:
+        if (count := counts.get(image.part.removeprefix("keyspace."))) is not None:
+            report(f"{image.part}: {count:,} keys as of {timeline.date_of(point, image)}")
     for name, joined in contents.leaderless.items():
         count = len(joined.cells) - joined.tombstone_count
-        report(f"keyspace.{name}: {count:,} keys as of backup {backup_number}, because it has no ordered log")
-
-
-def _warn_of_plain_data(timeline: Timeline, report: Report) -> None:
+        report(f"keyspace.{name}: {count:,} keys as of backup {point.backup.number}, because it has no ordered log")
     if timeline.repository.keys and timeline.repository.plain_count:
         report("warning: some of this data was not encrypted, so the key does not prove that it is unaltered")
 
@@ -266,9 +281,11 @@ def local_configs(
     signs = Design(str(layout.replication.get("by", "raft"))).machine.SIGNS
     keys = Signing.dealt(list(ids.values()), secrets.token_bytes()) if signs else {}
     paths = write_local_configs(len(ids), directory, first_port)
+    write_secret(directory / "password", password := secrets.token_hex(16))
     for node, path in zip(ids.values(), paths, strict=True):
         tables = {key: value for key, value in asdict(layout).items() if value and isinstance(value, dict)}
-        lines = [f"group_count = {layout.group_count}", path.read_text(encoding="utf-8").replace("drills = true\n", "")]
+        lines = [f"group_count = {layout.group_count}", f'password = "{password}"']
+        lines += [path.read_text(encoding="utf-8").replace("drills = true\n", "")]
         lines.append(_to_toml(tables))
         write_secret(path, "\n".join([*lines, keys[node].to_toml() if signs else ""]))
     try:
@@ -276,14 +293,14 @@ def local_configs(
             add_restored_postgresql(paths, postgresql)
         yield [load_config(path) for path in paths]
     except BaseException:
-        for path in (*paths, *directory.glob("*-password")):
+        for path in (*paths, *directory.glob("*password")):
             path.unlink()
         raise
 
 
 def _require_empty_or_unfinished(directory: Path) -> None:
     """If the directory has nothing but an unfinished restore, remove the files that `local_configs` has written."""
-    written = [*directory.glob("node-[1-9].toml"), *directory.glob("*-password")]
+    written = [*directory.glob("node-[1-9].toml"), *directory.glob("*password")]
     nodes = {path for path in directory.glob("node-[1-9]") if is_unfinished(path)}
     if not nodes or {*directory.iterdir()} - {*written, *nodes, directory / "lost+found"}:
         require_empty(directory)

@@ -28,12 +28,13 @@ class Successor:
         self.succession = replace(self.succession, directories=directories)
         return successions_with(state, self.succession)
 
-    def leave_notice(self, location: str, keys: KeyRing) -> bool:
-        """Write a notice if nodes have used a repository; return whether they have. Raise OSError or UsageError."""
-        repository = Repository(open_objects(location), keys)
-        if not repository.objects.names("nodes"):
-            return False
-        if key_id := repository.newest_key():
-            keys.require(key_id, "the repository")
-        repository.objects.create(*notice_of(self.succession, keys if key_id else KeyRing()))
-        return True
+
+def leave_notice(succession: Succession, location: str, keys: KeyRing) -> bool:
+    """Write a notice if nodes have used a repository; return whether they have. Raise OSError or UsageError."""
+    repository = Repository(open_objects(location), keys)
+    if not repository.objects.names("nodes"):
+        return False
+    if key_id := repository.newest_key():
+        keys.require(key_id, "the repository")
+    repository.objects.create(*notice_of(succession, keys if key_id else KeyRing()))
+    return True

@@ -7,12 +7,10 @@ of the restored cluster. Earlier releases keep the key and ignore it.
 from collections.abc import Sequence
 from typing import Final, cast
 
-from quorate.kernel import Codec
-from quorate.node.replication import SUCCESSIONS_KEY, Succession
+from quorate.node.replication import SUCCESSIONS, SUCCESSIONS_KEY, Succession
 from quorate.node.server import SYSTEM_DB, Node
 from quorate.node.store import Command, KeyValueStore
 
-_SUCCESSIONS: Final[Codec[tuple[Succession, ...]]] = Codec(tuple[Succession, ...])
 # Both limits keep a greeting short.
 _SUCCESSION_COUNT_MAX: Final = 4
 _DIRECTORY_COUNT_MAX: Final = 16
@@ -29,7 +27,7 @@ def directories_in(state: KeyValueStore) -> list[int]:
 def successions_with(state: KeyValueStore, newest: Succession) -> bytes:
     """Return the value of the key for a cluster that is restored from a state."""
     earlier = _decoded(state.spaces[SYSTEM_DB].value(SUCCESSIONS_KEY, bytes))
-    return _SUCCESSIONS.encode((*earlier, newest)[-_SUCCESSION_COUNT_MAX:])
+    return SUCCESSIONS.encode((*earlier, newest)[-_SUCCESSION_COUNT_MAX:])
 
 
 def stored_successions(node: Node) -> Sequence[Succession]:
@@ -38,4 +36,4 @@ def stored_successions(node: Node) -> Sequence[Succession]:
 
 
 def _decoded(value: object) -> Sequence[Succession]:
-    return _SUCCESSIONS.decode(value) if isinstance(value, bytes) and value else ()
+    return SUCCESSIONS.decode(value) if isinstance(value, bytes) and value else ()

@@ -10,6 +10,7 @@ from quorate.node.replication.frames import FRAME_BYTES_MAX, PROTOCOL_VERSION, F
 from quorate.node.replication.greeting import (
     HELLOS,
     NOT_YET,
+    SUCCESSIONS,
     SUCCESSIONS_KEY,
     SUCCESSOR_HELLOS,
     Admission,

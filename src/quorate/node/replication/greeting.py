@@ -107,6 +107,7 @@ class SuccessorHello(Hello, frozen=True, array_like=True):
 
 SUCCESSIONS_KEY: Final = b"successions"
 """Where the system database keeps them; see `node/process/successions.py`."""
+SUCCESSIONS: Final[Codec[tuple[Succession, ...]]] = Codec(tuple[Succession, ...])
 HELLOS: Final[Codec[Hello]] = Codec(Hello)
 SUCCESSOR_HELLOS: Final[Codec[SuccessorHello]] = Codec(SuccessorHello)
 NOT_YET: Final = "neither node belongs to a cluster yet"

@@ -13,6 +13,7 @@ from quorate.node.server.members import Members
 from quorate.node.server.part import KeyspacePart, Part
 from quorate.node.server.postgresql import PostgresqlCommands
 from quorate.node.server.raft_part import Replica
+from quorate.node.server.restored_copy import run_restored
 from quorate.node.server.status import describe_members
 from quorate.node.store import OK, Caller, Reply, ReplyError
 
@@ -103,6 +104,8 @@ class Administration:
                 return await self.long_control.keep(args)
             case b"BACKUP":
                 return await self.back_up(args)
+            case b"RESTORED":
+                return await run_restored(self._members, args)
             case b"POSTGRESQL":
                 return await self.postgresql.run(args)
             case b"SNAPSHOT":

@@ -27,6 +27,7 @@ from quorate.node.server.majorities import has_majority
 from quorate.node.server.members import Members
 from quorate.node.server.postgresql.stored_record import PostgresqlRecord
 from quorate.node.server.raft_recovery import BACKUP_TIMES
+from quorate.node.server.restored_copy import describe_copy
 from quorate.node.store import NodeInfo
 
 log = logging.getLogger("quorate.backups")
@@ -277,6 +278,7 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
     is_remote = any(map(is_beyond_loopback, config.peers.values()))
     info.lacks_backups = is_remote and settings.wanted and not info.backups and not config.audit
     info.has_backup_key = bool(settings.key)
+    describe_copy(members, info)
 
 
 def _facts_of_tests(members: Members, settings: Backups, info: NodeInfo, tested_ms: int) -> list[str]:

@@ -59,6 +59,7 @@ Format 7 added these. The step to it runs a parked command again.
 - FLUSHDB and FLUSHALL keep the services. FLUSHALL in the system database erases them too.
 - Database 0 can have a ledger for the entries of Django's caches alone, with the setting `maxmemory-cache`.
 - Queues count their dead letters without an expiry in the key `kept`. Streams have `holders` and `overdue:`.
+- A restored copy has the system key `restored-copy`. With `restored-copy:held`, a step takes no jobs, and says so.
 
 These are written in any format, because earlier releases ignore them:
 

@@ -115,6 +115,8 @@ def _of_backups(info: NodeInfo, numbers: Mapping[str, float], now_s: float) -> I
     def age_s(time_ms: float | None) -> float:
         return now_s - time_ms / 1_000 if time_ms else 0
 
+    if info.restored_copy:
+        yield Problem(info.restored_copy, is_of_cluster=True, is_note=True)
     if info.lacks_backups:
         yield problem("this cluster has none; under [backups], set `repository`, or declare `wanted = false`", "")
     for text in info.backup_problems:

@@ -6,6 +6,7 @@ from typing import Final
 import msgspec
 
 from quorate.base.common import limits
+from quorate.base.common.restored_copies import COPY_KEY, HELD_JOBS_KEY
 from quorate.kernel import FORMAT, GroupId, LogIndex, NodeId
 from quorate.kernel.errors import Corrupt
 from quorate.node.replication import SUCCESSIONS_KEY
@@ -32,7 +33,7 @@ BACKUP_TIMES: Final = (b"backup:backup", b"backup:backup_log", b"backup:restore_
 """Its keys with the times of the last successes, in ms since 1970."""
 _OF_OLD_CLUSTER: Final = (
     *(b"members", b"etcd:member:", b"directories", b"keyspace:", b"ranges:", b"backup:", b"postgresql:"),
-    *(decisions.RECORD_PREFIX, decisions.CLOCK_PREFIX, SUCCESSIONS_KEY),
+    *(decisions.RECORD_PREFIX, decisions.CLOCK_PREFIX, SUCCESSIONS_KEY, COPY_KEY),
 )
 """A restore removes the keys of that database that have these prefixes."""
 _JUMP: Final = 1 << 40
@@ -110,11 +111,13 @@ async def founding_mark(
     floor: int = 0,
     has_genesis: bool = False,
     successions: bytes = b"",
+    origin: bytes = b"",
+    holds_jobs: bool = False,
 ) -> None:
     """Turn a stored state into the initial state of a new cluster, with only these members and without locks.
 
     The old cluster may have issued later revisions and fencing tokens. So both continue above a floor, which must be
-    the same for all nodes; without a floor, after a fixed jump.
+    the same for all nodes; without a floor, after a fixed jump. With an `origin`, it is a restored copy.
     """
 
     def raised(old: int) -> int:
@@ -133,6 +136,10 @@ async def founding_mark(
     commands.append([b"SET", LAST_EPOCH, b"%d" % raised(int(system.value(LAST_EPOCH, bytes) or 0))])
     if successions:
         commands.append([b"SET", SUCCESSIONS_KEY, successions])
+    if origin:
+        commands.append([b"SET", COPY_KEY, origin])
+    if holds_jobs:
+        commands.append([b"SET", HELD_JOBS_KEY, b"1"])
     commands += state.moves.interruptions()
     if system.find(ETCD_STATE):
         from quorate.node.store import etcd

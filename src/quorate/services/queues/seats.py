@@ -27,7 +27,8 @@ SendStep: TypeAlias = Callable[[list[bytes]], Awaitable[bytes | None]]
 
 # An idle worker still asks this often, to remove old dead letters and to notice a clock that was set back.
 _IDLE_S_MAX: Final = 30.0
-_TAKEN: Final = msgspec.msgpack.Decoder(messages.TakenWithFirsts)
+_TAKEN: Final = msgspec.msgpack.Decoder(messages.TakenWithHold)
+_HELD: Final = "%s gets no jobs, because its cluster is a restored copy; see `quorate backup release-jobs`"
 
 
 class Seat:
@@ -49,6 +50,7 @@ class Seat:
         # Whether the queue knows of a free place, and so will call when it has a job.
         self.is_expected = False
         self._is_stepping = False
+        self._is_held = False
         # The revision of the store before the last step, and that of the queue's last call during the current one.
         self._stepped_revision = 0
         self._called_revision = 0
@@ -92,6 +94,9 @@ class Seat:
         if reply is None:
             return None
         taken = _TAKEN.decode(reply)
+        if taken.is_held and not self._is_held:
+            log.warning(_HELD, queue.name)
+        self._is_held = taken.is_held
         self.answered = self.number
         self._is_stepping = False
         self.is_expected = len(taken.deliveries) < free_count

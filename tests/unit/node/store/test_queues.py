@@ -13,12 +13,13 @@ from quorate.base.common.queue_messages import (
     Policy,
     Put,
     Step,
-    TakenWithFirsts,
+    TakenWithHold,
     Verdict,
     worker_tenure,
 )
+from quorate.base.common.restored_copies import HELD_JOBS_KEY
 from quorate.kernel import LogIndex, NodeId
-from quorate.node.server.raft_recovery import founding_mark, open_state
+from quorate.node.server.raft_recovery import SYSTEM_DB, founding_mark, open_state
 from quorate.node.store import Command, MemoryBase, ReplyError, queue_counts, transaction
 from quorate.node.store.queues import index
 
@@ -75,7 +76,7 @@ class Worker:
         reply = self.cluster.run(b"QUORATE.QSTEP", QUEUE, msgspec.msgpack.encode(step))
         if is_lost or isinstance(reply, str):
             return reply
-        self.answered, self.taken = self.number, msgspec.msgpack.decode(reply, type=TakenWithFirsts)
+        self.answered, self.taken = self.number, msgspec.msgpack.decode(reply, type=TakenWithHold)
         self.steps |= {job.id: self.number for job in self.taken.deliveries}
         return [job.id for job in self.taken.deliveries]
 
@@ -94,6 +95,19 @@ def cluster() -> Cluster:
 @pytest.fixture
 def worker(cluster: Cluster) -> Worker:
     return Worker(cluster)
+
+
+def test_a_restored_copy_keeps_its_jobs_until_they_are_released(cluster: Cluster) -> None:
+    cluster.put(2)
+    for state in (cluster.store, cluster.replica):
+        asyncio.run(founding_mark(state, (NodeId(1),), origin=b"{}", holds_jobs=True))
+    worker = Worker(cluster)
+    assert (worker.take(), worker.taken.is_held, worker.taken.wait_ms) == ([], True, 2_000)
+    cluster.put()
+    assert (cluster.woken.count(worker.name), cluster.counts()) == (0, {"ready": 3})
+    for state in (cluster.store, cluster.replica):
+        state.apply(LogIndex(state.applied_index + 1), cluster.wall_ms, [Command(SYSTEM_DB, [b"DEL", HELD_JOBS_KEY])])
+    assert (worker.take(), worker.taken.is_held) == ([1, 2, 3], False)
 
 
 def test_priorities_order_ready_jobs_but_not_the_jobs_of_a_turn(cluster: Cluster, worker: Worker) -> None:

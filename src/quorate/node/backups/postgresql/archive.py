@@ -9,7 +9,7 @@ from typing import Final, NamedTuple, TypeAlias
 from msgspec.structs import replace
 
 from quorate.kernel.errors import Corrupt, UsageError
-from quorate.node.backups.folders import MOMENTS, WAL, filed, flat_of
+from quorate.node.backups.folders import MOMENTS, WAL, filed, flat, flat_of
 from quorate.node.backups.objects import Unreadable
 from quorate.node.backups.pacing import CLOCK_ERROR_US_MAX, QUIET_S_MAX
 from quorate.node.backups.postgresql.formats import Moment, MomentName, WalPiece
@@ -129,6 +129,11 @@ class Archive:
     def _owned(self, number: int) -> list[WalPiece]:
         """Return the pieces of a backup in format 4."""
         return self._noted(WalPiece.parse(number, name, 4) for name in flat_of(self.repository.objects, "wal", number))
+
+    def pieces_from(self, number: int) -> list[WalPiece]:
+        """Return all pieces that may follow the moment of a backup, on any timeline, in no order."""
+        flat_entries = (entry for entry in flat(self.repository.objects, "wal") if entry[0] >= number)
+        return [*self._listed(number - 1, math.inf), *self._noted(WalPiece.parse(*entry, 4) for entry in flat_entries)]
 
     def _noted(self, found: Iterable[WalPiece | None]) -> list[WalPiece]:
         pieces = [piece for piece in found if piece is not None]

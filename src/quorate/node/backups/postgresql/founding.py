@@ -11,7 +11,10 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final, NamedTuple
 
+import msgspec
+
 from quorate.api.asynchronous import Member
+from quorate.base.common.restored_copies import COPY_KEY, CRON_SETTING, HELD_JOBS_KEY, Origin
 from quorate.kernel.errors import UsageError
 from quorate.node.backups.allowance import Allowance, NoRoom, size_text
 from quorate.node.backups.founding import Amendment
@@ -25,6 +28,7 @@ from quorate.node.backups.postgresql.recovery import (
     prepared_transactions,
     roll_back_prepared,
 )
+from quorate.node.backups.postgresql.sequences import UsedValues, move_sequences
 from quorate.node.backups.postgresql.tickets import NO_WAIT, open_databases, rebind_tickets, unbind_tickets
 from quorate.node.backups.repository import Backup, to_date
 from quorate.node.server import SYSTEM_DB, Config
@@ -48,10 +52,6 @@ _LOCKED: Final = "55P03"
 _DISABLED: Final = (
     "warning: the subscription {} is disabled, because its publisher does not send again what the old cluster has "
     "received since that time. Copy its tables again, and enable it only in the cluster that replaces the old one"
-)
-_JOBS_RUN: Final = (
-    "warning: the restored cluster runs the jobs of pg_cron, which may reach other servers. In a copy for a test, add "
-    '"cron.launch_active_jobs" = "off" to [postgresql.settings] of each node before it starts'
 )
 
 
@@ -108,12 +108,23 @@ class PostgresqlFounding:
     is_test: bool
     allowance: Allowance
     report: Callable[[str], None]
+    # For a cluster that replaces production, whose sequences must move.
+    used_values: UsedValues | None = None
+    # Whether `keep_settings` has turned pg_cron off.
+    has_stopped_cron: bool = False
     _settings: dict[str, str] = field(default_factory=dict)
 
-    def keep_settings(self, state: KeyValueStore) -> None:
+    def keep_settings(self, state: KeyValueStore, *, holds_jobs: bool) -> None:
         """Take those of the old record from the state of a group, before a restore removes that record."""
-        if record := _record_in(state):
-            self._settings = record.settings
+        if (record := _record_in(state)) is None:
+            return
+        self._settings, system = dict(record.settings), state.spaces[SYSTEM_DB]
+        origin = system.value(COPY_KEY, bytes)
+        if origin and system.value(HELD_JOBS_KEY, bytes) and msgspec.json.decode(origin, type=Origin).has_stopped_cron:
+            self._settings.pop(CRON_SETTING, None)  # the backup is that of a copy
+        has_cron = "pg_cron" in self.moment.settings.get("shared_preload_libraries", "")
+        if holds_jobs and has_cron and self._settings.get(CRON_SETTING) != "off":
+            self._settings[CRON_SETTING], self.has_stopped_cron = "off", True
 
     @contextmanager
     def beside(self, staged: Sequence[Config], *, skipped_count: int, keeps_subscriptions: bool) -> Iterator[Amendment]:
@@ -157,6 +168,8 @@ class PostgresqlFounding:
             async def amend(member: Member) -> None:
                 recovery.end_attempt()
                 await asyncio.to_thread(self._stop_streams, login, databases, keeps_subscriptions=keeps_subscriptions)
+                if self.used_values is not None:
+                    await asyncio.to_thread(self._move_sequences, login, databases, self.used_values)
                 if skipped_count:
                     moved_count = await asyncio.to_thread(skip_ids, login, databases, skipped_count)
                     self.report(f"sequences of PostgreSQL that were moved ahead: {moved_count:,}")
@@ -177,14 +190,16 @@ class PostgresqlFounding:
                 recovery.check_contents()
             self.report("PostgreSQL started; its tables, indexes and checksums are sound")
             return
-        if "pg_cron" in moment.settings.get("shared_preload_libraries", ""):
-            self.report(_JOBS_RUN)
         recovery.tidy()
         for home in others:
             self._copy(original, home)
         for home in (recovery.home, *others):
             home.save_note(Note(secret=record.secret, served_system_id=record.system_id))
             sync_directory(home.path)
+
+    def _move_sequences(self, login: Login, databases: Sequence[str], used: UsedValues) -> None:
+        for line in move_sequences(lambda database: Session(replace(login, database=database), None), databases, used):
+            self.report(line)
 
     def _stop_streams(self, login: Login, databases: Sequence[str], *, keeps_subscriptions: bool) -> None:
         """The subscription of a move is never kept."""

@@ -13,7 +13,7 @@ from quorate.services import Rebinding, tickets
 NO_WAIT: Final = "SET lock_timeout = '1s'"
 """A recovered server has no other client. Only a prepared transaction can hold a lock there, and it never ends."""
 _PRIVATE_COPY: Final = "private-copy"
-_DATABASES: Final = "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY datname"
+DATABASES: Final = "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY datname"
 _SCHEMAS: Final = """SELECT nspname, pg_get_userbyid(min(relowner))
 FROM pg_class JOIN pg_namespace ON pg_namespace.oid = relnamespace
 WHERE relname IN ('quorate_tickets', 'quorate_receipts', 'quorate_binding') AND relkind = 'r'
@@ -32,7 +32,7 @@ class _Tables(NamedTuple):
 def open_databases(login: Login, report: Callable[[str], None]) -> list[str]:
     """Return those that a session can enter, and report the others. One of those must not stop the whole restore."""
     with Session(login, None) as session:
-        names = [name for (name,) in session.rows(_DATABASES)]
+        names = [name for (name,) in session.rows(DATABASES)]
     found = []
     for name in names:
         try:

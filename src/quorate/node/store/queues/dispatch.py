@@ -10,6 +10,8 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Final
 
+from msgspec.structs import astuple, replace
+
 from quorate.base.common.queue_messages import (
     BATCH_BYTES_MAX,
     BATCH_COUNT_MAX,
@@ -23,11 +25,13 @@ from quorate.base.common.queue_messages import (
     Step,
     Taken,
     TakenWithFirsts,
+    TakenWithHold,
     TakenWithNotes,
     hang_key,
     worker_tenure,
 )
 from quorate.base.common.reply import CommandError
+from quorate.base.common.restored_copies import HELD_JOBS_KEY
 from quorate.node.store.commands.tenures import fenced, is_held
 from quorate.node.store.queues.bundles import ID_COUNT
 from quorate.node.store.queues.jobs import FREE_LOSS_COUNT, JOB_COST, Jobs, Record, Seat
@@ -39,13 +43,22 @@ _EXCUSE_COUNT_MAX: Final = 3
 _EXCUSE_KEEP_MS: Final = 86_400_000
 # The value of a cancelled job in the set of its worker. From format 3.
 _CANCELLED: Final = b"cancelled"
+# The release of a restored copy calls no worker, so each asks again after this time.
+_HELD_WAIT_MS: Final = 2_000
 
 
 class Dispatch(Jobs):
     """A queue with its workers."""
 
     def step(self, step: Step, declared: Declared | None = None) -> Taken:
-        """Apply the outcomes that a worker reports, and give it jobs."""
+        """Apply the outcomes that a worker reports, and give it jobs, unless a restored copy holds them."""
+        if self.space.store.system_space.peek(HELD_JOBS_KEY) is None:
+            return self._step(step, declared)
+        taken = TakenWithHold(*astuple(self._step(replace(step, free_count=0), declared)))
+        taken.wait_ms, taken.is_held = _HELD_WAIT_MS, True
+        return taken
+
+    def _step(self, step: Step, declared: Declared | None) -> Taken:
         header, seat = self.header, self._seat_for(step)
         header.policy = step.policy
         self.advance(BATCH_COUNT_MAX)

@@ -221,6 +221,11 @@ def _restart(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     return _admin(connection, b"RESTART", options)
 
 
+@_declare_admin("QUORATE.RESTORED", 2, "Shows or changes a restored copy: QUORATE.RESTORED SHOW | RELEASE | PROMOTE.")
+def _restored(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
+    return _admin(connection, b"RESTORED", [args[1].upper()])
+
+
 @_declare_admin("QUORATE.SNAPSHOT", 1, "Creates a checkpoint now, so that the log before it can be deleted.")
 @_declare_admin("QUORATE.FINALIZE", 1, "Raises the cluster to the newest format; older versions can then not return.")
 @_declare_admin("QUORATE.RELOAD", 1, "Reads the configuration file and the certificates of this node again.")

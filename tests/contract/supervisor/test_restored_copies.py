@@ -1,0 +1,70 @@
+"""A restore is a harmless copy until it replaces production, and then gives no number twice."""
+
+import asyncio
+
+import pytest
+
+import quorate
+from tests.contract.drill.postgresql_rig import LocalNode
+from tests.contract.supervisor.test_backups import PASSWORD, new_original
+
+pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
+
+TABLES = """CREATE TABLE invoices_given (id bigserial); CREATE TABLE countries (id smallserial);
+CREATE SEQUENCE wide; CREATE TABLE narrow (id smallint DEFAULT nextval('wide'));
+CREATE SEQUENCE falling INCREMENT -1; CREATE SEQUENCE wheel CYCLE; SELECT nextval('wheel')"""
+USES = """SELECT setval('invoices_given_id_seq', 500000), setval('falling', -70000), setval('wide', 30000);
+INSERT INTO invoices_given SELECT FROM generate_series(1, 100)"""
+NEXT = "SELECT " + ", ".join(
+    f"nextval('{name}')" for name in ("invoices_given_id_seq", "falling", "wide", "countries_id_seq", "wheel")
+)
+
+
+async def put(at):
+    async with quorate.connect(f"quorate://{at}") as db:
+        await db.queue("payments").put("charge")
+
+
+async def jobs_within(at, span_s):
+    async with quorate.connect(f"quorate://{at}") as db:
+        ran = []
+
+        @db.queue("payments").worker()
+        async def charge(job):
+            ran.append(job.payload)
+
+        await asyncio.sleep(span_s)
+        await charge.stop()
+        return ran
+
+
+def test_a_copy_runs_no_job_until_it_is_promoted_and_then_continues_beyond_the_old_numbers(programs, caplog):
+    with new_original(programs, test_every="") as original:
+        asyncio.run(put(original.site.at))
+        with original.site.sql() as sql:
+            sql.execute(TABLES)
+            time_us = original.archived_us()
+            sql.execute(USES)
+        original.archived_us()
+        node = LocalNode(original.directory, original.programs, PASSWORD)
+        printed = original.backup("restore", "--before", time_us + 1_000, "--config", node.config)
+        assert "is a restored copy, so it gives no job" in printed
+        with node.running() as site:
+            assert asyncio.run(jobs_within(site.at, 1)) == []
+            assert "is a restored copy" in caplog.text
+            assert "gives no job" in node.ask(b"STATUS", b"PROBLEMS").decode()
+
+            printed = original.backup("promote", "--at", site.at)
+
+            assert "now tells the old nodes to stop" in printed
+            assert [line.split()[3] for line in printed.splitlines() if "too little room" in line] == ["public.wide"]
+            assert asyncio.run(jobs_within(site.at, 1)) == ["charge"]
+            assert "restored copy" not in node.ask(b"STATUS", b"PROBLEMS").decode()
+            with site.sql() as sql:
+                invoice, falling, *small = sql.execute(NEXT).fetchone()
+            assert (invoice > 501_100, falling < -71_000, small) == (
+                True,
+                True,
+                [3_278, 1_002, 34],
+            )  # any recovery skips 32
+            assert "not a restored copy" in original.backup("release-jobs", "--at", site.at, status=1)
