@@ -2,6 +2,7 @@
 
 import asyncio
 import functools
+import math
 import os
 import signal
 import time
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Final, cast
 import msgspec
 import typer
 
+from quorate.base.common.restored_copies import HELD_TEXT, RELEASED_TEXT
 from quorate.cli import data
 from quorate.cli.access import Access, for_admin, for_clients
 from quorate.cli.arguments import check_paths
@@ -29,6 +31,7 @@ from quorate.cli.backup_options import (
     covering,
     export_keys,
     key_of_nodes,
+    location_for,
     open_for_writing,
     open_repository,
     open_timeline,
@@ -36,6 +39,8 @@ from quorate.cli.backup_options import (
 )
 from quorate.cli.backup_owner import detach, owner
 from quorate.cli.backup_postgresql import open_
+from quorate.cli.backup_promotion import promote, release_jobs
+from quorate.cli.backup_reach import heading, with_postgresql
 from quorate.cli.backup_undo import undo
 from quorate.cli.output import echo
 from quorate.kernel.errors import DiskError, DiskFull, QuorateError, UsageError
@@ -52,12 +57,13 @@ _KEEP: Final = "Remove what is not needed to restore this much of the past, such
 _GENTLY: Final = "Take only a share of the disk, link, cores and memory, because production runs on this machine."
 _KEEP_FREE: Final = "The storage.free_bytes_min of a node that shares the disk of TMPDIR. The test stays well above it."
 _NEEDS: Final = "The bytes that the copy needs, if the estimate is too low."
-_STOP_OLD: Final = "With --config: the new cluster replaces the old one, whose nodes stop. Never give this for a copy."
+_REACH: Final = f"Fail unless the restore reaches {TIME}."
+_STOP_OLD: Final = "With --config: replace production. The old nodes stop, jobs run, and sequences move ahead."
+_RELEASE_JOBS: Final = "Make a copy that runs its jobs and its pg_cron from the start, with their outside effects."
 _KEEP_SUBSCRIPTIONS: Final = "Leave logical subscriptions enabled, if the old cluster has received nothing since then."
 _NICENESS: Final = 5
 _SEARCH_LAG_S_MAX: Final = 20
-# An idle cluster has a moment every ten minutes.
-_MOMENT_AGE_US_MAX: Final = 660_000_000
+_Restore = Callable[["list[Config]"], None]
 _Keep = Annotated[str | None, typer.Option(help=_KEEP)]
 
 
@@ -167,7 +173,10 @@ def search(
 @app.command()
 def verify(location: RepositoryArgument, backup_key: BackupKey = "") -> None:
     """Check that all backups are complete and undamaged (exit status 1: damaged)."""
-    problems = list(open_timeline(location, backup_key).problems())
+    from quorate.node.backups.reach import problems_of_latest
+
+    timeline = open_timeline(location, backup_key)
+    problems = list(timeline.problems()) or list(problems_of_latest(timeline))
     echo("\n".join(problems) or "all backups are complete, and all checksums match")
     raise typer.Exit(1 if problems else 0)
 
@@ -206,78 +215,92 @@ def restore(
     base: EarlierBase = None,
     stop_old_nodes: Annotated[bool, typer.Option("--stop-old-nodes", help=_STOP_OLD)] = False,
     keep_subscriptions: Annotated[bool, typer.Option("--keep-subscriptions", help=_KEEP_SUBSCRIPTIONS)] = False,
+    runs_jobs: Annotated[bool, typer.Option("--release-jobs", help=_RELEASE_JOBS)] = False,
 ) -> None:
-    """Create the directories of a new cluster; by default with the latest state."""
+    """Create the directories of a new cluster; by default a copy with the latest state, which runs no jobs."""
     from quorate.node import backups
-    from quorate.node.process.config_file import load_config
+    from quorate.node.backups.reach import time_of
 
     if [before, before_index, backup].count(None) < 2 or not (directory or config):
         raise UsageError("give --dir or --config, and at most one of --before, --before-index and --backup")
     if embedded and config:
         raise UsageError("--embedded needs --dir, and no --config")
+    before_us = parse_time(before)
     if stop_old_nodes:
-        check_stop_old_nodes(location, has_configs=bool(config))
+        check_stop_old_nodes(location, before_us, has_configs=bool(config))
     backup_key = key_of_nodes(backup_key, config or ())
-    timeline = open_timeline(location, backup_key)
-    if (before_us := parse_time(before)) is not None:
-        point = timeline.before(before_us)
-    elif before_index is not None:
-        point = timeline.before_index(group, before_index)
-    else:
-        point = timeline.latest() if backup is None else timeline.of_backup(backup)
+    timeline = open_timeline(location, backup_key, before_us)
+    point = _wanted_point(timeline, before_us, before_index, group, backup)
+    wanted_us = before_us or (math.inf if before_index is None and backup is None else point.before_us)
     if not without_postgresql:
         if embedded and point.backup.cluster.postgresql_id:
             raise UsageError("an embedded store runs no PostgreSQL; restore a cluster, or give --without-postgresql")
-        point = _with_postgresql(timeline, point)
+        point = with_postgresql(timeline, point)
+    echo(heading(point.backup, wanted_us, time_of(timeline, point)))
     if base is not None:
         point = point._replace(backup=timeline.archive.with_base_of(point.backup, base))
     run = functools.partial(_restore, timeline, point, skipped_count=skip_ids, programs=postgresql_programs)
     run = functools.partial(run, keeps_subscriptions=keep_subscriptions)
     if directory and embedded:
-        if (count := point.backup.cluster.layout.group_count) != 1:
-            raise UsageError(f"an embedded store has one group, but the backup has {count}; restore it as a cluster")
-        run([backups.embedded_config(point.backup.cluster, directory)])
-        echo(f"open {directory} with quorate.open and the same keyspaces; its backups need a new repository")
+        _restore_embedded(run, point, directory)
         return
+    source = location_for(location, before_us)
+    source = source if "://" in source else os.path.abspath(source)
+    purpose = backups.Purpose(source, is_copy=not stop_old_nodes, holds_jobs=not (stop_old_nodes or runs_jobs))
     if directory and not config:
-        programs = backups.find_programs(postgresql_programs, point.moment) if point.moment else None
-        with backups.local_configs(point.backup.cluster, directory.resolve(), port, postgresql=programs) as nodes:
-            run(nodes)
-        echo("warning: these files are for loopback and set no client password; for production, use --config")
-        echo(f"start the cluster: quorate up --nodes {len(nodes)} --dir {directory}")
-        return
-    nodes = [load_config(path) for path in config or ()]
+        _restore_locally(functools.partial(run, purpose=purpose), point, directory, port, postgresql_programs)
+    else:
+        nodes = _load_nodes(config or [], directory)
+        successor = backups.Successor(point.backup, is_declared=stop_old_nodes)
+        run(nodes, successor=successor, purpose=purpose)
+        _report_new_nodes(nodes)
+        deal_with_old_nodes(successor, point, nodes, location, backup_key)
+    if purpose.is_copy:
+        echo(HELD_TEXT if purpose.holds_jobs else RELEASED_TEXT)
+
+
+def _wanted_point(
+    timeline: "backups.Timeline", before_us: int | None, before_index: int | None, group: int, number: int | None
+) -> "backups.Point":
+    if before_us is not None:
+        return timeline.before(before_us)
+    if before_index is not None:
+        return timeline.before_index(group, before_index)
+    return timeline.latest() if number is None else timeline.of_backup(number)
+
+
+def _restore_embedded(run: _Restore, point: "backups.Point", directory: Path) -> None:
+    from quorate.node import backups
+
+    if (count := point.backup.cluster.layout.group_count) != 1:
+        raise UsageError(f"an embedded store has one group, but the backup has {count}; restore it as a cluster")
+    run([backups.embedded_config(point.backup.cluster, directory)])
+    echo(f"open {directory} with quorate.open and the same keyspaces; its backups need a new repository")
+
+
+def _restore_locally(run: _Restore, point: "backups.Point", directory: Path, port: int, folder: str) -> None:
+    from quorate.node import backups
+
+    programs = backups.find_programs(folder, point.moment) if point.moment else None
+    with backups.local_configs(point.backup.cluster, directory.resolve(), port, postgresql=programs) as nodes:
+        run(nodes)
+    echo(f"these files are for loopback, and the password of clients is in {directory / 'password'}")
+    echo(f"start the cluster: quorate up --nodes {len(nodes)} --dir {directory}")
+
+
+def _load_nodes(paths: list[Path], directory: Path | None) -> "list[Config]":
+    from quorate.node.process.config_file import load_config
+
+    nodes = [load_config(path) for path in paths]
     if directory:
-        nodes = [msgspec.structs.replace(one, data=str(directory / f"node-{one.node}")) for one in nodes]
-    successor = backups.Successor(point.backup, is_declared=stop_old_nodes)
-    run(nodes, successor=successor)
-    _report_new_nodes(nodes)
-    deal_with_old_nodes(successor, point, nodes, location, backup_key)
+        return [msgspec.structs.replace(node, data=str(directory / f"node-{node.node}")) for node in nodes]
+    return nodes
 
 
 def _report_new_nodes(nodes: "list[Config]") -> None:
     echo("\n".join(f"the data directory of node {one.node} is {one.data}" for one in nodes))
     echo("users and their passwords are those of the restored time: repeat later removals and changes")
     echo("this is a new cluster: point your backups and restore tests to a new repository")
-
-
-def _with_postgresql(timeline: "backups.Timeline", wanted: "backups.Point") -> "backups.Point":
-    """Return the last moment with rows before a point, and warn if it is much earlier. Raise UsageError."""
-    from quorate.node.backups.repository import to_date
-
-    point, end_us = timeline.with_postgresql(wanted), int(min(wanted.before_us, timeline.end_of(wanted.backup)))
-    if point.moment is not None and point.moment.name and end_us - point.moment.time_us > _MOMENT_AGE_US_MAX:
-        echo(
-            f"warning: PostgreSQL is archived only up to {to_date(point.moment.time_us)}, so everything returns to "
-            f"that time. With --without-postgresql, the other data returns to {to_date(end_us)}"
-        )
-    if point.moment is None and (other := timeline.nearest_with_postgresql(point.backup)):
-        raise UsageError(
-            f"this state has no PostgreSQL, so the restored cluster would have no rows. The nearest backup with "
-            f"PostgreSQL is number {other.number}, of {to_date(other.cluster.time_us)}; choose that, or give "
-            "--without-postgresql"
-        )
-    return point
 
 
 def _restore(
@@ -289,6 +312,7 @@ def _restore(
     programs: str,
     keeps_subscriptions: bool,
     successor: "backups.Successor | None" = None,
+    purpose: "backups.Purpose | None" = None,
 ) -> None:
     from quorate.node import backups
     from quorate.node.backups.founding import has_attempt
@@ -311,6 +335,7 @@ def _restore(
                 skipped_count=skipped_count,
                 keeps_subscriptions=keeps_subscriptions,
                 successor=successor,
+                purpose=purpose,
             )
         )
     except BaseException:
@@ -318,7 +343,9 @@ def _restore(
             echo(f"what has arrived of PostgreSQL stays in {node.data}; the same command continues there", err=True)
         raise
     if not skipped_count:
-        echo("warning: SQL ids and sequences continue from that time, so numbers may repeat; --skip-ids avoids that")
+        has_moved = point.moment is not None and purpose is not None and not purpose.is_copy
+        which = "SQL ids and sequences of the embedded tables" if has_moved else "SQL ids and sequences"
+        echo(f"warning: {which} continue from that time, so numbers may repeat; --skip-ids avoids that")
     echo(
         "warning: a cache or a result backend outside the cluster has not gone back. Clear such a cache. With such a "
         "backend, look for dead letters with ChordError: their chords of Celery cannot call their callbacks"
@@ -332,6 +359,7 @@ def test(
     gently: Annotated[bool, typer.Option("--gently", help=_GENTLY, envvar="QUORATE_TEST_GENTLY")] = False,
     keep_free: Annotated[int | None, typer.Option(help=_KEEP_FREE, min=0, envvar="QUORATE_TEST_KEEP_FREE")] = None,
     needs: Annotated[int, typer.Option(help=_NEEDS, min=0, envvar="QUORATE_TEST_NEEDS")] = 0,
+    reach: Annotated[str | None, typer.Option(help=_REACH, envvar="QUORATE_TEST_REACH")] = None,
     backup_key: BackupKey = "",
     postgresql_programs: PostgresqlPrograms = "",
 ) -> None:
@@ -348,6 +376,7 @@ def test(
         keep_free = keep_free or 0
     _stop_at_signals()
     run = functools.partial(rehearse, free_bytes_min=keep_free, is_gentle=gently, needed_bytes_min=needs)
+    run = functools.partial(run, promised_us=parse_time(reach) or 0)
     while True:
         try:
             asyncio.run(run(open_timeline(location, backup_key), echo, programs=postgresql_programs))
@@ -399,6 +428,8 @@ def decrypt(
 app.command()(copy)
 app.command()(undo)
 app.command("open")(open_)
+app.command()(release_jobs)
+app.command()(promote)
 app.command()(owner)
 app.command()(detach)
 app.command("pack")(data.save)
