@@ -13,7 +13,7 @@ from django.core.cache import caches
 
 from quorate.base.common.keys import SESSION_MARK
 from quorate.django.locations import is_url, locate_service, project_url
-from quorate.django.tickets.checks import primaries, task_backends
+from quorate.django.tickets.checks import primaries
 from quorate.django.tickets.outbox import run_on
 from quorate.services import handler_calls
 
@@ -29,7 +29,7 @@ def check_deployment(**_options: object) -> list[checks.CheckMessage]:
     """Report the traps that the settings show."""
     found: list[checks.CheckMessage] = list(_check_caches())
     if project_url() is not None:
-        found += [*_check_login(), *_check_task_backends()]
+        found += _check_login()
     if (app := _celery_app()) is not None:
         found += [*_check_celery_options(app), *_check_celery_tasks(app)]
     return found
@@ -46,18 +46,6 @@ def _check_login() -> Iterator[checks.Info]:
             "the application logs in to the cluster as the user 'default', who may use and delete all its data",
             "make a login for the project with `quorate security login NAME`",
         )
-
-
-def _check_task_backends() -> Iterator[checks.Info]:
-    if not any(primaries()):
-        return
-    for alias, options in task_backends().items():
-        if options.get("ATTEMPTS", 1) == 1:
-            yield _info(
-                104,
-                f"a failover of PostgreSQL fails the running tasks of TASKS[{alias!r}] that lack exactly_once",
-                'decorate them with exactly_once, or allow more "ATTEMPTS" if they can be repeated',
-            )
 
 
 def _celery_app() -> Any:

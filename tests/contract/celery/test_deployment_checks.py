@@ -33,7 +33,7 @@ def test_each_trap_in_the_settings_is_named_until_it_is_removed(shop):
         "TASKS": tasks(LOCATION="quorate://default:secret@db1/shop"),
     }
     found = check(shop, careless)
-    assert sorted(number for number, _ in found) == [f"I10{digit}" for digit in "1446"]
+    assert sorted(number for number, _ in found) == [f"I10{digit}" for digit in "146"]
     [names] = [text for _, text in found if "tasks of Celery" in text]
     assert "hold_early" in names
     assert "hold_late" not in names
@@ -45,7 +45,7 @@ def test_each_trap_in_the_settings_is_named_until_it_is_removed(shop):
         "CELERY_TASK_ACKS_LATE": True,
         "DATABASES": {"default": REMOTE},
         "CACHES": {"default": {"BACKEND": CACHE, "LOCATION": URL}},
-        "TASKS": tasks(ATTEMPTS=3),
+        "TASKS": tasks(),
     }
     assert check(shop, careful) == []
 

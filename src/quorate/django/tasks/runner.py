@@ -241,8 +241,6 @@ class _Attempt:
         self._progress = Progress.of(job.payload)
         self._reporter = ProgressReporter(self._store_report)
         self._is_saved = False
-        # Whether nothing has happened yet that must not happen twice.
-        self._is_repeatable = True
         self._value: object = None
         self._noting: asyncio.Task[None] | None = None
 
@@ -326,7 +324,7 @@ class _Attempt:
         """Return whether PostgreSQL has caused a failure. Such an attempt is not among those of the result either."""
         if (ticket := self._job._ticket) is None:
             return False
-        if self._is_repeatable and (failure := connection_failure(error)):
+        if failure := connection_failure(error):
             ticket.duty.interrupt(*failure)
         if ticket.duty.interruption is None:
             return False
@@ -357,7 +355,6 @@ class _Attempt:
         if self._job._ticket is not None:
             self._job._ticket.duty.encode = functools.partial(encode_result, task)
             self._job._ticket.duty.decode = functools.partial(decode_result, task)
-        self._is_repeatable = handler_calls.has_django_block(task.func)
         with attempts.ForkBoundary(), loop:
             value = handler_calls.with_atomic_rows(task.func, task.call)(*context, *args, **kwargs)
         self._value = value

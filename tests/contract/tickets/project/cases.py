@@ -85,6 +85,14 @@ def lose_connection():
 
 
 @task
+def lose_connection_without_a_block():
+    calls.append(1)
+    if len(calls) == 1:
+        sql("SELECT pg_terminate_backend(pg_backend_pid())")
+    note("repeated")
+
+
+@task
 @transaction.atomic(durable=True)
 def choose(mode):
     sql(f"SET TRANSACTION {mode}")
@@ -197,6 +205,10 @@ class Cases(unittest.TestCase):
     def test_a_lost_connection_uses_no_attempt(self):
         assert finished(lose_connection.enqueue()).status == "SUCCESSFUL"
         assert notes() == ["once"]
+
+    def test_a_task_without_a_block_is_repeated_after_a_lost_connection(self):
+        result = finished(lose_connection_without_a_block.enqueue())
+        assert (result.status, result.attempts, len(calls), notes()) == ("SUCCESSFUL", 1, 2, ["repeated"])
 
     def test_a_task_controls_its_transaction(self):
         assert finished(choose.enqueue("ISOLATION LEVEL SERIALIZABLE")).return_value == "serializable"
