@@ -12,7 +12,7 @@ import pytest
 import quorate.sync
 from quorate.kernel.errors import UsageError
 from quorate.services.workflows import workflow
-from quorate.workers.supervisor import WorkerOptions, run_workers
+from quorate.workers.supervisor import KILL_AFTER_S, WorkerOptions, run_workers
 from quorate.workers.worker_process import _ImportFailed, _prepare
 from tests.output import Output
 
@@ -68,7 +68,7 @@ class Command:
 
 def test_a_dead_process_is_replaced_and_a_signal_drains(tmp_path, shared_cluster):
     (tmp_path / "shop.py").write_text(SHOP)
-    command = Command(tmp_path, "shop:app", "--processes", "2", "--grace", "300", "--url", shared_cluster.url)
+    command = Command(tmp_path, "shop:app", "--processes", "2", "--url", shared_cluster.url)
     with contextlib.closing(command), quorate.sync.connect(shared_cluster.url) as db:
         ids = {command.until("runs worker-command").split()[-3] for _ in range(2)}
         queue = db.queue("worker-command")
@@ -78,10 +78,26 @@ def test_a_dead_process_is_replaced_and_a_signal_drains(tmp_path, shared_cluster
         command.until(f"process {idle} was ended by signal 9; starting another one")
         command.until("runs worker-command")
         command.process.send_signal(signal.SIGINT)
-        command.until("stopping")
+        command.until("stopping; running work has no time limit")
         (tmp_path / "go").touch()
         assert (command.rest(), command.process.wait(60)) == ("finished\n", 0)
         assert queue.result(job_id, timeout=60) == 1
+        queue.delete()
+
+
+@pytest.mark.long
+def test_a_stop_waits_for_a_long_job(tmp_path, shared_cluster):
+    (tmp_path / "shop.py").write_text(SHOP)
+    command = Command(tmp_path, "shop:app", "--url", shared_cluster.url)
+    with contextlib.closing(command), quorate.sync.connect(shared_cluster.url) as db:
+        queue = db.queue("worker-command")
+        job_id = queue.put(None)
+        command.until("working")
+        command.process.terminate()
+        time.sleep(WorkerOptions("shop", 1, None).patience_s + KILL_AFTER_S + 2)
+        (tmp_path / "go").touch()
+        command.until("finished")
+        assert (command.process.wait(60), queue.result(job_id, timeout=60)) == (0, 1)
         queue.delete()
 
 

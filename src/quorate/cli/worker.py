@@ -9,7 +9,9 @@ import typer
 def worker(
     target: Annotated[str, typer.Argument(metavar="MODULE:APP", help="The quorate.App, such as shop.tasks:app.")],
     processes: Annotated[int, typer.Option(min=1, max=1_000, help="How many processes run it, at most.")] = 1,
-    grace: Annotated[float, typer.Option(min=0, max=86_400, help="Seconds that running work gets at a stop.")] = 20,
+    grace: Annotated[
+        float | None, typer.Option(min=0, max=86_400, help="Interrupt running work this many seconds after a stop.")
+    ] = None,
     only: Annotated[
         list[str] | None,
         typer.Option(help="Run only this queue, schedule, workflow, consumer group or actor class; may be repeated."),

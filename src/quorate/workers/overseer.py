@@ -7,7 +7,7 @@ programs are killed, its failure is reported, and the process exits.
 A function that blocks the event loop or keeps the GIL would stop all of that. The supervisor finds most of these
 (`freezes.py`). For the others, the timer of `faulthandler` prints the stacks and ends the process.
 
-That timer fires 5 s plus `--grace` after a time limit, and the supervisor ends no frozen process within 3 s. With an
+That timer fires 5 s plus `patience_s` after a time limit, and the supervisor ends no frozen process within 3 s. With an
 embedded store or a fixed port for actors, the successor starts only after the old process has ended.
 """
 
@@ -47,9 +47,9 @@ class Overseer:
         self.has_abandoned = False
         self._options, self._board, self._retire, self._stop = options, board, retire, stop
         # How long an attempt may continue after its cancellation, and after its time limit.
-        self._cancelled_s = max(options.grace_s, 1)
+        self._cancelled_s = max(options.patience_s, 1)
         self._overdue_s = min(self._cancelled_s, _OVERDUE_S_MAX)
-        self._blocked_s = options.grace_s + KILL_AFTER_S
+        self._blocked_s = options.patience_s + KILL_AFTER_S
         self._attempts: dict[attempts.WorkAttempt, None] = {}
         self._measured_at, self._guarded_at = -math.inf, math.inf
 

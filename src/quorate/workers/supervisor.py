@@ -33,6 +33,7 @@ log = logging.getLogger("quorate.worker")
 
 KILL_AFTER_S: Final = 5.0
 """A process has this time after the grace time to return its jobs and to leave the registry."""
+_PATIENCE_S: Final = 20.0
 _BACKOFF_S_MIN: Final = 0.25
 _BACKOFF_S_MAX: Final = 30.0
 _POLL_S: Final = 1.0
@@ -45,7 +46,8 @@ class WorkerOptions(msgspec.Struct, frozen=True):
 
     target: str
     process_count: int
-    grace_s: float
+    # None if a stop waits for all running work.
+    grace_s: float | None
     url: str = ""
     only: tuple[str, ...] = ()
     is_reloading: bool = False
@@ -60,6 +62,11 @@ class WorkerOptions(msgspec.Struct, frozen=True):
     # For one process: the mark of its children, and the errors of frozen predecessors that it has to store.
     mark: int = 0
     hangs: dict[bytes, str] = {}
+
+    @property
+    def patience_s(self) -> float:
+        """How long a cancelled function, or a process that has no more work, may continue."""
+        return _PATIENCE_S if self.grace_s is None else self.grace_s
 
     @property
     def is_scaling(self) -> bool:
@@ -198,7 +205,8 @@ class _Supervisor:
         if self._is_stopping:
             self._kill("a second signal has arrived")
         else:
-            log.info("stopping; running work has %g s. A second signal does not wait", self._options.grace_s)
+            limit = "no time limit" if self._options.grace_s is None else f"{self._options.grace_s:g} s"
+            log.info("stopping; running work has %s. A second signal does not wait", limit)
             self._stop()
 
     def _stop(self) -> None:
@@ -213,7 +221,8 @@ class _Supervisor:
     async def _end(self, keepers: list[asyncio.Task[None]]) -> None:
         for process in self._processes:
             _send(process, signal.SIGTERM)
-        if (await asyncio.wait(keepers, timeout=self._options.grace_s + KILL_AFTER_S))[1]:
+        timeout_s = None if self._options.grace_s is None else self._options.grace_s + KILL_AFTER_S
+        if (await asyncio.wait(keepers, timeout=timeout_s))[1]:
             self._kill("the grace time has ended")
             await asyncio.wait(keepers)
 

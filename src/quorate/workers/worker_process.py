@@ -38,8 +38,11 @@ from quorate.workers.freezes import BoardReader, BoardWriter, store_hangs
 from quorate.workers.overseer import Overseer
 from quorate.workers.supervisor import KILL_AFTER_S, Report, WorkerOptions, Workload
 
-# The grace time of a process that is no longer needed. Nothing waits for it, so its jobs need not be interrupted.
+# The grace time of a stop without `--grace`, and of a process that is no longer needed.
 _UNLIMITED: Final = "3650d"
+
+# Set when the process has no work left that could still end by itself.
+_drained: Final = threading.Event()
 
 
 class _ImportFailed(Exception):
@@ -126,6 +129,7 @@ def _retire(retired: Future[str], reason: str) -> None:
 
 
 def _stop(supervisor: socket.socket) -> None:
+    _drained.set()
     with contextlib.suppress(OSError):
         supervisor.shutdown(socket.SHUT_RD)  # `_outlive` does the rest
 
@@ -144,9 +148,11 @@ async def _serve(
             await store_hangs(db, options.hangs)
         db.extensions[attempts.OVERSEER] = overseer
         db.spawn(overseer.run(), "oversee the attempts")
-        async with app.work(only=_names(app, options), grace=options.grace_s):
+        grace = _UNLIMITED if options.grace_s is None else options.grace_s
+        async with app.work(only=_names(app, options), grace=grace):
             db.spawn(_follow_supervisor(app, db, options, supervisor, retired), "report to the supervisor")
             await stop.wait()
+        _drained.set()
 
 
 def _report(supervisor: socket.socket, report: Report) -> None:
@@ -160,7 +166,9 @@ def _outlive(supervisor: socket.socket, options: WorkerOptions, retired: Future[
         while supervisor.recv(1):
             _retire(retired, "")
     os.kill(os.getpid(), signal.SIGTERM)
-    time.sleep(options.grace_s + KILL_AFTER_S)
+    if options.grace_s is None:
+        _drained.wait()
+    time.sleep(options.patience_s + KILL_AFTER_S)
     kill_children(options.mark)
     os.killpg(0, signal.SIGKILL)
 

@@ -26,21 +26,21 @@ class Command(BaseCommand):
         parser.add_argument("--queue", action="append", default=[], help="Run only this queue; may be repeated.")
         parser.add_argument("--processes", type=int, default=1, help="How many processes run tasks.")
         parser.add_argument("--min-processes", type=int, help="Scale with the backlog, from this number; may be 0.")
-        parser.add_argument("--grace", type=float, default=20, help="Seconds that running tasks get at a stop.")
+        parser.add_argument("--grace", type=float, help="Interrupt running tasks this many seconds after a stop.")
         parser.add_argument("--max-jobs", type=int, default=0, help="Replace a process after this many tasks.")
         parser.add_argument("--max-memory", type=int, default=0, help="Replace a process above this many MiB.")
         parser.add_argument("--steps", action="append", default=[], help="Also run the steps that name these workers.")
         parser.add_argument("--reload", action="store_true", help="Restart when a Python file below here changes.")
 
     def handle(
-        self, *, backend: str, queue: list[str], processes: int, grace: float, reload: bool, **options: Any
+        self, *, backend: str, queue: list[str], processes: int, grace: float | None, reload: bool, **options: Any
     ) -> None:
         """Supervise the worker processes."""
         from quorate.django.tasks.runner import create_app
 
         if not 1 <= processes <= 1_000:
             raise CommandError(f"--processes must be from 1 to 1,000, got {processes}")
-        if not 0 <= grace <= 86_400:
+        if grace is not None and not 0 <= grace <= 86_400:
             raise CommandError(f"--grace must be from 0 to 86,400 seconds, got {grace:g}")
         unblock_output()
         log_by_default("%(asctime)s %(levelname)s %(name)s: %(message)s")
@@ -67,4 +67,4 @@ class Command(BaseCommand):
         except QuorateError as cause:
             raise CommandError(str(cause)) from cause
         if status:
-            raise CommandError("a task outlasted --grace, so its process was killed; the task will run again")
+            raise CommandError("a task outlasted --grace or a second signal, so it was killed, and will run again")
