@@ -39,7 +39,7 @@ from quorate.celery.screening import TaskRules
 from quorate.celery.start_requests import StartRequests
 from quorate.client import fork_count
 from quorate.kernel.errors import DefiniteError, Unreachable
-from quorate.services import OUTAGES
+from quorate.services import OUTAGES, tickets
 
 log = logging.getLogger("quorate.celery")
 
@@ -280,7 +280,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
             publish_task(self._broker, outgoing, is_ticket_required=self._options.requires_tickets)
         elif exchange.endswith(_CONTROL_SUFFIX):
             self._broker.send(outgoing)
-        else:  # an event must delay neither `delay` nor the main loop of a worker
+        elif tickets.collected_tickets.get() is None:
+            # An event must delay neither `delay` nor the main loop of a worker.
             self._broker.in_background(self._broker.publish(outgoing.channel, outgoing.message.content))
 
     # Consuming

@@ -39,8 +39,11 @@ def commit_with(alias: str) -> Iterator[None]:
 
 def publish_task(broker: Broker, outgoing: Outgoing, *, is_ticket_required: bool | None = None) -> None:
     """Publish a task: with the open transaction, or else now."""
-    if (collected := tickets.collected_tickets.get()) is not None:  # for `delay_on_commit`
+    if (collected := tickets.collected_tickets.get()) is not None:  # the fallback of a commit hook
         collected.append(_ticket_of(broker, outgoing))
+        return
+    if (hold := tickets.hold_for(outgoing.message.task)) is not None:
+        hold.take_over(_ticket_of(broker, outgoing.with_exact_key(hold.ticket_ids[0])))
         return
     execution = current_execution.get()
     if execution is not None and execution.is_successor(outgoing):

@@ -142,6 +142,13 @@ def commit_hooks(wrapper: BaseDatabaseWrapper) -> list[object]:
     return [function for _, function, _ in _private(wrapper, "run_on_commit")]
 
 
+def replace_hooks_of_block(wrapper: BaseDatabaseWrapper, replace: Callable[[Any], object]) -> None:
+    """Replace each function of `on_commit`, unless autocommit is off. Hooks then do not follow the commit at once."""
+    if _private(wrapper, "commit_on_exit"):
+        hooks = _private(wrapper, "run_on_commit")
+        hooks[:] = [(savepoints, replace(function), is_robust) for savepoints, function, is_robust in hooks]
+
+
 class _Place(NamedTuple):
     module: str
     code: CodeType

@@ -38,6 +38,7 @@ class ProofBroker(broker.Broker):
         self._deliver = deliver
         self._delivery_of = delivery_of
         self._deliveries: dict[str, Delivery] = {}
+        self._held_keys: set[str] = set()
         self._count = 0
         waits.guard_results()
         intercept(publishing, "_commit_alone", lambda *_: False)
@@ -66,13 +67,19 @@ class ProofBroker(broker.Broker):
         ticket_offers.diverted[outgoing.message.key] = functools.partial(self._deliver_once, outgoing.message)
         return tickets.NewTicket(tickets.PutCall(_QUEUE, 1), b"", id=outgoing.message.key)
 
-    def _deliver_once(self, stored: CeleryMessage, *, is_held: bool = False) -> None:
+    def _deliver_once(self, stored: CeleryMessage, *, is_held: bool = False, is_withdrawn: bool = False) -> None:
         if stored.key not in self._deliveries:
             delivery = self._deliveries[stored.key] = self._new_delivery(stored)
-            delivery.is_patient |= is_held
+            if is_held:
+                delivery.is_patient = True
+                self._held_keys.add(stored.key)
             self._deliver(delivery)
-        elif not (is_held or self._deliveries[stored.key].is_retry):
-            self._deliveries[stored.key].is_patient = False
+        elif stored.key in self._held_keys and not is_held:
+            self._held_keys.remove(stored.key)
+            held = self._deliveries[stored.key]
+            real = self._new_delivery(stored)
+            held.run = (lambda: None) if is_withdrawn else real.run
+            held.arguments, held.delay_s, held.is_patient = real.arguments, real.delay_s, real.is_patient
 
     def _new_delivery(self, stored: CeleryMessage) -> Delivery:
         task = self._app.tasks[stored.task]

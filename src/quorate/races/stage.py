@@ -87,9 +87,9 @@ class Stage:
         keep_caches_in_memory()
         self.points = Points()
         self._take_over_clients()
-        self.servers = RealServers(self.points, access)
         # The tasks of other queues that have no process yet.
         self.deliveries: list[Delivery] = []
+        self.servers = RealServers(self.points, access, self.deliveries)
         when_imported("celery", functools.partial(CeleryTasks, self.points, self.deliveries.append))
         for name in ("django.tasks", "django_tasks"):
             when_imported(name, functools.partial(DjangoTasks, self.points, self.deliveries.append))
@@ -151,14 +151,14 @@ class Stage:
         from django.test import Client
         from django.urls import get_resolver
 
-        def put(backend: Any, *args: object) -> None:
+        def call_of(backend: Any, *args: object) -> object:
             self.workloads[backend.alias] = None
-            real(backend, *args)
+            return real(backend, *args)
 
         per_process(Client, exc_info=lambda _: None, cookies=copy.deepcopy)
         if any("quorate" in one.get("BACKEND", "") for one in getattr(settings, "TASKS", {}).values()):
             backend = pkgutil.resolve_name("quorate.django.tasks:QuorateBackend")
-            real, backend._put = backend._put, put
+            real, backend._call_of = backend._call_of, call_of
             self.task_runner = pkgutil.resolve_name("quorate.django.tasks.runner:_Attempt")
             self.task_import = pkgutil.resolve_name("quorate.django.tasks.runner:_postpone_if_unknown")
         with contextlib.suppress(Exception):  # otherwise each run would compile the patterns

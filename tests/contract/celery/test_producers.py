@@ -21,12 +21,17 @@ def test_the_tests_of_a_project_count_only_its_own_hooks(shop):
 
 
 @pytest.mark.long
-def test_delay_on_commit_survives_its_producer_also_as_its_first_task(shop):
-    shop.call("with transaction.atomic(): transaction.on_commit(lambda: os._exit(0)); record.delay_on_commit('kept')")
+def test_a_hook_that_only_publishes_survives_its_producer_also_as_its_first_task(shop):
+    shop.call(
+        "with transaction.atomic():\n"
+        "    transaction.on_commit(lambda: os._exit(0))\n"
+        "    transaction.on_commit(lambda: record.delay('proved'))\n"
+        "    record.delay_on_commit('declared')"
+    )
     with shop.worker():
-        shop.wait_for("kept")
+        shop.wait_for("proved", "declared")
 
-    assert shop.calls() == ["kept"]
+    assert sorted(shop.calls()) == ["declared", "proved"]
 
 
 @pytest.mark.long

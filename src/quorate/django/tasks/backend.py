@@ -24,6 +24,7 @@ from quorate.django.tasks.framework import (
     BaseTaskBackend,
     InvalidTask,
     TaskResultDoesNotExist,
+    base,
     signals,
 )
 from quorate.django.tasks.history import EndState, list_ended, position_of
@@ -42,8 +43,10 @@ from quorate.django.tasks.records import (
 )
 from quorate.django.tasks.values import to_plain
 from quorate.django.tickets import tasks as task_tickets
+from quorate.django.tickets.callbacks import MethodCall, is_plain
 from quorate.django.tickets.checks import check_settings
-from quorate.django.tickets.hooks import report_if_in_hook
+from quorate.django.tickets.fallbacks import hold_tickets
+from quorate.django.tickets.hooks import PrepareHold, recognizers, report_if_in_hook
 from quorate.django.tickets.publications import Publication
 from quorate.django.tickets.tasks import ID_LENGTH
 from quorate.django.tickets.transactions import (
@@ -158,12 +161,27 @@ class QuorateBackend(BaseTaskBackend):
         choice = choose_transaction(self.location, database_of_call(task))
         call = self._call_of(task, args, kwargs, choice.wrapper)
         call.context = capture_context(self.options)
+        hold = tickets.hold_for(task.module_path)
+        if hold is not None and not call.id.startswith(KEY_MARK):
+            call.id = hold.ticket_ids[0] + call.id[ID_LENGTH:]
         progress = Progress.of(call)
         result = to_result(progress, "READY", self.alias)
-        report_if_in_hook(task.module_path, f"{task.name}.enqueue(…)")
-        self._put(call, progress, choice)
+        if hold is None:
+            report_if_in_hook(task.module_path, f"{task.name}.enqueue(…)")
+            self._put(call, progress, choice)
+        else:
+            hold.take_over(self._ticket_of(call, progress, DEFAULT_DB_ALIAS)._replace(id=hold.ticket_ids[0]))
         signals.task_enqueued.send(type(self), task_result=result)
         return result
+
+    def _fallback_of(self, task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any]) -> list[tickets.NewTicket]:
+        """Return the ticket that stands in for a commit hook; see `tickets/hooks.py`."""
+        try:
+            call = self._call_of(task, args, kwargs)
+            call.context = capture_context(self.options)
+            return [self._ticket_of(call, Progress.of(call), DEFAULT_DB_ALIAS)]
+        except Exception:  # noqa: BLE001  (the real call raises it at its own place)
+            return []
 
     def _call_of(
         self, task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any], wrapper: BaseDatabaseWrapper | None = None
@@ -199,7 +217,7 @@ class QuorateBackend(BaseTaskBackend):
         Publication(
             location=self.location,
             choice=choice,
-            ticket=self._ticket_of(call, progress, delay_s, wrapper.alias)._replace(due_at=call.run_after or 0),
+            ticket=self._ticket_of(call, progress, wrapper.alias),
             send=functools.partial(self._send, call, delay_s),
             is_required=self.options["REQUIRE_TICKETS"],
             result_id=call.id,
@@ -222,14 +240,16 @@ class QuorateBackend(BaseTaskBackend):
         """See `TicketSource.claim_key`."""
         return await claim_key(tx, queue, decode(payload, Call, "the task"), self.keep_s, lacks_receipt)
 
-    def _ticket_of(self, call: Call, progress: Progress, delay_s: float, alias: str) -> tickets.NewTicket:
-        put = self._unnamed_queue._call_of(delay_s, call.id, None, call.priority, None)
+    def _ticket_of(self, call: Call, progress: Progress, alias: str) -> tickets.NewTicket:
+        due_at = call.run_after or 0
+        put = self._unnamed_queue._call_of(max(0.0, due_at - time.time()), call.id, None, call.priority, None)
         put.queue = call.queue_name
         put.backend = self.alias
         put.outcome_part = progress_part(call.id)
         if call.id.startswith(KEY_MARK):
-            return tickets.NewTicket(put, progress.call, tickets.line_of(call.id), task_tickets.new_ticket_id(alias))
-        return tickets.NewTicket(put, progress.call, id=call.id[:ID_LENGTH])
+            ticket_id = task_tickets.new_ticket_id(alias)
+            return tickets.NewTicket(put, progress.call, tickets.line_of(call.id), ticket_id, due_at)
+        return tickets.NewTicket(put, progress.call, id=call.id[:ID_LENGTH], due_at=due_at)
 
     def _withdraw_from_cluster(self, wrapper: ClusterWrapper, result_id: str) -> None:
         """Cancel a task in the transaction that has put it. With a key, the job may be that of an earlier call."""
@@ -385,3 +405,19 @@ class QuorateBackend(BaseTaskBackend):
                 progress.list_in(tx, queue._inner, "cancelled", self.keep_s)
 
         queue._loop.run(queue._inner.db.run(fail))
+
+
+def _recognize(call: MethodCall) -> PrepareHold | None:
+    """Return what writes the fallback of a commit hook that only enqueues a task of ours, on the default database."""
+    if call.method.__func__ is not base.Task.enqueue or hasattr(call.method, "mock"):
+        return None
+    task: Any = call.method.__self__
+    backend = task.get_backend()
+    is_ours = getattr(backend.enqueue, "__func__", None) is QuorateBackend.enqueue
+    if not is_ours or database_of_call(task) not in (None, DEFAULT_DB_ALIAS) or not is_plain([call.args, call.kwargs]):
+        return None
+    make = functools.partial(backend._fallback_of, task, call.args, call.kwargs)
+    return functools.partial(hold_tickets, backend.location, task.module_path, make, is_required=False)
+
+
+recognizers.append(_recognize)

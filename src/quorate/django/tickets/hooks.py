@@ -1,17 +1,20 @@
 """The commit hooks of Django that publish tasks.
 
-`delay_on_commit` says what its hook will do. So its message is made right before the commit, and gets a held ticket,
-which the hook releases. Nothing is known of any other hook before it runs. If it publishes, its place is only reported.
+Each hook runs at its own place, as without Quorate. If it is known before the commit that a hook only publishes, it
+also gets a held ticket, as the fallback for a crash; see `services/tickets/holds.py`. `delay_on_commit` says so itself,
+and `callbacks.py` proves it for other callbacks. If any other hook publishes, its place is only reported.
 """
 
 import contextlib
 import contextvars
 from collections.abc import Callable, Iterator
-from typing import Final
+from typing import Final, TypeAlias
 
+from django.db import DEFAULT_DB_ALIAS
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from quorate.django import internals
+from quorate.django.tickets.callbacks import MethodCall, find_only_call
 from quorate.services import tickets
 
 # The packages whose frames are not the place of a call.
@@ -20,6 +23,12 @@ _LIBRARIES: Final = ("asgiref", "celery", "contextlib", "django", "django_tasks"
 # The database whose hooks the calling code runs for.
 _running_alias: Final[contextvars.ContextVar[str | None]] = contextvars.ContextVar("commit hooks", default=None)
 _reported_places: Final[set[str]] = set()
+
+PrepareHold: TypeAlias = Callable[[], tickets.TicketHold | None]
+"""Is called before the commit, in a block. It writes the held tickets of a hook, if that is possible."""
+
+recognizers: Final[list[Callable[[MethodCall], PrepareHold | None]]] = []
+"""One for each framework of tasks that is loaded. It returns None for a call that does not publish one of its tasks."""
 
 
 class UncountedHook:
@@ -34,48 +43,33 @@ class UncountedHook:
 
 
 class PublishingHook:
-    """A hook that does nothing but publish.
+    """A hook that does nothing but publish."""
 
-    Args:
-        publish: Makes the call that the program has asked for.
-        prepare: Is called before the commit, in a block. It returns the steps that then replace `publish`, or None.
-    """
-
-    def __init__(self, publish: Callable[[], object], prepare: Callable[[], "PreparedCalls | None"]) -> None:
+    def __init__(self, callback: Callable[[], object], prepare: PrepareHold) -> None:
         self.is_prepared = False
-        self._publish = publish
+        # Django logs it if a robust hook raises.
+        self.__qualname__ = getattr(callback, "__qualname__", "partial")
+        self._callback = callback
         self._prepare = prepare
-        self._calls: PreparedCalls | None = None
+        self._hold: tickets.TicketHold | None = None
 
     def prepare(self) -> None:
-        """Give the calls their tickets, if that is possible."""
+        """Write the fallback."""
         self.is_prepared = True
-        with _running_for(None):  # the transaction may be that of a hook, whose place has been reported
-            self._calls = self._prepare()
+        self._hold = self._prepare()
 
-    def release(self) -> None:
-        """Offer the tickets, whose transaction has committed."""
-        if self._calls is not None and self._calls.hold is not None:
-            self._calls.hold.release()
+    def withdraw(self) -> None:
+        """Delete the fallback, unless the hook has run."""
+        if self._hold is not None:
+            self._hold.withdraw()
 
     def __call__(self) -> None:
-        """Publish, as Celery's own hook would now."""
-        if self._calls is None:
-            with _running_for(None):
-                self._publish()
+        """Call the callback. Its publication takes the fallback over."""
+        if self._hold is None:
+            self._callback()
             return
-        self.release()
-        if self._calls.error is not None:
-            raise self._calls.error
-
-
-class PreparedCalls:
-    """What a hook has done before the commit."""
-
-    def __init__(self, hold: tickets.TicketHold | None, error: Exception | None) -> None:
-        self.hold = hold
-        # What the call has raised. The hook raises it, after the commit.
-        self.error = error
+        with _running_for(None), self._hold.running():
+            self._callback()
 
 
 @contextlib.contextmanager
@@ -91,6 +85,21 @@ def _publishing_hooks(wrapper: BaseDatabaseWrapper) -> list[PublishingHook]:
     return [hook for hook in internals.commit_hooks(wrapper) if isinstance(hook, PublishingHook)]
 
 
+def wrap_proved(wrapper: BaseDatabaseWrapper) -> None:
+    """Make a `PublishingHook` of each callback that provably only publishes."""
+    source = tickets.source_named(DEFAULT_DB_ALIAS)
+    if recognizers and wrapper.alias == DEFAULT_DB_ALIAS and source is not None and source.is_postgresql:
+        internals.replace_hooks_of_block(wrapper, _wrapped_if_proved)
+
+
+def _wrapped_if_proved(callback: Callable[[], object]) -> Callable[[], object]:
+    if (call := find_only_call(callback)) is not None:
+        for recognize in recognizers:
+            if (prepare := recognize(call)) is not None:
+                return PublishingHook(callback, prepare)
+    return callback
+
+
 def has_unprepared(wrapper: BaseDatabaseWrapper) -> bool:
     """Return whether `prepare_all` has work."""
     return any(not hook.is_prepared for hook in _publishing_hooks(wrapper))
@@ -104,14 +113,14 @@ def prepare_all(wrapper: BaseDatabaseWrapper) -> None:
 
 
 def run_hooks(wrapper: BaseDatabaseWrapper, run: Callable[[], None]) -> None:
-    """Run the hooks of a commit. After an error Django drops the later ones, but their tickets have committed."""
+    """Run the hooks of a commit. After an error Django drops the later ones, so their tickets are withdrawn."""
     publishing = _publishing_hooks(wrapper)
     try:
         with _running_for(wrapper.alias):
             run()
     finally:
         for hook in publishing:
-            hook.release()
+            hook.withdraw()
 
 
 def report_if_in_hook(task_name: str, replacement: str) -> None:

@@ -89,6 +89,7 @@ class TransactionWatcher:
             self._begun_at = None
             postponed = self._postponed
             self._postponed = []
+        hooks.wrap_proved(self.wrapper)
         if postponed or hooks.has_unprepared(self.wrapper):
             with transaction.atomic(self.wrapper.alias, savepoint=False):  # Django has already left the last block
                 for waiting in postponed:

@@ -109,11 +109,13 @@ def is_ready(descriptor: int, events: int, timeout_ms: int | None) -> bool:
 class Links:
     """The connections of all processes of a run."""
 
-    def __init__(self, points: Points, access: RealAccess, stop: Callable[[Exception], Exception]) -> None:
+    def __init__(
+        self, points: Points, access: RealAccess, stop: Callable[[Exception], Exception], offers: TicketOffers
+    ) -> None:
         self.points = points
         self.is_shifted = False
         self.has_notified = False
-        self._tickets = TicketOffers()
+        self._tickets = offers
         self.schemas: dict[Keeper, Schema] = {one: one.schema() for one in access.databases.values()}
         self._access = access
         self._stop = stop

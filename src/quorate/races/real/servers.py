@@ -10,6 +10,7 @@ from typing import Any
 
 from quorate.kernel import SECOND
 from quorate.kernel.processes import per_process
+from quorate.races.deliveries import Delivery
 from quorate.races.outcomes import Outcome, Record
 from quorate.races.patching import when_imported
 from quorate.races.points import Points, own_place
@@ -18,6 +19,7 @@ from quorate.races.real.commands import RedisCommands
 from quorate.races.real.links import Links
 from quorate.races.real.psycopg_2 import Psycopg2, separate_pools
 from quorate.races.real.psycopg_3 import Psycopg3, bypass_pools
+from quorate.races.real.ticket_offers import TicketOffers
 from quorate.races.real.uncommitted import open_connections
 from quorate.sim import Host, Incarnation
 from quorate.sim.running import running_incarnation
@@ -26,14 +28,14 @@ from quorate.sim.running import running_incarnation
 class RealServers:
     """See the module. Creating it hooks into the drivers."""
 
-    def __init__(self, points: Points, access: RealAccess) -> None:
+    def __init__(self, points: Points, access: RealAccess, deliveries: list[Delivery]) -> None:
         # What ends the proof, even if the code has caught it.
         self.obstacle: Exception | None = None
         self._points = points
         self._keepers = access.keepers
         self._has_redis = bool(access.redis)
         self._first: Outcome = Counter()
-        self.links = Links(points, access, self._stop)
+        self.links = Links(points, access, self._stop, TicketOffers(deliveries))
         self._redis = RedisCommands(self.links, access.redis)
         # The connections of the test must neither be used nor closed from here, so they now lead nowhere.
         self._dead_ends = socket.socketpair()

@@ -43,7 +43,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.tickets.duties import Duty, current_duty, warn_once
     from quorate.services.tickets.gates import needs_sweeps
     from quorate.services.tickets.grants import Access, grant_for, probe_session
-    from quorate.services.tickets.holds import TicketHold, collected_tickets
+    from quorate.services.tickets.holds import Settlement, TicketHold, collected_tickets, hold_for
     from quorate.services.tickets.interruptions import (
         READ_ONLY,
         Interruption,
@@ -78,6 +78,7 @@ __all__ = [
     "PutCall",
     "Rows",
     "RunStatement",
+    "Settlement",
     "ShiftTickets",
     "SourceError",
     "SourceLink",
@@ -94,6 +95,7 @@ __all__ = [
     "finish_statement",
     "gate",
     "grant_for",
+    "hold_for",
     "in_read_committed",
     "interruptions",
     "is_busy",

@@ -20,7 +20,7 @@ from quorate.services.scopes import project_of
 from quorate.services.tickets import destinations, statements
 from quorate.services.tickets.binding import SourceBinding, TicketHome, bind, read_binding
 from quorate.services.tickets.calls import NewTicket
-from quorate.services.tickets.holds import HoldRenewal, TicketHold
+from quorate.services.tickets.holds import HoldRenewal, Settlement, TicketHold
 from quorate.services.tickets.lanes import OfferLanes
 from quorate.services.tickets.links import LimitedLink
 from quorate.services.tickets.pruning import prune_receipts, remove_marks, report_undelivered
@@ -100,7 +100,7 @@ class TicketRelay:
         if not is_busy:
             self._loop.call_soon_threadsafe(self._start)
 
-    def renew(self, hold: TicketHold) -> None:
+    def renew(self, hold: TicketHold | Settlement) -> None:
         """See `TicketSource.renew`."""
         if self._renewal.add(hold):
             self._loop.call_soon_threadsafe(self._start_renewal)

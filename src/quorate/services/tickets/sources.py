@@ -137,6 +137,11 @@ class TicketSource(abc.ABC):
         digest = hashlib.blake2b(addresses.encode(), digest_size=6).hexdigest() if addresses else ""
         return Destination(self.name, known_cluster_id(db), digest)
 
+    def stored_call(self, ticket: NewTicket) -> bytes:
+        """Return the column `call` of a ticket that is written now."""
+        destination = self.destination(self.cluster()[0])
+        return encode_call(msgspec.structs.replace(ticket.call_at(time.time()), destination=destination))
+
     @property
     def name(self) -> str:
         """The name of the project in the cluster; empty if it has none."""
@@ -183,7 +188,7 @@ class TicketSource(abc.ABC):
             self._current_relay().wake(lanes, committed)
 
     def renew(self, hold: object) -> None:
-        """Keep the tickets of a `TicketHold` from the sweeps, until it is released or dropped."""
+        """Keep the tickets of a `TicketHold` from the sweeps while it has any, or repeat a `Settlement`."""
         with self._left_to_sweeps():
             self._current_relay().renew(hold)
 

@@ -123,6 +123,10 @@ INSERT_IN_LINE: Final = f"""WITH latest AS (SELECT coalesce(max(number), {_NOW_N
 ROW_IN_LINE: Final = f"((SELECT number FROM latest) + %s, {_VALUES})"
 INSERT_END: Final = f" RETURNING {_KEEP_DURABLE}"
 WITHDRAW: Final = f"DELETE FROM quorate_tickets WHERE id = {_ANY}"
+# Gives a held ticket the values and the place of one that is inserted now; see `holds.py`.
+TAKE_OVER: Final = f"""UPDATE quorate_tickets SET line = %s, call = %s, payload = %s, made_at = {_NOW},
+    number = greatest(number, {_NOW_NS}), due_at = {_SOON}
+    WHERE id = %s AND state IS NOT DISTINCT FROM 'new' RETURNING id"""
 READ_PAYLOAD: Final = "SELECT payload, state FROM quorate_tickets WHERE id = %s"
 # The parameters are some ids and some lines.
 READ_OPEN: Final = f"""SELECT id, line, payload FROM quorate_tickets

@@ -14,9 +14,10 @@ import calls
 import psycopg
 from asgiref.sync import async_to_sync, sync_to_async
 from cases import queue, rolled_back
-from celery import Celery
+from celery import Celery, group, signals
+from celery.contrib.django.task import DjangoTask
 from celery.exceptions import SoftTimeLimitExceeded
-from django.db import connection, transaction
+from django.db import DatabaseError, connection, transaction
 from kombu.exceptions import EncodeError
 from shop import app, notes, record, write
 
@@ -40,10 +41,14 @@ def take_all():
 
 
 def has_ticket(text):
+    return ticket_count(text) > 0
+
+
+def ticket_count(text):
     """Ask another session, which sees only what has committed."""
     with psycopg.connect(**connection.get_connection_params()) as other:
         query = "SELECT count(*) FROM quorate_tickets WHERE position(%s::bytea IN payload) > 0"
-        return other.execute(query, [text.encode()]).fetchone()[0] > 0
+        return other.execute(query, [text.encode()]).fetchone()[0]
 
 
 @contextlib.contextmanager
@@ -157,11 +162,74 @@ class CommitHooks(unittest.TestCase):
             record.delay_on_commit("slow hook")
         self.assertEqual((seen, take_all()), ([([(True,)], [])], ["slow hook"]))
 
-    def test_the_task_runs_although_an_earlier_hook_fails(self):
+    def test_an_earlier_hook_that_fails_withdraws_the_tickets_also_without_its_connection(self):
+        for statement in ("SELECT 1 / 0", "SELECT pg_terminate_backend(pg_backend_pid())"):
+            with self.assertRaises(DatabaseError), transaction.atomic():
+                transaction.on_commit(functools.partial(sql, statement))
+                record.delay_on_commit("withdrawn")
+                transaction.on_commit(lambda: record.delay("withdrawn"))
+            self.assertFalse(has_ticket("withdrawn"))
+        connection.close()
+        self.assertEqual(take_all(), [])
+
+    def test_a_withdrawal_that_fails_is_repeated(self):
+        sql("CREATE RULE kept AS ON DELETE TO quorate_tickets DO INSTEAD SELECT 1 / (random() * 0)::int")
         with self.assertRaises(ZeroDivisionError), transaction.atomic():
             transaction.on_commit(lambda: 1 / 0)
-            record.delay_on_commit("committed")
-        self.assertEqual(take_all(), ["committed"])
+            record.delay_on_commit("repeated withdrawal")
+        self.assertTrue(has_ticket("repeated withdrawal"))
+        sql("DROP RULE kept ON quorate_tickets")
+        calls.wait_until(lambda: not has_ticket("repeated withdrawal"))
+        self.assertEqual(take_all(), [])
+
+    def test_each_form_that_only_publishes_has_one_ticket_which_gets_the_values_of_its_call(self):
+        seen = []
+        forms = [
+            record.delay_on_commit,
+            lambda urls: transaction.on_commit(functools.partial(record.delay, urls)),
+            lambda urls: transaction.on_commit(lambda: record.apply_async([urls], priority=0)),
+            lambda urls: transaction.on_commit(record.si(urls).delay),
+        ]
+        for number, form in enumerate(forms):
+            urls = [f"form {number}"]
+            with transaction.atomic():
+                transaction.on_commit(functools.partial(lambda text: seen.append(ticket_count(text)), urls[0]))
+                transaction.on_commit(functools.partial(urls.append, "uploaded"))
+                form(urls)
+            self.assertEqual((ticket_count(urls[0]), take_all()), (1, [[f"form {number}", "uploaded"]]))
+        self.assertEqual(seen, [1] * len(forms))
+
+    def test_no_code_of_the_application_runs_before_the_commit(self):
+        seen = []
+
+        class Traced(DjangoTask):
+            def apply_async(self, *args, **options):
+                seen.append("class")
+                return super().apply_async(*args, **options)
+
+        class Money:
+            def __json__(self):
+                seen.append("argument")
+                return "money"
+
+        def receive(**_signal):
+            seen.append("signal")
+
+        traced = app.task(base=Traced, name="traced", shared=False)(calls.record)
+        signals.before_task_publish.connect(receive)
+        self.addCleanup(signals.before_task_publish.disconnect, receive)
+        with transaction.atomic():
+            transaction.on_commit(lambda: seen.append("commit"))
+            record.delay_on_commit("signal")
+            traced.delay_on_commit("class")
+            record.delay_on_commit(Money())
+        self.assertEqual(seen, ["commit", "signal", "class", "signal", "signal", "argument"])
+        self.assertEqual(take_all(), ["signal", "class", "money"])
+
+    def test_a_mock_of_on_commit_sees_delay_on_commit(self):
+        with mock.patch("django.db.transaction.on_commit") as on_commit, transaction.atomic():
+            record.delay_on_commit("mocked")
+        self.assertEqual((on_commit.call_count, take_all()), (1, []))
 
     def test_the_call_is_made_at_the_commit_as_by_celery(self):
         ids = []
@@ -182,23 +250,24 @@ class CommitHooks(unittest.TestCase):
             record.delay_on_commit("eager")
         self.assertEqual(calls.PATH.read_text().splitlines()[-2:], ["before the eager task", "eager"])
 
-    def test_each_place_that_publishes_from_a_hook_is_logged_once(self):
+    def test_each_place_that_publishes_from_a_hook_without_a_ticket_is_logged_once(self):
         def in_a_lambda():
-            record.delay("hook")
+            record.delay("hook" if calls else "")
 
         with self.assertLogs("quorate.tickets") as logs:
             for _ in range(2):
                 with transaction.atomic():
                     transaction.on_commit(in_a_lambda)
-                    transaction.on_commit(functools.partial(record.delay, "hook"))
+                    transaction.on_commit(group(record.si("hook")).delay)
                     record.delay_on_commit("hook")
+                    transaction.on_commit(lambda: record.delay("hook"))
                 transaction.on_commit(lambda: record.delay("hook"))  # it runs at once
         first, second = logs.output
         line = in_a_lambda.__code__.co_firstlineno
         self.assertIn(f"producer_cases.py:{line + 1}: the task shop.record is published from an on_commit", first)
         self.assertIn("record.delay_on_commit(…)", first)
         self.assertIn(f"producer_cases.py:{line + 5} (where its transaction ends)", second)
-        self.assertEqual(take_all(), ["hook"] * 8)
+        self.assertEqual(take_all(), ["hook"] * 10)
 
 
 class RequiredTickets(unittest.TestCase):

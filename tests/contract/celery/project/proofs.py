@@ -38,6 +38,10 @@ def read_file():
     assert notes("file") == ["file"]
 
 
+def send_invoice():
+    once_invoice.delay()
+
+
 def upload_and_publish():
     transaction.on_commit(lambda: write("file"))
     read_file.delay_on_commit()
@@ -61,4 +65,6 @@ class Proofs(TransactionTestCase):
         self.expect("held", crash(order(once_invoice.delay_on_commit), invariant=has_invoices(1)))
         self.expect("held", race(order(upload_and_publish)))
         in_a_hook = order(lambda: transaction.on_commit(once_invoice.delay))
-        self.expect("refuted", crash(in_a_hook, invariant=has_invoices(1)))
+        self.expect("held", crash(in_a_hook, invariant=has_invoices(1)))
+        in_a_helper = order(lambda: transaction.on_commit(lambda: send_invoice()))
+        self.expect("refuted", crash(in_a_helper, invariant=has_invoices(1)))

@@ -133,6 +133,19 @@ class Tickets(TransactionTestCase):
         request = upload(lambda pk: [resize_once.enqueue(pk), resize_once.enqueue(pk)])
         expect("held", race(request, invariant=lambda: Album.objects.get().done == 2))
 
+    def test_a_crash_loses_only_the_task_of_a_callback_that_calls_a_helper(self):
+        def helper(pk):
+            resize_once.enqueue(pk)
+
+        def is_resized():
+            return not Album.objects.exclude(done=1)
+
+        upload(resize.enqueue)()  # this binds the database to the cluster of the test
+        Album.objects.all().delete()
+        proved = upload(lambda pk: transaction.on_commit(lambda: resize_once.enqueue(pk)))
+        expect("held", crash(proved, invariant=is_resized))
+        expect("refuted", crash(upload(lambda pk: transaction.on_commit(lambda: helper(pk))), invariant=is_resized))
+
     def test_only_an_atomic_task_writes_once(self):
         upload(resize.enqueue)()  # this binds the database to the cluster of the test
         Album.objects.all().delete()

@@ -202,6 +202,20 @@ class Cases(unittest.TestCase):
             assert "another database" in finished(write.enqueue("never")).errors[0].traceback
         assert notes() == []
 
+    def test_a_hook_that_only_enqueues_has_a_ticket_before_it_runs(self):
+        seen, texts = [], ["early"]
+        with transaction.atomic():
+            transaction.on_commit(lambda: seen.extend(sql("SELECT id FROM quorate_tickets")))
+            transaction.on_commit(lambda: texts.insert(0, "late"))
+            transaction.on_commit(lambda: write.enqueue(texts[0]))
+        assert len(seen) == 1
+        until(lambda: not swept())
+        assert (notes(), sql("SELECT key FROM quorate_receipts WHERE key = %s", *seen)) == (["late"], seen)
+        with self.assertRaises(ZeroDivisionError), transaction.atomic():
+            transaction.on_commit(lambda: 1 / 0)
+            transaction.on_commit(functools.partial(write.enqueue, "withdrawn"))
+        assert sql("SELECT id FROM quorate_tickets") == []
+
     def test_a_lost_connection_uses_no_attempt(self):
         assert finished(lose_connection.enqueue()).status == "SUCCESSFUL"
         assert notes() == ["once"]
