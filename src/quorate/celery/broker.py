@@ -91,8 +91,11 @@ class Framework(Protocol):
     def open_transactions(self) -> list[object]:
         """Return an object for each transaction of the caller. This runs no statement."""
 
-    def find_transaction(self, alias: str | None, ignored: Sequence[object]) -> OpenTransaction | None:
-        """Return the transaction that a message follows."""
+    def find_transactions(self, choice: object, ignored: Sequence[object]) -> Sequence[OpenTransaction]:
+        """Return the transactions that a message could follow, the likeliest first. See `commit_with` for `choice`."""
+
+    def can_follow(self, choice: object) -> bool:
+        """Return whether the argument of `commit_with` is one of its own."""
 
     def commit_alone(self, ticket: tickets.NewTicket, alias: str | None) -> bool:
         """Write a ticket on an idle connection of the caller. Return False if there is none, or it has failed."""

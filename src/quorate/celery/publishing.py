@@ -14,7 +14,11 @@ from quorate.kernel.errors import UsageError
 from quorate.services import tickets
 
 _is_immediate: Final = contextvars.ContextVar("publish_now", default=False)
-_alias: Final[contextvars.ContextVar[str | None]] = contextvars.ContextVar("commit_with", default=None)
+_choice: Final[contextvars.ContextVar[object]] = contextvars.ContextVar("commit_with", default=None)
+_SEVERAL: Final = (
+    "several transactions are open, and a task can commit with only one; publish it in "
+    "`with quorate.celery.commit_with(session)`"
+)
 
 
 @contextlib.contextmanager
@@ -28,13 +32,17 @@ def publish_now() -> Iterator[None]:
 
 
 @contextlib.contextmanager
-def commit_with(alias: str) -> Iterator[None]:
-    """Make the tasks of a block follow one database of Django, if transactions are open on several."""
-    token = _alias.set(alias)
+def commit_with(alias: object) -> Iterator[None]:
+    """Make the tasks of a block follow one transaction.
+
+    Args:
+        alias: That of a database of Django; or a session or connection of SQLAlchemy, also an asynchronous one.
+    """
+    token = _choice.set(alias)
     try:
         yield
     finally:
-        _alias.reset(token)
+        _choice.reset(token)
 
 
 def publish_task(broker: Broker, outgoing: Outgoing, *, is_ticket_required: bool | None = None) -> None:
@@ -59,7 +67,7 @@ def publish_task(broker: Broker, outgoing: Outgoing, *, is_ticket_required: bool
     if not _is_immediate.get():
         for framework in broker.frameworks:
             framework.report_if_in_hook(outgoing.message.task)
-    if (transaction := _find_transaction(broker, execution)) is not None:
+    if (transaction := _find_transaction(broker, execution, is_required=is_ticket_required)) is not None:
         send = functools.partial(broker.send, outgoing)
         is_pending = transaction.add(_ticket_of(broker, outgoing), send, is_required=is_ticket_required)
         waits.note_pending(outgoing.message.id, is_pending)
@@ -80,18 +88,29 @@ def _ticket_of(broker: Broker, outgoing: Outgoing) -> tickets.NewTicket:
     return broker.ticket_of(outgoing)._replace(due_at=outgoing.due_at)
 
 
-def _find_transaction(broker: Broker, execution: Execution | None) -> OpenTransaction | None:
+def _find_transaction(
+    broker: Broker, execution: Execution | None, *, is_required: bool | None
+) -> OpenTransaction | None:
     if _is_immediate.get():
         return None
     ignored = [] if execution is None else execution.left_open
-    found = (framework.find_transaction(_alias.get(), ignored) for framework in broker.frameworks)
-    return next(filter(None, found), None)
+    choice = _choice.get()
+    frameworks = broker.frameworks
+    if not (isinstance(choice, str | None) or any(framework.can_follow(choice) for framework in frameworks)):
+        raise UsageError(f"commit_with needs an alias, or a session for an engine of use_sqlalchemy, got {choice!r}")
+    found = [one for framework in frameworks for one in framework.find_transactions(choice, ignored)]
+    if len(found) > 1:
+        if is_required is not False:
+            raise UsageError(_SEVERAL)
+        tickets.warn_once(_SEVERAL)
+    return found[0] if found else None
 
 
 def _commit_alone(broker: Broker, outgoing: Outgoing) -> bool:
     """Write a ticket if there is a database, so that the caller does not depend on the cluster."""
+    alias = choice if isinstance(choice := _choice.get(), str) else None
     for framework in broker.frameworks:
-        if (source := framework.source_for(_alias.get())) is not None:
+        if (source := framework.source_for(alias)) is not None:
             ticket = _ticket_of(broker, outgoing)
-            return framework.commit_alone(ticket, _alias.get()) or write_own_ticket(broker, source, ticket)
+            return framework.commit_alone(ticket, alias) or write_own_ticket(broker, source, ticket)
     return False

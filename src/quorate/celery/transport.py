@@ -93,7 +93,8 @@ def use_sqlalchemy(app: Any, source: Any) -> None:
 
     Args:
         app: The app of Celery.
-        source: A synchronous engine for PostgreSQL, or a scoped session or a sessionmaker that is bound to one.
+        source: An engine for PostgreSQL, or a scoped session or a sessionmaker that is bound to one. Each may be
+            asynchronous.
     """
     from quorate.sqlalchemy import publishing
 

@@ -61,8 +61,16 @@ class DjangoTransactions:
             _identity_of(wrapper) for wrapper in connections.all(initialized_only=True) if is_in_transaction(wrapper)
         ]
 
-    def find_transaction(self, alias: str | None, ignored: Sequence[object]) -> _OpenTransaction | None:
+    def can_follow(self, choice: object) -> bool:
         """See `Framework`."""
+        return isinstance(choice, str)
+
+    def find_transactions(self, choice: object, ignored: Sequence[object]) -> list[_OpenTransaction]:
+        """See `Framework`. `add` checks the other databases of Django."""
+        found = self._find_transaction(choice, ignored) if isinstance(choice, str | None) else None
+        return [] if found is None else [found]
+
+    def _find_transaction(self, alias: str | None, ignored: Sequence[object]) -> _OpenTransaction | None:
         if alias is None and not (self.open_transactions() or transactions_of_coroutine()):
             return None
         location = self.location

@@ -1,5 +1,6 @@
 """The private names of SQLAlchemy that we use. A version that lacks one gets an error that says so."""
 
+import sys
 from collections.abc import Callable
 from copy import copy
 from typing import Any
@@ -129,3 +130,15 @@ def stored_type_of(kind: object, dialect: object) -> Any:
 def is_in_block(connection: sqlalchemy.Connection) -> bool:
     """Return whether a connection is in `with engine.begin()` or `with connection.begin()`."""
     return _private(connection, "_trans_context_manager") is not None
+
+
+def connection_in(transaction_of_session: object, bind: object) -> sqlalchemy.Connection | None:
+    """Return the connection that a transaction or a savepoint has for an engine. This opens none."""
+    entry = _private(transaction_of_session, "_connections").get(bind)
+    return None if entry is None else entry[0]
+
+
+def can_await() -> bool:
+    """Return whether the caller runs below a method of an asynchronous session or connection."""
+    greenlet = sys.modules.get("greenlet")
+    return greenlet is not None and type(greenlet.getcurrent()).__name__ == "_AsyncIoGreenlet"

@@ -1,6 +1,6 @@
 """The transactions of SQLAlchemy, as the transport for Celery uses them; see `Framework` in `celery/broker.py`.
 
-SQLAlchemy has no current transaction, so this notes the sessions and connections that the calling context uses.
+`users.py` finds the sessions and connections of the caller.
 
 A task does not follow each transaction that is open. In `session.commit(); task.delay(order.id)`, reading the id begins
 another one, which nothing ever commits. So a transaction counts only if the program has begun it, or if it has changes.
@@ -8,21 +8,22 @@ another one, which nothing ever commits. So a transaction counts only if the pro
 
 import asyncio
 import contextlib
-import contextvars
 import functools
+import itertools
 import weakref
-from collections.abc import Callable, Sequence
-from typing import Any, Final
+from collections.abc import Callable, Iterable, Sequence
+from typing import Any, Final, TypeAlias
 
-from sqlalchemy import Connection, Engine, event
+from sqlalchemy import Connection, Engine
 from sqlalchemy.exc import UnboundExecutionError
+from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker
 from sqlalchemy.orm import Session, SessionTransactionOrigin, scoped_session, sessionmaker
 
 from quorate.api import SyncDatabase
 from quorate.client import Database
 from quorate.kernel.errors import UsageError
 from quorate.services import tickets
-from quorate.sqlalchemy import internals
+from quorate.sqlalchemy import async_publishing, internals, users
 from quorate.sqlalchemy.handlers import note_engine
 from quorate.sqlalchemy.ticket_handlers import interruption_of, running_rows
 from quorate.sqlalchemy.ticket_outbox import is_autocommit, outbox_on, run_on
@@ -35,25 +36,9 @@ _BUSY: Final = (
     "transaction has changes; to commit the task with them, begin that transaction with begin()"
 )
 
-# The one that was used last comes last.
-_users: Final[contextvars.ContextVar[tuple[weakref.ref[Any], ...]]] = contextvars.ContextVar("sessions", default=())
 
-
-def _note_use(user: Session | Connection, *_event: object) -> None:
-    references = _users.get()
-    if not references or references[-1]() is not user:
-        others = [weakref.ref(other) for other in _open_users() if other is not user]
-        _users.set((*others, weakref.ref(user)))
-
-
-def _open_users() -> list[Any]:
-    return [user for reference in _users.get() if (user := reference()) is not None and user.in_transaction()]
-
-
-@functools.cache
-def _watch_sessions() -> None:
-    for name in ("after_transaction_create", "after_attach"):
-        event.listen(Session, name, _note_use)
+def _is_active(transaction: "weakref.ref[Any]") -> bool:
+    return bool(getattr(transaction(), "is_active", False))
 
 
 class _OpenTransaction:
@@ -68,8 +53,31 @@ class _OpenTransaction:
         self._outbox.add(ticket)
         if (rows := running_rows(self._connection.dialect)) is not None:
             return lambda: running_rows() is rows
-        reference = weakref.ref(self._connection.get_transaction())
-        return lambda: (transaction := reference()) is not None and transaction.is_active
+        return functools.partial(_is_active, weakref.ref(self._connection.get_transaction()))
+
+
+class _UnconnectedTransaction:
+    """That of an asynchronous session, or its savepoint, before its first statement."""
+
+    def __init__(self, source: tickets.TicketSource, session: Session, bind: Engine | Connection) -> None:
+        self._source = source
+        self._session = session
+        self._bind = bind
+
+    def add(
+        self, ticket: tickets.NewTicket, send: Callable[[], None], *, is_required: bool | None
+    ) -> Callable[[], bool]:
+        del is_required
+        source = self._source
+
+        def join(connection: Connection) -> None:
+            if is_autocommit(connection):
+                send()
+            else:
+                outbox_on(source, connection).add(ticket)
+
+        async_publishing.when_connected(self._session, self._bind, join)
+        return functools.partial(_is_active, weakref.ref(self._session.get_transaction()))
 
 
 class _HandlerTransaction:
@@ -86,16 +94,18 @@ class _HandlerTransaction:
             return _OpenTransaction(self._source, connection).add(ticket, send, is_required=is_required)
 
 
+_Transaction: TypeAlias = _OpenTransaction | _UnconnectedTransaction | _HandlerTransaction
+
+
 class EngineTransactions:
     """The transactions on one engine."""
 
     def __init__(self, engine: Engine, source: tickets.TicketSource) -> None:
         self._engine = engine
         self._source = source
-        _watch_sessions()
-        for name in ("begin", "before_cursor_execute"):
-            if not event.contains(engine, name, _note_use):
-                event.listen(engine, name, _note_use)
+        users.watch_engine(engine)
+        if engine.dialect.is_async:
+            async_publishing.watch_engine(engine)
 
     def leave_parent(self, **_signal: object) -> None:
         """Forget the pooled connections after a fork. On a shared one, a sibling could end a task's transaction."""
@@ -103,56 +113,95 @@ class EngineTransactions:
 
     def open_transactions(self) -> list[object]:
         """See `Framework`."""
-        return [user.get_transaction() for user in _open_users()]
+        return [user.get_transaction() for user in users.users_of_context()]
 
-    def find_transaction(
-        self, alias: str | None, ignored: Sequence[object]
-    ) -> _OpenTransaction | _HandlerTransaction | None:
-        """See `Framework`. An alias names a database of Django."""
-        if alias is not None:
-            return None
-        for user in reversed(_open_users()):
-            transaction = user.get_transaction()
-            if transaction in ignored or not transaction.is_active:  # as in a listener of `after_commit`
+    def find_transactions(self, choice: object, ignored: Sequence[object]) -> list[_Transaction]:
+        """See `Framework`. The transactions of the caller's own context hide the others of its request."""
+        if choice is not None:
+            return self._transactions_among([user] if (user := self._user_of(choice)) else [])
+        is_in_handler = running_rows(self._engine.dialect) is not None
+        for candidates in (users.users_of_context(), users.users_of_request()):
+            counted = (user for user in reversed(candidates) if self._is_counted(user, ignored))
+            # The sessions of a handler share one transaction.
+            if found := self._transactions_among(itertools.islice(counted, 1 if is_in_handler else None)):
+                return found
+        if is_in_handler and self._engine.dialect.is_async:
+            raise UsageError("this handler has no session with changes; publish in `with commit_with(session)`")
+        return [_HandlerTransaction(self._source, self._engine)] if is_in_handler else []
+
+    def can_follow(self, choice: object) -> bool:
+        """See `Framework`."""
+        return self._user_of(choice) is not None
+
+    def _user_of(self, choice: Any) -> users.User | None:
+        """Return the argument of `commit_with` without its wrappers, if it uses this engine."""
+        if isinstance(choice, scoped_session | async_scoped_session):
+            choice = choice()
+        user = getattr(choice, "sync_session", None) or getattr(choice, "sync_connection", choice)
+        return user if isinstance(user, Session | Connection) and self._bind_of(user) is not None else None
+
+    def _bind_of(self, user: users.User) -> Engine | Connection | None:
+        binds: list[Engine | Connection] = [user] if isinstance(user, Connection) else []
+        if isinstance(user, Session):
+            with contextlib.suppress(UnboundExecutionError):
+                binds.append(user.get_bind())
+            binds += getattr(user, "binds", {}).values()
+        return next((bind for bind in binds if bind.dialect is self._engine.dialect), None)
+
+    def _transactions_among(self, counted: Iterable[users.User]) -> list[_Transaction]:
+        """A session and its connection have one transaction."""
+        found: dict[object, _Transaction] = {}
+        for user in counted:
+            bind = self._bind_of(user)
+            assert bind is not None, "it uses this engine"
+            if isinstance(user, Session) and not self._can_connect(user, bind):
+                key = internals.connection_in(user.get_transaction(), bind) or user
+                found[key] = _UnconnectedTransaction(self._source, user, bind)
                 continue
-            connection = self._connection_of(user) if isinstance(user, Session) else self._if_counted(user)
-            if connection is not None and not is_autocommit(connection):
-                return _OpenTransaction(self._source, connection)
-        if running_rows(self._engine.dialect) is not None:
-            return _HandlerTransaction(self._source, self._engine)
-        return None
+            connection = user.connection(bind_arguments={"bind": bind}) if isinstance(user, Session) else user
+            if connection not in found and not is_autocommit(connection):
+                found[connection] = _OpenTransaction(self._source, connection)
+        return list(found.values())
 
-    def _connection_of(self, session: Session) -> Connection | None:
-        """Return the connection of a session whose transaction counts. The connection itself shows flushed changes."""
-        transaction = session.get_transaction()
-        is_begun = transaction is not None and transaction.origin != SessionTransactionOrigin.AUTOBEGIN
-        if not (is_begun or session.in_nested_transaction() or session.new or session.dirty or session.deleted):
-            return None
-        binds = list(getattr(session, "binds", {}).values())
-        with contextlib.suppress(UnboundExecutionError):
-            binds.insert(0, session.get_bind())
-        bind = next((bind for bind in binds if bind.dialect is self._engine.dialect), None)
-        return None if bind is None else session.connection(bind_arguments={"bind": bind})
+    def _can_connect(self, session: Session, bind: Engine | Connection) -> bool:
+        if not self._engine.dialect.is_async or internals.can_await():
+            return True
+        return internals.connection_in(async_publishing.innermost_transaction(session), bind) is not None
 
-    def _if_counted(self, connection: Connection) -> Connection | None:
-        if connection.dialect is not self._engine.dialect or connection.invalidated:
-            return None
+    def _is_counted(self, user: users.User, ignored: Sequence[object]) -> bool:
+        transaction = user.get_transaction()
+        if transaction is None or transaction in ignored or not transaction.is_active:  # as during `after_commit`
+            return False
+        if (bind := self._bind_of(user)) is None:
+            return False
+        if isinstance(user, Connection):
+            return self._has_counted_transaction(user)
+        is_begun = getattr(transaction, "origin", None) != SessionTransactionOrigin.AUTOBEGIN
+        if is_begun or user.in_nested_transaction() or user.new or user.dirty or user.deleted:
+            return True
+        connection = internals.connection_in(transaction, bind)  # which shows flushed changes
+        is_noted = connection in users.users_of_context()
+        return connection is not None and not is_noted and self._has_counted_transaction(connection)
+
+    def _has_counted_transaction(self, connection: Connection) -> bool:
+        if connection.invalidated or is_autocommit(connection):
+            return False
         rows = running_rows(connection.dialect)
         share: object = connection.connection.dbapi_connection
         if rows is not None and not isinstance(share, SharedConnection):
-            return None
+            return False
         if internals.is_in_block(connection) or connection.in_nested_transaction():
-            return connection
-        if rows is not None and isinstance(share, SharedConnection):
-            has_written = rows._shared.is_open_for(share) and rows._shared.has_open_changes()
-        elif outbox_on(self._source, connection).waiting:
-            has_written = True
-        elif tickets.is_busy(connection.connection.driver_connection):
+            return True
+        if rows is not None and isinstance(share, SharedConnection) and not connection.dialect.is_async:
+            return bool(rows._shared.is_open_for(share) and rows._shared.has_open_changes())
+        if outbox_on(self._source, connection).waiting:
+            return True
+        if connection.dialect.is_async:
+            return async_publishing.has_written(connection)
+        if tickets.is_busy(connection.connection.driver_connection):
             tickets.warn_once(_BUSY)
-            has_written = False
-        else:
-            has_written = bool(run_on(connection, _HAS_WRITTEN)[0][0])
-        return connection if has_written else None
+            return False
+        return bool(run_on(connection, _HAS_WRITTEN)[0][0])
 
     def report_if_in_hook(self, task_name: str) -> None:
         """See `Framework`. An event `after_commit` has no place in the program."""
@@ -185,13 +234,13 @@ class _BrokerSource(EngineSource):
 
 
 def _engines_of(source: object) -> list[Any]:
-    if isinstance(source, scoped_session):
+    if isinstance(source, scoped_session | async_scoped_session):
         source = source.session_factory
-    if not isinstance(source, sessionmaker):
+    if not isinstance(source, sessionmaker | async_sessionmaker):
         return [source]
     binds = [bind for bind in (source.kw.get("bind"), *(source.kw.get("binds") or {}).values()) if bind is not None]
-    if binds:
-        return list(dict.fromkeys(binds))
+    if binds or isinstance(source, async_sessionmaker):
+        return list(dict.fromkeys(binds)) or [source]
     with source() as session:  # that of Flask-SQLAlchemy finds its engine in the context of the app
         bind = session.get_bind()
     note_engine(source, bind.engine)
@@ -201,10 +250,11 @@ def _engines_of(source: object) -> list[Any]:
 def transactions_of(source: object, find_client: Callable[[], SyncDatabase]) -> list[EngineTransactions]:
     """See `quorate.celery.use_sqlalchemy`."""
     found = []
-    for engine in _engines_of(source):
-        if not isinstance(engine, Engine) or engine.dialect.is_async or engine.driver not in ("psycopg", "psycopg2"):
+    for given in _engines_of(source):
+        engine = getattr(given, "sync_engine", given)
+        if not isinstance(engine, Engine) or engine.driver not in ("psycopg", "psycopg2", "asyncpg"):
             raise UsageError(
-                "use_sqlalchemy needs a synchronous engine for PostgreSQL with psycopg or psycopg2, or a scoped "
+                "use_sqlalchemy needs an engine for PostgreSQL with psycopg, psycopg2 or asyncpg, or a scoped "
                 f"session or sessionmaker that is bound to one, got {engine!r}"
             )
         root = internals.root_of(engine)

@@ -155,7 +155,10 @@ class EngineSource(tickets.TicketSource):
         return tickets.ThreadLink(own.run, own.close)
 
     def run_on_new_connection(self, statement: str, *parameters: object) -> tickets.Rows:
-        """See `TicketSource`. With an asynchronous driver, the caller is in a greenlet."""
+        """See `TicketSource`."""
+        if self._engine.dialect.is_async and not internals.can_await():
+            work = greenlet_spawn(self.run_on_new_connection, statement, *parameters)
+            return asyncio.run_coroutine_threadsafe(work, self.cluster()[1]).result()
         with contextlib.closing(_UnpooledConnection(self._engine)) as own:
             return own.run(statement, *parameters)
 

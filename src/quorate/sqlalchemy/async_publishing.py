@@ -1,0 +1,81 @@
+"""Lets Celery's `delay` join a transaction of an asynchronous engine. It is not awaited, so it can run no statement.
+
+A ticket needs none: it waits in the outbox of its connection. If its session has no connection yet, the ticket waits
+for that, and the commit opens one. Whether a transaction has changes is told by the text of its statements.
+"""
+
+import functools
+import re
+import weakref
+from collections.abc import Callable
+from typing import Any, Final, NamedTuple
+
+from sqlalchemy import Connection, Engine, event
+from sqlalchemy.orm import Session, SessionTransaction
+
+_READ: Final = re.compile(r"[\s(]*(SELECT|WITH|VALUES|TABLE|SHOW|SET)\b", re.IGNORECASE)
+_WRITE: Final = re.compile(r"\b(INSERT|UPDATE|DELETE|MERGE)\b", re.IGNORECASE)
+# In `Connection.info`: a reference to the latest transaction with a statement that may write.
+_WRITER: Final = "quorate writer"
+
+
+class _Joiner(NamedTuple):
+    bind: Engine | Connection
+    join: Callable[[Connection], None]
+
+
+# Those of a transaction or a savepoint that ends without a connection are dropped with it.
+_joiners: Final[weakref.WeakKeyDictionary[SessionTransaction, list[_Joiner]]] = weakref.WeakKeyDictionary()
+
+
+def innermost_transaction(session: Session) -> SessionTransaction:
+    """Return the savepoint or else the transaction of a session. Beginning one runs no statement."""
+    return session.get_nested_transaction() or session.get_transaction() or session.begin()
+
+
+def when_connected(session: Session, bind: Engine | Connection, join: Callable[[Connection], None]) -> None:
+    """Call a function when the innermost transaction of a session gets its connection, at the latest for its commit."""
+    _joiners.setdefault(innermost_transaction(session), []).append(_Joiner(bind, join))
+
+
+def has_written(connection: Connection) -> bool:
+    """Return whether the open transaction has run a statement that is more than a query."""
+    writer = connection.info.get(_WRITER)
+    return writer is not None and writer() is connection.get_transaction()
+
+
+def watch_engine(engine: Engine) -> None:
+    """Add the listeners."""
+    _watch_sessions()
+    if not event.contains(engine, "before_cursor_execute", _note_statement):
+        event.listen(engine, "before_cursor_execute", _note_statement)
+
+
+@functools.cache
+def _watch_sessions() -> None:
+    event.listen(Session, "after_begin", _join)
+    event.listen(Session, "before_commit", _connect)
+
+
+def _note_statement(connection: Connection, _cursor: object, statement: str, *_event: Any) -> None:
+    transaction = connection.get_transaction()
+    if transaction is None or has_written(connection):
+        return
+    if not _READ.match(statement) or _WRITE.search(statement):
+        connection.info[_WRITER] = weakref.ref(transaction)
+
+
+def _join(_session: Session, transaction: SessionTransaction, connection: Connection) -> None:
+    if joiners := _joiners.get(transaction):
+        _joiners[transaction] = [joiner for joiner in joiners if joiner.bind.dialect is not connection.dialect]
+        for joiner in joiners:
+            if joiner.bind.dialect is connection.dialect:
+                joiner.join(connection)
+
+
+def _connect(session: Session) -> None:
+    transaction = session.get_nested_transaction() or session.get_transaction()
+    while transaction is not None:
+        for joiner in _joiners.get(transaction, ()):
+            session.connection(bind_arguments={"bind": joiner.bind})
+        transaction = transaction.parent
