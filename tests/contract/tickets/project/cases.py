@@ -85,6 +85,14 @@ def lose_connection():
 
 
 @task
+def lose_connection_without_a_block():
+    calls.append(1)
+    if len(calls) == 1:
+        sql("SELECT pg_terminate_backend(pg_backend_pid())")
+    note("repeated")
+
+
+@task
 @transaction.atomic(durable=True)
 def choose(mode):
     sql(f"SET TRANSACTION {mode}")
@@ -194,9 +202,27 @@ class Cases(unittest.TestCase):
             assert "another database" in finished(write.enqueue("never")).errors[0].traceback
         assert notes() == []
 
+    def test_a_hook_that_only_enqueues_has_a_ticket_before_it_runs(self):
+        seen, texts = [], ["early"]
+        with transaction.atomic():
+            transaction.on_commit(lambda: seen.extend(sql("SELECT id FROM quorate_tickets")))
+            transaction.on_commit(lambda: texts.insert(0, "late"))
+            transaction.on_commit(lambda: write.enqueue(texts[0]))
+        assert len(seen) == 1
+        until(lambda: not swept())
+        assert (notes(), sql("SELECT key FROM quorate_receipts WHERE key = %s", *seen)) == (["late"], seen)
+        with self.assertRaises(ZeroDivisionError), transaction.atomic():
+            transaction.on_commit(lambda: 1 / 0)
+            transaction.on_commit(functools.partial(write.enqueue, "withdrawn"))
+        assert sql("SELECT id FROM quorate_tickets") == []
+
     def test_a_lost_connection_uses_no_attempt(self):
         assert finished(lose_connection.enqueue()).status == "SUCCESSFUL"
         assert notes() == ["once"]
+
+    def test_a_task_without_a_block_is_repeated_after_a_lost_connection(self):
+        result = finished(lose_connection_without_a_block.enqueue())
+        assert (result.status, result.attempts, len(calls), notes()) == ("SUCCESSFUL", 1, 2, ["repeated"])
 
     def test_a_task_controls_its_transaction(self):
         assert finished(choose.enqueue("ISOLATION LEVEL SERIALIZABLE")).return_value == "serializable"
