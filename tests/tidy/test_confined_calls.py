@@ -65,7 +65,6 @@ LINE_COUNTS = {
     "services/argument_digests.py": 2,
     "services/workflows/code_digests.py": 6,
     "services/workflows/constants.py": 6,
-    "services/workflows/interpreter.py": 1,
     "services/workflows/pulse.py": 1,
     "services/workflows/replay_check.py": 4,
     "base/system/shutdown.py": 2,

@@ -15,13 +15,14 @@ from quorate.client.contention import CONFLICT_COUNT_MAX, Contender, Turns
 from quorate.client.executor import Consistency, Executor
 from quorate.client.items import Item, Versioned, items_in, to_bounds
 from quorate.client.keyspace import Keyspace, to_ttl_ms
-from quorate.client.locks import Held, Keeper, Lock, check_held
+from quorate.client.locks import Held, Keeper, Lock, Semaphore, check_held
 from quorate.client.origins import Origins
 from quorate.client.ranges.inner import InnerTransaction
 from quorate.client.ranges.keyspace import RangeKeyspace
 from quorate.client.ranges.transaction import RangeTransaction
 from quorate.client.transaction import Transaction, observe, read_each, to_command
 from quorate.client.values import Key, Value, check_limit, to_bytes, to_names
+from quorate.client.waiting_rooms import WaitingRooms
 from quorate.client.watch import Watch
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import (
@@ -88,6 +89,7 @@ class Database:
         self.result_wait: Callable[[], contextlib.AbstractContextManager[None]] = contextlib.nullcontext
         self._turns: Turns = {}
         self._combiner = Combiner(executor)
+        self._rooms = WaitingRooms()
         # State that higher layers keep for each client, such as the cache of SQL databases.
         self.extensions: dict[str, Any] = {}
 
@@ -279,11 +281,12 @@ class Database:
             releases=self.releases,
             keeper=self.keeper,
             combiner=self._combiner,
+            rooms=self._rooms,
         )
 
     def semaphore(self, name: Key, slots: int, *, lease: TimeSpan = 15.0, timeout: TimeSpan | None = None) -> Lock:
-        """Return one of the places of a semaphore. At most `slots` clients hold one; all must give the same number."""
-        return Lock(
+        """Return one of the places of a semaphore. At most `slots` clients hold one; the latest number counts."""
+        return Semaphore(
             self.executor,
             self._lock_name(name),
             lease,
@@ -292,6 +295,7 @@ class Database:
             releases=self.releases,
             keeper=self.keeper,
             combiner=self._combiner,
+            rooms=self._rooms,
         )
 
     def _lock_name(self, name: Key) -> bytes:

@@ -14,12 +14,13 @@ from types import TracebackType
 from typing import Final, NamedTuple, Protocol
 
 from quorate.base.common.commands import Hold
-from quorate.base.common.keys import GRANTED_PREFIX
+from quorate.base.common.keys import GRANTED_PREFIX, SEMAPHORE_MARK
 from quorate.base.env import Clock, restarted
 from quorate.client.binding import fork_count
 from quorate.client.combiner import Combination, Combiner
 from quorate.client.executor import Executor
 from quorate.client.lock_cycles import enclosing_blocks, find_cycle, set_enclosing_blocks
+from quorate.client.waiting_rooms import WaitingRooms
 from quorate.client.watch import Watch
 from quorate.kernel import SECOND, TimeSpan, parse_span
 from quorate.kernel.errors import Conflict, ConnectionLost, LeaseLost, LockCycle, QuorateError, UsageError
@@ -131,6 +132,7 @@ class Lock:
         releases: dict[asyncio.Task[None], None],
         keeper: Keeper | None = None,
         combiner: Combiner | None = None,
+        rooms: WaitingRooms | None = None,
     ) -> None:
         lease = parse_span(lease, "lease")
         if not LEASE_S_MIN <= lease <= LEASE_S_MAX:
@@ -147,6 +149,7 @@ class Lock:
         self._releases = releases
         self._keeper = keeper
         self._combiner = combiner or Combiner(executor)
+        self._rooms = rooms
         self._name = name
         self.lease = lease
         self._finds_cycles = slot_count == 1
@@ -222,6 +225,13 @@ class Lock:
         """Like `_take`, but wait for the lock if the caller wants that."""
         if not self._may_wait:
             return await self._take()
+        # Others find a circle of locks only through waiters that the cluster knows.
+        if self._rooms is None or asyncio._get_running_loop() is None or (self._finds_cycles and enclosing_blocks()):
+            return await self._ask_and_wait()
+        async with self._rooms.turn_to_ask(self._name):
+            return await self._ask_and_wait()
+
+    async def _ask_and_wait(self) -> tuple[int, float]:
         ends_at = self._end_from_now()
         epoch = await self._combiner.write(list(self._request), _TAKES, on_late=self._release_later)
         return (epoch, ends_at) if epoch else await self._wait_unless_in_cycle()
@@ -435,6 +445,14 @@ class Lock:
                 self._release_later()
                 raise
         self.report_loss(error)
+
+
+class Semaphore(Lock):
+    """One place of a semaphore. The client that has asked last decides how many there are."""
+
+    def _choose_holder(self) -> None:
+        super()._choose_holder()
+        self._holder = self._request[2] = SEMAPHORE_MARK + self._holder
 
 
 def check_held(value: object) -> None:

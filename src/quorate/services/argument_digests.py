@@ -12,17 +12,23 @@ import functools
 import hashlib
 import inspect
 import types
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from datetime import UTC, datetime
 from decimal import Decimal
-from typing import Any, Final
+from typing import Any, Final, TypeAlias
 
 from quorate.base.payloads import shape_of
 
 # Deeper parts are not compared. This also ends cycles, in a way that does not depend on where they are entered.
 _DEPTH_MAX: Final = 40
 _VALUE_MODULES: Final = ("datetime", "decimal", "fractions", "ipaddress", "pathlib", "uuid", "zoneinfo")
+_MEMORY_COUNT_MAX: Final = 10_000
+_REMEMBERED_PART_COUNT_MAX: Final = 16
+_REMEMBERED_TYPES: Final = frozenset({str, int, type(None)})
+
+DigestMemory: TypeAlias = dict[tuple[object, ...], str]
+"""The digests of small records, by their contents. An agent passes all earlier messages to each step."""
 
 
 def hash_texts(texts: Iterable[str]) -> str:
@@ -48,14 +54,15 @@ def scalar_text(value: object) -> str | None:
     return repr(value) if type(value).__module__.partition(".")[0] in _VALUE_MODULES else None
 
 
-def digest_of(*values: object, is_copy: bool = True) -> str:
+def digest_of(*values: object, is_copy: bool = True, memory: DigestMemory | None = None) -> str:
     """Return the digest of some values.
 
     Args:
         values: The arguments.
         is_copy: False if they may include shared objects, such as a connection. Then only their data counts.
+        memory: Of earlier calls. It saves time, and does not change the result.
     """
-    return _Walk().text(values, _DEPTH_MAX, is_copy=is_copy)
+    return _Walk(memory=memory).text(values, _DEPTH_MAX, is_copy=is_copy)
 
 
 def digests_by_name(bound: inspect.BoundArguments, ignored: Collection[str] = ()) -> dict[str, str]:
@@ -86,13 +93,16 @@ def name_digest(name: str) -> str:
 
 
 class _Walk:
-    def __init__(self, *, is_exact: bool = True) -> None:
+    def __init__(self, *, is_exact: bool = True, memory: DigestMemory | None = None) -> None:
+        self._memory = memory
         # If not, the order of a mapping does not count, and a tuple equals a list.
         self._is_exact = is_exact
         # The value is kept, so that no other one gets its id.
         self._seen: dict[tuple[int, int, bool], tuple[str, object]] = {}
 
     def text(self, value: object, depth: int, *, is_copy: bool) -> str:
+        if type(value) is dict and depth > 2 and (content := self._content_of("dict", *value, *value.values())):
+            return self._remembered(content, lambda: _Walk().text(value, depth, is_copy=is_copy))
         if (text := scalar_text(value)) is not None or not depth:
             return text or ""
         if (key := (id(value), depth, is_copy)) not in self._seen:
@@ -103,9 +113,29 @@ class _Walk:
             if not self._is_exact:
                 label = {"mapping": "{}", "tuple": "list"}.get(label, label)
             is_copy = is_copy and not isinstance(value, types.FunctionType)
-            texts = [self.text(part, depth - 1, is_copy=is_copy) for part in parts]
-            self._seen[key] = hash_texts([label, *(sorted(texts) if label == "{}" else texts)]), value
+            self._seen[key] = self._join(label, list(parts), depth, is_copy=is_copy), value
         return self._seen[key][0]
+
+    def _join(self, label: str, parts: list[object], depth: int, *, is_copy: bool) -> str:
+        def compute() -> str:
+            texts = [self.text(part, depth - 1, is_copy=is_copy) for part in parts]
+            return hash_texts([label, *(sorted(texts) if label == "{}" else texts)])
+
+        content = self._content_of("parts", label, *parts)
+        return self._remembered(content, compute) if content else compute()
+
+    def _content_of(self, *parts: object) -> tuple[object, ...] | None:
+        """Return a key for the memory. A text keeps its hash, so looking it up again does not read it."""
+        is_small = self._memory is not None and len(parts) <= _REMEMBERED_PART_COUNT_MAX
+        return parts if is_small and _REMEMBERED_TYPES.issuperset(map(type, parts)) else None
+
+    def _remembered(self, content: tuple[object, ...], compute: Callable[[], str]) -> str:
+        assert self._memory is not None, "there is a key only with a memory"
+        if (text := self._memory.get(content)) is None:
+            if len(self._memory) >= _MEMORY_COUNT_MAX:
+                self._memory.clear()
+            text = self._memory[content] = compute()
+        return text
 
 
 def _split(value: Any, *, is_copy: bool) -> tuple[str, Iterable[object]]:

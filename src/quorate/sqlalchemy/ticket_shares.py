@@ -126,7 +126,9 @@ class SharedConnection:
 
     def close(self) -> None:
         """Handle a session that SQLAlchemy gives up in a transaction: it was cancelled, or has lost the server."""
-        if self._shared.is_open_for(self):
+        try:
+            self.rollback()  # the handler may catch the cancellation, and go on with another session
+        except Exception:  # noqa: BLE001  (of any driver)
             self._shared.connection.invalidate()
 
     terminate = close

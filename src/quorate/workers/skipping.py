@@ -22,7 +22,7 @@ from quorate.base.runtime import RealClock
 from quorate.client import LocalExecutor
 from quorate.kernel import MILLISECOND, SECOND
 from quorate.kernel.errors import UsageError
-from quorate.services import Consumer, Span, Worker, running_job, to_seconds
+from quorate.services import Consumer, Span, Worker, running_job, tickets, to_seconds
 from quorate.workers.app import App
 from quorate.workers.forwarding import call_on
 
@@ -187,6 +187,7 @@ class SkippingDatabase(Member):
         """Return when the next work is due, in ms since 1970 or infinite; None unless everything is at rest."""
         if not self._jobs_rest(busy_since, wait_s):
             return None
+        await tickets.sources.wait_for_own_offers()
         revision, due_ms = await self._revision(), math.inf
         for owner in self._owners():
             if isinstance(owner, Worker):

@@ -112,7 +112,7 @@ async def greet_once(name):
 echo = step(identity)
 broken = step(attempts=1)(fail)
 echo_child = workflow(identity)
-broken_child = workflow(fail)
+broken_child = workflow(fail, fail_on=Exception)
 
 
 def flaky(failure_count, value=None, **options):
@@ -387,7 +387,7 @@ _HANDLERS: dict[str, Callable[[Any], Any]] = {
 HANDLERS = {case: handler for cases, handler in _HANDLERS.items() for case in cases.split()}
 
 
-@workflow
+@workflow(fail_on=Exception)  # as in the service that the suite describes
 async def conformance(case, event):
     return await HANDLERS[case](event)
 
@@ -398,7 +398,7 @@ _PLUGINS = {
     "10-5": [Plugin("CONFPLUGIN-A"), Plugin("CONFPLUGIN-B")],
 }
 OBSERVED = {
-    case: workflow(name=f"observed-{case}", observers=plugins)(conformance.function)
+    case: workflow(name=f"observed-{case}", observers=plugins, fail_on=Exception)(conformance.function)
     for cases, plugins in _PLUGINS.items()
     for case in cases.split()
 }

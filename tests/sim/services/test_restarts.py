@@ -136,7 +136,7 @@ def test_parallel_continues_at_the_item_that_failed(fleet):
     async def batch():
         return "".join(await parallel(lambda name: plain(name, 1), "abcdef", concurrency=2))
 
-    assert play(fleet, batch, "e")[1:] == ("abcdef", "e f")
+    assert play(fleet, batch, "e")[1:] == ("abcdef", "e"), "f has succeeded beside the failure"
 
 
 @pytest.mark.parametrize(("keep_signals", "expected"), [(True, "yes"), (False, None)])
@@ -193,3 +193,27 @@ def test_the_time_line_has_every_attempt(fleet):
     assert 4 <= call.attempts[1].started_at - call.attempts[0].ended_at < 5.5
     assert info.started_at <= call.started_at < call.ended_at <= pause.started_at < pause.ended_at <= info.ended_at
     assert arguments == (["x"], {})
+
+
+async def pages():
+    return "".join(await parallel(lambda name: plain(name, 5 if name == "c" else 1), "abcdefgh", concurrency=3))
+
+
+def test_only_the_step_that_failed_runs_again(fleet):
+    """The later pages may have written rows, which a new key would write again."""
+    assert play(fleet, pages, "c")[1:] == ("abcdefgh", "c")
+
+
+def test_a_named_step_runs_again_with_all_later_ones(fleet):
+    assert sorted(play(fleet, pages, "c", "1.3.1")[2].split()) == list("cdefgh")
+
+
+def test_a_later_step_runs_again_if_it_was_undone_or_gets_other_arguments(fleet):
+    async def mixed():
+        slow = plain("bad", 5)
+        await plain("same")
+        await undoable("undone")
+        await plain("old" if BROKEN else "new")
+        return await slow
+
+    assert play(fleet, mixed, ["bad"])[1:] == ("bad", "bad undone new")

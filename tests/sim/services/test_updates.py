@@ -204,7 +204,7 @@ def test_a_condition_ends_when_it_is_true_or_at_its_time_limit_and_a_changed_one
     ],
 )
 def test_the_error_of_a_condition_is_raised_where_it_is_awaited(fleet, condition, error):
-    @workflow
+    @workflow(fail_on=Exception)
     async def waiting() -> None:
         await wait_until(condition)
 

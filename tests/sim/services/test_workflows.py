@@ -35,6 +35,7 @@ from quorate.services.workflows import (
     interpreter,
     parallel,
     patched,
+    retire_patch,
     runs,
     signal,
     sleep,
@@ -292,13 +293,13 @@ async def a_history_may_be_longer_than_in_the_last_release():
     return str(sum([await echo(1) for _ in range(30)]))
 
 
-async def a_wrong_result_fails_the_run() -> float:
+async def a_wrong_result_pauses_the_run() -> float:
     await book("a")
     return "not a number"
 
 
 CASES = {
-    a_wrong_result_fails_the_run: ("BadPayload", "a -a"),
+    a_wrong_result_pauses_the_run: ("run 'r' of 'a_wrong_result_pauses_the_run' is paused: BadPayload", "a"),
     a_failed_step_is_undone_too: ("OSError: sold out", "a bad bad -bad -a"),
     a_caught_failure_undoes_nothing: ("ok", "bad bad"),
     undo_waits_for_running_steps_and_does_not_retry_them: ("Undo: late", "bad slow -bad -slow"),
@@ -323,7 +324,7 @@ def test_outcome_and_effects(fleet, function, monkeypatch) -> None:
     monkeypatch.setattr(interpreter, "EVENT_COUNT_MAX", 50)
     monkeypatch.setattr("quorate.services.workflows.history.LARGE_VALUE_BYTES_MAX", 550_000)
     text, log = CASES[function]
-    assert outcome(fleet, workflow(function), waits_forever, length).startswith(text)
+    assert outcome(fleet, workflow(function, fail_on=KeyError), waits_forever, length).startswith(text)
     assert log == " ".join(LOG)
 
 
@@ -483,9 +484,16 @@ def test_code_that_does_not_fit_pauses_a_run_until_it_is_patched(fleet) -> None:
         return await run.export(), await later.export()
 
     before, after = fleet.run(main, timeout_s=60)
-    for code, history in ((old, before), (both, before), (both, after), (new, after)):
+    retired = version(lambda: retire_patch("echo") or True)
+    for code, history in ((old, before), (both, before), (both, after), (retired, after)):
         code.replay(history)
-    for code, history in ((new, before), (old, after), (version(lambda: 1 / 0), before)):
+    for code, history in (
+        (new, before),
+        (old, after),
+        (new, after),
+        (retired, before),
+        (version(lambda: 1 / 0), before),
+    ):
         with pytest.raises(Paused, match="Mismatch"):
             code.replay(history)
     assert LOG == ["a"]

@@ -35,7 +35,7 @@ class SyncRun(Twin[Run[T]]):
     ) -> None:
         """Like `signal`, when a transaction is applied. If the run has ended, none of the transaction is applied."""
         if outbox := tickets.outbox_of(tx):
-            outbox.add(self._inner._ticket_for(workflows.runs.signal_event(name, value, key)))
+            outbox.add(self._inner._ticket_for(self._inner._signal_event(name, value, key)))
             return
         send: Any = self._loop.run(self._inner._sender(name, value, key, None))
         if isinstance(tx, SyncTransaction):

@@ -4,6 +4,8 @@ from typing import Final
 
 from quorate.base.common.range_messages import RESERVED, Span
 
+SEMAPHORE_MARK: Final = b"s"
+"""Begins the name of a holder that may change the number of places of a tenure."""
 GRANTED_PREFIX: Final = b"quorate:tenure:"
 """A watch of this prefix and the name of a holder reports when that holder has got a tenure for which it waited."""
 

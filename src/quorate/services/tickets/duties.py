@@ -116,6 +116,8 @@ class Duty:
     evidence: dict[TicketSource, list[str]] = field(default_factory=dict)
 
     rows: HandlerRows | None = None
+    # Whether it has ever had a transaction.
+    has_begun: bool = False
     # The database that has the receipt, and the result in it.
     receipt_source: TicketSource | None = None
     result: bytes = b""
@@ -131,6 +133,11 @@ class Duty:
         """Whether this attempt or an earlier one has committed."""
         return self.receipt_source is not None
 
+    @property
+    def transaction_name(self) -> str:
+        """The `application_name` of the transactions of all attempts."""
+        return receipt_key("quorate", self.key.encode())
+
     def interrupt(self, interruption: Interruption | None, source: TicketSource | None) -> None:
         """Record why the attempt fails. The first cause is the one that counts."""
         if self.interruption is None:
@@ -141,6 +148,7 @@ class Duty:
         """Open the transaction. Raise AlreadyDone if the work has a receipt."""
         assert self.rows is None, "a handler has one transaction"
         self.rows = rows
+        self.has_begun = True
         self._require_current()
         try:
             self._open(rows)
@@ -156,7 +164,7 @@ class Duty:
             self._open(rows)
 
     def _open(self, rows: HandlerRows) -> None:
-        name = receipt_key("quorate", self.key.encode())
+        name = self.transaction_name
         self._schema_in(rows)  # so that a missing table is reported before the handler's work
         if not (self.is_first or self.is_done) and (rows.is_required or self._may_write_receipt(rows)):
             rows.run(statements.END_TRANSACTION, name)  # a worker that is paused would keep its row locks
@@ -204,7 +212,7 @@ class Duty:
                 raise
         finally:
             self.abort()
-        return self._stored_result()
+        return self.stored_result()
 
     async def wait_for(self, handler: Awaitable[Any]) -> Any:
         """Like `call`, for an asynchronous handler.
@@ -230,7 +238,7 @@ class Duty:
         except BaseException as cancellation:
             await self._abort_from_loop(cancellation)
             raise
-        return self._stored_result()
+        return self.stored_result()
 
     async def _abort_from_loop(self, cause: BaseException) -> None:
         if self.rows is not None:
@@ -242,7 +250,8 @@ class Duty:
             return b""
         return self.encode(result)
 
-    def _stored_result(self) -> Any:
+    def stored_result(self) -> Any:
+        """Return the result in the receipt."""
         if not self.result or self.decode is None:
             return None
         return self.decode(self.result)

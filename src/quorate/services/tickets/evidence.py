@@ -13,7 +13,9 @@ from typing import Final, TypeVar
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import QuorateError
 from quorate.services.running import OUTAGES
+from quorate.services.tickets import statements
 from quorate.services.tickets.duties import Duty
+from quorate.services.tickets.gate import SourceGate
 from quorate.services.tickets.gates import TicketGates
 from quorate.services.tickets.search import Presence
 from quorate.services.tickets.sources import SourceError, TicketSource
@@ -22,6 +24,7 @@ T = TypeVar("T")
 
 # Then the id of the database and the key of the row. The value describes it for a person.
 _FIELD_PREFIX: Final = b"commit "
+_END_POLL_S: Final = 0.05
 SIGNAL_TITLE: Final = b"a signal"
 
 
@@ -38,6 +41,16 @@ async def read_fields(db: Database, progress: bytes) -> list[bytes]:
     """Return the fields for all rows of a run."""
     fields = await db.executor.read([b"HKEYS", progress], "linearizable")
     return sorted(one for one in fields if one.startswith(_FIELD_PREFIX))
+
+
+async def _maybe_read_receipt(gate: SourceGate, duty: Duty) -> bool:
+    # A commit may outlast its worker. Only when that backend is gone does a missing receipt stay missing.
+    while await gate.fetch(statements.END_TRANSACTION, duty.transaction_name):  # noqa: ASYNC110
+        await asyncio.sleep(_END_POLL_S)
+    for _, owner in await gate.fetch(statements.READ_RECEIPT, duty.key):
+        for result, _ in await gate.fetch(statements.CONFIRM_RECEIPT, duty.key):
+            duty.receipt_source, duty.result, duty.found_owner = gate.source, bytes(result), owner
+    return duty.is_done
 
 
 class RunEvidence:
@@ -102,13 +115,13 @@ class RunEvidence:
             "ones; restart the run from the first lost step, cancel it without undo, or resume it with skip"
         )
 
-    async def has_receipt(self, key: str) -> bool:
-        """Return whether any database has a receipt."""
+    async def maybe_settle(self, duty: Duty) -> bool:
+        """End the transactions of all attempts of some work. If one has committed, give the duty its receipt."""
 
         async def look() -> bool:
             for gate in self.gates.own_gates():
                 try:
-                    if await gate.binding() is not None and await gate.look_up(key):
+                    if await gate.binding() is not None and await _maybe_read_receipt(gate, duty):
                         return True
                 except SourceError:
                     if not gate.is_replica:

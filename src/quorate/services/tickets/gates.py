@@ -10,7 +10,7 @@ from quorate.kernel.errors import QuorateError
 from quorate.kernel.processes import hooks
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.scopes import project_of
-from quorate.services.tickets import witnesses
+from quorate.services.tickets import statements, witnesses
 from quorate.services.tickets.duties import Duty
 from quorate.services.tickets.gate import SourceGate
 from quorate.services.tickets.interruptions import LIMITS, Excuses, Interruption
@@ -105,6 +105,27 @@ class TicketGates:
         if known and all(binding.is_copy for _, binding in known):
             source, binding = known[0]
             raise SourceError(binding.refusal(source))
+
+    async def hurry_line(self, line: str, *, age_s: float) -> float | None:
+        """Offer the tickets of a line that have at least this age, and that the cluster may still lack.
+
+        Returns:
+            None if there are none. Otherwise, or if a database is down, the seconds after which to ask again.
+        """
+        for gate in self.own_gates():
+            try:
+                binding = await gate.binding()
+                if binding is None or binding.is_copy or gate.source.is_off_limits:
+                    continue
+                rows = await gate.fetch(statements.READ_UNOFFERED, line, age_s)
+            except (SourceError, *OUTAGES) as error:
+                if not gate.is_replica:
+                    return self.note_problem(error)
+            else:
+                if rows:
+                    gate.source.wake([ticket_id for (ticket_id,) in rows])
+                    return RETRY_S
+        return None
 
     async def source_id_of(self, source: TicketSource) -> str:
         """Return the id of the tables in which a handler has just committed; empty if it is not available."""

@@ -201,6 +201,9 @@ DELETE_RECEIPTS: Final = f"DELETE FROM quorate_receipts WHERE key = {_ANY}"
 
 LOOK_UP: Final = f"""SELECT id, state, CAST(NULL AS bytea) FROM quorate_tickets WHERE id = {_ANY}
     UNION ALL SELECT key, NULL, result FROM quorate_receipts WHERE key = {_ANY}"""
+# The parameters are a line, and the least age in seconds.
+READ_UNOFFERED: Final = f"""SELECT id FROM quorate_tickets WHERE state = 'new' AND line > '' AND line = %s
+    AND {_AGE} >= CAST(%s AS float8) LIMIT {PAGE_COUNT}"""
 COUNT_EVIDENCE: Final = f"""SELECT (SELECT count(*) FROM quorate_tickets WHERE id = {_ANY})
     + (SELECT count(*) FROM quorate_receipts WHERE key = {_ANY})"""
 # Whether a schema has a binding with an id, or a ticket or receipt with a key.

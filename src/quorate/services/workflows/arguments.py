@@ -27,7 +27,14 @@ def copied(args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[tuple[Any, ..
     """Return arguments that share nothing mutable with the given ones."""
     if _IMMUTABLE.issuperset(map(type, (*args, *kwargs.values()))):
         return args, dict(kwargs)
-    return copy.deepcopy((args, kwargs))
+    # `deepcopy` is ten times slower for the usual long argument, a list of flat dicts such as messages.
+    items = (item for value in (*args, *kwargs.values()) if type(value) is list for item in value)
+    copies = {
+        id(item): item.copy()
+        for item in items
+        if type(item) is dict and _IMMUTABLE.issuperset(map(type, (*item, *item.values())))
+    }
+    return copy.deepcopy((args, kwargs), copies)
 
 
 def pack(args: list[msgspec.Raw], kwargs: dict[str, msgspec.Raw]) -> object:

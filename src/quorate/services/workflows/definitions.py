@@ -30,7 +30,7 @@ from quorate.services.argument_digests import digest_of
 from quorate.services.values import Span, check_integer, check_name, check_type, decode, to_seconds
 from quorate.services.workflows import arguments
 from quorate.services.workflows.code_digests import code_digest
-from quorate.services.workflows.history import NULL, Event, Paused, to_data
+from quorate.services.workflows.history import NULL, Event, Failed, Paused, Undo, to_data
 from quorate.services.workflows.interpreter import Interpreter, WorkflowBase, current
 from quorate.services.workflows.observers import Observer, check_observers
 from quorate.services.workflows.operations import (
@@ -54,6 +54,7 @@ Args = TypeVarTuple("Args")
 _COUNT_MAX: Final = 1_000
 _CHILD_KEEP_S_MIN: Final = 86_400
 _Errors: TypeAlias = type[Exception] | tuple[type[Exception], ...]
+# These pause a run even if they end only a branch or an update, whose caller could catch them.
 _MISTAKES: Final = (NameError, AttributeError, ImportError)
 
 
@@ -116,7 +117,7 @@ class Step(StepBase, Generic[P, T]):
             current().require(self.undo._check_result_type)
         current().require(self._check_result_type)
         captured = [self.function] if self._is_nested else []
-        digest = digest_of(*captured, *args, sorted(options.items()))
+        digest = digest_of(*captured, *args, sorted(options.items()), memory=current().digest_memory)
         operation, data = self._place(Call(self, arguments.copied(args, options)))
         return current().start(operation, digest, data=data)
 
@@ -165,6 +166,13 @@ def step(function: Any = None, /, **options: Any) -> Any:
     return functools.partial(Step, **options) if function is None else Step(function, **options)
 
 
+def _check_errors(errors: _Errors, what: str) -> tuple[type[Exception], ...]:
+    kinds = errors if isinstance(errors, tuple) else (errors,)
+    if not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in kinds):
+        raise UsageError(f"{what} must be a class of exceptions or a tuple of them, got {errors!r}")
+    return kinds
+
+
 class Workflow(WorkflowBase, Generic[T, P]):
     """A function that continues after its process has stopped."""
 
@@ -174,7 +182,8 @@ class Workflow(WorkflowBase, Generic[T, P]):
         name: str | None = None,
         keep: Span = "7d",
         *,
-        pause_on: _Errors = _MISTAKES,
+        fail_on: _Errors = (),
+        pause_on: _Errors | None = None,
         timeout: Span | None = None,
         observers: Sequence[Observer] = (),
         shared: bool = False,
@@ -185,16 +194,22 @@ class Workflow(WorkflowBase, Generic[T, P]):
             raise UsageError(f"a workflow must be an `async def`, also with quorate.sync, got {function!r}")
         check_workflow_name(self.name)
         self.keep_s = to_seconds(keep, "keep", least=1)
-        kinds = pause_on if isinstance(pause_on, tuple) else (pause_on,)
-        if not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in kinds):
-            raise UsageError(f"pause_on must be a class of exceptions or a tuple of them, got {pause_on!r}")
-        self.pause_on = kinds
+        self.fail_on = _check_errors(fail_on, "fail_on")
+        self.pause_on = None if pause_on is None else _check_errors(pause_on, "pause_on")
         self.observers = check_observers(observers)
         self.timeout_s = None if timeout is None else to_seconds(timeout, "timeout", least=0.001)
 
     @functools.cached_property
     def _code_digest(self) -> str:
         return code_digest(self.function)
+
+    def _is_defect(self, error: Exception, *, ends_run: bool) -> bool:
+        """Return whether an error that ends the workflow or one of its branches pauses the run."""
+        if isinstance(error, (Failed, Undo, *self.fail_on)):
+            return False
+        if self.pause_on is not None:
+            return isinstance(error, self.pause_on)
+        return ends_run or isinstance(error, _MISTAKES)
 
     def __class_getitem__(cls, types: Any) -> Any:
         # Release 08a2ed9 has Workflow[Result, First, Second] in place of Workflow[Result, [First, Second]].
@@ -293,7 +308,8 @@ def workflow(
     *,
     name: str | None = None,
     keep: Span = "7d",
-    pause_on: _Errors = ...,
+    fail_on: _Errors = (),
+    pause_on: _Errors | None = None,
     timeout: Span | None = None,
     observers: Sequence[Observer] = (),
     shared: bool = False,
@@ -304,7 +320,8 @@ def workflow(
     *,
     name: str | None = None,
     keep: Span = "7d",
-    pause_on: _Errors = _MISTAKES,
+    fail_on: _Errors = (),
+    pause_on: _Errors | None = None,
     timeout: Span | None = None,
     observers: Sequence[Observer] = (),
     shared: bool = False,
@@ -315,13 +332,22 @@ def workflow(
         function: The code.
         name: Its name in the cluster; by default the name of the function.
         keep: How long a run is kept after it has ended. Then its id can be used again.
-        pause_on: If the workflow's own code raises one of these, the run is paused for a fix, and nothing is undone.
+        fail_on: The errors that the workflow raises on purpose. Like `Undo` and `Failed`, they fail and undo the run.
+            Any other error that ends the workflow pauses the run for a fix, and nothing is undone.
+        pause_on: Pause for exactly these errors instead, also if they end only a branch or an update.
         timeout: A run that has not ended this long after its start fails with TimeoutError, and is undone.
         observers: Workers tell them what they do with the runs.
         shared: Let a worker with a PostgreSQL of its own continue the runs that have committed in another one.
     """
     declare = functools.partial(
-        Workflow, name=name, keep=keep, pause_on=pause_on, timeout=timeout, observers=observers, shared=shared
+        Workflow,
+        name=name,
+        keep=keep,
+        fail_on=fail_on,
+        pause_on=pause_on,
+        timeout=timeout,
+        observers=observers,
+        shared=shared,
     )
     return declare if function is None else declare(function)
 
@@ -356,6 +382,13 @@ def signal(name: str, kind: Any = Any, *, within: Span | None = None, heartbeat:
 def patched(name: str) -> bool:
     """Return False in runs that passed this place before the call was added, and True in all others."""
     return current().patched(check_name(name, "the name of a patch"))
+
+
+def retire_patch(name: str) -> None:
+    """Stand in for `patched(name)` once its old path is removed. The runs that pass this call do not depend on it."""
+    interpreter = current()
+    if not interpreter.patched(check_name(name, "the name of a patch"), is_required=False):
+        interpreter._report("Mismatch", f"the run has taken the old path of the patch {name!r}, which is retired")
 
 
 def answer(name: str, function: Callable[..., object]) -> None:

@@ -48,6 +48,8 @@ def put_jobs(records: Records, interpreter: Interpreter, address: Address, tx: T
         delay_s = event.delay_s
         if event.type == "delayed":
             delay_s *= 1 + _JITTER_SHARE * records.db.executor.rng.random()
+        else:
+            interpreter.timers[event.path] = event, records.now() + delay_s
         queue.put_in(tx, Deliver(address, timer_of(event)), delay=delay_s, key=key)
     elif event.type == "abandoned" or (event.kind in {"signal", "condition"} and event.type != "started"):
         queue.cancel_in(tx, key)

@@ -24,6 +24,7 @@ EventType: TypeAlias = Literal[
     "cancelled",
     "resumed",
     "restarted",  # the history was cut here. `name` is the path of the step, `attempt` the number of the restart
+    "kept",  # a result from behind that cut, which the same call gets again. `key` is the path that it had
 ]
 
 # Above the first limit a value is stored in chunks. Both leave room for the job that carries an event.
@@ -65,8 +66,12 @@ class Error(msgspec.Struct, frozen=True):
     @classmethod
     def from_exception(cls, error: BaseException) -> Self:
         """Return the class name and the beginning of the text."""
-        name, text = (error.error_type, error.message) if isinstance(error, Failed) else (type(error).__name__, error)
-        return cls(name, str(text)[:_MESSAGE_LENGTH_MAX].encode(errors="replace").decode())
+        name, cause = (error.error_type, error.message) if isinstance(error, Failed) else (type(error).__name__, error)
+        try:
+            text = str(cause)
+        except Exception as problem:  # noqa: BLE001  (the first error must still be recorded)
+            text = f"its text is not available, because __str__ raised {type(problem).__name__}"
+        return cls(name, text[:_MESSAGE_LENGTH_MAX].encode(errors="replace").decode())
 
     def to_exception(self) -> Failed:
         """Return the exception that a caller sees."""
@@ -96,16 +101,26 @@ class Event(msgspec.Struct, frozen=True, omit_defaults=True):
     delay_s: float | None = None
     # Of the signals with one key, only the first counts. The events of an update have the key of its reply.
     key: str = ""
-    # When it was stored, in seconds since 1970 by the writer's clock. 0: release 08a2ed9 has stored it.
+    # When it was stored, or a signal was sent, in seconds since 1970 by that process's clock. 0: it is not in a history
+    # yet, or release 08a2ed9 has stored it.
     at: float = 0.0
     # Of a wait for a signal: the longest time between two heartbeats.
     heartbeat_s: float | None = None
     # Of the start of a step, child or branch; see `replay_check`. Empty if release b6904740 or an earlier one wrote it.
     fingerprint: str = ""
+    # Of a patch: code that does not ask for it does not fit the history. Release 0.6.0 neither writes nor reads it.
+    is_required: bool = False
+    # Of a cancellation: the code has not responded to the input before it, and must not in a replay.
+    is_early: bool = False
 
     def __str__(self) -> str:
         text = " ".join(filter(None, (self.kind, self.path, self.name and repr(self.name), self.type)))
         return f"{text} ({self.error})" if self.error else text
+
+
+CANCELLATION: Final = Event("cancelled")
+UNDO_FAILED: Final = "UndoFailed"
+"""The type of the error with which a run pauses when an undo step has failed."""
 
 
 class Address(msgspec.Struct, frozen=True):

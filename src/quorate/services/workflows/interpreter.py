@@ -11,7 +11,6 @@ import contextlib
 import contextvars
 import itertools
 import threading
-import traceback
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Sequence
 from typing import Any, Final, TypeVar, cast
@@ -19,20 +18,21 @@ from typing import Any, Final, TypeVar, cast
 import msgspec
 
 from quorate.kernel.errors import BadPayload, TooLarge, UsageError
-from quorate.services.argument_digests import context_digests
+from quorate.services.argument_digests import DigestMemory, context_digests
 from quorate.services.isolation import use_of_asyncio, without_event_loop
 from quorate.services.values import decode
 from quorate.services.workflows.history import (
     INTERRUPTED,
     STOPPED,
+    UNDO_FAILED,
     VALUE_BYTES_MAX,
     Error,
     Event,
     Failed,
     Status,
-    Undo,
     to_data,
 )
+from quorate.services.workflows.markers import Markers
 from quorate.services.workflows.observers import Observer
 from quorate.services.workflows.operations import (
     Branch,
@@ -47,6 +47,7 @@ from quorate.services.workflows.operations import (
     running,
 )
 from quorate.services.workflows.replay_check import OTHER_ARGUMENTS, ReplayCheck, arguments_in
+from quorate.services.workflows.tracebacks import place_of
 from quorate.services.workflows.typed_functions import Definition
 
 T_co = TypeVar("T_co", covariant=True)
@@ -65,12 +66,14 @@ _CANCELLED: Final = Error("Cancelled", "the run was cancelled")
 class WorkflowBase(Definition):
     """What the interpreter needs of a `Workflow`."""
 
-    pause_on: type[Exception] | tuple[type[Exception], ...]
     observers: Sequence[Observer]
     _runs_sent_steps = False
 
     @property
     def _code_digest(self) -> str:
+        raise NotImplementedError
+
+    def _is_defect(self, error: Exception, *, ends_run: bool) -> bool:
         raise NotImplementedError
 
 
@@ -101,8 +104,8 @@ class Interpreter:
         self.forgets_signal_keys = False
         # Paths differ between the histories of one run, so its old timers and keys match no new operation.
         self._path_prefix = f"{history[0].attempt}/" if history[0].attempt > 1 else ""
-        # The same for the operations that start after a restart.
-        self._path_suffix = ""
+        self._markers = Markers()
+        self.digest_memory: DigestMemory = {}
         self.operations: dict[str, Operation[Any]] = {}
         # Operations that wait for an input. Steps and children stay here after they were abandoned, until they end.
         self.pending: dict[str, Operation[Any]] = {}
@@ -111,6 +114,10 @@ class Interpreter:
         self._signal_waits: defaultdict[str, dict[Operation[Any], None]] = defaultdict(dict)
         self._conditions: dict[Condition, None] = {}
         self.child_counts: Counter[str] = Counter()
+        # By path, the first event of each pending wait that has a timer, and its end in seconds since 1970.
+        self.timers: dict[str, tuple[Event, float]] = {}
+        # Where the code's response to the latest input begins, unless the stored history had some of it.
+        self.response_index = 0
         # Why the code cannot continue this history. Nothing is appended after it is set.
         self.defect: Error | None = None
         # Whether the defect is in code that no worker has run before, so that another worker would not do better.
@@ -120,7 +127,6 @@ class Interpreter:
         self._cursor = 1
         self.history_bytes = len(history[0].data)
         self._end_count = 0
-        self._patches: dict[str, bool] = {}
         self._signals: defaultdict[str, deque[Event]] = defaultdict(deque)
         self._signal_keys: set[str] = set()
         # Of the latest signal or update that the code has got.
@@ -137,8 +143,19 @@ class Interpreter:
             branch.context.run(_current.set, self)
         self._branch: Branch[Any] = self._main
         self._ready: deque[Branch[Any]] = deque([self._saga, self._main])
+        self._note_response()
         if not is_deferred:
             self.replay()
+
+    @property
+    def is_cancellable(self) -> bool:
+        """Whether a cancellation would end the code of the workflow."""
+        return not self._main.is_done
+
+    @property
+    def awaits_signal(self) -> bool:
+        """Whether a signal or an update could end a wait."""
+        return bool(self._conditions) or any(self._signal_waits.values())
 
     def extend(self, events: Sequence[Event]) -> None:
         """Add events that another worker has stored. `replay` must follow."""
@@ -159,6 +176,7 @@ class Interpreter:
                 self.apply(event)
             else:
                 self._report("Mismatch", f"event {self._cursor + 1} is: {event}; the code does not get there")
+        self._require_patches()
         self.is_replaying = self._is_silent
         return True
 
@@ -221,6 +239,10 @@ class Interpreter:
         assert self.accepts(event), "the caller has checked the input"
         self._record(event)
         self._kept_count = len(self.history)
+        if event.type != "cancelled":
+            self._note_response()
+        if event.type == "signalled" and self._is_overtaken():
+            return
         if event.type in {"signalled", "cancelled"} and self._main.is_done:
             self._late_inputs.append(event)
         elif event.type == "signalled" and event.kind == "update":
@@ -265,6 +287,7 @@ class Interpreter:
 
     def _forget(self, operation: Operation[Any]) -> None:
         self.pending.pop(operation.path, None)
+        self.timers.pop(operation.path, None)
         if operation.kind == "signal":
             self._signal_waits[operation.name].pop(operation, None)
         elif isinstance(operation, Condition):
@@ -316,7 +339,15 @@ class Interpreter:
             # Other code may pass other arguments to a later attempt, but it stays the call that was recorded.
             fingerprint = fields["fingerprint"] if recorded is None else recorded.fingerprint
             operation.inputs = (arguments_in(fingerprint), self._received_key)
-        return self._start_at(f"{parent}{len(self._branch.started)}{self._path_suffix}", operation, **fields)
+        path = f"{parent}{len(self._branch.started)}{self._markers.path_suffix}"
+        kept = self._markers.take_kept(path, recorded or operation._event("started", **fields))
+        self._start_at(kept.key if kept else path, operation, **fields)  # an undo step needs the former key
+        if kept:
+            self._record(outcome := operation._event("succeeded", data=kept.data))
+            self._on_progress(operation, outcome)
+        elif recorded and recorded.at and recorded.delay_s is not None and path in self.pending:
+            self.timers[path] = recorded, recorded.at + recorded.delay_s
+        return operation
 
     def _start_at(self, path: str, operation: Operation[T_co], **fields: Any) -> Operation[T_co]:
         operation.path = path
@@ -377,32 +408,45 @@ class Interpreter:
             self._forget(operation)
         self._end(operation, None, Failed("Cancelled", f"{operation.kind} {operation.name!r} was abandoned"))
 
-    def patched(self, name: str) -> bool:
+    def patched(self, name: str, *, is_required: bool = True) -> bool:
         """Return whether the history has this marker here, or ends here and gets it now."""
-        if self._next_recorded() is None and name not in self._patches and not self.defect:
-            self.history.append(Event("patched", name=name))
-            self._patches[name] = True
-        return self._patches.setdefault(name, False)
+        markers = self._markers
+        if self._next_recorded() is None and name not in markers.patches and not self.defect:
+            self.history.append(Event("patched", name=name, is_required=is_required))
+            markers.patches[name] = True
+        markers.unasked.pop(name, None)
+        return markers.patches.setdefault(name, False)
 
     # The history
 
     def _next_recorded(self) -> Event | None:
-        """Return the next event to replay. Markers are only noted, so that code may stop asking for them."""
+        """Return the next event to replay, and note the markers in front of it."""
         while self._cursor < len(self.history):
-            event = self.history[self._cursor]
-            if event.type == "patched":
-                self._patches[event.name] = True
-            elif event.type == "restarted":
-                self._path_suffix = f"r{event.attempt}"
-            else:
+            if not self._markers.maybe_note(event := self.history[self._cursor]):
                 return event
             self._cursor += 1
         return None
 
+    def _require_patches(self) -> None:
+        for name in self._markers.unasked:
+            self.response_index = 0
+            advice = f"to remove the patch, call retire_patch({name!r}) in its place"
+            self._report(
+                "Mismatch", f"the run has taken the patch {name!r}, but the code does not ask for it; {advice}"
+            )
+
+    def _note_response(self) -> None:
+        if self._next_recorded() is None and not self._markers.unasked and not self._main.is_done:
+            self.response_index = len(self.history)
+
+    def _is_overtaken(self) -> bool:
+        return (recorded := self._next_recorded()) is not None and recorded.is_early
+
     def _record(self, event: Event) -> None:
+        old = self._next_recorded()
+        self._require_patches()
         if self.defect:
             return
-        old = self._next_recorded()
         if old and (old.type, old.path, old.kind, old.name) != (event.type, event.path, event.kind, event.name):
             self._report("Mismatch", f"event {self._cursor + 1} is: {old}; the code produces: {event}")
         elif event.fingerprint and (problem := self._check.problem(event, self._cursor, self.operations[event.path])):
@@ -430,6 +474,8 @@ class Interpreter:
     # Branches
 
     def _run_ready(self) -> None:
+        if self._is_overtaken():
+            return
         while not self.defect and (self._ready or any(map(self._maybe_end_condition, list(self._conditions)))):
             if self._ready:
                 self._branch = self._ready.popleft()
@@ -473,14 +519,9 @@ class Interpreter:
         except Exception as error:  # noqa: BLE001  (raised again where the branch is awaited)
             if not self._next_recorded() and (use := use_of_asyncio(error)):
                 on_asyncio(use)
-            elif (
-                not self._next_recorded()
-                and isinstance(error, self.workflow.pause_on)
-                and not isinstance(error, Failed | Undo)
-            ):
-                place = traceback.extract_tb(error.__traceback__)[-1]
+            elif not self._next_recorded() and self.workflow._is_defect(error, ends_run=branch is self._main):
                 stored = Error.from_exception(error)
-                self._report_new(stored.type, f"{stored.message} (at {place.filename}:{place.lineno})")
+                self._report_new(stored.type, f"{stored.message} (at {place_of(error)})")
             self._end_branch(branch, None, error)
         else:
             if not isinstance(wait, Wait):
@@ -525,7 +566,8 @@ class Interpreter:
 
     async def _run_saga(self) -> None:
         """Wait for the workflow. If it fails, undo every step that has started, newest first."""
-        await Wait([self._main])
+        if not self._main.is_done:
+            await Wait([self._main])
         while self.pending:  # an undo step must not overtake a step that is still running
             await Wait([next(iter(self.pending.values()))])
         if self._main.error is not None and not self.workflow._runs_sent_steps:
@@ -541,7 +583,7 @@ class Interpreter:
                 await self._start_at(f"{call.path}-undo{again}", operation, data=data)
             except Failed as error:
                 is_skipped: Operation[bool] = Operation("undo", undo.name)
-                self._pause = Error("UndoFailed", f"{undo.name!r} failed with {error}"), is_skipped
+                self._pause = Error(UNDO_FAILED, f"{undo.name!r} failed with {error}"), is_skipped
                 if not await is_skipped:
                     continue
             return

@@ -20,8 +20,8 @@ RUN_COUNT_MAX: Final = 1_000
 BYTES_MAX: Final = 256 * 1024 * 1024
 # The memory of an event with its share of an operation, without its data.
 _EVENT_BYTES: Final = 800
-# A replay leaves the event loop its turn after this many inputs.
-_SLICE_INPUT_COUNT: Final = 200
+# A replay leaves the event loop its turn after this many inputs. Each may hash and copy megabytes of arguments.
+_SLICE_INPUT_COUNT: Final = 10
 
 
 @dataclass(slots=True)

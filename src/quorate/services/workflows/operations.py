@@ -179,6 +179,8 @@ class Call(Operation[T_co]):
         self.has_succeeded = False
         # Attempts whose worker died / stopped on purpose.
         self.loss_count = self.stop_count = 0
+        # The attempts of which this process knows that they have opened no transaction in PostgreSQL.
+        self.attempts_without_rows: set[int] = set()
         # The context variables of the branch that made the call.
         self.context: contextvars.Context = undoes.context if undoes else contextvars.copy_context()
         self.context.run(_current.set, None)

@@ -12,6 +12,7 @@ Events in memory and in jobs have their values. In the keys of a run, a large va
 """
 
 import asyncio
+import contextlib
 import hashlib
 import logging
 from collections.abc import Sequence
@@ -26,8 +27,18 @@ from quorate.services.argument_digests import differing_names
 from quorate.services.objects.payloads import Payloads
 from quorate.services.once import KeyReused
 from quorate.services.queues.queue import Queue
+from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.values import check_name, decode
-from quorate.services.workflows.history import HAS_REFERENCE, VALUE_BYTES_MAX, Address, Error, Event, RunInfo
+from quorate.services.workflows.history import (
+    CANCELLATION,
+    HAS_REFERENCE,
+    UNDO_FAILED,
+    VALUE_BYTES_MAX,
+    Address,
+    Error,
+    Event,
+    RunInfo,
+)
 from quorate.services.workflows.index import Index
 
 log = logging.getLogger("quorate.workflows")
@@ -44,6 +55,8 @@ _CHILDREN_FIELD: Final = b"children"
 _REPLY_KEEP_MS: Final = 86_400_000
 # A heartbeat is a key with this lifetime. What is left of it gives its age by the store's clock, not the sender's.
 HEARTBEAT_S_MAX: Final = 7 * 86_400
+# All cancellations in an inbox have these bytes, so the store can find one behind other inputs.
+CANCELLATION_ROW: Final = msgspec.json.encode(CANCELLATION)
 
 
 class Wake(msgspec.Struct, tag=True):
@@ -118,13 +131,20 @@ class Records:
 
     def now(self) -> float:
         """Return the time in seconds since 1970, with whole milliseconds."""
-        return self.db.executor.env.clock.wall_ns() // 1_000_000 / 1000
+        return now_of(self.db)
 
     async def read(self, *args: bytes | int) -> Any:
         """Run a read-only command."""
         return await self.db.executor.read(
             [b"%d" % arg if isinstance(arg, int) else arg for arg in args], "linearizable"
         )
+
+    async def read_patiently(self, *args: bytes | int) -> Any:
+        """Like `read`, but repeat it during an outage. For a worker: the end of its lease cancels this."""
+        while True:
+            with contextlib.suppress(*OUTAGES):
+                return await self.read(*args)
+            await asyncio.sleep(RETRY_S)
 
     async def info(self, run_id: str, tx: Transaction | None = None) -> RunInfo | None:
         """Return the state of a run, or None if it does not exist."""
@@ -277,16 +297,23 @@ class Records:
         address = info.address
         self.queue.put_in(tx, Wake(address.id), turn=address.id)
         if info.timeout_s is not None:
-            error = Error("TimeoutError", f"the run did not end within {info.timeout_s:,.10g} s")
-            limit, key = Deliver(address, Event("cancelled", error=error)), f"{address.token}-timeout"
+            key, limit = time_limit_of(info)
             if info.restart_count:
                 self.queue.cancel_in(tx, key)
-            self.queue.put_in(tx, limit, delay=info.timeout_s, key=key)
+            self.queue.put_in(tx, Deliver(address, limit), delay=info.timeout_s, key=key)
 
     def post(self, tx: Transaction, run_id: str, event: Event) -> None:
         """Put an input into the inbox. The transaction must have read that the run has not ended."""
         tx.execute("RPUSH", self.key(run_id, "inbox"), self.to_row(tx, run_id, event))
         self.queue.put_in(tx, Wake(run_id), turn=run_id)
+
+    def unpause_for_cancellation(self, tx: Transaction, info: RunInfo) -> RunInfo:
+        """Give a paused run back to the workers for its undo, unless that has failed. Return its new state."""
+        if info.status != "paused" or (info.error is not None and info.error.type == UNDO_FAILED):
+            return info
+        running = msgspec.structs.replace(info, status="running", error=None)
+        self.save(tx, running, info)
+        return running
 
     def append(self, tx: Transaction, run_id: str, event: Event) -> bytes:
         """Append an event to the history, and return its stored form."""
@@ -317,7 +344,7 @@ class Records:
             return
         tx.execute("DEL", self.key(run_id, "inbox"), self.key(run_id, "progress"))
         if info.timeout_s is not None:
-            self.queue.cancel_in(tx, f"{info.address.token}-timeout")
+            self.queue.cancel_in(tx, time_limit_of(info)[0])
         for key in (self.key(run_id, "run"), self.key(run_id, "history")):
             tx.execute("PEXPIRE", key, keep_ms)
         if info.parent:
@@ -326,6 +353,11 @@ class Records:
             event = Event("failed" if info.error else "succeeded", path, "child", name, info.result, info.error)
             # The few places of a worker for steps must not go to its whole backlog first.
             self.queue.put_in(tx, Deliver(parent, event), priority=int(name.startswith(STEPS_PREFIX)))
+
+
+def now_of(db: Database) -> float:
+    """Return the time of a client in seconds since 1970, with whole milliseconds."""
+    return db.executor.env.clock.wall_ns() // 1_000_000 / 1000
 
 
 def to_info(data: bytes) -> RunInfo:
@@ -342,6 +374,12 @@ def to_events(rows: Sequence[bytes]) -> list[Event]:
 def key_of(run: Address, path: str) -> str:
     """Return a name for an operation that no other operation has."""
     return f"{run.token}-{path}"
+
+
+def time_limit_of(info: RunInfo) -> tuple[str, Event]:
+    """Return the key of the job that ends a run at its `timeout`, and the input that it delivers."""
+    error = Error("TimeoutError", f"the run did not end within {info.timeout_s:,.10g} s")
+    return f"{info.address.token}-timeout", Event("cancelled", error=error)
 
 
 def heartbeat_timer_of(run: Address, path: str) -> str:

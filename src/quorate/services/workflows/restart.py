@@ -3,6 +3,9 @@
 The history is cut in front of the step, and gets a `restarted` event. Operations that start after that event have
 new paths, and so new idempotency keys, timers and children. The part that remains must still be true: none of its
 steps has been undone, and each step or child that it leaves open has an outcome, which returns through the inbox.
+
+Unless a person has named the step, the results behind the cut follow as `kept` events. If the code makes the same call
+at the same place again, it gets that result, and its former path.
 """
 
 from collections.abc import Sequence
@@ -12,6 +15,7 @@ import msgspec
 
 from quorate.client import Transaction
 from quorate.kernel.errors import Refused
+from quorate.services.tickets.evidence import LostCommit
 from quorate.services.workflows.history import NULL, Event, RunInfo
 from quorate.services.workflows.records import Deliver, Records, child_address, key_of, timer_of
 
@@ -27,6 +31,8 @@ class Cut:
         self._info = info
         self._history = history
         self._inbox = inbox
+        has_lost_rows = info.error is not None and info.error.type == LostCommit.__name__
+        self._keeps_results = step is None and info.status != "succeeded" and not has_lost_rows
         # By path: the index of the first event, of the last one, and of the one that abandoned the operation.
         self._starts: dict[str, int] = {}
         self._ends: dict[str, int] = {}
@@ -109,6 +115,26 @@ class Cut:
         # A parent that has cancelled this run still waits for that.
         return kept + [event for event in self._inbox if event.type == "cancelled" and self._info.parent]
 
+    def kept_results(self) -> list[Event]:
+        """Return an event for each step or child behind the cut that has succeeded, and was not undone."""
+        if not self._keeps_results:
+            return []
+        kept: dict[str, Event] = {}
+        for index, event in enumerate([*self._history, *self._inbox]):
+            if event.type == "restarted":  # it has repeated the earlier ones that it keeps
+                kept = {path: result for path, result in kept.items() if path in self._starts}
+            elif event.type == "kept":  # the code may not have come to that call yet
+                kept[event.key] = event
+            elif event.type == "succeeded" and event.kind in _WORK and event.path in self._starts:
+                start = self._history[self._starts[event.path]]
+                if index < self.index:
+                    kept.pop(event.path, None)
+                elif start.fingerprint and self._starts[event.path] >= self.index:
+                    kept[event.path] = Event(
+                        "kept", "", start.kind, start.name, event.data, key=event.path, fingerprint=start.fingerprint
+                    )
+        return [event for path, event in kept.items() if path + _UNDO not in self._starts]
+
     def timers(self) -> list[Event]:
         """Return the starts of the sleeps and waits that are open at the cut."""
         starts = (self._history[start] for start in self._starts.values() if start < self.index)
@@ -159,6 +185,8 @@ def restart(records: Records, tx: Transaction, info: RunInfo, cut: Cut, inputs: 
     tx.execute("LTRIM", history, 0, cut.index - 1)
     tx.execute("PERSIST", history)
     records.append(tx, address.id, Event("restarted", name=cut.path, error=info.error, attempt=count))
+    for event in cut.kept_results():
+        records.append(tx, address.id, event)
     tx.delete(records.key(address.id, "inbox"))
     tx.delete(records.key(address.id, "progress"))
     for event in inputs:

@@ -24,6 +24,7 @@ from quorate.services.values import Span, check_name, check_type, decode, to_sec
 from quorate.services.workflows import arguments, eager, replies, signal_keys
 from quorate.services.workflows.definitions import AnyWorkflow, BoundWorkflow, Workflow
 from quorate.services.workflows.history import (
+    CANCELLATION,
     Address,
     Error,
     Event,
@@ -38,7 +39,7 @@ from quorate.services.workflows.history import (
 from quorate.services.workflows.interpreter import Interpreter
 from quorate.services.workflows.live import replay
 from quorate.services.workflows.missing_workers import reason_of
-from quorate.services.workflows.records import Records, Start, check_workflow_name, to_events
+from quorate.services.workflows.records import Records, Start, check_workflow_name, now_of, to_events
 from quorate.services.workflows.replay_check import ACCEPTED, OTHER_ARGUMENTS
 from quorate.services.workflows.restart import Cut, restart
 from quorate.services.workflows.step_receipts import forget_rows
@@ -220,13 +221,24 @@ class Run(Generic[T]):
     ) -> None:
         """Like `signal`, when a transaction is applied. If the run has ended, none of the transaction is applied."""
         if outbox := outbox_of(tx):
-            outbox.add(self._ticket_for(signal_event(name, value, key)))
+            outbox.add(self._ticket_for(self._signal_event(name, value, key)))
             return
         send = await self._sender(name, value, key, None)
         if hasattr(tx, "_join"):
             tx._join(send)
         else:
             await send(tx)
+
+    def _signal_event(self, name: str, value: object, key: str | None) -> Event:
+        error = Error.from_exception(value) if isinstance(value, Exception) else None
+        return Event(
+            "signalled",
+            name=check_name(name, "the name of a signal"),
+            data=to_data(None if error else value, "a signal", Any),
+            error=error,
+            key="" if key is None else check_name(key, "key"),
+            at=now_of(self._db),
+        )
 
     def _ticket_for(self, message: Start | Event) -> NewTicket:
         project = project_of(self._db).name_for(self.workflow)
@@ -239,7 +251,7 @@ class Run(Generic[T]):
     async def _sender(
         self, name: str, value: object, key: str | None, start: Start | None
     ) -> Callable[[Transaction], Awaitable[None]]:
-        event = signal_event(name, value, key)
+        event = self._signal_event(name, value, key)
         await self._check_inbox()
 
         async def send(tx: Transaction) -> None:
@@ -297,7 +309,7 @@ class Run(Generic[T]):
         values = [to_data(value, f"an argument of {what}", Any) for value in args]
         named = {word: to_data(value, f"an argument of {what}", Any) for word, value in kwargs.items()}
         data = to_data(arguments.pack(values, named), f"the arguments of {what}")
-        request = Event("signalled", "", "update", name, data, key=key)
+        request = Event("signalled", "", "update", name, data, key=key, at=now_of(self._db))
         address = (await self._read(None)).address
         await self._check_inbox()
         await replies.send(self._records, address, request)
@@ -315,7 +327,9 @@ class Run(Generic[T]):
         return decode(outcome.data, kind, f"the result of {what}")
 
     async def cancel(self, *, undo: bool = True) -> None:
-        """Ask the run to interrupt and undo its steps. It may still succeed first. Raise Refused if it has ended.
+        """Ask a running or paused run to start no more steps, and to interrupt and undo the others.
+
+        It may still succeed first. Raise Refused if it has ended.
 
         Args:
             undo: If False, end a paused run at once, without running any code.
@@ -323,8 +337,8 @@ class Run(Generic[T]):
 
         async def stop(tx: Transaction) -> None:
             if undo:
-                await self._read(tx, "running", "paused")
-                self._records.post(tx, self.id, Event("cancelled"))
+                self._records.unpause_for_cancellation(tx, await self._read(tx, "running", "paused"))
+                self._records.post(tx, self.id, CANCELLATION)
             else:
                 info = await self._read(tx, "paused")
                 error = Error("Cancelled", f"the run was cancelled without undoing its steps, after {info.error}")
@@ -355,11 +369,12 @@ class Run(Generic[T]):
         await self._db.run(wake)
 
     async def restart(self, step: str | None = None, *, keep_signals: bool = True) -> str:
-        """Run an ended or paused run again from a step on. Earlier steps keep their results. Nothing is undone.
+        """Run an ended or paused run again. Nothing is undone.
 
         Args:
-            step: The path or the unique name of a step or another operation. By default the step that failed, or the
-                first one that was undone; a run that has succeeded begins again.
+            step: The path or the unique name of a step or another operation. It and all later ones run again. By
+                default only those do that have not succeeded, were undone, or now get other arguments; but a run that
+                has succeeded begins again.
             keep_signals: Whether the run gets the signals again that arrived after that step had started.
 
         Returns:
@@ -396,18 +411,6 @@ class Run(Generic[T]):
         if expected and info.status not in expected:
             raise Refused(f"{self} must be {' or '.join(expected)} for this, but its status is {info.status!r}")
         return info
-
-
-def signal_event(name: str, value: object, key: str | None) -> Event:
-    """Return the input for a signal."""
-    error = Error.from_exception(value) if isinstance(value, Exception) else None
-    return Event(
-        "signalled",
-        name=check_name(name, "the name of a signal"),
-        data=to_data(None if error else value, "a signal", Any),
-        error=error,
-        key="" if key is None else check_name(key, "key"),
-    )
 
 
 def check_workflow(workflow: object) -> AnyWorkflow:

@@ -42,7 +42,7 @@ def _workflow_of(workers: str, steps: dict[str, Step[..., Any]]) -> AnyWorkflow:
                 undone_name, path, result = original
                 undone = Call[Any](steps.get(undone_name, step), None)
                 kind = undone._result_type if undone_name in steps else Any
-                undone.path, undone.has_succeeded = path, result is not None
+                undone.path, undone.has_succeeded, undone._result_type = path, result is not None, kind
                 undone._value = result and decode(result.encode(), kind, f"the result of {undone_name!r}")
         except (KeyError, UsageError, BadPayload) as error:  # a worker with newer code may fit
             current()._report("Mismatch", f"this worker of {workers!r} lacks the step or its parameters: {error}")

@@ -15,6 +15,7 @@ import msgspec
 
 from quorate.base.common.queue_messages import parts_prefix
 from quorate.client import Database, Held, Transaction
+from quorate.kernel.errors import BadPayload
 from quorate.services.argument_digests import hash_texts
 from quorate.services.handler_calls import has_django_block
 from quorate.services.tickets import duties
@@ -28,7 +29,7 @@ from quorate.services.workflows.operations import Call
 from quorate.services.workflows.pulse import Pulse
 from quorate.services.workflows.records import STEPS_PREFIX, Records, key_of
 from quorate.services.workflows.replay_check import OTHER_ARGUMENTS, is_accepted
-from quorate.services.workflows.steps import run_attempt
+from quorate.services.workflows.steps import failure, run_attempt
 
 
 class OtherArguments(LostCommit):
@@ -103,11 +104,29 @@ class StepReceipts:
         if self._evidence is not None:
             await self._evidence.check()
 
-    async def has_committed(self, call: Call[Any]) -> bool:
-        """Return whether a step that has lost its worker has committed. Then it must not fail for lack of attempts."""
-        if self._evidence is None:
-            return False
-        return await self._evidence.has_receipt(self._receipt_of(call))
+    def may_have_committed(self, call: Call[Any]) -> bool:
+        """Return whether an attempt of a step that has not succeeded could have left a receipt."""
+        return self._evidence is not None and len(call.attempts_without_rows) < call._attempt
+
+    async def find_outcome(self, call: Call[Any], tx: Transaction) -> Event | None:
+        """Return the outcome of a step that has lost its worker or has failed, if its rows have committed anyway."""
+        duty = self._duty_of(self._origin_of(call.path)[0], call, tx, Pulse())
+        duty.is_first = False
+        if self._evidence is None or not await self._evidence.maybe_settle(duty):
+            return None
+        success = call._event("succeeded", data=msgspec.Raw(duty.result or b"null"))
+        return await self._with_receipt(self._evidence, duty, call, tx, success)
+
+    async def _settle_original(self, evidence: RunEvidence, run: Address, original: Call[Any], tx: Transaction) -> None:
+        """Give an undo step the result in the receipt. The original may have been abandoned between two attempts."""
+        duty = self._duty_of(run, original, tx, Pulse())
+        duty.key = duties.receipt_key("step", key_of(run, original.path).encode())
+        duty.is_first = False
+        if not await evidence.maybe_settle(duty):
+            return
+        has_run_here = self._interpreter.operations.get(original.path) is original
+        if not (has_run_here and self._has_found_other_call(duty, original)):
+            original._value, original.has_succeeded = duty.stored_result(), True
 
     async def turn_of(self, call: Call[Any]) -> AbstractAsyncContextManager[None]:
         """Return the block in which an attempt may run.
@@ -135,13 +154,28 @@ class StepReceipts:
         except LostCommit as loss:
             self._pause(loss)
             return not_counted
+        if call.undoes and not call.undoes.has_succeeded and self.may_have_committed(call.undoes):
+            try:
+                await self._settle_original(evidence, run, call.undoes, tx)
+            except BadPayload as error:
+                return failure(call, error, may_retry=False)
         duties.latest.set(duty)
-        event = await run_attempt(run, path, call, tx, pulse, self._db)
+        try:
+            event = await run_attempt(run, path, call, tx, pulse, self._db)
+        finally:
+            if not duty.has_begun:
+                call.attempts_without_rows.add(call._attempt)
         if event.type != "succeeded":
             records = Records(self._db, self._info.address.workflow)
             return not_counted if await _is_excused(evidence, records, duty, event) else event
-        if duty.receipt_source is None:
-            return event
+        return await self._with_receipt(evidence, duty, call, tx, event) if duty.is_done else event
+
+    async def _with_receipt(
+        self, evidence: RunEvidence, duty: duties.Duty, call: Call[Any], tx: Transaction, success: Event
+    ) -> Event:
+        """Make the run depend on a receipt, and return the success; or pause the run if it is of another call."""
+        assert duty.receipt_source is not None, "the step has committed"
+        run, path = self._origin_of(call.path)
         title = f"the step {call.name!r} ({path})"
         if self._has_found_other_call(duty, call):
             self._pause(
@@ -151,12 +185,12 @@ class StepReceipts:
                     "step, or resume it with `skip` if the rows and the result of that call are right for it"
                 )
             )
-            return not_counted
+            return call._event("delayed", error=STOPPED, delay_s=0.0)
         if run == self._info.address:
             await evidence.add(tx, duty, title)
         else:  # that run may be in another Raft group
             await evidence.patiently(lambda: self._db.run(lambda own: evidence.add(own, duty, title)))
-        return event
+        return success
 
     def _digest_of(self, call: Call[Any]) -> str:
         """Return the same digest in all attempts of a call. It depends only on the stored history."""

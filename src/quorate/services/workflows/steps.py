@@ -155,7 +155,8 @@ async def run_attempt(run: Address, path: str, call: Call[Any], tx: Transaction,
         data = to_data(result, what, step.result_type)
         decode(data, step.result_type, what)
     except (UsageError, TooLarge, BadPayload, TypeError) as error:
-        return failure(call, error, may_retry=False)
+        # A model or a stream may end within a character once. A result of the wrong type would come again.
+        return failure(call, error, may_retry=isinstance(error.__cause__, UnicodeEncodeError))
     return call._event("succeeded", data=data)
 
 

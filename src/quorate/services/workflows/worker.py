@@ -6,7 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.client import Database
+from quorate.client import Database, Transaction
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.services.queues.job import Job
 from quorate.services.telemetry import observe
@@ -18,7 +18,7 @@ from quorate.services.workflows.definitions import AnyWorkflow
 from quorate.services.workflows.history import Error, Paused, RunInfo
 from quorate.services.workflows.live import LiveRun, LiveRuns
 from quorate.services.workflows.missing_workers import ChildWarnings
-from quorate.services.workflows.records import Message, Records, Start, Wake, log
+from quorate.services.workflows.records import CANCELLATION_ROW, Message, Records, Start, Wake, log
 from quorate.services.workflows.repair import Sweep, adopt
 from quorate.services.workflows.replay_check import OTHER_ARGUMENTS
 from quorate.services.workflows.runs import check_workflow
@@ -109,6 +109,8 @@ class _Runner:
         info = await records.info(run_id, job.tx if has_crashed else None)
         if info is not None and info.started_at is None and not has_crashed:
             info = await adopt(records, run_id)
+        if info is not None and info.status == "paused" and not has_crashed:
+            info = await records.db.run(lambda tx: self._unpause_if_cancelled(tx, run_id))
         if info is None or info.status != "running":
             return
         if has_crashed:
@@ -119,6 +121,14 @@ class _Runner:
             await self._refuse_foreign(job, run_id)
             return
         await self._continue(job, info, version)
+
+    async def _unpause_if_cancelled(self, tx: Transaction, run_id: str) -> RunInfo | None:
+        """A cancellation may come from a parent or a ticket, or arrive just before the pause."""
+        records = self._records
+        info = await records.info(run_id, tx)
+        if info is None or await records.read(b"LPOS", records.key(run_id, "inbox"), CANCELLATION_ROW) is None:
+            return None
+        return records.unpause_for_cancellation(tx, info)
 
     async def _refuse_foreign(self, job: Job[Message], run_id: str) -> None:
         """Leave a run to the workers of its database for some attempts, and then pause it."""
@@ -147,8 +157,8 @@ class _Runner:
             activation = Activation(records, job, info, run, is_stopping=lambda: not self.worker.concurrency)
             if new is not None:
                 activation.on_status = new.on_status
-            job._interrupt, activation.on_answer = activation.interrupt, self.worker._note_progress
-            if (delay_s := await activation.run()) is not None:
+            job._interrupt = activation.interrupt
+            if (delay_s := await activation.run(self.worker._note_progress)) is not None:
                 records.queue.put_in(job.tx, Wake(run_id), delay=delay_s, turn=run_id)
             is_kept = activation.is_waiting
         finally:

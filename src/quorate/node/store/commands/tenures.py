@@ -21,7 +21,7 @@ from typing import Final
 import msgspec
 
 from quorate.base.common.commands import Command
-from quorate.base.common.keys import GRANTED_PREFIX, prefix_end
+from quorate.base.common.keys import GRANTED_PREFIX, SEMAPHORE_MARK, prefix_end
 from quorate.base.common.numbers import arity_error, integer, syntax_error
 from quorate.base.common.reply import OK, CommandError, Reply, printable
 from quorate.node.store.command import family, find
@@ -120,7 +120,8 @@ def epoch_after_renewal(space: Space, take: list[bytes]) -> int:
     """Return the epoch of a holder if `QUORATE.TAKE name holder lease-ms slots` would only renew it; otherwise 0."""
     tenure = _find(space, take[1][: NAME_BYTES_MAX + 1])
     for holder in tenure.holders:
-        if take[2:] == [holder.name, b"%d" % holder.lease_ms, b"%d" % tenure.slot_count]:
+        slots = take[4:5] if holder.name.startswith(SEMAPHORE_MARK) else [b"%d" % tenure.slot_count]
+        if take[2:] == [holder.name, b"%d" % holder.lease_ms, *slots]:
             return holder.epoch
     return 0
 
@@ -174,14 +175,16 @@ def _take(space: Space, args: list[bytes]) -> Reply:
     if not 1 <= slot_count <= SLOT_COUNT_MAX:
         raise CommandError("ERR", f"there must be from 1 to {SLOT_COUNT_MAX} slots, got {slot_count}")
     tenure = _find(space, name)
-    if not tenure.holders and not tenure.waiting:
-        tenure.slot_count = slot_count
-    elif tenure.slot_count != slot_count:
-        raise CommandError(
-            "ERR", f"{printable(name)!r} is in use with {tenure.slot_count} places (a lock has 1), not {slot_count}"
-        )
-    holder = next((one for one in (*tenure.holders, *tenure.waiting) if one.name == client), None)
+    clients = (*tenure.holders, *tenure.waiting)
+    holder = next((one for one in clients if one.name == client), None)
+    if clients and tenure.slot_count != slot_count:
+        names = (client, *(one.name for one in clients if holder is None))
+        if space.store.format < 7 or not all(one.startswith(SEMAPHORE_MARK) for one in names):
+            raise CommandError(
+                "ERR", f"{printable(name)!r} is in use with {tenure.slot_count} places (a lock has 1), not {slot_count}"
+            )
     if holder is None:
+        tenure.slot_count = slot_count
         if len(args) > 5 and len(tenure.holders) >= slot_count:
             return 0
         if len(tenure.waiting) >= WAITING_COUNT_MAX:
