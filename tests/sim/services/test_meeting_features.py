@@ -262,3 +262,57 @@ def test_a_result_with_half_a_character_gets_another_attempt(fleet):
         return await (await db.start(flow))
 
     assert fleet.run(main) == "fine"
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_a_waiting_run_is_undone_in_time_while_the_worker_is_full(fleet, is_cancelled):
+    @workflow(timeout=None if is_cancelled else 5)
+    async def review(is_slow: bool) -> None:
+        await (stubborn() if is_slow else undoable("hold"))
+        await signal("approved")
+
+    @step
+    async def stubborn() -> None:
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.sleep(60)
+        await asyncio.sleep(60)
+
+    async def main(db):
+        db.workflow_worker(review, concurrency=1)
+        run = await db.start(review, is_slow=False)
+        await asyncio.sleep(1)
+        await asyncio.gather(*(db.start(review, is_slow=True) for _ in range(2)))
+        if is_cancelled:
+            await run.cancel()
+        await asyncio.sleep(6)
+        assert (await run.status(), LOG) == ("cancelled" if is_cancelled else "failed", ["hold", "-hold"])
+
+    fleet.run(main)
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_a_grandchild_starts_no_step_after_a_cancel_or_timeout_that_no_worker_has_passed_on(fleet, is_cancelled):
+    @workflow
+    async def payment() -> None:
+        await sleep(10)
+        await plain("pay")
+
+    @workflow
+    async def middle() -> None:
+        await payment()
+
+    @workflow(timeout=None if is_cancelled else 5)
+    async def top() -> None:
+        await middle()
+
+    async def main(db):
+        db.workflow_worker(payment)
+        worker, run = db.workflow_worker(top, middle), await db.start(top)
+        await asyncio.sleep(2)
+        await worker.stop()
+        if is_cancelled:
+            await run.cancel()
+        await asyncio.sleep(15)
+        return [info.status async for info in db.workflow_runs(payment)]
+
+    assert (fleet.run(main), LOG) == (["cancelled"], [])

@@ -43,13 +43,13 @@ def put_jobs(records: Records, interpreter: Interpreter, address: Address, tx: T
             timeout_s=operation.timeout_s,
         )
         message = Start(info, event.data) if event.type == "started" else Deliver(child, Event("cancelled"))
-        queue.put_in(tx, message, turn=child.token)  # the cancellation must not overtake the start
+        records.send(tx, message, turn=child.token)  # the cancellation must not overtake the start
     elif operation and event.delay_s is not None:
         delay_s = event.delay_s
         if event.type == "delayed":
             delay_s *= 1 + _JITTER_SHARE * records.db.executor.rng.random()
         else:
             interpreter.timers[event.path] = event, records.now() + delay_s
-        queue.put_in(tx, Deliver(address, timer_of(event)), delay=delay_s, key=key)
+        records.send(tx, Deliver(address, timer_of(event)), delay_s=delay_s, key=key)
     elif event.type == "abandoned" or (event.kind in {"signal", "condition"} and event.type != "started"):
         queue.cancel_in(tx, key)

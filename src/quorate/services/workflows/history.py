@@ -161,6 +161,11 @@ class RunInfo(msgspec.Struct, frozen=True, omit_defaults=True):
         """Whether the status is final."""
         return self.status not in {"running", "paused"}
 
+    @property
+    def deadline(self) -> float | None:
+        """When its time limit ends, in seconds since 1970. After a restart, it ends later."""
+        return None if self.timeout_s is None else (self.started_at or 0.0) + self.timeout_s
+
 
 class AttemptInfo(msgspec.Struct, frozen=True):
     """One attempt of a step. Times are in seconds since 1970, or None if they are not known."""

@@ -3,22 +3,23 @@
 Inputs reach the inbox in the order of their delivery, which a full worker or an outage can change. So that order
 decides only if none of these rules does:
 
-1. A cancellation or the time limit of the run comes before everything else.
+1. A cancellation or the time limit, of the run or of one above it, comes before everything else.
 2. A timer comes before the signals that were sent after its end, and before the timers that end later.
 3. A signal comes before the timers that ended after it was sent, even if it is still a ticket in PostgreSQL.
 
-Each timer is a job, but that job needs a place at a worker. So an activation ends the timers of its run itself, and
+Each timer is a job, but that job may be late. So an activation ends the timers of its run itself, and
 the later delivery is ignored. The worker's clock only says when to ask. The queue says whether the job is due.
 """
 
 import asyncio
 import contextlib
+import math
 from typing import Final, NamedTuple
 
-from quorate.services.queues.lookup import stored_job
 from quorate.services.running import OUTAGES
 from quorate.services.tickets.calls import line_of
 from quorate.services.tickets.gates import gates_of
+from quorate.services.workflows.ancestors import is_cancelled_above
 from quorate.services.workflows.history import CANCELLATION, Event, RunInfo
 from quorate.services.workflows.interpreter import Interpreter
 from quorate.services.workflows.records import (
@@ -33,6 +34,7 @@ from quorate.services.workflows.records import (
 
 # A run whose next input must wait asks again after at least this time.
 _WAIT_S_MIN: Final = 0.5
+_ANCESTORS_S: Final = 0.5
 
 
 class Input(NamedTuple):
@@ -55,7 +57,10 @@ class Inbox:
         self.head: bytes | None = None
         self._may_hide_cancellation = False
         # In seconds since 1970. After a restart it is too early, until the queue has been asked.
-        self._deadline = None if info.timeout_s is None else (info.started_at or 0.0) + info.timeout_s
+        self._deadline = info.deadline
+        self._is_cancelled_above = False
+        # By the clock of the event loop.
+        self._ancestors_at = 0.0 if info.parent else math.inf
         # By the clock of the event loop. Until then, timers wait for tickets.
         self._tickets_at = 0.0
 
@@ -85,10 +90,14 @@ class Inbox:
             self._may_hide_cancellation = False
         if self._deadline is not None and self._deadline <= self._records.now():
             key, event = time_limit_of(self._info)
-            if (due_at := await self._postponed_to(key)) is None:
+            if (due_at := await self._records.postponed_to(key)) is None:
                 return Input(event)
             self._deadline = due_at
-        return None
+        if not self._is_cancelled_above and self._ancestors_at <= (now := asyncio.get_running_loop().time)():
+            with contextlib.suppress(*OUTAGES):
+                self._is_cancelled_above = await is_cancelled_above(self._records.db, self._info.parent)
+            self._ancestors_at = now() + _ANCESTORS_S
+        return Input(CANCELLATION) if self._is_cancelled_above else None
 
     async def is_cancelling(self) -> bool:
         """Return whether the next input will end the code of the workflow. Then no step or child may begin."""
@@ -113,17 +122,13 @@ class Inbox:
         """Return the earliest timer that ended before a moment; without one, `timer` at that moment, or `other`."""
         timers = self._interpreter.timers
         start, due_at = min(timers.values(), key=lambda pair: pair[1], default=(None, moment))
-        if start and due_at < moment and await self._postponed_to(key_of(self._info.address, start.path)) is None:
+        if (
+            start
+            and due_at < moment
+            and await self._records.postponed_to(key_of(self._info.address, start.path)) is None
+        ):
             return await self._signal_or(Input(timer_of(start)), due_at)
         return other if timer is None else await self._signal_or(timer, moment)
-
-    async def _postponed_to(self, key: str) -> float | None:
-        """Return when the job of a timer will be due; None if it has been. In an outage it counts as not due."""
-        with contextlib.suppress(*OUTAGES):
-            job_id = await self._records.queue.id_of(key)
-            job = None if job_id is None else await stored_job(self._records.queue, job_id)
-            return None if job is None or job.due_ms is None else job.due_ms / 1000
-        return self._records.now()
 
     async def _signal_or(self, timer: Input, due_at: float) -> Input | None:
         """Return the first signal that was sent before the end of a timer; otherwise the timer, unless it must wait."""

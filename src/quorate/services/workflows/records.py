@@ -26,6 +26,7 @@ from quorate.kernel.errors import UsageError
 from quorate.services.argument_digests import differing_names
 from quorate.services.objects.payloads import Payloads
 from quorate.services.once import KeyReused
+from quorate.services.queues.lookup import stored_job
 from quorate.services.queues.queue import Queue
 from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.values import check_name, decode
@@ -52,6 +53,9 @@ PAGE_ROW_COUNT: Final = 64
 _DECODED_COUNT: Final = 1_000
 # In the hash of progress, beside the paths of steps: the names of the workflows of the children that have not ended.
 _CHILDREN_FIELD: Final = b"children"
+_CANCELLED_FIELD: Final = b"cancelled"
+URGENT: Final = 1
+"""The priority of the jobs that need no place; see `places.py`."""
 _REPLY_KEEP_MS: Final = 86_400_000
 # A heartbeat is a key with this lifetime. What is left of it gives its age by the store's clock, not the sender's.
 HEARTBEAT_S_MAX: Final = 7 * 86_400
@@ -59,10 +63,12 @@ HEARTBEAT_S_MAX: Final = 7 * 86_400
 CANCELLATION_ROW: Final = msgspec.json.encode(CANCELLATION)
 
 
-class Wake(msgspec.Struct, tag=True):
+class Wake(msgspec.Struct, tag=True, omit_defaults=True):
     """Continue a run."""
 
     id: str
+    # A cancellation or the time limit waits in its inbox.
+    is_cancelling: bool = False
 
 
 class Deliver(msgspec.Struct, tag=True):
@@ -279,7 +285,7 @@ class Records:
         """End a wait for a signal after a delay, unless it has had a heartbeat in time. Then `receive` repeats this."""
         error = Error("TimeoutError", f"the signal {wait.name!r} had no heartbeat for {wait.heartbeat_s:g} s")
         end = Event("expired", wait.path, wait.kind, wait.name, error=error, heartbeat_s=wait.heartbeat_s)
-        self.queue.put_in(tx, Deliver(run, end), delay=delay_s, key=heartbeat_timer_of(run, wait.path))
+        self.send(tx, Deliver(run, end), delay_s=delay_s, key=heartbeat_timer_of(run, wait.path))
 
     async def _heartbeat_left_s(self, run: Address, wait: Event) -> float:
         left_ms: int = await self.read(b"PTTL", self._heartbeat_key(run, wait.name))
@@ -300,12 +306,39 @@ class Records:
             key, limit = time_limit_of(info)
             if info.restart_count:
                 self.queue.cancel_in(tx, key)
-            self.queue.put_in(tx, Deliver(address, limit), delay=info.timeout_s, key=key)
+            self.send(tx, Deliver(address, limit), delay_s=info.timeout_s, key=key)
 
     def post(self, tx: Transaction, run_id: str, event: Event) -> None:
         """Put an input into the inbox. The transaction must have read that the run has not ended."""
         tx.execute("RPUSH", self.key(run_id, "inbox"), self.to_row(tx, run_id, event))
-        self.queue.put_in(tx, Wake(run_id), turn=run_id)
+        is_cancelling = event.type == "cancelled"
+        if is_cancelling and event.error is None:  # the time limit has an error
+            tx.execute("HSET", self.key(run_id, "progress"), _CANCELLED_FIELD, 1)
+        self.queue.put_in(tx, Wake(run_id, is_cancelling), turn=run_id, priority=URGENT * is_cancelling)
+
+    async def is_cancelled(self, run_id: str) -> bool:
+        """Return whether a run that has not ended has got a cancellation, even if no worker has seen it."""
+        return bool(await self.read(b"HEXISTS", self.key(run_id, "progress"), _CANCELLED_FIELD))
+
+    def send(
+        self,
+        tx: Transaction,
+        message: Start | Deliver,
+        *,
+        delay_s: float = 0,
+        key: str | None = None,
+        turn: str | None = None,
+    ) -> None:
+        """Put the job for a message, with the options of `Queue.put`."""
+        self.queue.put_in(tx, message, delay=delay_s, key=key, turn=turn, priority=URGENT)
+
+    async def postponed_to(self, key: str) -> float | None:
+        """Return when the job of a timer will be due; None if it has been. In an outage it counts as not due."""
+        with contextlib.suppress(*OUTAGES):
+            job_id = await self.queue.id_of(key)
+            job = None if job_id is None else await stored_job(self.queue, job_id)
+            return None if job is None or job.due_ms is None else job.due_ms / 1000
+        return self.now()
 
     def unpause_for_cancellation(self, tx: Transaction, info: RunInfo) -> RunInfo:
         """Give a paused run back to the workers for its undo, unless that has failed. Return its new state."""
@@ -351,8 +384,7 @@ class Records:
             parent, path = info.parent
             name = info.address.workflow
             event = Event("failed" if info.error else "succeeded", path, "child", name, info.result, info.error)
-            # The few places of a worker for steps must not go to its whole backlog first.
-            self.queue.put_in(tx, Deliver(parent, event), priority=int(name.startswith(STEPS_PREFIX)))
+            self.send(tx, Deliver(parent, event))
 
 
 def now_of(db: Database) -> float:

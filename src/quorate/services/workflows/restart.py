@@ -196,11 +196,11 @@ def restart(records: Records, tx: Transaction, info: RunInfo, cut: Cut, inputs: 
             records.expect_heartbeat(tx, address, event, event.heartbeat_s)
         if event.delay_s is not None:
             left_s = max(0.0, (event.at or now) + event.delay_s - now)
-            queue.put_in(tx, Deliver(address, timer_of(event)), delay=left_s, key=key_of(address, event.path))
+            records.send(tx, Deliver(address, timer_of(event)), delay_s=left_s, key=key_of(address, event.path))
     for event in cut.dropped():
         if event.kind == "child":
             child = child_address(address, event)
-            queue.put_in(tx, Deliver(child, Event("cancelled")), turn=child.token)
+            records.send(tx, Deliver(child, Event("cancelled")), turn=child.token)
         elif event.delay_s is not None:
             queue.cancel_in(tx, key_of(address, event.path))
     again = msgspec.structs.replace(info, status="running", result=NULL, error=None, restart_count=count)

@@ -18,6 +18,7 @@ from quorate.services.workflows.definitions import AnyWorkflow
 from quorate.services.workflows.history import Error, Paused, RunInfo
 from quorate.services.workflows.live import LiveRun, LiveRuns
 from quorate.services.workflows.missing_workers import ChildWarnings
+from quorate.services.workflows.places import Places
 from quorate.services.workflows.records import CANCELLATION_ROW, Message, Records, Start, Wake, log
 from quorate.services.workflows.repair import Sweep, adopt
 from quorate.services.workflows.replay_check import OTHER_ARGUMENTS
@@ -73,6 +74,7 @@ class _Runner:
         self._warnings = ChildWarnings(db, workflow.name)
         self.worker = self._records.queue.worker(concurrency=concurrency, lease=lease)(self._handle)
         self.worker.on_refusal, self.worker._is_overseen = "retry", False
+        self._places = Places(self.worker)
         self.offered: eager.EagerRun | None = None
         eager.runners_of(db)[workflow.name] = self
 
@@ -81,19 +83,27 @@ class _Runner:
         if asyncio.get_running_loop().time() >= self._sweep_at:
             self._sweep_at = float("inf")
             db.spawn(self._sweep(), f"check the index of {self._workflow.name}")
-        if isinstance(message, Wake) and (new := eager.claim(self, job, message.id)):
-            try:
-                await self._continue(job, new.info, new.version, new)
-            finally:
-                new.settled.set()
+        self._places.note_delivery()
+        if isinstance(message, Wake) and self._places.is_full and not message.is_cancelling:
+            self._records.queue.put_in(job.tx, message, turn=message.id)  # it has come in place of an urgent job
         elif isinstance(message, Wake):
-            await self._wake(job, message.id)
+            with self._places.take():
+                await self._claim_or_wake(job, message.id)
         elif (name := message.address.workflow) == self._workflow.name:
             await self._records.receive(job.tx, message)
         else:  # possibly in another group, so not atomic with the acknowledgement
             await db.run(lambda tx: Records(db, name).receive(tx, message))
             if isinstance(message, Start):
                 self._warnings.on_start(name)
+
+    async def _claim_or_wake(self, job: Job[Message], run_id: str) -> None:
+        if (new := eager.claim(self, job, run_id)) is None:
+            await self._wake(job, run_id)
+            return
+        try:
+            await self._continue(job, new.info, new.version, new)
+        finally:
+            new.settled.set()
 
     async def _sweep(self) -> None:
         try:
