@@ -133,7 +133,7 @@ class GateWorld:
             "begin_barrier": self.barrier is None,
             "grant": has_standby and self.granted_at is None,
             "begin_cancel": self.cancel is None,
-            "look": self.gate.has_harmless_cancels,
+            "look": self.gate.needs_looks,
             "begin_cut": self.cut is None,
             "change_route": self.cancel is None,
         }

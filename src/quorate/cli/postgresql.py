@@ -23,6 +23,7 @@ from quorate.cli.postgresql_collations import repair
 from quorate.cli.postgresql_costs import history, statements, tables
 from quorate.cli.postgresql_import import import_
 from quorate.cli.postgresql_logs import logs
+from quorate.cli.postgresql_pause import pause, resume
 from quorate.cli.postgresql_reader import reader
 from quorate.cli.postgresql_sessions import cancel, sessions
 from quorate.cli.postgresql_settings import settings
@@ -48,6 +49,8 @@ app.command()(history)
 app.command()(logs)
 app.command()(slots)
 app.command()(switchover)
+app.command()(pause)
+app.command()(resume)
 
 
 @app.command()

@@ -195,9 +195,10 @@ def _options(authority: str) -> dict[str, object]:
 
 
 def _print_urls(variable: str, login: str, ports: Sequence[str], database: str, authority: str) -> None:
-    echo(urls.plain_url(login, ports, database, _tls_options(authority)))
-    echo("\n# psql, psycopg and dj-database-url. Unlike the first line, this URL passes a machine that is off.")
-    echo(f'{variable}="{urls.libpq_url(login, ports, database, _options(authority))}"')
+    echo(url := urls.libpq_url(login, ports, database, _options(authority)))
+    echo(f'\n# psql, psycopg and dj-database-url\n{variable}="{url}"')
+    echo("\n# Only for asyncpg, which refuses the timeouts that pass a machine that is off")
+    echo(f'ASYNCPG_{variable}="{urls.plain_url(login, ports, database, _tls_options(authority))}"')
 
 
 def _django_entry(

@@ -174,6 +174,8 @@ class Rollout:
         postgresql = self._postgresql()
         if node not in postgresql.members or (allows_downtime and not postgresql.can_commit):
             return False
+        if postgresql.is_paused:
+            raise Refused("PostgreSQL is paused, so its server would not start again; see `quorate postgresql resume`")
         if len(postgresql.members) < _POSTGRESQL_MEMBER_COUNT_MIN and not allows_downtime:
             raise Refused(f"PostgreSQL has no majority without node {node}; see --allow-downtime")
         await self._until_standbys_replay(ignored_node=node)

@@ -5,6 +5,7 @@ written there.
 """
 
 import contextlib
+import functools
 import os
 import weakref
 from typing import Any, Final
@@ -15,7 +16,9 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
 from quorate.client import binding
-from quorate.postgresql.host_order import PRIMARY_PARAMETER, SILENCE_OPTIONS, order_of
+from quorate.kernel.errors import UsageError
+from quorate.postgresql.host_order import EPOCH_PARAMETER, PRIMARY_PARAMETER, SILENCE_OPTIONS, HostOrder, order_of
+from quorate.postgresql.lost_primaries import watch_session
 
 _OWN_MACHINE: Final = ("localhost", "127.0.0.1", "::1")
 # A pool hands out the same connections again, and what they were told at their login may be outdated by then.
@@ -57,12 +60,22 @@ def _learn(connection: BaseDatabaseWrapper, **_signal: object) -> None:
     pool = getattr(connection, "pool", None)
     if pool is None or connection.connection not in _pooled:
         order.learn(info.host, info.port, info.parameter_status(PRIMARY_PARAMETER))
+        with contextlib.suppress(UsageError):  # no thread may run before such a fork
+            binding.refuse_unsafe_fork()
+            on_change = functools.partial(_follow_change, order, pool)
+            watch_session(connection.connection.fileno(), info.parameter_status(EPOCH_PARAMETER), order, on_change)
     if pool is not None:
         _pooled.add(connection.connection)
         pool.kwargs.update(order.changes_to(pool.kwargs))
     # The order may also come from another process, so the settings may be outdated although nothing was learned.
     if _maybe_reorder(connection.settings_dict) or order.known() != before:
         _reorder_all()
+
+
+def _follow_change(order: HostOrder, pool: Any) -> None:
+    _reorder_all()
+    if pool is not None:
+        pool.kwargs.update(order.changes_to(pool.kwargs))
 
 
 def _maybe_reorder(database: dict[str, Any]) -> bool:

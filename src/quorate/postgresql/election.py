@@ -84,6 +84,8 @@ class Election:
 
     def next_step(self, role: Role, record: Record, signs: Signs) -> Step:
         """Return what the node must do now."""
+        if record.is_paused:
+            return self._while_paused(role, record, signs)
         if signs.fault is not None:  # first, because a fence leaves a standby running
             return Restart(signs.fault.value, is_immediate=signs.fault is Fault.LOST_FILES)
         if self._is_outdated(role, record):
@@ -117,6 +119,14 @@ class Election:
                 return _AS_AWAITED if signs.awaits_restart else Wait()
             case Fenced():
                 return self._from_fence(role, record, signs)
+
+    def _while_paused(self, role: Role, record: Record, signs: Signs) -> Step:
+        """Take only the steps that keep a server from acknowledging what it must not."""
+        if signs.fault is Fault.LOST_FILES:
+            return Restart(signs.fault.value, is_immediate=True)
+        if isinstance(role, Unfenced) or self._is_outdated(role, record):
+            return Fence()
+        return Change(record.with_pause(None), "the pause has ended") if signs.is_pause_over else Wait()
 
     def _is_outdated(self, role: Role, record: Record) -> bool:
         return isinstance(role, Following | Leading) and role.epoch != record.epoch

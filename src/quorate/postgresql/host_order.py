@@ -16,6 +16,10 @@ from typing import Any, Final, NamedTuple
 
 PRIMARY_PARAMETER: Final = "quorate.primary"
 """The name of the ParameterStatus whose value is the primary's port, as HOST:PORT."""
+EPOCH_PARAMETER: Final = "quorate.epoch"
+"""Its value has a name for the cluster, and the epoch of the session; see `lost_primaries.py`."""
+EPOCH_QUESTION: Final = b"\0\0\0\x08QRTE"
+"""A port answers this packet with such a value for its route, and the primary's port. The epoch is 0 without one."""
 DECLARE_RECONNECTS: Final = "SET quorate.reconnects = on"
 """A port that drains closes a session that has sent this statement as soon as it is outside a transaction."""
 CONNECT_TIMEOUT_S: Final = 5
@@ -44,6 +48,11 @@ class Endpoint(NamedTuple):
     host: str
     port: str
     hostaddr: str
+
+    @property
+    def address(self) -> tuple[str, int]:
+        """Where a socket connects to."""
+        return self.hostaddr or self.host, int(self.port or _DEFAULT_PORT)
 
     def is_at(self, host: str, port: object) -> bool:
         """Return whether it has this name or address, and this port."""
@@ -118,9 +127,8 @@ class HostOrder:
         """The other ports may reach a primary that this machine cannot. Each connection would then wait for it."""
         if time.monotonic() < self._failed_probes_at.get(endpoint, -math.inf) + _PROBE_INTERVAL_S:
             return False
-        address = (endpoint.hostaddr or endpoint.host, int(endpoint.port or _DEFAULT_PORT))
         try:
-            socket.create_connection(address, _PROBE_TIMEOUT_S).close()
+            socket.create_connection(endpoint.address, _PROBE_TIMEOUT_S).close()
         except OSError:
             self._failed_probes_at[endpoint] = time.monotonic()
             return False

@@ -23,6 +23,8 @@ from quorate.postgresql.positions import Position
 RECORD_KEY: Final = b"postgresql:record"
 MEMBER_COUNT_MAX: Final = 5
 _FORMAT: Final = 1
+# A record has this format while it has a pause, which earlier releases would drop.
+_PAUSED_FORMAT: Final = 2
 _DISCARDED_COUNT_MAX: Final = 16
 _FAILURE_LENGTH_MAX: Final = 2_000
 _NAME_COUNT_MAX: Final = 5
@@ -131,6 +133,13 @@ class Upgrade(msgspec.Struct, frozen=True, kw_only=True):
         return self.stage in (Stage.REHEARSING, Stage.CONVERTING, Stage.SPREADING)
 
 
+class Pause(msgspec.Struct, frozen=True):
+    """An administrator has told the supervisors to leave the servers alone."""
+
+    # In seconds since 1970; None if it does not end by itself.
+    until_s: int | None
+
+
 class Record(msgspec.Struct, frozen=True, kw_only=True):
     """The state of the election. Nodes are named by their ids, and 0 names none."""
 
@@ -177,6 +186,23 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
     # abandoned upgrades, and the former ones that an administrator has given up.
     former_system_ids: tuple[int, ...] = ()
     discarded_system_ids: tuple[int, ...] = ()
+
+    pause: Pause | msgspec.UnsetType = msgspec.UNSET
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether it has a pause."""
+        return isinstance(self.pause, Pause)
+
+    def is_pause_over(self, now_s: float) -> bool:
+        """Return whether a pause has reached its time."""
+        return isinstance(self.pause, Pause) and self.pause.until_s is not None and now_s >= self.pause.until_s
+
+    def with_pause(self, pause: Pause | None) -> "Record":
+        """Return the record with which a pause begins or ends."""
+        if pause is None:
+            return replace(self, format=_FORMAT, pause=msgspec.UNSET)
+        return replace(self, format=_PAUSED_FORMAT, pause=pause)
 
     @property
     def member_lists(self) -> tuple[tuple[int, ...], ...]:
@@ -289,6 +315,6 @@ def encode_record(record: Record) -> bytes:
 
 def decode_record(data: bytes) -> Record:
     """Read the stored form. Raise Corrupt for that of a later release, whose fields a change would drop."""
-    if (found := msgspec.json.decode(data)["format"]) != _FORMAT:
-        raise Corrupt(f"the record of PostgreSQL has format {found}, but this version knows only {_FORMAT}; upgrade it")
+    if (found := msgspec.json.decode(data)["format"]) not in (_FORMAT, _PAUSED_FORMAT):
+        raise Corrupt(f"the record of PostgreSQL has format {found}, which this version does not know; upgrade it")
     return msgspec.json.decode(data, type=Record)

@@ -102,6 +102,7 @@ class Signs(msgspec.Struct, frozen=True, kw_only=True):
     is_examined: bool = False
     # All nodes have had the time to look at their databases since one has last changed what it lacks.
     are_lacks_settled: bool = False
+    is_pause_over: bool = False
 
     conversion: Conversion | None = None
     # The copies that this node has besides its own: converted, or put aside.

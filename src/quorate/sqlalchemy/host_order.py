@@ -1,6 +1,7 @@
 """Makes an engine try the primary's machine first; see `postgresql/host_order.py`."""
 
 import asyncio
+import contextlib
 from typing import Any, Final
 from urllib.parse import urlencode
 
@@ -8,8 +9,17 @@ from sqlalchemy import Engine, event
 from sqlalchemy.util import await_only
 
 from quorate.base.system.tcp_liveness import keep_alive, limit_silence
+from quorate.client import binding
 from quorate.kernel.errors import UsageError
-from quorate.postgresql.host_order import CONNECT_TIMEOUT_S, PRIMARY_PARAMETER, endpoints_of, order_of
+from quorate.postgresql.host_order import (
+    CONNECT_TIMEOUT_S,
+    EPOCH_PARAMETER,
+    PRIMARY_PARAMETER,
+    HostOrder,
+    endpoints_of,
+    order_of,
+)
+from quorate.postgresql.lost_primaries import watch_session
 from quorate.sqlalchemy import internals
 
 _DRIVERS: Final = ("psycopg", "psycopg2", "asyncpg")
@@ -30,6 +40,8 @@ _OF_SOCKET: Final = {"tcp_user_timeout": 0, "keepalives_idle": 7_200, "keepalive
 
 def follow_primary(engine: Any) -> None:
     """Make new connections try the primary's machine first, if the cluster runs PostgreSQL. This connects to nothing.
+
+    A request that waits for a primary's lost machine fails as soon as another primary serves.
 
     With asyncpg, the engine then also understands libpq's timeouts and parameters for TLS.
 
@@ -69,6 +81,13 @@ def _learn(_connection: Any, record: Any) -> None:
             await_only(asyncio.to_thread(order.learn, *found))
         else:
             order.learn(*found)
+        _watch(record.driver_connection.fileno(), info.parameter_status(EPOCH_PARAMETER), order)
+
+
+def _watch(descriptor: int, told: str | None, order: HostOrder) -> None:
+    with contextlib.suppress(UsageError):  # no thread may run before such a fork
+        binding.refuse_unsafe_fork()
+        watch_session(descriptor, told, order, lambda: None)  # each new connection reads the order
 
 
 def _replace_connect(_dialect: Any, _record: Any, _args: list[Any], parameters: dict[str, Any]) -> None:
@@ -99,6 +118,8 @@ async def _connect_with_asyncpg(**parameters: Any) -> Any:
         try:
             primary = getattr(connection.get_settings(), PRIMARY_PARAMETER, None)
             await asyncio.to_thread(order.learn, host, port or 5432, primary)
+            if told := getattr(connection.get_settings(), EPOCH_PARAMETER, None):
+                _watch(internals.socket_of(connection).fileno(), told, order)
             return _with_socket_options(connection, of_socket)
         except BaseException:
             connection.terminate()

@@ -5,6 +5,7 @@ import json
 import socket
 import subprocess
 import sys
+import time
 
 import pytest
 import sqlalchemy
@@ -12,7 +13,7 @@ from sqlalchemy.ext.asyncio import create_async_engine
 
 from quorate.postgresql.urls import sqlalchemy_url
 from quorate.sqlalchemy import follow_primary, internals
-from tests.contract.postgresql_port.rig import HOST, PASSWORD, PATIENCE_S
+from tests.contract.postgresql_port.rig import HOST, PASSWORD, PATIENCE_S, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
 
@@ -114,3 +115,40 @@ def test_an_asynchronous_engine_takes_the_same_url_and_its_timeouts(site, driver
 
     assert asyncio.run(main()) == [site.standby.port, site.primary.port, site.primary.port]
     assert site.wait_count() == 1
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2", "asyncpg"])
+def test_a_request_to_a_frozen_machine_ends_when_another_primary_serves_and_not_before(make_port, threads, driver):
+    def request(connection):
+        is_connected.append(True)
+        with pytest.raises(sqlalchemy.exc.DBAPIError):
+            connection.exec_driver_sql("SELECT pg_sleep(600)")
+        connection.rollback()
+        return connection.exec_driver_sql("SELECT 42").scalar()
+
+    async def request_from_loop():
+        follow_primary(engine := create_async_engine(url, poolclass=sqlalchemy.NullPool))
+        async with engine.connect() as connection:
+            return await connection.run_sync(request)
+
+    def run():
+        if driver == "asyncpg":
+            return asyncio.run(request_from_loop())
+        follow_primary(engine := sqlalchemy.create_engine(url, poolclass=sqlalchemy.NullPool))
+        with engine.connect() as connection:
+            return request(connection)
+
+    old, is_connected = make_port(has_tls=False).route(1), []
+    other = make_port(has_tls=False).route(1, old)
+    # Without a timeout, a new connection that tried the frozen machine first would never return.
+    url = sqlalchemy_url(f"app:{PASSWORD}", [old.address, other.address], "postgres", {"connect_timeout": 600})
+    url = url.replace("psycopg", driver)
+    answer = threads.submit(run)
+    wait_until(lambda: is_connected)
+    with old.frozen():
+        time.sleep(2)
+        assert not answer.done()
+
+        other.route(2)
+
+        assert answer.result(PATIENCE_S) == 42

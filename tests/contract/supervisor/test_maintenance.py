@@ -2,6 +2,7 @@
 
 import contextlib
 import random
+import signal
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -111,6 +112,24 @@ def test_a_command_can_be_abandoned_for_a_migration_and_otherwise_waits_for_it(r
 
         assert "waiting up to 60 s for a transaction" in printed.result()
     assert rig.serving()[0] is not primary
+
+
+def test_a_pause_keeps_serving_starts_no_server_and_ends_by_itself(rig, primary):
+    standby, epoch = rig.others(primary)[0], primary.info().epoch
+    rig.cli("quorate postgresql pause")
+    assert "is paused until" in rig.cli("quorate status --check", status=1)
+    assert "is paused" in rig.cli("quorate postgresql switchover", status=1)
+
+    standby.server()[0].send_signal(signal.SIGQUIT)
+    wait_until(lambda: standby.info().activity == "waiting")
+    with rig.connect() as sql:
+        sql.execute("SELECT pg_logical_emit_message(true, 'test', '')")
+    primary.server()[0].send_signal(signal.SIGQUIT)
+    time.sleep(8)
+
+    assert (primary.info().epoch, primary.server(), standby.server()) == (epoch, [], [])
+    rig.cli("quorate postgresql pause --for 1s")
+    assert rig.serving(after=epoch)[1].epoch > epoch
 
 
 def test_reads_and_logins_do_not_wait_behind_the_wal_of_a_slow_link(rig, primary):

@@ -81,7 +81,7 @@ def test_one_command_makes_a_login_that_reads_later_tables_on_a_standby(rig, pri
     with settings["reports"].connect() as connection:
         assert connection.exec_driver_sql("SELECT user").scalar() == "shop_reader"
     settings["reports"].dispose()
-    with psycopg.connect(url.replace(":5433", ":5432"), autocommit=True) as sql:
+    with psycopg.connect(url, port=5432, autocommit=True) as sql:
         sql.execute("SET default_transaction_read_only = off")
         for statement in ("DELETE FROM earlier", "CREATE TABLE own ()", "TABLE pg_authid"):
             with pytest.raises(psycopg.errors.InsufficientPrivilege):

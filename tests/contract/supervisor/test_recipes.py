@@ -49,7 +49,7 @@ require("readline").createInterface({input: process.stdin})
 class Clients:
     def __init__(self, rig, stack):
         self._rig, self._stack = rig, stack
-        self._url = rig.cli("quorate postgresql create shop").splitlines()[0]
+        self._url = re.search(r'ASYNCPG_DATABASE_URL="(.*)"', rig.cli("quorate postgresql create shop"))[1]
         self.password = urlsplit(self._url).password
         self._write("userlist.txt", f'"shop" "{self.password}"\n')
         self._start(program("haproxy", package="haproxy"), "-f", self._write("haproxy.cfg", RECIPES["HAProxy"]))

@@ -7,7 +7,7 @@ from quorate.kernel.errors import Corrupt
 from quorate.postgresql import steps
 from quorate.postgresql.election import Election
 from quorate.postgresql.positions import History, Position
-from quorate.postgresql.record import Copy, Entry, Readiness, Record, Vote, decode_record, encode_record, listed
+from quorate.postgresql.record import Copy, Entry, Pause, Readiness, Record, Vote, decode_record, encode_record, listed
 from quorate.postgresql.steps import Fault, Fenced, Following, Leading, Signs
 
 END = Position(4, 900)
@@ -53,8 +53,35 @@ def electing(**votes):
 def test_a_stored_record_is_read_and_one_of_a_later_format_is_refused():
     assert decode_record(STORED) == replace(SERVING, nodes={1: ENTRY})
     assert encode_record(decode_record(STORED)) == STORED
-    with pytest.raises(Corrupt, match="format 2"):
-        decode_record(STORED.replace(b'"format":1', b'"format":2'))
+    with pytest.raises(Corrupt, match="format 3"):
+        decode_record(STORED.replace(b'"format":1', b'"format":3'))
+
+
+def test_a_record_has_format_2_only_while_it_is_paused():
+    stored = STORED.replace(b'"format":1', b'"format":2')[:-1] + b',"pause":{"until_s":1800000000}}'
+
+    assert encode_record(decode_record(STORED).with_pause(Pause(1_800_000_000))) == stored
+    assert [decode_record(stored).is_pause_over(now_s) for now_s in (1.7e9, 1.8e9)] == [False, True]
+    assert encode_record(decode_record(stored).with_pause(None)) == STORED
+
+
+@pytest.mark.parametrize(
+    ("node", "role", "signs"),
+    [
+        (1, FENCED, {"readiness": Readiness.DOWN}),
+        (1, LEADING, {"fault": Fault.SHUTTING_DOWN}),
+        (2, FENCED, {"readiness": Readiness.DOWN}),
+        (2, Following(4), {"suspects_primary": True}),
+        (2, Following(4), {"awaits_restart": True}),
+    ],
+)
+def test_during_a_pause_nothing_is_elected_started_or_restarted(node, role, signs):
+    paused = SERVING.with_pause(Pause(None))
+
+    assert step_of(node, role, SERVING, **signs) != steps.Wait()
+    assert step_of(node, role, paused, **signs) == steps.Wait()
+    assert step_of(node, role, paused, **signs, is_pause_over=True).record == SERVING
+    assert step_of(node, role, paused, fault=Fault.LOST_FILES).is_immediate
 
 
 def test_an_election_begins_only_when_a_majority_suspects_the_primary():

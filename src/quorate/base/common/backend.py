@@ -198,6 +198,7 @@ class PostgresqlInfo(msgspec.Struct, frozen=True, kw_only=True):
     oldest_report_s: float = 0.0
     # Whether its release guards the source of a move, and keeps a restored copy from continuing one.
     watches_moves: bool = False
+    is_paused: bool = False
     # Only on the primary, sorted by name.
     slots: list[SlotInfo] = []
 

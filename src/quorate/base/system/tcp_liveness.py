@@ -10,6 +10,8 @@ from typing import Final
 _TCP_RTO_MAX_MS: Final = 44  # from linux/tcp.h
 # Of `struct tcp_info`: tcpi_state, tcpi_retransmits, tcpi_probes and tcpi_last_ack_recv.
 _TCP_INFO: Final = struct.Struct("=BxBB52xI")
+# tcpi_last_data_sent and tcpi_last_data_recv.
+_TCP_AGES: Final = struct.Struct("=44xI4xI")
 _TCP_CLOSE: Final = 7
 
 
@@ -48,3 +50,11 @@ def unanswered_s(connection: socket.socket) -> float:
     if state == _TCP_CLOSE:
         return math.inf
     return silence_ms / 1_000 if max(retransmit_count, probe_count) >= 2 else 0.0
+
+
+def awaits_answer(connection: socket.socket, silence_s: float) -> bool:
+    """Return whether a connection has received no data for a time, and has sent some since. Only Linux tells."""
+    if sys.platform != "linux":
+        return False
+    sent_ms, received_ms = _TCP_AGES.unpack(connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_AGES.size))
+    return bool(received_ms >= max(sent_ms, silence_s * 1_000))

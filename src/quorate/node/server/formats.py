@@ -60,6 +60,7 @@ Format 7 added these. The step to it runs a parked command again.
 - Database 0 can have a ledger for the entries of Django's caches alone, with the setting `maxmemory-cache`.
 - A new client of a semaphore sets its number of places, if its name and those of the others begin with `s`.
 - Queues count their dead letters without an expiry in the key `kept`. Streams have `holders` and `overdue:`.
+- The record of the election may have a pause, which gives it format 2.
 - The replies of PostgreSQL's primary wait for roll calls, which the ports of 0.6.0 do not answer.
 - A restored copy has the system key `restored-copy`. With `restored-copy:held`, a step takes no jobs, and says so.
 

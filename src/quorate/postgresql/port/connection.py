@@ -3,10 +3,9 @@
 import asyncio
 import math
 from collections import deque
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Final, TypeAlias
 
-from quorate.postgresql.host_order import PRIMARY_PARAMETER
 from quorate.postgresql.port import messages
 from quorate.postgresql.port.context import now_s
 from quorate.postgresql.port.dialogue import Dialogue
@@ -62,12 +61,12 @@ class Connection:
         await self._wait_for_replies()
         return False
 
-    async def run(self, primary: str, announce_key: Callable[[CancelKey], Awaitable[None]]) -> None:
-        """After the login, pass the session until the server closes it. `primary` is the address that it is told."""
+    async def run(self, parameters: Mapping[str, str], announce_key: Callable[[CancelKey], Awaitable[None]]) -> None:
+        """After the login, tell the session some parameters, and pass it until the server closes it."""
         while message := await self._next_message():
             if message.startswith(messages.BACKEND_KEY_DATA):
                 await announce_key(messages.parse_backend_key(message))
-                message += messages.parameter_status(PRIMARY_PARAMETER, primary)
+                message += b"".join(messages.parameter_status(name, value) for name, value in parameters.items())
             self.on_reply(message)
             if message.startswith(messages.READY_FOR_QUERY):
                 break

@@ -2,6 +2,7 @@
 
 import asyncio
 import functools
+import hmac
 import logging
 import math
 import resource
@@ -39,6 +40,8 @@ class Context:
         self.hosts = Hosts()
         # Until then, the lack of a primary is taken for a planned switch.
         self.expects_primary_until = -math.inf
+        # That of the route, in the owner.
+        self.epoch = 0
         # As in `Spare`.
         self.spare_count = 0
         # Gets the exception of a background task, which is a bug and ends the process.
@@ -88,6 +91,11 @@ class Context:
     def certificate_digest(self) -> bytes:
         """That of this port; empty without TLS."""
         return self.tls.digest if self.tls else b""
+
+    @property
+    def epoch_text(self) -> str:
+        """The value of `EPOCH_PARAMETER`. Anyone may ask for it."""
+        return f"{hmac.digest(self.setup.password.encode(), b'cluster', 'sha256')[:8].hex()} {self.epoch}"
 
     def announce_change(self) -> None:
         """Wake the held connections, because the route or the state of the primary has changed."""

@@ -38,6 +38,7 @@ from quorate.postgresql.channel import (
     framed,
     passfile_name,
 )
+from quorate.postgresql.host_order import EPOCH_QUESTION
 from quorate.postgresql.port import event_loop, greetings, messages
 from quorate.postgresql.port.admission import Newcomers
 from quorate.postgresql.port.client_handle import ClientHandle
@@ -198,7 +199,7 @@ class _Port:
         if self._target is not None:
             self._usable_at = max(self._usable_at, self._target.usable_at)
             self._target.close()
-        self._route, self._routed_at = route, now_s()
+        self._route, self._routed_at, self._context.epoch = route, now_s(), route.epoch
         if not route.epoch:
             if isinstance(self._target, Forwarder):  # an election begins, and noticing the failure may have taken 10 s
                 self._usable_at = now_s()
@@ -310,7 +311,14 @@ class _Port:
 
     async def _handle(self, client: ClientHandle, serve: Callable[[ClientHandle], Awaitable[None]]) -> None:
         try:
-            await serve(client)
+            async with asyncio.timeout(self._context.limits.login_s):
+                header = await client.peek(len(EPOCH_QUESTION))
+            if header == EPOCH_QUESTION:
+                client.write(
+                    f"{self._context.epoch_text} {self._route.address or self._context.setup.address}".encode()
+                )
+            else:
+                await serve(client)
         except Refusal as refusal:
             client.close(refusal.response())
             self._context.log(refusal.state, f"has refused a connection from {client.host}: {refusal}", logging.INFO)

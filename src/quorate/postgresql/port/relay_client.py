@@ -185,7 +185,7 @@ class RelayClient:
             self.connection = connection
             if await connection.log_in(work.packet):
                 self._answer(LoggedIn())
-                await connection.run(work.primary, self._announce_key)
+                await connection.run(work.parameters, self._announce_key)
         return True
 
     def _connection_for(self, work: LogIn, link: Link, server: Link) -> Connection:

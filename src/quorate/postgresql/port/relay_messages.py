@@ -124,8 +124,8 @@ class LogIn(_Message, frozen=True):
     """Run a session with the server of this node. The results are `LoggedIn` and `Keyed`, or `Unreachable`."""
 
     packet: bytes
-    # The address of the primary's port, which the session is told.
-    primary: str
+    # What the session is told: the address of the primary's port, and the epoch.
+    parameters: dict[str, str]
     # Whether the server is a standby. The session is then told the read port of this node instead.
     is_reader: bool = False
     is_replication: bool = False

@@ -9,6 +9,7 @@ from msgspec.structs import replace
 
 from quorate.base.system.operating_system import limit_private_memory
 from quorate.postgresql.channel import OPERATOR_SESSION_COUNT
+from quorate.postgresql.host_order import EPOCH_PARAMETER, PRIMARY_PARAMETER
 from quorate.postgresql.port import messages
 from quorate.postgresql.port.admission import Newcomers, Places, Verdict
 from quorate.postgresql.port.client_handle import ClientHandle
@@ -153,7 +154,8 @@ class Sessions:
                 address = setup.read_address if self._is_standby else setup.address
                 if request.is_replication:
                     request = with_usual_timeout(request, setup.settings)
-                client.order(LogIn(request.packet, address, self._is_standby, request.is_replication))
+                parameters = {PRIMARY_PARAMETER: address, EPOCH_PARAMETER: self._context.epoch_text}
+                client.order(LogIn(request.packet, parameters, self._is_standby, request.is_replication))
                 if isinstance(result := await client.result(), Unreachable):
                     self._on_unreachable()
                     role = "standby" if self._is_standby else "primary"

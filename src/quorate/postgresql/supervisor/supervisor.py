@@ -250,6 +250,7 @@ class Supervisor:
             has_lease_ended=primary is not None and clock.since(primary.claimed_s) > _LEASE_WAIT_S,
             is_examined=self._inventory.is_current,
             are_lacks_settled=clock.since(self._lacks_changed_s) > self._inventory.settling_s,
+            is_pause_over=record.is_pause_over(time.time()),
             conversion=self._upgrader.conversion,
             other_system_ids=self._upgrader.other_system_ids(record) if isinstance(self._role, Fenced) else (),
             upgrade_failure=self._upgrader.failure,

@@ -10,17 +10,18 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.common.backend import PostgresqlLoad
-from quorate.kernel import NodeId
+from quorate.kernel import SECOND, NodeId
 from quorate.kernel.errors import QuorateError, Refused, TimedOut
 from quorate.node.server.members import Members
 from quorate.node.server.postgresql.setting_commands import run_settings
 from quorate.node.server.postgresql.stored_record import PostgresqlRecord
 from quorate.node.server.postgresql.upgrade_commands import run_upgrade
 from quorate.node.store import OK, Reply
-from quorate.postgresql.record import MEMBER_COUNT_MAX, Copy, Record, is_majority
+from quorate.postgresql.record import MEMBER_COUNT_MAX, Copy, Pause, Record, is_majority
 from quorate.postgresql.session import OPERATOR_ROLE, password_of
 
 _SWITCHOVER_S: Final = 80.0
+_PAUSE_FORMAT: Final = 7
 _RELEASE_S: Final = 30.0
 # A node that does not run may have written a few timelines more than those of the adopted copies.
 _EPOCH_JUMP: Final = 16
@@ -52,12 +53,18 @@ class PostgresqlCommands:
                 return await run_settings(self.stored, rest)
             case [b"UPGRADE", *rest]:
                 return await run_upgrade(self.stored, rest)
+            case [b"PAUSE", duration_s] if duration_s.isdigit():
+                await self._pause(int(duration_s))
+                return OK
+            case [b"RESUME"]:
+                await self.stored.update(lambda record: record.with_pause(None))
+                return OK
             case [b"ADOPT"]:
                 await self.stored.update(partial(_adopted, voters=self._members.first.configuration.voters))
                 return OK
         raise Refused(
             "QUORATE.POSTGRESQL takes LOGIN, ACTIVITY, SWITCHOVER id [ABANDON-IF-BUSY], DRAINS ms, "
-            "SETTINGS, UPGRADE and ADOPT"
+            "SETTINGS, UPGRADE, PAUSE seconds, RESUME and ADOPT"
         )
 
     async def _show_activity(self, args: list[bytes]) -> bytes:
@@ -69,6 +76,14 @@ class PostgresqlCommands:
 
     async def _current(self) -> Record:
         return await self.stored.update(lambda record: record)
+
+    async def _pause(self, duration_s: int) -> None:
+        """With 0, it does not end by itself."""
+        first = self._members.first
+        if first.group.state.format < _PAUSE_FORMAT:
+            raise Refused("a pause needs a finalized upgrade; see `quorate rollout finalize`")
+        until_s = first.context.clock.wall_ns() // SECOND + duration_s if duration_s else None
+        await self.stored.update(partial(_paused, pause=Pause(until_s)))
 
     async def _switch_over(self, wanted: int, *, may_end_sessions: bool) -> int:
         """Return the new primary. With 0, it is the standby with the most slots, and then the least to replay."""
@@ -156,6 +171,13 @@ def _preferring(record: Record, *, node: int, epoch: int) -> Record:
     if record.epoch != epoch:
         raise Refused("a failover has begun meanwhile; nothing was done")
     return replace(record, preferred=node)
+
+
+def _paused(record: Record, *, pause: Pause) -> Record:
+    is_changing = record.preferred or record.next_members or (record.upgrade and record.upgrade.is_running)
+    if is_changing or not (record.is_serving or record.is_paused):
+        raise Refused("an election, a switchover, an upgrade or a change of the members is running; nothing was done")
+    return record.with_pause(pause)
 
 
 def _without_leaving(record: Record, *, node: int) -> Record:

@@ -1,6 +1,7 @@
 """The state and the problems of the real PostgreSQL, in words, for `quorate status` and the console."""
 
 from collections.abc import Iterator
+from datetime import UTC, datetime
 
 import msgspec
 
@@ -13,7 +14,7 @@ from quorate.node.server.postgresql.stored_record import PostgresqlRecord
 from quorate.postgresql.channel import Report
 from quorate.postgresql.collations import OUTDATED
 from quorate.postgresql.election import common_versions
-from quorate.postgresql.record import Entry, Readiness, Record, Stage
+from quorate.postgresql.record import Entry, Pause, Readiness, Record, Stage
 
 
 def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlInfo | None:
@@ -36,6 +37,7 @@ def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlI
         epoch=record.epoch,
         primary=record.primary,
         is_serving=record.is_serving,
+        is_paused=record.is_paused,
         members=record.members,
         ports={node: entry.port for node, entry in entries.items()},
         servers={node: entry.server for node, entry in entries.items()},
@@ -146,6 +148,11 @@ def _of_entry(node: int, entry: Entry) -> Iterator[Problem]:
 
 
 def _of_record(record: Record, removed: tuple[int, ...]) -> Iterator[str]:
+    if isinstance(record.pause, Pause):
+        end = "`quorate postgresql resume`"
+        if record.pause.until_s is not None:
+            end = f"{datetime.fromtimestamp(record.pause.until_s, UTC):%Y-%m-%dT%H:%M:%SZ}"
+        yield f"it is paused until {end}, so a server that fails is neither replaced nor started again"
     for node in record.leaving:
         if node not in (*record.all_members, *removed):
             yield (

@@ -61,6 +61,8 @@ class PostgresqlRecord:
                 raise Refused("this cluster runs no PostgreSQL; see `quorate init --run-postgresql`")
             if (changed := change(record := decode_record(data))) == record:
                 return record
+            if record.is_paused and changed.pause == record.pause:
+                raise Refused("PostgreSQL is paused, so nothing was done; run `quorate postgresql resume` first")
             with suppress(Conflict):
                 await self.put(encode_record(changed), version)
                 return changed

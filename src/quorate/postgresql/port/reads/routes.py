@@ -202,8 +202,7 @@ class ReadRoutes:
         context, limits = self._context, self._context.limits
         gives_up_at = now_s() + 2 * limits.hold_s
         client.is_direct = True
-        async with asyncio.timeout(limits.login_s):
-            is_plain_cancel = messages.is_cancel(await client.peek(messages.PACKET_BYTES_MIN))
+        is_plain_cancel = messages.is_cancel(await client.peek(messages.PACKET_BYTES_MIN))
         request = await client.read_request(limits.login_s) if is_plain_cancel else None
         while not isinstance(request, CancelKey):
             destination = self._destination(client.host)
