@@ -164,6 +164,7 @@ def test_a_relay_that_has_slept_through_a_cancel_shows_no_row(pair, make_port, t
     port = make_port(has_tls=False, held_reply_s=3, cancel_s=60, **PATIENT).route(1)
     reader, _ = log_in(port)
     relay = relay_of(port, reader)
+    pair.wait_for_own_sessions()  # later, the lease would end meanwhile, and the port would hold the cancel
     with frozen(relay):
         writer = stack.enter_context(contextlib.closing(port.connect()))
         stack.enter_context(pair.frozen_standby())

@@ -107,7 +107,7 @@ def test_up_serves_through_a_failover_and_creates_databases_for_any_driver(direc
         settings["engine"].dispose()
 
         async def with_asyncpg():
-            connection = await asyncpg.connect(shop_url)
+            connection = await asyncpg.connect(settings["ASYNCPG_DATABASE_URL"])
             try:
                 return await connection.fetchval("SELECT current_database()")
             finally:

@@ -21,20 +21,21 @@ def printed(capsys, *ports):
     [line] = [line for line in code.splitlines() if line.startswith("DATABASE_URL")]
     assert shlex.split(line) == [f"DATABASE_URL={names['DATABASE_URL']}"]
     assert "$" not in line
-    return first, names["DATABASE_URL"]
+    assert first == names["DATABASE_URL"]
+    return names["ASYNCPG_DATABASE_URL"], first
 
 
-def test_the_first_url_has_no_default_port_and_no_parameter_that_asyncpg_refuses(capsys):
-    first, _ = printed(capsys, "db1:5432", "db2:5432")
+def test_the_url_for_asyncpg_has_no_default_port_and_no_parameter_that_it_refuses(capsys):
+    url, _ = printed(capsys, "db1:5432", "db2:5432")
 
-    assert first == "postgresql://shop:secret@db1,db2/shop?sslmode=verify-full&sslrootcert=/my%20%24files/ca.pem"
+    assert url == "postgresql://shop:secret@db1,db2/shop?sslmode=verify-full&sslrootcert=/my%20%24files/ca.pem"
 
 
 @pytest.mark.parametrize(
     ("ports", "port"),
     [(("a:5432", "b:5432"), ","), (("a:6432", "b:6432"), "6432"), (("a:5432", "b:5433"), "5432,5433")],
 )
-def test_the_labelled_url_has_timeouts_and_is_read_by_libpq_and_urlsplit(capsys, ports, port):
+def test_the_first_url_has_timeouts_and_is_read_by_libpq_and_urlsplit(capsys, ports, port):
     _, url = printed(capsys, *ports)
 
     options = conninfo_to_dict(url)
