@@ -25,12 +25,13 @@ from kombu import compression, serialization
 from kombu.transport import virtual
 from kombu.utils import json
 
-from quorate.celery import broadcasts, health
+from quorate.celery import broadcasts, headers, health
 from quorate.celery.bindings import Binding, bindings_of
 from quorate.celery.bridge import ConsumerBridge, Reception
 from quorate.celery.broker import Broker, Outgoing
 from quorate.celery.contents import is_task, to_kombu, to_outgoing
 from quorate.celery.deliveries import Delivery, Ending
+from quorate.celery.executions import current_execution
 from quorate.celery.feeds import KeepSeat
 from quorate.celery.publishing import publish_task
 from quorate.celery.replies import ReplyList, is_reply_name
@@ -219,6 +220,12 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         message["properties"] = {name: value for name, value in message["properties"].items() if name != PUBLICATION_ID}
         self._inplace_augment_message(message, exchange, routing_key)
         outgoing = to_outgoing(message, self._get_message_priority(message))
+        execution = current_execution.get()
+        if execution is not None and (execution.is_successor(outgoing) or execution.has_function_ended):
+            origin: dict[str, object] = {
+                headers.ORIGIN_AT: headers.origin_at_of(execution.request.get("properties") or {})
+            }
+            outgoing = to_outgoing(headers.with_properties(message, origin), self._get_message_priority(message))
         queues = self._route(exchange, routing_key or "")
         if queues is None:
             channel = self._broker.channel(exchange) + (routing_key or "")

@@ -61,6 +61,8 @@ class Tenure:
     tickets: tickets.ShiftTickets
     # In seconds since 1970; 0 if the queue was never restored. A restore ends each tenure.
     restored_at: float
+    # The deliveries of the feed's earlier tenures whose tasks may still run, by the keys of their messages.
+    former: dict[str, "Delivery"]
     # The jobs that the queue counts as running here, by id.
     deliveries: dict[int, "Delivery"] = field(default_factory=dict)
     # Those that are settled. They are sent with every step until one is answered.
@@ -91,6 +93,8 @@ class Delivery:
     may_have_record: bool = False
     ending: Ending = Ending.UNTOUCHED
     error: str = ""
+    # Later deliveries of its job to the same feed. They do not run, but end with this one.
+    heirs: list["Delivery"] = field(default_factory=list)
 
     @property
     def is_current(self) -> bool:

@@ -61,6 +61,9 @@ class Feed:
         self._on_change = on_change
         self._loop = asyncio.get_running_loop()
         self._tenure: Tenure | None = None
+        self._former: dict[str, Delivery] = {}
+        # The checks of the last step. Those of the next one may end sooner.
+        self._passing: asyncio.Task[None] | None = None
         self._pace = StepPace()
         self._bookkeeping = endings.TicketBookkeeping(queue.db, self._report)
         self._granted_count = 0
@@ -144,6 +147,12 @@ class Feed:
             delivery.ending = ending
             delivery.error = error
             self._bookkeeping.on_settled(delivery)
+            for heir in delivery.heirs:
+                self._settle_like(delivery, heir)
+
+    def _settle_like(self, former: Delivery, heir: Delivery) -> None:
+        heir.may_have_record |= former.may_have_record
+        self.settle(heir, former.ending, former.error)
 
     async def close(self) -> None:
         """Report what has ended, and return all other jobs to the queue. If that fails, the end of the lease does."""
@@ -169,11 +178,18 @@ class Feed:
     @restarted
     async def _work(self, lease_s: float) -> None:
         title = f"the consumer of the queue {self._queue.name!r}"
-        await hold_seats(self._queue, self._serve, lease_s=lease_s, is_wanted=lambda: not self._is_closing, title=title)
+        await hold_seats(
+            self._queue,
+            self._serve,
+            lease_s=lease_s,
+            is_wanted=lambda: not self._is_closing,
+            title=title,
+            outlasts_outages=True,
+        )
 
     async def _serve(self, seat: Seat) -> None:
         restored_at = float(await self._db.get(restore_time_key(self._queue.key)) or 0)
-        tenure = Tenure(seat, tickets.ShiftTickets(self._queue, Any, msgspec.json.encode), restored_at)
+        tenure = Tenure(seat, tickets.ShiftTickets(self._queue, Any, msgspec.json.encode), restored_at, self._former)
         with self._keep_seat(seat):
             self._tenure = tenure
             listener = seat.listen(self._on_called)
@@ -207,6 +223,9 @@ class Feed:
             await self._send(tenure, {}, 0, is_last=is_last)
 
         self._tenure = None
+        for delivery in tenure.deliveries.values():
+            if delivery.state != DeliveryState.SETTLED and delivery.message.key:
+                self._former.setdefault(delivery.message.key, delivery)
         self._return_grant()
         _answer_starts(tenure.starts, is_recorded=False)
         try:
@@ -316,8 +335,10 @@ class Feed:
             jobs[delivery] = job
             self.place_count += 1
 
-        async def pass_on() -> None:
+        async def pass_on(earlier: asyncio.Task[None] | None) -> None:
             await screen(jobs, self._rules, self._refuse)
+            if earlier is not None and not earlier.done():
+                await asyncio.wait([earlier])
             admitted = [delivery for delivery in jobs if delivery.state == DeliveryState.PREFETCHED]
             if poll is not None and not poll.cancelled():
                 poll.set_result(list(jobs))
@@ -329,9 +350,15 @@ class Feed:
                 self._deliver(admitted)
 
         if jobs or poll is not None:
-            self._db.spawn(pass_on(), "check messages")
+            self._passing = self._db.spawn(pass_on(self._passing), "check messages")
 
     def _refuse(self, delivery: Delivery, refusal: Refusal) -> None:
+        if (former := refusal.former) is not None:
+            self.release(delivery)
+            former.heirs.append(delivery)
+            if former.state == DeliveryState.SETTLED:
+                self._settle_like(former, delivery)
+            return
         if refusal.is_for_others and delivery.tenure.seat.is_expected:
             self._stand_back()
         if not refusal.wait_s:
@@ -357,8 +384,15 @@ class Feed:
             delivery.tenure.reports.append(delivery)
             self._pace.on_ending(self._loop.time())
             self._wake.set()
-        elif delivery.ending == Ending.DONE and not self._db.is_closed:
-            self._db.spawn(endings.record_finish(self._db, delivery), "record a late acknowledgement")
+        elif delivery.ending == Ending.DONE and not (delivery.heirs or self._db.is_closed):
+            recording = self._db.spawn(endings.record_finish(self._db, delivery), "record a late acknowledgement")
+            recording.add_done_callback(lambda _: self._forget(delivery))
+        else:
+            self._forget(delivery)
+
+    def _forget(self, delivery: Delivery) -> None:
+        if self._former.get(delivery.message.key) is delivery:
+            del self._former[delivery.message.key]
 
 
 def _answer_starts(starts: dict[Delivery, Callable[[bool], None]], *, is_recorded: bool) -> None:

@@ -6,6 +6,8 @@ from typing import Any, Final
 
 PUBLISHED_AT: Final = "quorate_published_at"
 """A property of each task, in seconds since 1970."""
+ORIGIN_AT: Final = "quorate_origin_at"
+"""Of a retry, a replacement or a callback: when the task was published that it goes back to."""
 IS_DELAYED: Final = "quorate_is_delayed"
 """True if the job has waited for an `eta` without a zone. Release 0.5.0 puts such a job without a delay."""
 UNKNOWN_SINCE: Final = "quorate_unknown_since"
@@ -30,6 +32,12 @@ def due_at_of(message: dict[str, Any]) -> float:
     if eta is None:
         return 0
     return eta.replace(tzinfo=eta.tzinfo or UTC).timestamp()
+
+
+def origin_at_of(properties: dict[str, Any]) -> float:
+    """Return when a task, or the one that it goes back to, was published; 0 if that is not known."""
+    origin_at = properties.get(ORIGIN_AT, properties.get(PUBLISHED_AT))
+    return origin_at if isinstance(origin_at, float) else 0.0
 
 
 def needs_delay_mark(message: dict[str, Any]) -> bool:

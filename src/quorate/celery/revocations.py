@@ -5,7 +5,9 @@ a worker. Here it waits in the cluster or as a ticket, and may reach a worker th
 So the caller of `revoke` also stores a key, and a worker reads the keys of each task that it takes. The task is then
 given to Celery as revoked, which sets its state, tells its chord and sends the usual signal and event.
 
-A key does not expire while a waiting task needs it. Once a week, one worker looks for the others; see `forget_unused`.
+A key applies only to what was published before it, and to the retries and callbacks of that. So an id can be used
+again. It does not expire while a waiting task needs it. Once a week, one worker looks for the others; see
+`forget_unused`.
 """
 
 import asyncio
@@ -18,14 +20,12 @@ import msgspec
 from quorate.base.common import queue_messages as messages
 from quorate.base.common.celery_messages import decode_celery_message
 from quorate.base.env import restarted
-from quorate.celery.headers import PUBLISHED_AT, read_content
+from quorate.celery.headers import origin_at_of, read_content
 from quorate.celery.keys import fitting_key
 from quorate.client import Database
 from quorate.kernel.errors import QuorateError
 from quorate.services import Queue, stored_jobs
 
-# As in Celery, a revocation also applies to what is published in this time after it, such as a retry.
-_APPLIES_S: Final = 3 * 3_600
 # Only an older revocation can be unused. A task that it applies to may still be a ticket before that.
 _YOUNG_S: Final = 86_400
 # An unused one is kept for this time, because a search can miss a job that changes its state.
@@ -60,10 +60,7 @@ def revocable_of(task_id: str, message: dict[str, Any]) -> Revocable:
     """Return the names under which the task in a message of Kombu can be revoked."""
     headers = message["headers"]
     names = [f"id:{task_id}"] if task_id else []
-    published_at = message["properties"].get(PUBLISHED_AT)
-    return Revocable(
-        names + _names_of_stamps(headers.get("stamps")), published_at if isinstance(published_at, float) else 0
-    )
+    return Revocable(names + _names_of_stamps(headers.get("stamps")), origin_at_of(message["properties"]))
 
 
 def names_revoked_by(command: object) -> list[str]:
@@ -103,15 +100,15 @@ class Revocations:
         for first in range(0, len(names), _PAGE_COUNT):
             async with self._db.transaction() as tx:
                 for name in names[first : first + _PAGE_COUNT]:
-                    tx.put(self._key_of(name), b"%.3f" % self._now())
+                    tx.put(self._key_of(name), b"%r" % self._now())
 
     async def find(self, tasks: list[Revocable]) -> list[list[bytes]]:
         """Return the keys of the revocations that apply to each of some tasks, with one request."""
         keys = list({self._key_of(name): None for task in tasks for name in task.names})
         values = await self._db.executor.read([b"MGET", *keys], "linearizable") if keys else []
-        ends = {key: float(value) + _APPLIES_S for key, value in zip(keys, values, strict=True) if value}
+        ends = {key: float(value) for key, value in zip(keys, values, strict=True) if value}
         return [
-            [key for key in map(self._key_of, task.names) if key in ends and task.published_at < ends[key]]
+            [key for key in map(self._key_of, task.names) if key in ends and task.published_at <= ends[key]]
             for task in tasks
         ]
 

@@ -4,6 +4,7 @@ The checks come in this order:
 
     its ticket is missing, or its database is down     the job is cancelled, or waits; see `tickets/jobs.py`
     it has a receipt or a start record                 the job has ended, or is a dead letter; see `deliveries.py`
+    this worker still runs it, under a lost lease      the delivery ends with that task
     this worker does not know its task                 a delayed copy waits for the workers of a new release
     it is revoked                                      Celery gets it as revoked; see `revocations.py`
     it was put without the delay of its `eta`          a delayed copy waits in the cluster
@@ -51,6 +52,8 @@ class Refusal(NamedTuple):
     wait_s: float = 0
     # Whether another worker should get its copy.
     is_for_others: bool = False
+    # The earlier delivery that decides its ending instead.
+    former: Delivery | None = None
 
 
 _DURING_OUTAGE: Final = Refusal(Ending.UNTOUCHED, wait_s=RETRY_S)
@@ -110,6 +113,8 @@ async def _check_job(job: messages.Delivery, delivery: Delivery) -> Refusal | No
     # The receipt of an exactly-once task is not empty. Such a task is delivered, because its chain must continue.
     if record == FINISHED or (ticket is not None and ticket.duty.is_done and not ticket.duty.result):
         return Refusal(Ending.DONE)
+    if (former := tenure.former.get(delivery.message.key)) is not None:
+        return Refusal(Ending.UNTOUCHED, former=former)
     if record == STARTED:
         log.warning("%s[%s] is a dead letter: %s", delivery.message.task, delivery.message.id, _LOST)
         return Refusal(Ending.DEAD_LETTER, _LOST)

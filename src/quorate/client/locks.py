@@ -157,6 +157,9 @@ class Lock:
             self._request.append(b"NOWAIT")
         self._held: Held | None = None
         self._is_lost = self._is_released = False
+        # If set, the block goes on while no node answers, and `Held.remaining` is 0 meanwhile. A new leader begins all
+        # leases again, so the lock may turn out to be held still. Its holder must fence all that it does.
+        self.outlasts_outages = False
         self._renewal: asyncio.Task[None] | asyncio.TimerHandle | None = None
         # Cancels the block when the lease ends; None without a block.
         self._limit: asyncio.Timeout | None = None
@@ -278,15 +281,18 @@ class Lock:
 
     @restarted
     async def _renew(self, held: Held) -> None:
-        while held.remaining:
+        while self._may_be_held(held):
             with contextlib.suppress(QuorateError, TimeoutError):
                 async with asyncio.timeout(self.lease / 3):
                     with self._kept_if_late(self._executor, held):
                         epoch, ends_at = await self._take()
                 self._on_renewed(held, epoch, ends_at)
-            if held.remaining:
-                await asyncio.sleep(min(held.remaining, self._renewal_delay(held)))
+            if self._may_be_held(held):
+                await asyncio.sleep(min(held.remaining or math.inf, self._renewal_delay(held)))
         self._check_lease(held)
+
+    def _may_be_held(self, held: Held) -> bool:
+        return not held.has_ended if self.outlasts_outages else held.remaining > 0
 
     @contextlib.contextmanager
     def _kept_if_late(self, executor: Executor, held: Held) -> Iterator[None]:
@@ -344,6 +350,8 @@ class Lock:
             self._expiry.cancel()
         if remaining_s := held.remaining:
             self._expiry = asyncio.get_running_loop().call_later(max(remaining_s, 0.001), self._check_lease, held)
+            return
+        if self._may_be_held(held):
             return
         held.has_ended = True
         self._stop_timers()

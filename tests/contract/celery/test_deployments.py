@@ -28,8 +28,9 @@ def test_a_worker_discards_what_was_revoked_before_its_start(shop):
         "    ticket = record.delay('ticket')\n"
         "    app.control.revoke([delayed.id, ticket.id])\n"
         "part = record.s('part').set(countdown=2)\n"
-        "part.freeze().revoke()\n"
+        "frozen = part.freeze()\n"
         "chord = celery.chord([part, record.s('other part')], echo.s()).delay()\n"
+        "frozen.revoke()\n"
         "print(delayed.id, ticket.id, chord.id)"
     ).split()
     with shop.worker(), shop.queue() as queue:
@@ -37,6 +38,19 @@ def test_a_worker_discards_what_was_revoked_before_its_start(shop):
     assert sorted(shop.calls()) == ["discarded delayed", "discarded part", "discarded ticket", "other part"]
     states = shop.call(f"print(*(app.AsyncResult(task_id).state for task_id in {ids}))")
     assert states.split() == ["REVOKED", "REVOKED", "FAILURE"]
+
+
+def test_a_stored_revocation_reaches_the_later_retry_of_its_task(shop):
+    """The revocation is only stored, as if the worker that gets the retry had started after it."""
+    task_id = shop.call("print(retry_at_go.delay('retried').id)")
+    with shop.worker():
+        shop.wait_for("retried")
+        broker = "broker = app.connection().transport.broker"
+        shop.call(f"{broker}; broker.run(broker.revocations.add(['id:{task_id}'])); calls.record('go')")
+        shop.wait_for("discarded retried")
+        shop.call(f"record.apply_async(['again'], task_id='{task_id}')")
+        shop.wait_for("again")
+    assert shop.calls() == ["retried", "go", "discarded retried", "again"]
 
 
 def test_a_login_with_only_its_queue_passes_ensure_connection_and_publishes(shop):

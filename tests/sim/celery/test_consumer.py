@@ -192,6 +192,39 @@ def test_tasks_that_end_while_their_worker_is_cut_off_are_neither_repeated_nor_d
     run(story, task_s=2)
 
 
+def test_a_worker_that_has_lost_its_lease_does_not_run_its_tasks_a_second_time():
+    async def story(shop, db):
+        [host] = shop.fleet.start(shop.work)
+        keys = await shop.put(db, "a", "late") + await shop.put(db, "a", "early")
+        while len(shop.starts) < 2:
+            await asyncio.sleep(0.1)
+        await shop.fleet.strike("partition", host, length_s=8)
+        await asyncio.sleep(5)
+        assert (await queue_of(db, "a").counts()).running == 2
+        assert (await shop.drain(db), shop.starts) == ([], keys)
+
+    run(story, task_s=30)
+
+
+@pytest.mark.parametrize("seed", search(range(4), quick_count=1))
+def test_after_an_outage_of_the_cluster_a_worker_resumes_before_its_jobs_go_to_others(seed):
+    async def story(shop, db):
+        shop.fleet.start(shop.work)
+        keys = await shop.put(db, "a", "late")
+        await asyncio.sleep(3)
+        shop.fleet.start(shop.work, 3)
+        await asyncio.sleep(3)
+        for host in shop.fleet.cluster.hosts:
+            host.crash()
+        await asyncio.sleep(20)
+        for host in shop.fleet.cluster.hosts:
+            host.restart()
+        await asyncio.sleep(10)
+        assert (await shop.drain(db), shop.starts) == ([], keys)
+
+    run(story, seed, task_s=60, lease_s=15)
+
+
 def test_a_cut_off_worker_starts_no_early_task_that_another_has_got():
     async def story(shop, db):
         [host] = shop.fleet.start(shop.work)

@@ -41,17 +41,14 @@ def test_a_revocation_for_some_workers_is_not_stored():
     assert revocations.names_revoked_by(command | {"destination": ["one@host"]}) == []
 
 
-def test_an_id_can_be_used_again_after_the_time_of_its_revocation(monkeypatch):
-    monkeypatch.setattr(revocations, "_APPLIES_S", 10)
-
+def test_an_id_can_be_used_again_after_its_revocation():
     async def story(shop, db):
+        earlier = await shop.put(db, "a", "late", delay_s=20, id="same")
         await revocations_of(db).add(["id:same"])
-        retry = await shop.put(db, "a", "late", delay_s=20, id="same")
-        await asyncio.sleep(11)
         later = await shop.put(db, "a", "late", id="same")
         shop.fleet.start(shop.work)
         await shop.drain(db)
-        assert (shop.starts, shop.discarded) == (later, retry)
+        assert (shop.starts, shop.discarded) == (later, earlier)
 
     run(story)
 

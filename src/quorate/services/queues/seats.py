@@ -144,6 +144,7 @@ async def hold_seats(
     is_wanted: Callable[[], bool],
     title: str,
     recover: Callable[[], Awaitable[None]] | None = None,
+    outlasts_outages: bool = False,
 ) -> None:
     """Take one seat after the other, through any outage. `serve` is cancelled when the lease of its seat is lost.
 
@@ -154,6 +155,7 @@ async def hold_seats(
         is_wanted: Returns whether to take another seat.
         title: What the log calls the worker.
         recover: Prepares the next seat after an error, which may have been the loss of all data.
+        outlasts_outages: Keep a seat until the cluster says that it is lost; see `Lock`.
     """
     db = queue.db
     has_failed = False
@@ -168,6 +170,7 @@ async def hold_seats(
             if has_failed and recover is not None:
                 await recover()
             lock = db.lock(messages.worker_tenure(queue.key, name), lease=lease_s)
+            lock.outlasts_outages = outlasts_outages
             async with lock as held:
                 await db.execute("QUORATE.ATEND", held.name, held.fencing_token, "QUORATE.QLEAVE", queue.key, name)
                 await serve(Seat(queue, name, lock, held))

@@ -12,6 +12,8 @@ from quorate.kernel.errors import BadPayload
 
 FORMAT: Final = 1
 ID_LENGTH: Final = 22
+QUEUE_LINE_MARK: Final = "~"
+"""Begins the line of a queue; see `queue_lines.py`."""
 
 
 class Destination(msgspec.Struct, array_like=True, frozen=True):
@@ -94,7 +96,7 @@ class NewTicket(NamedTuple):
     @property
     def lane(self) -> str:
         """See `lanes.py`."""
-        return lane_of(self.call)
+        return self.line if self.line.startswith(QUEUE_LINE_MARK) else lane_of(self.call)
 
     def call_at(self, now: float) -> StoredCall:
         """Return the call for an insert or an offer at a time."""
@@ -111,6 +113,11 @@ def lane_of(call: StoredCall) -> str:
 def line_of(*names: str | bytes) -> str:
     """Return the line for a turn, a key or a run."""
     return hashlib.blake2b(msgspec.msgpack.encode(names), digest_size=16).hexdigest()
+
+
+def line_of_queue(call: PutCall) -> str:
+    """Return the line that keeps the order of a queue and a priority."""
+    return QUEUE_LINE_MARK + line_of(lane_of(call))[1:]
 
 
 def encode_call(call: StoredCall) -> bytes:

@@ -23,7 +23,7 @@ from quorate.services.queues.lookup import Counts
 from quorate.services.queues.puts import put_command
 from quorate.services.queues.queue import Queue
 from quorate.services.tickets import evidence, marks, statements, witnesses
-from quorate.services.tickets.calls import CommandCall, PutCall, RunCall, StoredCall
+from quorate.services.tickets.calls import QUEUE_LINE_MARK, CommandCall, PutCall, RunCall, StoredCall
 from quorate.services.tickets.jobs import ticket_of
 from quorate.services.tickets.schemas import SchemaLink
 from quorate.services.tickets.sources import KeyClaim, SourceError, TicketSource
@@ -50,10 +50,15 @@ class OpenTicket:
     # None if it has not been read.
     payload: bytes | None
     has_receipt: bool
-    # Whether this process has just committed it, and has not read it. Then its number is only its place in the batch.
+    # Whether this process has just committed it. Without a line, its number is then only its place in the batch.
     is_own: bool = False
     # Those of its queue, if its offer has asked for them.
     counts: Counts | None = None
+
+    @property
+    def is_in_queue_line(self) -> bool:
+        """See `queue_lines.py`."""
+        return self.line.startswith(QUEUE_LINE_MARK)
 
 
 class _JobRecord(msgspec.Struct, array_like=True):
@@ -237,7 +242,10 @@ class Offer:
         succeeded: list[OpenTicket] = []
         missing: list[OpenTicket] = []
         for ticket, mark in zip(self._tickets, found, strict=True):
-            if mark == marks.OFFERED:
+            if mark is not None and ticket.is_in_queue_line and ticket.age_s < statements.GRACE_S:
+                fates[ticket.id] = OFFERED  # by another producer. The end of its job must not fail this offer
+                tx._watches.pop(marks.mark_key(prefix, ticket.id), None)
+            elif mark == marks.OFFERED:
                 offered.append(ticket)
             elif mark is not None and mark.startswith(marks.JOINED):
                 is_orphan = await tx.get(marks.orphan_key(prefix, int(mark.removeprefix(marks.JOINED))))
@@ -362,7 +370,8 @@ class Offer:
         jobs = []
         new_marks: list[bytes] = []
         claims = await self._claim_keys(tx, queue, tickets)
-        with_keys = [one for one in tickets if one.line and claims.get(one.line) != KeyClaim.FREED]
+        in_lines = [one for one in tickets if one.line and not one.is_in_queue_line]
+        with_keys = [one for one in in_lines if claims.get(one.line) != KeyClaim.FREED]
         earlier_jobs = await self._jobs_of(tx, queue, with_keys)
         for ticket in tickets:
             call = ticket.call

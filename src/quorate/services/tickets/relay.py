@@ -19,11 +19,12 @@ from quorate.services.running import RETRY_S
 from quorate.services.scopes import project_of
 from quorate.services.tickets import destinations, statements
 from quorate.services.tickets.binding import SourceBinding, TicketHome, bind, read_binding
-from quorate.services.tickets.calls import NewTicket
+from quorate.services.tickets.calls import QUEUE_LINE_MARK, NewTicket
 from quorate.services.tickets.holds import HoldRenewal, Settlement, TicketHold
 from quorate.services.tickets.lanes import OfferLanes
 from quorate.services.tickets.links import LimitedLink
 from quorate.services.tickets.pruning import prune_receipts, remove_marks, report_undelivered
+from quorate.services.tickets.queue_lines import QueueLines
 from quorate.services.tickets.rivals import RivalWatch
 from quorate.services.tickets.schemas import SchemaLink, ask_schemas, other_schemas
 from quorate.services.tickets.sources import TicketSource, log
@@ -61,6 +62,7 @@ class TicketRelay:
         self.link = LimitedLink(source)
         self._lock = threading.Lock()
         self._waiting = OfferLanes()
+        self._lines = QueueLines()
         # Since the last offer began.
         self._commit_count = 0
         self._renewal = HoldRenewal(source, self.link)
@@ -233,18 +235,38 @@ class TicketRelay:
             tables = SchemaLink(self.link, binding.schema)
             await destinations.add_cluster_id(tables, ticket_ids, self._source.destination(self.db))
         elif binding is not None and self._is_bound:
-            visit = self._visit(binding)
             recent = [ticket for ticket, at in own.values() if self._loop.time() - at < _SWEEP_S]
-            if {ticket.id for ticket in recent} == set(ticket_ids):
-                await visit.offer_own(recent)
-            else:
-                await visit.run(statements.READ, ticket_ids)
+            page = await self._offer_page(binding, page, recent)
         with self._lock:
             self._waiting.remove(page)
             if not self._waiting:
                 self._settled.set()
         if (self._waiting or is_stream) and len(self._waiting) < PAGE_COUNT:
             await asyncio.sleep(_LINGER_S)
+
+    async def _offer_page(
+        self, binding: SourceBinding, page: dict[str, list[str]], recent: list[NewTicket]
+    ) -> dict[str, list[str]]:
+        """Return the lanes that are done. An outage of one Raft group does not stop the lanes of the others."""
+        lines = [lane for lane in page if lane.startswith(QUEUE_LINE_MARK)]
+        other_ids = [ticket_id for lane in page if lane not in lines for ticket_id in page[lane]]
+        done = dict(page)
+
+        async def offer_others() -> None:
+            if other_ids and {ticket.id for ticket in recent} == set(other_ids):
+                await self._visit(binding).offer_own(recent)
+            elif other_ids:
+                await self._visit(binding).run(statements.READ, other_ids)
+
+        async def offer_line(line: str) -> None:
+            tables = SchemaLink(self.link, binding.schema)
+            if not await self._lines.offer(tables, self._visit(binding), line, page[line]):
+                del done[line]
+
+        for error in await asyncio.gather(offer_others(), *map(offer_line, lines), return_exceptions=True):
+            if error is not None:
+                raise error
+        return done
 
     async def _sweep(self) -> bool:
         """Work on one page of each kind, so that new tickets never wait for old ones. Return whether more are due."""

@@ -156,6 +156,12 @@ BEGIN: Final = "BEGIN ISOLATION LEVEL READ COMMITTED"
 READ: Final = f"SELECT {_COLUMNS} FROM quorate_tickets WHERE id = {_ANY}"
 READ_LINES: Final = f"""SELECT {_COLUMNS} FROM quorate_tickets
     WHERE state = 'new' AND line > '' AND line = {_ANY} AND number <= %s ORDER BY number LIMIT {PAGE_COUNT}"""
+_NEW_AMONG: Final = "state IS NOT DISTINCT FROM 'new' AND id = ANY"
+# The parameters are some ids, their line, the number after which to look for others in that line, and the ids again.
+READ_UP_TO_OWN: Final = f"""SELECT {_COLUMNS} FROM quorate_tickets WHERE {_NEW_AMONG} (CAST(%s AS text[]) || ARRAY(
+    SELECT CAST(id AS text) FROM quorate_tickets WHERE state = 'new' AND line > '' AND line = %s AND number > %s
+    AND number <= (SELECT max(number + 0) FROM quorate_tickets WHERE {_NEW_AMONG} (CAST(%s AS text[])))
+    ORDER BY number LIMIT {PAGE_COUNT})) ORDER BY number LIMIT {PAGE_COUNT}"""
 _DUE: Final = f"""ANY (ARRAY(SELECT id FROM quorate_tickets WHERE state = %s AND due_at <= {_NOW}
     ORDER BY due_at LIMIT {PAGE_COUNT} FOR UPDATE SKIP LOCKED))"""
 READ_DUE: Final = f"""SELECT {_COLUMNS} FROM quorate_tickets WHERE state = %s AND due_at <= {_NOW}
@@ -249,8 +255,8 @@ OF_BOTH_TABLES: Final = frozenset(
 )
 """They hold one table while they wait for the other, so they can deadlock with a TRUNCATE of both.
 
-So can LOOK_UP and CLOSE_TICKETS. But they surround each job, where the locks would double the statements. Like the
-handler's own transaction, they meet only a TRUNCATE that removes the ticket of work in progress.
+So can LOOK_UP, READ_UP_TO_OWN and CLOSE_TICKETS. But they surround each job, where the locks would double the
+statements. Like the handler's own transaction, they meet only a TRUNCATE that removes the ticket of work in progress.
 """
 LOCKS_OF_BOTH: Final = (
     "LOCK quorate_tickets, quorate_receipts IN ACCESS SHARE MODE NOWAIT",
@@ -265,7 +271,7 @@ _PLAIN_CHARACTER: Final = re.compile(r"[\w-]")
 
 def is_write(statement: str) -> bool:
     """Return whether a statement of this file changes rows."""
-    return statement.startswith(("INSERT", "UPDATE", "DELETE"))
+    return statement.startswith(("INSERT", "UPDATE", "DELETE", "WITH"))
 
 
 def quote(name: str) -> str:

@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import time
 from collections import defaultdict
+from collections.abc import Collection
 from typing import Final
 
 import msgspec
@@ -135,12 +136,17 @@ class TicketVisit:
             (number, one.id, TicketState.NEW.value, "", encode_call(one.call_at(now)), 0.0, one.payload, False)
             for number, one in enumerate(tickets)
         ]
-        await self._visit(rows, are_own=True)
+        await self._visit(rows, own_ids={one.id for one in tickets})
 
-    async def _visit(self, rows: Rows, *, are_own: bool = False) -> None:
+    async def offer_line(self, line: str, rows: Rows, own_ids: Collection[str]) -> bool:
+        """Offer the first new tickets of a line. Return False if one is refused."""
+        await self._visit(rows, own_ids=set(own_ids))
+        return line not in self._held_lines
+
+    async def _visit(self, rows: Rows, *, own_ids: Collection[str] = ()) -> None:
         by_target = defaultdict(list)
         for ticket in await self._decode(rows):
-            ticket.is_own = are_own
+            ticket.is_own = ticket.id in own_ids and ticket.age_s < GRACE_S and ticket.payload is not None
             by_target[_target_of(ticket)].append(ticket)
         errors = await asyncio.gather(*map(self._offer_all, by_target.values()), return_exceptions=True)
         if self._done_ids:

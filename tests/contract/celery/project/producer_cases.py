@@ -270,6 +270,16 @@ class CommitHooks(unittest.TestCase):
         self.assertEqual(take_all(), ["hook"] * 10)
 
 
+class Order(unittest.TestCase):
+    def test_a_task_follows_those_that_another_producer_has_committed_and_not_offered(self):
+        for count in (3, 450):
+            with mock.patch.object(tickets.Outbox, "on_commit", tickets.Outbox.forget), transaction.atomic():
+                for number in range(count):
+                    record.delay(number)
+            record.delay(count)
+            self.assertEqual(take_all(), list(range(count + 1)))
+
+
 class RequiredTickets(unittest.TestCase):
     def test_a_role_without_grants_is_refused_unless_that_is_declared(self):
         strict, lenient = (Celery(broker=app.conf.broker_url, set_as_current=False) for _ in range(2))

@@ -62,6 +62,13 @@ def retry_once(self):
         raise self.retry(countdown=0)
 
 
+@shared_task(bind=True)
+def retry_at_go(self, text):
+    calls.record(text)
+    calls.wait_for("go")
+    raise self.retry(countdown=0)
+
+
 @shared_task
 def fail_until(text):
     with transaction.atomic():

@@ -106,3 +106,12 @@ def test_format_2_answers_as_its_release_does():
     store.apply(1, 1_000, [Command(0, put_args(NewJob(b"0", delay_ms=10)))])
     assert ready_and_delayed(store.query(Command(0, COUNTS), 2_000)) == (0, 1)
     assert ready_and_delayed(store.apply(2, 2_000, [Command(0, COUNTS)])[0]) == (0, 1)
+
+
+def test_a_due_job_comes_after_earlier_jobs_and_before_a_later_bulk():
+    cluster = Cluster()
+    cluster.put(2)
+    cluster.put(delay_ms=500)
+    cluster.put(20)
+    cluster.wall_ms += 500
+    assert Worker(cluster).take() == list(range(1, 24))

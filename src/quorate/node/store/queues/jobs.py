@@ -50,6 +50,7 @@ JOB_COST: Final = 25
 _INLINE_BYTES_MAX: Final = 1_024
 _QUEUE_BYTES_MAX: Final = 200
 _KEPT_BYTES_FORMAT: Final = 7
+_EARLY_RANK_FORMAT: Final = 7
 # Counted for a dead letter, beside its payload and its error.
 _RECORD_BYTES: Final = 200
 _STATES: Final[tuple[State, ...]] = get_args(State)
@@ -66,7 +67,7 @@ class _PlainRecord(msgspec.Struct, array_like=True, gc=False, forbid_unknown_fie
     # By the queue's clock: when it is due, or when a failed job is removed.
     due_ms: int
     state: State = "delayed"
-    # Its place in the order in which jobs became due; 0 before that.
+    # Its place among the ready jobs, from its put on. With a turn, or before format 7, it is 0 until the job is due.
     rank: int = 0
     failure_count: int = 0
     # Workers that it lost without blame.
@@ -335,6 +336,8 @@ class Jobs:
         if given.key:
             self.space.put(self.prefix + b"key:" + given.key, job.id.to_bytes(8))
         self._store_payload(job)
+        if not given.turn and self.space.store.format >= _EARLY_RANK_FORMAT:  # a later bulk must not pass it
+            job.rank = self.header.last_rank = self.header.last_rank + 1
         # A job must not overtake a job of its turn that is due but not admitted yet.
         if given.delay_ms or (given.turn and self._due("delayed", 1)):
             self._note_provisional(job.id)
