@@ -379,11 +379,11 @@ groups:
           summary: Jobs have used all their attempts.
           runbook: docs/operations/runbook.md#quoratedeadletters
       - alert: QuorateWorkUndone
-        expr: max by (job) (quorate_overdue_streams + quorate_undelivered_tickets) > 0
+        expr: max by (job) (quorate_overdue_streams + quorate_undelivered_tickets + quorate_unknown_tasks) > 0
         for: 5m
         labels: {severity: ticket}
         annotations:
-          summary: Old events, or starts and signals that have failed, wait for a person.
+          summary: Old events, unknown tasks, or starts and signals that have failed, wait for a person.
           runbook: docs/operations/runbook.md#quorateworkundone
       - alert: QuorateRestarted
         expr: changes(quorate_start_time_seconds[15m]) > 0

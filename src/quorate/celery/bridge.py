@@ -8,7 +8,7 @@ import math
 import threading
 import weakref
 from collections.abc import Callable
-from typing import Final
+from typing import Final, NamedTuple
 
 from quorate.celery.broker import Broker
 from quorate.celery.consumer import Consumer
@@ -27,6 +27,16 @@ _REJECTED: Final = "Reject: the worker has rejected the message; its log has the
 
 _tags: Final = itertools.count(1)
 _receptions: Final["weakref.WeakValueDictionary[str, Reception]"] = weakref.WeakValueDictionary()
+
+
+class Window(NamedTuple):
+    """How many messages a channel may have."""
+
+    # Without an answer; 0 for no limit.
+    prefetch_count: int
+    pool_size: int
+    # If False, it takes a message only for a free place in the pool. The rest is for those that Celery sets aside.
+    prefetches: bool
 
 
 class ConsumerBridge:
@@ -52,6 +62,8 @@ class ConsumerBridge:
         self._freed_count = 0
         self._is_hurried = False
         self._timer: asyncio.TimerHandle | None = None
+        self._window = Window(0, 0, prefetches=True)
+        self._aside_count = 0
         db = broker.db._inner
 
         async def create() -> Consumer:
@@ -64,10 +76,29 @@ class ConsumerBridge:
         self._post(functools.partial(self._consumer.serve_pool, rules, keep_seat))
         self._post(functools.partial(start_requests.serve, self._consumer.record_start))
 
-    def set_window(self, count: int, pool_size: int) -> None:
+    def set_window(self, window: Window) -> None:
         """See `Consumer`. The window is filled again when it is half empty, and before the pool could become idle."""
-        self._freed_count_max = min(count / 2, count - 2 * pool_size) if count else math.inf
-        self._post(functools.partial(self._consumer.set_window, count), is_urgent=True)
+        count = window.prefetch_count
+        self._window = window
+        self._freed_count_max = min(count / 2, count - 2 * window.pool_size) if count else math.inf
+        if not window.prefetches:
+            self._freed_count_max = 0
+        self._post(self._apply_window, is_urgent=True)
+
+    def count_aside(self, change: int) -> None:
+        """Handle a message that Celery has set aside, as for a rate limit, or with -1 has taken up again."""
+
+        def apply() -> None:
+            self._aside_count += change
+            self._apply_window()
+
+        self._post(apply, is_urgent=True)
+
+    def _apply_window(self) -> None:
+        count, pool_size, prefetches = self._window
+        if not prefetches:
+            count = pool_size + min(self._aside_count, max(0, count - pool_size) if count else self._aside_count)
+        self._consumer.set_window(count)
 
     def start(self, name: str) -> None:
         """See `Consumer`."""
@@ -156,6 +187,7 @@ class Reception:
         self._answer: Ending | None = None
         self._run = _Run.NOT_SUBMITTED
         self._is_at_most_once = False
+        self._is_aside = False
         self._run_ending = Ending.DONE
         self._error = ""
         _receptions[self.tag] = self
@@ -176,9 +208,22 @@ class Reception:
             if self._run == _Run.ENDED:
                 self._set_answer(self._run_ending)
 
+    def maybe_set_aside(self) -> None:
+        """Count a message that Celery has received, but neither submitted nor answered."""
+        with self._lock:
+            if self._run == _Run.NOT_SUBMITTED and self._answer is None:
+                self._is_aside = True
+                self._bridge.count_aside(1)
+
+    def _take_up(self) -> None:
+        if self._is_aside:
+            self._is_aside = False
+            self._bridge.count_aside(-1)
+
     def submit(self, *, is_at_most_once: bool) -> None:
         """Handle the submission of its task to the pool."""
         with self._lock:
+            self._take_up()
             self._run = _Run.SUBMITTED
             self._is_at_most_once = is_at_most_once
 
@@ -199,6 +244,7 @@ class Reception:
         if self._answer is not None:
             return
         self._answer = answer
+        self._take_up()
         if not self.keeps_place:
             self._bridge.release(self.delivery)
         if self._run != _Run.SUBMITTED:

@@ -27,7 +27,7 @@ from kombu.utils import json
 
 from quorate.celery import broadcasts, headers, health
 from quorate.celery.bindings import Binding, bindings_of
-from quorate.celery.bridge import ConsumerBridge, Reception
+from quorate.celery.bridge import ConsumerBridge, Reception, Window
 from quorate.celery.broker import Broker, Outgoing
 from quorate.celery.contents import is_task, to_kombu, to_outgoing
 from quorate.celery.deliveries import Delivery, Ending
@@ -117,9 +117,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         self._options = connection.options
         self._fork_count = fork_count()
         self._bridge: ConsumerBridge | None = None
-        self._window_count = 0
-        self._window_count_max: int | None = None
-        self._pool_size = 0
+        self._window = Window(0, 0, prefetches=True)
         self._subscribers: dict[str, _Subscriber] = {}
         self._listenings: dict[str, _Listening] = {}
         self._temporary_queues: set[str] = set()
@@ -296,18 +294,17 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
         """Set how many messages of all queues may be without an answer."""
         del prefetch_size, apply_global
-        self._window_count = self._window_count_max or prefetch_count
+        self._window = self._window._replace(prefetch_count=prefetch_count)
         if self._bridge is not None:
-            self._bridge.set_window(self._window_count, self._pool_size)
+            self._bridge.set_window(self._window)
 
     def serve_pool(
         self, rules: TaskRules, keep_seat: KeepSeat | None, start_requests: StartRequests, *, prefetches: bool
     ) -> None:
-        """Adapt to the pool of a worker. Without prefetching, its size is the window, whatever `basic_qos` says."""
+        """Adapt to the pool of a worker; see `Window`."""
         self._connected_bridge().serve_pool(rules, keep_seat, start_requests)
-        self._pool_size = rules.pool_size
-        self._window_count_max = None if prefetches else rules.pool_size
-        self.basic_qos(prefetch_count=self._window_count)
+        self._window = self._window._replace(pool_size=rules.pool_size, prefetches=prefetches)
+        self._connected_bridge().set_window(self._window)
 
     def basic_consume(
         self,
@@ -402,7 +399,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                 keep_failed=options.keep_failed_s,
                 is_ordered=options.is_ordered,
             )
-            self._bridge.set_window(self._window_count, self._pool_size)
+            self._bridge.set_window(self._window)
         return self._bridge
 
     def _pass_delivery(self, delivery: Delivery) -> bool:
@@ -413,6 +410,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if (message := self._receive(delivery, no_ack=subscriber.no_ack)) is not None:
             with _as_revoked(message.headers["id"]) if delivery.is_revoked else contextlib.nullcontext():
                 subscriber.callback(message)
+            if not self._window.prefetches:
+                message.reception.maybe_set_aside()
         return message is not None
 
     def _receive(self, delivery: Delivery, *, no_ack: bool) -> Any:

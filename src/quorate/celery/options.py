@@ -29,6 +29,8 @@ class TransportOptions(NamedTuple):
     # For how long a worker whose threads all stand still keeps its leases.
     blocked_s_max: float
     key_prefix: str
+    # Whether its workers run tasks whose tickets are in a database that they lack.
+    is_shared: bool
 
 
 def read_options(given: dict[str, Any]) -> TransportOptions:
@@ -41,6 +43,8 @@ def read_options(given: dict[str, Any]) -> TransportOptions:
         raise ImproperlyConfigured(f"queue_order_strategy must be one of {', '.join(_STRATEGIES)}, got {strategy!r}")
     if not isinstance(requires_tickets := given.get("require_tickets"), bool | None):
         raise ImproperlyConfigured(f"require_tickets must be True or False, got {requires_tickets!r}")
+    if not isinstance(is_shared := given.get("shared", False), bool):
+        raise ImproperlyConfigured(f"shared must be True or False, got {is_shared!r}")
     try:
         lease_s = to_seconds(given.get("lease", _LEASE_S), "lease", least=1)
         keep_failed = given.get("keep_failed")
@@ -58,13 +62,14 @@ def read_options(given: dict[str, Any]) -> TransportOptions:
         unknown_wait_s=unknown_wait_s,
         blocked_s_max=_blocked_s_max(given.get("visibility_timeout")),
         key_prefix=key_prefix,
+        is_shared=is_shared,
     )
 
 
 def _blocked_s_max(visibility_timeout: Any) -> float:
-    """Return at least the time for which Redis would leave a task with its worker. No value is refused."""
+    """Return the time for which Redis would leave a task with its worker. No value is refused."""
     try:
-        return max(float(_VISIBILITY_S), min(float(visibility_timeout), sys.float_info.max))
+        return max(0.0, min(float(visibility_timeout), sys.float_info.max))
     except (TypeError, ValueError, OverflowError):
         return _VISIBILITY_S
 

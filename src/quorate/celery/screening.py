@@ -6,10 +6,11 @@ The checks come in this order:
     it has a receipt or a start record                 the job has ended, or is a dead letter; see `deliveries.py`
     this worker still runs it, under a lost lease      the delivery ends with that task
     this worker does not know its task                 a delayed copy waits for the workers of a new release
+    this worker lacks the database of its ticket       the same, for a worker that has it
     it is revoked                                      Celery gets it as revoked; see `revocations.py`
     it was put without the delay of its `eta`          a delayed copy waits in the cluster
 
-The last three apply only to the consumer of a worker's tasks.
+The last four apply only to the consumer of a worker's tasks.
 """
 
 import asyncio
@@ -26,12 +27,17 @@ from quorate.base.common.celery_messages import decode_celery_message
 from quorate.celery import headers
 from quorate.celery.deliveries import FINISHED, STARTED, Delivery, Ending
 from quorate.celery.revocations import Revocations, revocable_of
+from quorate.celery.unknown_tasks import report_task
 from quorate.kernel.errors import Fenced, QuorateError
 from quorate.services import OUTAGES, RETRY_S, postponement, stored_job, tickets
 
 log = logging.getLogger("quorate.celery")
 
 _LOST: Final = "WorkerLostError: its worker was lost after the task had started, and the task runs at most once"
+_FOREIGN: Final = (
+    "SourceError: it was published with a database that no worker of its queue has; compare their settings, or set "
+    'the transport option "shared" in a service that should run the tasks of another'
+)
 
 
 class TaskRules(NamedTuple):
@@ -41,6 +47,8 @@ class TaskRules(NamedTuple):
     is_known: Callable[[str], bool]
     unknown_wait_s: float
     pool_size: int
+    # See `TransportOptions`.
+    is_shared: bool = False
 
 
 class Refusal(NamedTuple):
@@ -124,7 +132,7 @@ async def _check_job(job: messages.Delivery, delivery: Delivery) -> Refusal | No
 async def _check_task(
     job: messages.Delivery, content: dict[str, Any], rules: TaskRules, delivery: Delivery
 ) -> Refusal | None:
-    """Replace a job by a delayed copy if its task is unknown, or is not due."""
+    """Replace a job by a delayed copy if its task is for another worker, or is not due."""
     task = delivery.message.task
     now = delivery.tenure.seat.queue.db.executor.env.clock.wall_ns() / 1e9
     properties = content["properties"]
@@ -138,9 +146,15 @@ async def _check_task(
         return await _postpone(delivery, job, headers.with_properties(content, {headers.IS_DELAYED: True}), early_s)
     since = properties.get(headers.UNKNOWN_SINCE, now)
     left_s = since + rules.unknown_wait_s - now
-    if is_known or left_s <= 0:
+    is_foreign = delivery.ticket is not None and delivery.ticket.is_foreign and not rules.is_shared
+    if not is_known or headers.UNKNOWN_SINCE in properties:
+        await report_task(delivery.tenure.seat, task, is_known=is_known)
+    if is_foreign and left_s <= 0:
+        return Refusal(Ending.DEAD_LETTER, _FOREIGN)
+    if (is_known and not is_foreign) or left_s <= 0:
         return None
-    _report_unknown(task, rules.unknown_wait_s)
+    if not is_known:
+        _report_unknown(task, rules.unknown_wait_s)
     marks = {headers.UNKNOWN_SINCE: since, headers.WAS_DELIVERED: not delivery.is_first}
     delay_s = min(postponement.delay_s_of_unknown(now - since), left_s)
     refusal = await _postpone(delivery, job, headers.with_properties(content, marks), delay_s)

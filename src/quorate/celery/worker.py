@@ -70,7 +70,7 @@ class WorkerStep(bootsteps.StartStopStep):  # type: ignore[misc]
         if self._renewer is None and not isinstance(consumer.pool, prefork.TaskPool):
             url = self._broker.client_url
             self._renewer = Renewer(url, lease_s=options.lease_s, silence_s_max=options.blocked_s_max)
-        rules = TaskRules(self._broker.revocations, self._is_known, options.unknown_wait_s, size)
+        rules = TaskRules(self._broker.revocations, self._is_known, options.unknown_wait_s, size, options.is_shared)
         keep_seat = None if self._renewer is None else self._renewer.keep
         requests = start_requests.by_worker[self._requests_number]
         consumer.task_consumer.channel.serve_pool(rules, keep_seat, requests, prefetches=not self._keeps_places)

@@ -101,6 +101,17 @@ def test_celery_tasks_of_django_the_cache_and_locks_work(light_shop):
 
 
 @pytest.mark.long
+def test_a_tool_needs_only_the_url_of_the_broker(light_shop):
+    exporter = f"import celery; print(celery.Celery(broker={light_shop.url!r}).connection().transport.driver_name)"
+    with light_shop.worker():
+        light_shop.call("record.delay('ready')")
+        light_shop.wait_for("ready")
+        del light_shop.environment["DJANGO_SETTINGS_MODULE"]
+        assert "pong" in light_shop.python("-m", "celery", "-b", light_shop.url, "inspect", "ping", "--timeout=5")
+    assert light_shop.python("-c", exporter).strip() == "quorate"
+
+
+@pytest.mark.long
 def test_the_extra_worker_runs_a_workflow(light_shop):
     assert "needs the extra `worker`" in light_shop.python("-m", "quorate", "worker", "light_app:app", status=1)
     light_shop.environment |= {"ABSENT": "", "QUORATE_AT": light_shop.cluster.at}

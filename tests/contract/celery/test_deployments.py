@@ -10,6 +10,7 @@ import pytest
 import redis
 
 from tests.contract.conftest import ADMIN_PASSWORD
+from tests.contract.postgresql.server import new_database
 from tests.contract.test_django import wait_until
 from tests.releases.trees import PREVIOUS, SIXTH, environment_of, source_tree
 
@@ -101,6 +102,40 @@ def test_a_long_call_keeps_its_lease_until_the_worker_is_suspended(shop, pool):
         wait_until(lambda: queue.counts().ready)
         worker.kill()
         wait_until(lambda: not renewer.is_running() or renewer.status() == psutil.STATUS_ZOMBIE)
+
+
+def test_the_tasks_of_a_worker_that_stands_still_return_after_its_visibility_timeout(shop):
+    set_options(shop, lease=3, visibility_timeout=2)
+    shop.call("keep_gil.delay('stuck', 300)")
+    with shop.worker("--pool", "threads") as worker, shop.queue() as queue:
+        shop.wait_for("stuck")
+        assert wait_until(lambda: queue.counts().ready) == 1
+        worker.kill()
+
+
+def test_a_solo_worker_runs_other_tasks_beside_a_rate_limit_and_takes_none_while_it_is_busy(shop):
+    shop.environment["SETTINGS"] = json.dumps({"CELERY_TASK_ANNOTATIONS": {"shop.record": {"rate_limit": "1/h"}}})
+    shop.call("record.delay('first'); record.delay('limited'); hold_early.delay('busy'); echo.delay('for another')")
+    with shop.worker("--pool", "solo") as worker, shop.queue() as queue:
+        shop.wait_for("busy")
+        wait_until(lambda: queue.counts().done)
+        assert (shop.calls(), queue.counts().ready) == (["first", "busy"], 1)
+        worker.kill()
+
+
+def test_a_worker_leaves_a_task_of_a_database_that_it_lacks_unless_that_is_declared(shop):
+    shop.call("record.delay('foreign')")
+    with new_database() as other_url, shop.queue() as queue:
+        shop.environment["ROWS"] = other_url
+        shop.run("migrate", "quorate")
+        set_options(shop, unknown_task_wait=1)
+        with shop.worker():
+            [failed] = wait_until(lambda: list(queue.failed()))
+        assert ("a database that no worker" in failed.error, shop.calls()) == (True, [])
+        set_options(shop, shared=True)
+        queue.retry(failed.id)
+        with shop.worker():
+            shop.wait_for("foreign")
 
 
 def test_a_late_task_outlasts_more_outages_than_losses_of_only_its_connection(shop):

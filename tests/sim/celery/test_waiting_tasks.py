@@ -2,6 +2,7 @@
 
 import asyncio
 import collections
+import json
 import random
 from datetime import UTC, datetime
 
@@ -16,6 +17,10 @@ pytestmark = pytest.mark.slow
 
 def now_of(db):
     return db.executor.env.clock.wall_ns() / 1e9
+
+
+async def unknown_count_of(db):
+    return json.loads(await db.executor.admin([b"STATUS"]))["counters"]["unknown_tasks"]
 
 
 def test_a_revocation_reaches_a_worker_that_starts_after_it():
@@ -82,9 +87,9 @@ def test_unknown_tasks_wait_for_a_new_worker_and_hold_up_no_other():
         unknown = await shop.put(db, "a", "new", 30)
         known = await shop.put(db, "a", "late")
         await asyncio.sleep(15)
-        assert shop.starts == known
+        assert (shop.starts, await unknown_count_of(db)) == (known, 1)
         shop.fleet.start(lambda db: shop.work(db, unknown=()))
-        assert await shop.drain(db) == []
+        assert (await shop.drain(db), await unknown_count_of(db)) == ([], 0)
         assert sorted(shop.starts) == sorted(known + unknown)
 
     run(story, task_s=0.01)

@@ -144,6 +144,7 @@ CASES = [
     ("Drill", "isolate ends in 9 s", [status(drill="isolate", numbers={"drill_remaining_seconds": 9})]),
     ("DeadLetters", "all their attempts: 4", [status(queue={"failed": 4})]),
     ("WorkUndone", "a week behind: 2", [status(counters={"overdue_streams": 2})]),
+    ("WorkUndone", "no worker knows: 2", [status(counters={"unknown_tasks": 2})]),
     ("WorkUndone", "reached no run: 3", [status(counters={"undelivered_tickets": 3})]),
     ("Restarted", "has restarted", [events(restarts=1)]),
 ]

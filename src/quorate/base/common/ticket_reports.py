@@ -10,6 +10,8 @@ SERVERS_PREFIX: Final = REPORT_PREFIX + b"~servers/"
 """The same for a `ServerReport`. Logins that may write the other reports may write these too."""
 UNDELIVERED_PREFIX: Final = REPORT_PREFIX + b"~undelivered 1/"
 """The same for the number of its failed starts and signals, while it has any."""
+UNKNOWN_TASK_PREFIX: Final = REPORT_PREFIX + b"~unknown 1/"
+"""With a digest of a queue and a task of Celery: 1 while no worker knows that task, and otherwise 0."""
 RIVALRY_SHOWN_MS: Final = 300_000
 
 

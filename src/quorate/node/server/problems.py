@@ -159,6 +159,9 @@ def _of_applications(
     if count := int(numbers.get("undelivered_tickets", 0)):
         text = f"signals and starts that have committed, but reached no run: {count:,}; see `quorate cluster tickets`"
         yield Problem(text, "QuorateWorkUndone", is_of_cluster=True)
+    if count := int(numbers.get("unknown_tasks", 0)):
+        text = f"names of waiting Celery tasks that no worker knows: {count:,}; the logs of the workers have them"
+        yield Problem(text, "QuorateWorkUndone", is_of_cluster=True)
     rows = queues.values()
     for alert, what, count, command_line in (
         (

@@ -10,6 +10,7 @@ from quorate.base.common.ticket_reports import (
     REPORT_PREFIX,
     SERVERS_PREFIX,
     UNDELIVERED_PREFIX,
+    UNKNOWN_TASK_PREFIX,
     ServerReport,
     TicketReport,
 )
@@ -21,7 +22,7 @@ _REPORT_COUNT_MAX: Final = 100
 
 def describe_tickets(node: Node, info: NodeInfo) -> None:
     """Add the oldest ticket that waits in the PostgreSQL of any application, and the databases that have rivals."""
-    reports, servers, undelivered_count = [], [], 0
+    reports, servers, undelivered_count, unknown_count = [], [], 0, 0
     for replica in node.replicas.values():
         keys = keys_in_order(replica.state.spaces[0], REPORT_PREFIX, prefix_end(REPORT_PREFIX))
         for key in list(islice(keys, _REPORT_COUNT_MAX)):
@@ -32,6 +33,8 @@ def describe_tickets(node: Node, info: NodeInfo) -> None:
                         servers.append(msgspec.json.decode(data, type=ServerReport))
                     elif key.startswith(UNDELIVERED_PREFIX):
                         undelivered_count += msgspec.json.decode(data, type=int)
+                    elif key.startswith(UNKNOWN_TASK_PREFIX):
+                        unknown_count += data == b"1"
                     else:
                         reports.append(msgspec.json.decode(data, type=TicketReport))
     age_ms, now_ms = 0, node.env.clock.wall_ns() // 1_000_000
@@ -43,3 +46,4 @@ def describe_tickets(node: Node, info: NodeInfo) -> None:
     info.tickets = [*info.tickets, *(one.warning for one in servers if one.has_rival(now_ms))]
     info.counters["oldest_ticket_ms"] = age_ms
     info.counters["undelivered_tickets"] = undelivered_count
+    info.counters["unknown_tasks"] = unknown_count

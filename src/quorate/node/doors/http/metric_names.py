@@ -145,6 +145,7 @@ NODE: Final = {
     "sql_waiting_transactions": "SQL transactions that wait for a lock.",
     "overdue_streams": "Streams that keep events beyond their retention, because a group has not handled them.",
     "undelivered_tickets": "Starts and signals that have committed in PostgreSQL, but reached no run.",
+    "unknown_tasks": "Names of waiting Celery tasks that no worker of their queue knows.",
     "oldest_ticket_seconds": "Age of the oldest ticket in an application's PostgreSQL that the cluster has not taken.",
     "sql_oldest_blocker_seconds": "Age of the oldest SQL transaction that another one waits for.",
     "sql_wait_seconds_total": "Time for which SQL transactions have waited for locks, sampled every 200 ms.",
