@@ -84,6 +84,9 @@ class OpenTransaction(Protocol):
         If it cannot have a ticket, raise UsageError; or call `send` after its commit, if `is_required` is False.
         """
 
+    def on_rollback(self, function: Callable[[], None]) -> None:
+        """Call a function if it rolls back, or its current savepoint does."""
+
 
 class Framework(Protocol):
     """How Django or SQLAlchemy shows its transactions; see their modules `publishing`."""

@@ -3,6 +3,7 @@
 import contextlib
 import contextvars
 import functools
+import sys
 from collections.abc import Iterator
 from typing import Final
 
@@ -71,6 +72,7 @@ def publish_task(broker: Broker, outgoing: Outgoing, *, is_ticket_required: bool
         send = functools.partial(broker.send, outgoing)
         is_pending = transaction.add(_ticket_of(broker, outgoing), send, is_required=is_ticket_required)
         waits.note_pending(outgoing.message.id, is_pending)
+        _report_if_dropped_alert(transaction, outgoing.message.task)
     elif execution is not None and execution.has_function_ended:
         broker.send_patiently(execution.with_derived_key(outgoing))
     elif is_ticket_required and not (broker.frameworks or _is_immediate.get()):
@@ -81,6 +83,18 @@ def publish_task(broker: Broker, outgoing: Outgoing, *, is_ticket_required: bool
     elif outgoing.channel or not _commit_alone(broker, outgoing):
         send_now = broker.send if execution is None else broker.send_patiently
         send_now(outgoing)
+
+
+def _report_if_dropped_alert(transaction: OpenTransaction, task_name: str) -> None:
+    """Log the place of `except: alert.delay(); raise` when its rollback comes. On Redis, that task would run."""
+    trace = sys.exc_info()[2]
+    if trace is not None:
+        place = f"{trace.tb_frame.f_code.co_filename}:{trace.tb_frame.f_lineno}"
+        text = (
+            f"{place}: the task {task_name} was published while an exception was handled, and a rollback has dropped "
+            "it; if it must run anyway, publish it in `with quorate.celery.publish_now()`"
+        )
+        transaction.on_rollback(functools.partial(tickets.warn_once, text))
 
 
 def _ticket_of(broker: Broker, outgoing: Outgoing) -> tickets.NewTicket:

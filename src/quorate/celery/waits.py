@@ -8,6 +8,7 @@ from typing import Any, Final
 from celery.result import AsyncResult, ResultSet
 
 from quorate.kernel.errors import UsageError
+from quorate.services import tickets
 
 
 class _Pending(threading.local):
@@ -15,9 +16,13 @@ class _Pending(threading.local):
 
     def __init__(self) -> None:
         self.tests: dict[str, Callable[[], bool]] = {}
+        # The one of these whose state was read last, and how often in a row.
+        self.polls = ("", 0)
 
 
 _pending: Final = _Pending()
+# A view may put the state into its reply, so a few reads are no wait.
+_POLL_COUNT_MAX: Final = 10
 
 
 def note_pending(task_id: str, is_pending: Callable[[], bool]) -> None:
@@ -58,10 +63,26 @@ def _guarded(wait: Callable[..., Any]) -> Callable[..., Any]:
     return call
 
 
+def _watched(read_state: Callable[[Any], object]) -> Callable[[Any], object]:
+    def call(result: Any) -> object:
+        if (is_pending := _pending.tests.get(result.id)) is not None and is_pending():
+            task_id, count = _pending.polls
+            _pending.polls = (result.id, count + 1 if task_id == result.id else 1)
+            if _pending.polls[1] == _POLL_COUNT_MAX:
+                tickets.warn_once(
+                    "a loop reads the state of a task that is published only when the open transaction commits, so it "
+                    "stays PENDING; wait after the commit, or publish it in `quorate.celery.publish_now()`"
+                )
+        return read_state(result)
+
+    return call
+
+
 @functools.cache
 def guard_results() -> None:
     """Wrap the methods of Celery's results that wait. Celery has no signal for them."""
     AsyncResult.get = _guarded(AsyncResult.get)
+    AsyncResult.state = AsyncResult.status = property(_watched(AsyncResult.state.fget))
     AsyncResult.wait = _guarded(AsyncResult.wait)
     ResultSet.join = _guarded(ResultSet.join)
     ResultSet.join_native = _guarded(ResultSet.join_native)

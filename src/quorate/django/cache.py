@@ -1,10 +1,12 @@
 """The cache backend. All keys of a cache have one prefix, whose hash tag keeps them in one Raft group."""
 
 import contextlib
+import fnmatch
 import functools
 import io
 import logging
 import pickle
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
@@ -14,9 +16,10 @@ from django.core.cache.backends.base import DEFAULT_TIMEOUT, BaseCache
 from quorate.api import SyncDatabase, SyncTransaction
 from quorate.client import Database, WrongSettings, fork_count
 from quorate.django import cache_copies, cache_keys, internals
+from quorate.django.cache_locks import CacheLock
 from quorate.django.cache_outages import OUTAGE_ERRORS, failing_fast
 from quorate.django.locations import Location, locate_service
-from quorate.kernel.errors import Refused
+from quorate.kernel.errors import Refused, UsageError
 from quorate.kernel.stored_names import Unpickler
 from quorate.services import Copy, KeyCopies
 
@@ -299,6 +302,45 @@ class QuorateCache(BaseCache):
         """Remove the entries with this LOCATION and KEY_PREFIX, of all versions."""
         with self._requests() as (db, prefix):
             _remove_prefix(db, prefix)
+
+    # These four are those of django-redis.
+
+    def ttl(self, key: Any, version: int | None = None) -> int | None:
+        """Return the seconds until a key expires; None if it never does, and 0 if it is absent."""
+        with self._requests() as (db, prefix):
+            left_s: int = _read(db, b"TTL", self._key(prefix, key, version))
+        return None if left_s == -1 else max(0, left_s)
+
+    def keys(self, search: str, version: int | None = None) -> list[str]:
+        """Return the keys that match a pattern such as `user:*`, except those that are stored as a digest."""
+        with self._requests() as (db, prefix):
+            return db._loop.run(self._matching_keys(db._inner, prefix, search, version))
+
+    def delete_pattern(self, pattern: str, version: int | None = None) -> int:
+        """Remove the keys that match a pattern, and return their number. All that are stored as a digest go too."""
+        keys = self.keys(pattern, version)
+        self.delete_many(keys, version)
+        with self._requests() as (db, prefix):
+            _remove_prefix(db, prefix + b"\xff")
+            for copies in cache_copies.copies_below(db, prefix):
+                copies.discard_all()
+        return len(keys)
+
+    def lock(self, key: Any, version: int | None = None, **options: Any) -> CacheLock:
+        """Return a lock that is a key of the cache; see `CacheLock`."""
+        db, prefix = self._open()
+        return CacheLock(db, self._key(prefix, key, version), **options)
+
+    async def _matching_keys(self, db: Database, prefix: bytes, pattern: str, version: int | None) -> list[str]:
+        """Complexity: O(keys that begin with the part of the pattern before its first wildcard)."""
+        head = self.make_key("", version)
+        if self.make_key(pattern, version) != head + pattern:
+            raise UsageError("a pattern needs a KEY_FUNCTION whose result ends with the key")
+        start = prefix + head.encode()
+        matches = re.compile(fnmatch.translate(pattern.replace("[^", "[!"))).match
+        literal = re.split(r"[*?\[]", pattern)[0].encode()
+        names = [item.key.removeprefix(start).decode(errors="surrogatepass") async for item in db.scan(start + literal)]
+        return list(filter(matches, names))
 
     async def aget(self, key: Any, default: Any = None, version: int | None = None) -> Any:
         """See `get`. A copy needs no thread."""

@@ -12,13 +12,14 @@ from quorate.django.tickets.hooks import report_if_in_hook
 from quorate.django.tickets.outages import connection_failure
 from quorate.django.tickets.publications import Publication
 from quorate.django.tickets.source import declare_broker
-from quorate.django.tickets.tasks import outbox_for
+from quorate.django.tickets.tasks import never_commits, outbox_for
 from quorate.django.tickets.transactions import (
     TransactionChoice,
     check_several,
     choose_transaction,
     transactions_of_coroutine,
 )
+from quorate.django.tickets.watchers import watcher_of
 from quorate.services import tickets
 
 
@@ -40,6 +41,12 @@ class _OpenTransaction:
         )
         publication.start()
         return publication.state.is_pending
+
+    def on_rollback(self, function: Callable[[], None]) -> None:
+        wrapper = self._choice.wrapper
+        if not never_commits(wrapper):
+            watcher = watcher_of(wrapper)
+            watcher.on_rollback(function, self._choice.ticks.get(wrapper, watcher.tick))
 
 
 class DjangoTransactions:

@@ -27,6 +27,24 @@ def _is_enabled() -> bool:
     return "opentelemetry.trace" in sys.modules
 
 
+@contextlib.contextmanager
+def untraced() -> Iterator[None]:
+    """Keep instrumented libraries from making spans in a block. Each poll would otherwise begin a trace."""
+    if not _is_enabled():
+        yield
+        return
+    from opentelemetry import context, trace
+
+    # Not all instrumentations read the key. The default sampler drops the children of a span that is not sampled.
+    unsampled = trace.set_span_in_context(trace.NonRecordingSpan(trace.SpanContext(1, 1, is_remote=False)))
+    key = getattr(context, "_SUPPRESS_INSTRUMENTATION_KEY", "suppress_instrumentation")
+    token = context.attach(context.set_value(key, value=True, context=unsampled))
+    try:
+        yield
+    finally:
+        context.detach(token)
+
+
 def trace_headers() -> dict[str, str]:
     """Return the `traceparent` and `tracestate` of the current span, if it has them."""
     carrier: dict[str, str] = {}

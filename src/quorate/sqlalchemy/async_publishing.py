@@ -22,9 +22,9 @@ _WRITER: Final = "quorate writer"
 class _Joiner(NamedTuple):
     bind: Engine | Connection
     join: Callable[[Connection], None]
+    on_drop: Callable[[], None] | None
 
 
-# Those of a transaction or a savepoint that ends without a connection are dropped with it.
 _joiners: Final[weakref.WeakKeyDictionary[SessionTransaction, list[_Joiner]]] = weakref.WeakKeyDictionary()
 
 
@@ -33,9 +33,14 @@ def innermost_transaction(session: Session) -> SessionTransaction:
     return session.get_nested_transaction() or session.get_transaction() or session.begin()
 
 
-def when_connected(session: Session, bind: Engine | Connection, join: Callable[[Connection], None]) -> None:
-    """Call a function when the innermost transaction of a session gets its connection, at the latest for its commit."""
-    _joiners.setdefault(innermost_transaction(session), []).append(_Joiner(bind, join))
+def when_connected(
+    session: Session,
+    bind: Engine | Connection,
+    join: Callable[[Connection], None],
+    on_drop: Callable[[], None] | None = None,
+) -> None:
+    """Call `join` when the innermost transaction of a session gets its connection, or `on_drop` if it never does."""
+    _joiners.setdefault(innermost_transaction(session), []).append(_Joiner(bind, join, on_drop))
 
 
 def has_written(connection: Connection) -> bool:
@@ -55,6 +60,7 @@ def watch_engine(engine: Engine) -> None:
 def _watch_sessions() -> None:
     event.listen(Session, "after_begin", _join)
     event.listen(Session, "before_commit", _connect)
+    event.listen(Session, "after_transaction_end", _drop)
 
 
 def _note_statement(connection: Connection, _cursor: object, statement: str, *_event: Any) -> None:
@@ -71,6 +77,12 @@ def _join(_session: Session, transaction: SessionTransaction, connection: Connec
         for joiner in joiners:
             if joiner.bind.dialect is connection.dialect:
                 joiner.join(connection)
+
+
+def _drop(_session: Session, transaction: SessionTransaction) -> None:
+    for joiner in _joiners.pop(transaction, ()):
+        if joiner.on_drop is not None:
+            joiner.on_drop()
 
 
 def _connect(session: Session) -> None:

@@ -14,7 +14,7 @@ import weakref
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, Final, TypeAlias
 
-from sqlalchemy import Connection, Engine
+from sqlalchemy import Connection, Engine, event
 from sqlalchemy.exc import UnboundExecutionError
 from sqlalchemy.ext.asyncio import async_scoped_session, async_sessionmaker
 from sqlalchemy.orm import Session, SessionTransactionOrigin, scoped_session, sessionmaker
@@ -55,6 +55,21 @@ class _OpenTransaction:
             return lambda: running_rows() is rows
         return functools.partial(_is_active, weakref.ref(self._connection.get_transaction()))
 
+    def on_rollback(self, function: Callable[[], None]) -> None:
+        root = self._connection.get_transaction()
+        savepoint = self._connection.get_nested_transaction()
+
+        def after_all(connection: Connection) -> None:
+            if connection.get_transaction() is root:
+                function()
+
+        def after_savepoint(connection: Connection, *_event: object) -> None:
+            if connection.get_nested_transaction() is savepoint:
+                function()
+
+        event.listen(self._connection, "rollback", after_all)
+        event.listen(self._connection, "rollback_savepoint", after_savepoint)
+
 
 class _UnconnectedTransaction:
     """That of an asynchronous session, or its savepoint, before its first statement."""
@@ -79,6 +94,15 @@ class _UnconnectedTransaction:
         async_publishing.when_connected(self._session, self._bind, join)
         return functools.partial(_is_active, weakref.ref(self._session.get_transaction()))
 
+    def on_rollback(self, function: Callable[[], None]) -> None:
+        source = self._source
+
+        def join(connection: Connection) -> None:
+            if not is_autocommit(connection):
+                _OpenTransaction(source, connection).on_rollback(function)
+
+        async_publishing.when_connected(self._session, self._bind, join, function)
+
 
 class _HandlerTransaction:
     """That of a task with `exactly_once`, while none of its sessions has changes."""
@@ -92,6 +116,10 @@ class _HandlerTransaction:
     ) -> Callable[[], bool]:
         with self._engine.begin() as connection:
             return _OpenTransaction(self._source, connection).add(ticket, send, is_required=is_required)
+
+    def on_rollback(self, function: Callable[[], None]) -> None:
+        """Do nothing: the user has declared that an exception undoes all of such a task."""
+        del function
 
 
 _Transaction: TypeAlias = _OpenTransaction | _UnconnectedTransaction | _HandlerTransaction

@@ -208,3 +208,27 @@ def test_two_transactions_are_refused_until_one_is_named(site):
     assert site.ticket_count() == 1
     with pytest.raises(UsageError, match="commit_with needs"), commit_with(orm.Session()):
         site.ship.delay()
+
+
+@pytest.mark.parametrize("is_connected", [False, True])
+def test_an_alert_that_a_rollback_drops_is_logged_with_its_place(site, caplog, is_connected):
+    sessions = site.async_sessions("asyncpg")
+    tickets.warn_once.cache_clear()
+
+    async def view(*, raises):
+        async with sessions.begin() as session:
+            if is_connected:
+                await session.get(Order, 1)
+            try:
+                raise KeyError
+            except KeyError:
+                site.ship.delay()
+                if raises:
+                    raise
+
+    asyncio.run(view(raises=False))
+    assert caplog.messages == []
+    with pytest.raises(KeyError):
+        asyncio.run(view(raises=True))
+    [message] = caplog.messages
+    assert message.startswith(f"{__file__}:{view.__code__.co_firstlineno + 7}: the task ship was published while")

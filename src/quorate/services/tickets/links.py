@@ -13,6 +13,7 @@ from typing import Any, Final, TypeAlias
 
 from quorate.client import abandon, binding
 from quorate.postgresql.host_order import DECLARE_RECONNECTS
+from quorate.services.telemetry import untraced
 from quorate.services.tickets import statements
 from quorate.services.tickets.interruptions import is_server_gone, sqlstate_of
 from quorate.services.tickets.sources import Rows, SourceError, TicketSource
@@ -152,7 +153,8 @@ class LimitedLink:
         await asyncio.wait([self._start(self._inner.close())], timeout=_LIMIT_S)
 
     def _start(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
-        task = asyncio.create_task(work, name="use the database of tickets")
+        with untraced():  # the task copies the context
+            task = asyncio.create_task(work, name="use the database of tickets")
         self._tasks.add(task)
         task.add_done_callback(self._forget)
         return task
@@ -231,7 +233,8 @@ class ThreadLink:
 def _serve(requests: _Requests, disconnect: Callable[[], None]) -> None:
     for function, answer in iter(requests.get, None):
         try:
-            outcome = function()
+            with untraced():
+                outcome = function()
         except Exception as error:  # noqa: BLE001  (`fetch` raises it)
             outcome = error
             with contextlib.suppress(Exception):

@@ -280,6 +280,36 @@ class Order(unittest.TestCase):
             self.assertEqual(take_all(), list(range(count + 1)))
 
 
+class Surprises(unittest.TestCase):
+    def test_an_alert_that_a_rollback_drops_is_logged_once_with_its_place(self):
+        def charge(block):
+            with block():
+                try:
+                    raise ConnectionError
+                except ConnectionError:
+                    record.delay("alert")
+
+        with self.assertNoLogs("quorate.tickets"):
+            charge(transaction.atomic)
+            with rolled_back():
+                record.delay("no alert")
+        with self.assertLogs("quorate.tickets") as logs:
+            charge(rolled_back)
+            charge(rolled_back)
+        [message] = logs.output
+        self.assertIn(f"producer_cases.py:{charge.__code__.co_firstlineno + 5}: the task shop.record", message)
+        self.assertEqual(take_all(), ["alert"])
+
+    def test_a_loop_over_ready_inside_the_transaction_is_logged(self):
+        with rolled_back():
+            result = record.delay("polled")
+            with self.assertNoLogs("quorate.tickets"):
+                self.assertEqual(result.state, "PENDING")
+            with self.assertLogs("quorate.tickets") as logs:
+                self.assertFalse(any(result.ready() for _ in range(20)))
+        self.assertIn("it stays PENDING", logs.output[0])
+
+
 class RequiredTickets(unittest.TestCase):
     def test_a_role_without_grants_is_refused_unless_that_is_declared(self):
         strict, lenient = (Celery(broker=app.conf.broker_url, set_as_current=False) for _ in range(2))
