@@ -25,12 +25,13 @@ from kombu import compression, serialization
 from kombu.transport import virtual
 from kombu.utils import json
 
-from quorate.celery import broadcasts, health
+from quorate.celery import broadcasts, headers, health
 from quorate.celery.bindings import Binding, bindings_of
-from quorate.celery.bridge import ConsumerBridge, Reception
+from quorate.celery.bridge import ConsumerBridge, Reception, Window
 from quorate.celery.broker import Broker, Outgoing
 from quorate.celery.contents import is_task, to_kombu, to_outgoing
 from quorate.celery.deliveries import Delivery, Ending
+from quorate.celery.executions import current_execution
 from quorate.celery.feeds import KeepSeat
 from quorate.celery.publishing import publish_task
 from quorate.celery.replies import ReplyList, is_reply_name
@@ -116,9 +117,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         self._options = connection.options
         self._fork_count = fork_count()
         self._bridge: ConsumerBridge | None = None
-        self._window_count = 0
-        self._window_count_max: int | None = None
-        self._pool_size = 0
+        self._window = Window(0, 0, prefetches=True)
         self._subscribers: dict[str, _Subscriber] = {}
         self._listenings: dict[str, _Listening] = {}
         self._temporary_queues: set[str] = set()
@@ -219,6 +218,12 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         message["properties"] = {name: value for name, value in message["properties"].items() if name != PUBLICATION_ID}
         self._inplace_augment_message(message, exchange, routing_key)
         outgoing = to_outgoing(message, self._get_message_priority(message))
+        execution = current_execution.get()
+        if execution is not None and (execution.is_successor(outgoing) or execution.has_function_ended):
+            origin: dict[str, object] = {
+                headers.ORIGIN_AT: headers.origin_at_of(execution.request.get("properties") or {})
+            }
+            outgoing = to_outgoing(headers.with_properties(message, origin), self._get_message_priority(message))
         queues = self._route(exchange, routing_key or "")
         if queues is None:
             channel = self._broker.channel(exchange) + (routing_key or "")
@@ -289,18 +294,17 @@ class Channel(virtual.Channel):  # type: ignore[misc]
     def basic_qos(self, prefetch_size: int = 0, prefetch_count: int = 0, apply_global: bool = False) -> None:
         """Set how many messages of all queues may be without an answer."""
         del prefetch_size, apply_global
-        self._window_count = self._window_count_max or prefetch_count
+        self._window = self._window._replace(prefetch_count=prefetch_count)
         if self._bridge is not None:
-            self._bridge.set_window(self._window_count, self._pool_size)
+            self._bridge.set_window(self._window)
 
     def serve_pool(
         self, rules: TaskRules, keep_seat: KeepSeat | None, start_requests: StartRequests, *, prefetches: bool
     ) -> None:
-        """Adapt to the pool of a worker. Without prefetching, its size is the window, whatever `basic_qos` says."""
+        """Adapt to the pool of a worker; see `Window`."""
         self._connected_bridge().serve_pool(rules, keep_seat, start_requests)
-        self._pool_size = rules.pool_size
-        self._window_count_max = None if prefetches else rules.pool_size
-        self.basic_qos(prefetch_count=self._window_count)
+        self._window = self._window._replace(pool_size=rules.pool_size, prefetches=prefetches)
+        self._connected_bridge().set_window(self._window)
 
     def basic_consume(
         self,
@@ -395,7 +399,7 @@ class Channel(virtual.Channel):  # type: ignore[misc]
                 keep_failed=options.keep_failed_s,
                 is_ordered=options.is_ordered,
             )
-            self._bridge.set_window(self._window_count, self._pool_size)
+            self._bridge.set_window(self._window)
         return self._bridge
 
     def _pass_delivery(self, delivery: Delivery) -> bool:
@@ -406,6 +410,8 @@ class Channel(virtual.Channel):  # type: ignore[misc]
         if (message := self._receive(delivery, no_ack=subscriber.no_ack)) is not None:
             with _as_revoked(message.headers["id"]) if delivery.is_revoked else contextlib.nullcontext():
                 subscriber.callback(message)
+            if not self._window.prefetches:
+                message.reception.maybe_set_aside()
         return message is not None
 
     def _receive(self, delivery: Delivery, *, no_ack: bool) -> Any:

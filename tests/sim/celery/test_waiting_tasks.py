@@ -2,6 +2,7 @@
 
 import asyncio
 import collections
+import json
 import random
 from datetime import UTC, datetime
 
@@ -16,6 +17,10 @@ pytestmark = pytest.mark.slow
 
 def now_of(db):
     return db.executor.env.clock.wall_ns() / 1e9
+
+
+async def unknown_count_of(db):
+    return json.loads(await db.executor.admin([b"STATUS"]))["counters"]["unknown_tasks"]
 
 
 def test_a_revocation_reaches_a_worker_that_starts_after_it():
@@ -41,17 +46,14 @@ def test_a_revocation_for_some_workers_is_not_stored():
     assert revocations.names_revoked_by(command | {"destination": ["one@host"]}) == []
 
 
-def test_an_id_can_be_used_again_after_the_time_of_its_revocation(monkeypatch):
-    monkeypatch.setattr(revocations, "_APPLIES_S", 10)
-
+def test_an_id_can_be_used_again_after_its_revocation():
     async def story(shop, db):
+        earlier = await shop.put(db, "a", "late", delay_s=20, id="same")
         await revocations_of(db).add(["id:same"])
-        retry = await shop.put(db, "a", "late", delay_s=20, id="same")
-        await asyncio.sleep(11)
         later = await shop.put(db, "a", "late", id="same")
         shop.fleet.start(shop.work)
         await shop.drain(db)
-        assert (shop.starts, shop.discarded) == (later, retry)
+        assert (shop.starts, shop.discarded) == (later, earlier)
 
     run(story)
 
@@ -85,9 +87,9 @@ def test_unknown_tasks_wait_for_a_new_worker_and_hold_up_no_other():
         unknown = await shop.put(db, "a", "new", 30)
         known = await shop.put(db, "a", "late")
         await asyncio.sleep(15)
-        assert shop.starts == known
+        assert (shop.starts, await unknown_count_of(db)) == (known, 1)
         shop.fleet.start(lambda db: shop.work(db, unknown=()))
-        assert await shop.drain(db) == []
+        assert (await shop.drain(db), await unknown_count_of(db)) == ([], 0)
         assert sorted(shop.starts) == sorted(known + unknown)
 
     run(story, task_s=0.01)
