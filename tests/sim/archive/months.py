@@ -107,6 +107,7 @@ class Site:
         self._excused_until_s = float("inf")
         self._backup_at_s = 0.0
         self._keeper = None
+        self._dates_us = {}
 
     def fail(self, finding):
         if not self._failure.done():
@@ -263,6 +264,7 @@ class Site:
             promised.popleft()
         timeline = Timeline(self._reader)
         backups = [*self._reader.newest_first()][::-1]
+        self._check_ages(backups)
         ends, later = {promised[0], promised[-1]}, iter([*(backup.cluster.time_us for backup in backups), float("inf")])
         next_us, previous_ms = next(later), promised[0]
         for time_ms in promised:
@@ -275,6 +277,16 @@ class Site:
                 self._restore(timeline, time_ms)
             except (Corrupt, UsageError) as cause:
                 self.fail(f"a time that was called restorable is lost: {cause}")
+
+    def _check_ages(self, backups):
+        """A block is younger than the backup before its own. An outage and a copy may delay a prune."""
+        plan = self.plan
+        self._dates_us |= {backup.number: backup.cluster.time_us for backup in backups}
+        number = min(split_name(name)[0] for backup in backups for name in backup.blocks)
+        age_s = (self.node.time_us - self._dates_us.get(number - 1, cluster.FIRST_US)) / 1e6
+        step_s = plan.every_s + plan.base_bytes / bucket.LINK_BYTES_PER_S
+        if age_s > 2.5 * plan.keep_s + 4 * step_s + plan.outage_s:
+            self.fail(f"a kept backup needs a block that is {age_s / plan.keep_s:.1f} times as old as `keep`")
 
     def _restore(self, timeline, time_ms):
         if time_ms == self._promised_ms[-1]:

@@ -5,7 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from quorate.node.backups import folders
+from quorate.node.backups import Repository, folders
 from quorate.node.backups.postgresql import bases
 from quorate.node.backups.pruning import Needs
 from quorate.node.backups.upkeep import Pruner
@@ -123,7 +123,12 @@ def keep_all_wal(patch):
     patch.setattr(Needs, "has_expired_piece", lambda _needs, _piece: False)
 
 
+def share_blocks_forever(patch):
+    patch.setattr(Repository, "aged_blocks", lambda _repository, _backup: set())
+
+
 BUGS = {
+    share_blocks_forever: (SHORT, "times as old as `keep`"),
     prune_in_the_loop_and_singly: (SHORT, "the restorable time was .* old"),
     fetch_the_wal_after_the_copy: (LONG_COPIES, "the backups have stopped"),
     release_the_wal_after_the_moment_of_a_pending_backup: (FORMAT_4, "the archive has a gap"),

@@ -92,7 +92,9 @@ class BackupRun:
                     self.on_gap(str(cause))
                     shared = str(cause)
             self.report(f"a new base backup of PostgreSQL begins, because {shared}")
-        async with self.postgresql.new_base(self.source, repository, empty.number, trusted) as base:
+        async with self.postgresql.new_base(
+            self.source, repository, empty.number, trusted, has_spool=not self.may_share_base
+        ) as base:
             for _ in range(_REPETITION_COUNT):
                 try:
                     return await self._save_and_add(empty, parent, base)

@@ -38,15 +38,23 @@ async def add_backup(
     save: Callable[[list[Image]], Awaitable[Backup]],
     report: Callable[[str], None],
 ) -> Backup:
-    """Store the backup that `save` builds on the images of a parent, unless it is unreadable or has another key."""
+    """Store the backup that `save` builds on the images of a parent, as far as they may be shared and can be read."""
+    parents = await answer_of(_shared_images, repository, parent) if parent else []
     try:
-        backup = await save(parent.images if parent and parent.key == repository.keys.current else [])
+        backup = await save(parents)
     except (Corrupt, Unreadable) as cause:
         report(f"warning: {cause}; saving a full backup")
         backup = await save([])
     backup.key = repository.keys.current
     await in_thread(repository.add, backup)
     return backup
+
+
+def _shared_images(repository: Repository, parent: Backup) -> list[Image]:
+    if parent.key != repository.keys.current:
+        return []
+    aged = repository.aged_blocks(parent)
+    return [image for image in parent.images if aged.isdisjoint(name for layer in image.layers for name, _ in layer)]
 
 
 async def store_pairs(

@@ -23,6 +23,9 @@ Every object is MAGIC, the SHA-256 of its name and body, and the body: compresse
 body is sealed with the name as its context (`base/runtime/encryption.py`), and blocks are named by a keyed hash. The
 checksum tells damage from a wrong key. The identity and objects without content stay readable, and need no old key.
 
+No backup shares a block whose own backup was pruned. So no kept backup needs an object that is older than 2.5 times
+`keep` and four times `every`, apart from the small marks. Readers do without those, and writers create them again.
+
 There are no locks. Backup N uses only its own blocks, those that backup N-1 names, and in format 5 those that an
 interrupted run has left under N-1. Only one run can create it. `prune` keeps all of those for the backup after the
 newest one, so it removes nothing from a run that can still succeed.
@@ -205,6 +208,10 @@ class Repository:
 
     def write(self, name: str, value: object, *, has_pages: bool = False, has_postgresql: bool = False) -> int:
         """Create an object; return its size. Raise Conflict if it exists with another content."""
+        return self.store(name, self.packed(name, value, has_pages=has_pages, has_postgresql=has_postgresql))
+
+    def packed(self, name: str, value: object, *, has_pages: bool = False, has_postgresql: bool = False) -> bytes:
+        """Return the bytes of an object."""
         content = msgspec.msgpack.encode(value)
         magic = self._magic_of(name, has_pages=has_pages, has_postgresql=has_postgresql)
         body = [compress(content) if magic == CONTINUOUS_MAGIC else zlib.compress(content, 1)]
@@ -212,12 +219,15 @@ class Repository:
             body = list(self.keys.seal(body, name.encode()))
         elif magic not in (MAGIC, PAGED_MAGIC):
             body.insert(0, _NO_KEY)
-        data = b"".join([magic, _checksum(name, body), *body])
+        return b"".join([magic, _checksum(name, body), *body])
+
+    def store(self, name: str, data: bytes) -> int:
+        """Like `write`, for the result of `packed`."""
         if self.objects.create(name, data):
             return len(data)
         with suppress(Corrupt):
             # Another version of a library may have compressed the same content to another size.
-            if self._content(name, stored := self._fetch(name)) == content:
+            if self._content(name, stored := self._fetch(name)) == self._content(name, data):
                 return len(stored)
         raise Conflict(f"another run has written {name} first; this one saved nothing")
 
@@ -262,6 +272,8 @@ class Repository:
         """Store a backup whose blocks are written. Raise Conflict if another run was faster."""
         if has_postgresql := bool(backup.cluster.postgresql_id):
             self.objects.create(f"keys/{FORMAT_4_MARK}", b"")
+        if self.format >= CONTINUOUS:  # `claim` misses only its twin
+            self.objects.create(f"pruned/{FORMAT_5_MARK}", b"")
         self.write(f"backups/{backup.number}", backup, has_pages=bool(backup.cut_us), has_postgresql=has_postgresql)
         if backup.number < self.highest("pruned"):
             raise Conflict("other runs have saved newer backups; this one saved nothing")
@@ -339,7 +351,8 @@ class Repository:
     def _require_identity(self, cluster: exports.Description) -> None:
         identity = _IDENTITY
         if not self.objects.names("cluster"):
-            self.write(identity, (cluster.name, cluster.history))
+            writer = Repository(self.objects) if self._has_plain_backup() else self
+            writer.write(identity, (cluster.name, cluster.history))
             if self.objects.create(identity, self.objects.read(identity)):
                 self.objects.delete(identity)
                 raise UsageError("this storage ignores conditional writes (If-None-Match); use one that supports them")
@@ -350,6 +363,12 @@ class Repository:
                 f"({cluster.history[:8]}); nothing was saved. A new or restored cluster needs a new repository, "
                 "and backups of stopped nodes need their own"
             )
+
+    def _has_plain_backup(self) -> bool:
+        """An identity that replaces an expired one must not claim that the repository began encrypted."""
+        with suppress(Corrupt, UsageError):
+            return not Repository(self.objects).backup(self.numbers()[0]).key
+        return False
 
     def newest_key(self) -> str:
         """Return the id of the key with which runs must encrypt; empty if they need none."""
@@ -436,6 +455,11 @@ class Repository:
         if numbers := [number for number, _ in self._numbered("backups") if number >= lowest]:
             return numbers
         raise UsageError("the repository has no backups; check its location")
+
+    def aged_blocks(self, backup: Backup) -> set[str]:
+        """Return those blocks of a backup that no new one may share."""
+        oldest_number = self.numbers()[0]
+        return {name for name in backup.blocks if folders.split_name(name)[0] < oldest_number}
 
     def backup(self, number: int) -> Backup:
         """Return a backup."""

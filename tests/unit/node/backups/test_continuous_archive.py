@@ -12,7 +12,7 @@ from quorate.node.backups import Repository, Timeline, folders, open_objects
 from quorate.node.backups.expiry import remove_expired
 from quorate.node.backups.postgresql.archive import Archive
 from quorate.node.backups.postgresql.base_rule import why_not_shared, why_too_long
-from quorate.node.backups.postgresql.blocks import arrived_blocks, reusable_blocks, store_blocks
+from quorate.node.backups.postgresql.blocks import arrived_blocks, reusable_blocks, store_blocks, young_blocks
 from quorate.node.backups.postgresql.formats import BaseBackup, MomentName, System, WalPiece
 from quorate.node.backups.pruning import remove_before
 from quorate.node.backups.repository import CONTINUOUS_MAGIC, FLAT, Backup, Image, Segment
@@ -63,7 +63,7 @@ class Writer:
         if is_new or previous is None:
             first_lsn, known = (
                 self.lsn,
-                arrived_blocks(repository, number, previous) | reusable_blocks(repository, previous),
+                arrived_blocks(repository, number, previous) | young_blocks(repository, previous),
             )
             blocks, size_bytes = store_blocks(repository, number, [b"never changes", b"base %d" % number], known)
             moment = self._advance(self.number if previous and is_joined and repository.format == 5 else number)

@@ -14,6 +14,7 @@ from quorate.node.backups.postgresql.bases import NewBase, SharedBase, why_unusa
 from quorate.node.backups.postgresql.continuation import Continuation
 from quorate.node.backups.postgresql.formats import Moment
 from quorate.node.backups.postgresql.primary import Cut, LocalFiles, Primary
+from quorate.node.backups.postgresql.wal_spool import WalSpool
 from quorate.node.backups.postgresql.wal_writer import spans_of
 from quorate.node.backups.repository import CONTINUOUS, Backup, Repository
 from quorate.node.backups.source import Source
@@ -97,7 +98,7 @@ class PostgresqlArchiver:
 
     @asynccontextmanager
     async def new_base(
-        self, source: Source, repository: Repository, number: int, parent: Backup | None
+        self, source: Source, repository: Repository, number: int, parent: Backup | None, *, has_spool: bool
     ) -> AsyncIterator[NewBase]:
         """Copy the data directory, with the unchanged blocks of a parent. Add and continue the backup in the block."""
 
@@ -111,13 +112,16 @@ class PostgresqlArchiver:
             and archive.is_running
             and (archive.backup.number, archive.last.system) == (number - 1, primary.system)
         )
-        base = self._new_base = NewBase(repository, number, primary, archive, is_joined=is_joined)
+        spool = WalSpool(repository) if has_spool else None
+        base = self._new_base = NewBase(repository, number, primary, archive, is_joined=is_joined, spool=spool)
         try:
             with closing(source.fork()) as watcher:
                 async with base.copied(parent, epoch):
                     yield base
         finally:
             self._new_base = None
+            if spool is not None:
+                spool.close()
 
     async def _wait_for_primary(self, source: Source) -> Primary:
         return await source.on_any(lambda _at: self._find_primary(source))

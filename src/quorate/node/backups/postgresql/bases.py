@@ -14,10 +14,17 @@ from quorate.kernel.errors import Corrupt, HistoryCollected, OperationError, Unr
 from quorate.node.backups.objects import Unreadable
 from quorate.node.backups.postgresql.archive import Archive
 from quorate.node.backups.postgresql.base_rule import why_too_long
-from quorate.node.backups.postgresql.blocks import arrived_blocks, reusable_blocks, split_tar, store_blocks
+from quorate.node.backups.postgresql.blocks import (
+    arrived_blocks,
+    reusable_blocks,
+    split_tar,
+    store_blocks,
+    young_blocks,
+)
 from quorate.node.backups.postgresql.continuation import Continuation
 from quorate.node.backups.postgresql.formats import BaseBackup, Moment
 from quorate.node.backups.postgresql.primary import Primary, WalHold
+from quorate.node.backups.postgresql.wal_spool import WalSpool
 from quorate.node.backups.postgresql.wal_writer import PIECE_BYTES, WalWriter
 from quorate.node.backups.repository import Backup, Repository
 from quorate.node.backups.waiting import in_thread
@@ -84,14 +91,22 @@ class NewBase:
         primary: The server to copy.
         archive: Continues the previous backup meanwhile, if anything does.
         is_joined: Whether the new backup can use the WAL of `archive`.
+        spool: Takes its own WAL first. A node has none, because its disk is what limits the slot.
     """
 
     def __init__(
-        self, repository: Repository, number: int, primary: Primary, archive: Continuation | None, *, is_joined: bool
+        self,
+        repository: Repository,
+        number: int,
+        primary: Primary,
+        archive: Continuation | None,
+        *,
+        is_joined: bool,
+        spool: WalSpool | None = None,
     ) -> None:
         self.primary = primary
         self._repository, self._number = repository, number
-        self._archive, self._is_joined = archive, is_joined
+        self._archive, self._is_joined, self._spool = archive, is_joined, spool
         self._writer: WalWriter | None = None
         self._writing = asyncio.Lock()
         self._watches: list[asyncio.Task[None]] = []
@@ -121,6 +136,7 @@ class NewBase:
                 asyncio.create_task(self._keep_wal(hold)),
                 asyncio.create_task(self._watch(epoch)),
             ]
+            watches += [asyncio.create_task(_keep_uploading(self._spool))] if self._spool else []
             try:
                 for task in (await asyncio.wait([copying, *watches], return_when=asyncio.FIRST_COMPLETED))[0]:
                     task.result()  # the watches end only with an error
@@ -132,7 +148,7 @@ class NewBase:
                 await asyncio.gather(copying, *watches, return_exceptions=True)
 
     def _copy(self, parent: Backup | None) -> None:
-        known = arrived_blocks(self._repository, self._number, parent) | reusable_blocks(self._repository, parent)
+        known = arrived_blocks(self._repository, self._number, parent) | young_blocks(self._repository, parent)
         with self.primary.base_backup(self._is_unwanted) as stream:
             blocks = split_tar(stream)
             first = next(blocks, b"")  # it has the file `backup_label`
@@ -201,7 +217,7 @@ class NewBase:
             history, lsn = await in_thread(self.primary.history), self._first_lsn
             if self._is_joined and self._archive is not None and history.contains(self._archive.last.position):
                 lsn = max(lsn, self._archive.stored_lsn)
-            self._writer = WalWriter(self._repository, self._number, history, lsn)
+            self._writer = WalWriter(self._repository, self._number, history, lsn, self._spool)
         return self._writer
 
     async def complete(self, moment: Moment) -> BaseBackup:
@@ -212,4 +228,13 @@ class NewBase:
                     await archive.store_wal(self.primary, moment)
             if not self._joined_archive():
                 await (await self._own_writer()).extend(self.primary, moment.lsn)
+            if self._spool is not None:
+                await in_thread(self._spool.upload)
         return BaseBackup(blocks=self._blocks, size_bytes=self._size_bytes, first_lsn=self._first_lsn, moment=moment)
+
+
+async def _keep_uploading(spool: WalSpool) -> None:
+    while True:
+        with suppress(OSError):  # `complete` reports an error that lasts
+            await in_thread(spool.upload)
+        await asyncio.sleep(_LOOK_INTERVAL_S)

@@ -60,6 +60,13 @@ def reusable_blocks(repository: Repository, parent: Backup | None) -> dict[str, 
     return _by_hash(sizes)
 
 
+def young_blocks(repository: Repository, parent: Backup | None) -> dict[str, tuple[str, int]]:
+    """Return those of `reusable_blocks` that a new base may share."""
+    known = reusable_blocks(repository, parent)
+    aged = repository.aged_blocks(parent) if parent and known else ()
+    return {digest: entry for digest, entry in known.items() if entry[0] not in aged}
+
+
 def arrived_blocks(repository: Repository, number: int, parent: Backup | None) -> dict[str, tuple[str, int]]:
     """Return what interrupted runs have stored for a backup. The hashes of another key match no block.
 

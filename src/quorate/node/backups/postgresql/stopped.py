@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from quorate.base.runtime import RealDisk
-from quorate.node.backups.postgresql.blocks import reusable_blocks, split_tar, store_blocks
+from quorate.node.backups.postgresql.blocks import split_tar, store_blocks, young_blocks
 from quorate.node.backups.postgresql.formats import BaseBackup, Moment, System
 from quorate.node.backups.postgresql.primary import RECOVERY_SETTINGS
 from quorate.node.backups.repository import Backup, Repository, to_date
@@ -131,7 +131,7 @@ def save_copy(repository: Repository, backup: Backup, parent: Backup | None, cop
     with owned(copy.directory), tempfile.TemporaryFile() as errors:
         with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=errors) as process:
             assert process.stdout is not None, "it is a pipe"
-            known = reusable_blocks(repository, parent)
+            known = young_blocks(repository, parent)
             blocks, size_bytes = store_blocks(repository, backup.number, split_tar(process.stdout), known)
         if process.returncode:
             errors.seek(0)

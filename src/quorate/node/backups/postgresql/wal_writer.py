@@ -9,6 +9,7 @@ from quorate.node.backups.postgresql.archive import timeline_of_file
 from quorate.node.backups.postgresql.formats import WalPiece
 from quorate.node.backups.postgresql.primary import Primary, Span
 from quorate.node.backups.postgresql.threads import in_threads
+from quorate.node.backups.postgresql.wal_spool import WalSpool
 from quorate.node.backups.repository import Repository
 from quorate.node.backups.waiting import in_thread
 from quorate.postgresql.positions import History
@@ -30,14 +31,16 @@ def spans_of(history: History, start_lsn: int, end_lsn: int) -> Iterator[Span]:
 
 
 class WalWriter:
-    """Files the WAL of one history under the number of a backup, from a position on."""
+    """Files the WAL of one history under the number of a backup, from a position on; with a spool, only there."""
 
-    def __init__(self, repository: Repository, number: int, history: History, lsn: int) -> None:
+    def __init__(
+        self, repository: Repository, number: int, history: History, lsn: int, spool: WalSpool | None = None
+    ) -> None:
         self.history = history
         # All WAL from the first position up to this one is stored. It advances with each piece.
         self.lsn = lsn
         self._wanted_lsn = lsn
-        self._repository, self._number = repository, number
+        self._repository, self._number, self._spool = repository, number, spool
 
     @property
     def is_behind(self) -> bool:
@@ -59,7 +62,7 @@ class WalWriter:
         def upload(part: tuple[Span, bytes]) -> int:
             span, content = part
             piece = WalPiece(self._number, *primary.system, *span, self._repository.format)
-            self._repository.write(str(piece), content)
+            (self._spool or self._repository).write(str(piece), content)
             return span.end_lsn
 
         with closing(primary.read_spans(spans_of(self.history, self.lsn, end_lsn))) as parts:
