@@ -222,6 +222,16 @@ groups:
         annotations:
           summary: Two clusters have written to one repository, or the cluster has moved.
           runbook: docs/operations/runbook.md#quoratebackupforked
+      - alert: QuorateArchiveBehind
+        # Only nodes with [backups] have quorate_backup_problems.
+        expr: >-
+          time() - max by (job) (quorate_backup_log_time_seconds) > 900 and max by (job) (quorate_backup_problems)
+          or time() - max by (job) (quorate_backup_log_time_seconds) > 120 and max by (job) (quorate_archive_wal_used_percent) >= 25
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: The log has not been archived for 15 minutes, or its WAL will soon have a gap.
+          runbook: docs/operations/runbook.md#quoratearchivebehind
       - alert: QuorateBackupStale
         expr: >-
           time() - max by (job) (max_over_time((quorate_backup_time_seconds < time() + 900)[7d:5m])) > 26 * 3600

@@ -46,6 +46,7 @@ CASES = {
     "ConnectionsNearlyUsed": ("quorate_connections_used_percent{}", "90x60", "89x60", {}),
     "ReloadFailed": ("quorate_tls_reload_failed{}", "1x60", "1x50 0x10", {"quorate_config_reload_failed{}": "0x60"}),
     "BackupStale": ("quorate_backup_log_time_seconds{}", "0x60", "0+60x60", {"quorate_backup_time_seconds{}": "0x60"}),
+    "ArchiveBehind": ("quorate_backup_log_time_seconds{}", "0x60", "0+60x60", {"quorate_backup_problems{}": "0x60"}),
     "RestoreUntested": ("quorate_restore_test_time_seconds{}", "-780000x60", "-700000x60", {}),
     "UpgradeNotFinalized": (
         "quorate_format_version{}",

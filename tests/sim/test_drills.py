@@ -68,7 +68,7 @@ def running(*, allows_drills=True, **options):
     [
         ("isolate", 1.5, "NoLeader PeerUnreachable FastErrorBurn SlowRequests", "cannot reach a majority: only ["),
         ("slow-network", 0.2, "", "200 ok"),
-        ("slow-disk", 0.5, "SlowDisk SlowRequests", "503 the disk of this node is slow"),
+        ("slow-disk", 0.5, "SlowDisk SlowRequests Problem", "503 the disk of this node is slow"),
         ("short-disk", 0, "DiskShort", "200 ok, but the disk is short"),
     ],
 )

@@ -10,6 +10,7 @@ import pytest
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
+from quorate.base.common.problems import MEANINGS
 from quorate.client.wire import Connection
 from quorate.kernel import seconds
 from quorate.kernel.errors import OperationError
@@ -17,7 +18,6 @@ from quorate.lab.show.stage import outcome
 from quorate.node.doors.http import HttpConfig, HttpRequest, HttpServer, render_metrics
 from quorate.node.doors.http.metric_names import HELP
 from quorate.node.server import Keyspace
-from quorate.node.server.problems import severity_of
 from quorate.races.cluster.cluster import SimCluster
 from quorate.sim import World, make_env
 
@@ -57,7 +57,7 @@ def seen():
         await asyncio.gather(*(ask(f"SET {key} private") for key in "abcdef"))
         await asyncio.gather(*(ask(f"GET {key}") for key in "abcd"))
         found["loaded"] = render_metrics(server.overview(False))
-        found["no alerts"] = server.overview(False).alerts
+        found["earlier alerts"] = [alert[0] for alert in server.overview(False).alerts]
         for node in cluster.live().keys() - {cluster.leader()}:
             cluster.host_of(node).crash()
         for line in ("SET a private", "INCR private", "GET private"):
@@ -122,7 +122,8 @@ def test_an_outage_shows_in_the_slow_log_and_the_alerts(seen):
         assert re.search(stage + rb" 15\d\d\.\d ms", entry[3][1])
     alerts = json.loads(seen["/overview", b""][2])["alerts"]
     names = {alert[0].removeprefix("Quorate") for alert in alerts}
-    assert (seen["no alerts"], names) == ([], {"NoLeader", "PeerUnreachable", "FastErrorBurn", "SlowRequests"})
+    assert seen["earlier alerts"] == ["QuorateQueueUnattended"]
+    assert names == {"NoLeader", "PeerUnreachable", "FastErrorBurn", "SlowRequests", "QueueUnattended"}
 
 
 @pytest.mark.parametrize("path", ["/metrics", "/overview"])
@@ -146,7 +147,7 @@ def test_every_alert_has_its_section_and_one_severity():
         assert (
             f"## {name}\n\n**{rule['labels']['severity'].title()}." in (ROOT / "docs/operations/runbook.md").read_text()
         )
-        assert severity_of(name) == rule["labels"]["severity"]
+        assert MEANINGS[name.removeprefix("Quorate")].severity == rule["labels"]["severity"]
     source = (ROOT / "src/quorate/node/server/deadlines.py").read_text()
     for name, severity in re.findall(r'"(Quorate\w+)", "(\w+)"', source):
         assert alerts[name]["labels"]["severity"] == severity

@@ -46,6 +46,7 @@ _COMMANDS: Final[dict[str, tuple[str, str | dict[str, str]]]] = {
             "tickets": "tickets:tickets",
             "move": "moving:app",
             "incident": "incident:incident",
+            "test-alert": "alerts:send_test",
             "snapshot": "data:snapshot",
             "repair": "keyspaces:repair",
             "doctor": "data:doctor",

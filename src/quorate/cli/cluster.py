@@ -130,6 +130,8 @@ def _show_status(infos: list[dict[str, Any]], problems: list[Problem]) -> None:
         newest = status_json.archiver_among(infos)
         if newest.get("backups"):
             console.print(f"backups: {newest['backups']}", highlight=False, soft_wrap=True)
+        for line in newest.get("backup_spans", ()):
+            console.print(f"  {line}", highlight=False, soft_wrap=True)
     if running := {info["node"]: info["postgresql"] for info in infos if info.get("postgresql")}:
         from quorate.cli.postgresql_status import summary_of
 

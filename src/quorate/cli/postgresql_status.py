@@ -9,6 +9,7 @@ from msgspec.structs import replace
 from rich.table import Column, Table
 
 from quorate.base.common.backend import PostgresqlInfo, Problem
+from quorate.base.common.problems import MEANINGS
 from quorate.cli import status_json
 from quorate.cli.access import Access, for_clients
 from quorate.cli.console import Console
@@ -58,7 +59,9 @@ def status(
     infos = {node: parsed_info(fields["postgresql"]) for node, fields in statuses.items()}
     newest = newest_info(infos.values())
     archiver = status_json.archiver_among(statuses.values())
-    problems = [Problem(f"backups: {text}") for text in archiver["backup_problems"]]
+    problems = [
+        Problem(f"backups: {text}", effect=MEANINGS["BackupStale"].effect) for text in archiver["backup_problems"]
+    ]
     problems += [problem for problem in newest.problems if problem.is_of_cluster]
     for node, info in sorted(infos.items()):
         own = [problem for problem in info.problems if not problem.is_of_cluster]
@@ -68,6 +71,8 @@ def status(
     else:
         _show_nodes(newest, infos)
         echo(f"backups: {archiver['backups'] or 'none are configured'}")
+        for line in archiver.get("backup_spans", ()):
+            echo(f"  {line.removeprefix('PostgreSQL: ')}")
         for problem in problems:
             echo(line_of(problem).replace("PostgreSQL: ", "", 1))
     # Standbys that are connected, but receive nothing, show only at the primary's port.
@@ -113,7 +118,6 @@ def _measured_statuses(access: Access) -> dict[int, dict[str, Any]]:
 
 
 def _roles(info: PostgresqlInfo, answering_nodes: Collection[int]) -> str:
-    """Without a majority the record cannot change, so it still names a primary that has died."""
     if not info.is_serving:
         return "PostgreSQL does not serve"
     standbys = " ".join(str(node) for node in info.members if node != info.primary)

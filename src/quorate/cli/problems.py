@@ -6,8 +6,7 @@ from typing import Any, TypeAlias
 import msgspec
 
 from quorate.base.common.backend import Problem
-from quorate.base.common.releases import ROLLBACK_FORMAT, why_too_old
-from quorate.version import __version__
+from quorate.base.common.problems import Release, joined, meaning_of, of_releases
 
 # The reply of a node to QUORATE.STATUS.
 _Status: TypeAlias = dict[str, Any]
@@ -15,19 +14,15 @@ _Status: TypeAlias = dict[str, Any]
 
 def find_problems(statuses: Sequence[_Status], *, silent_count: int) -> list[Problem]:
     """Return the problems of a cluster, given the nodes that answered. The text of each names its node, if any."""
-    found = list(_between_nodes(statuses, silent_count))
-    for status in statuses:
-        for problem in msgspec.convert(status["problems"], list[Problem]):
-            if problem.is_of_cluster:
-                found.append(problem)
-            else:
-                found.append(msgspec.structs.replace(problem, text=f"node {status['node']}: {problem.text}"))
-    return list(dict.fromkeys(found))
+    own = ((status["node"], msgspec.convert(status["problems"], list[Problem])) for status in statuses)
+    return [*_between_nodes(statuses, silent_count), *joined(own)]
 
 
 def line_of(problem: Problem) -> str:
-    """Return the text of a problem with the name of its alert, which is its section of the runbook."""
-    return f"{problem.text} [{problem.alert}]" if problem.alert else problem.text
+    """Return the text of a problem with the name of its alert, which is its section of the runbook, and its effect."""
+    line = f"{problem.text} [{problem.alert}]" if problem.alert else problem.text
+    effect = "" if problem.is_note else meaning_of(problem).effect
+    return f"{line} ({effect})" if effect else line
 
 
 def cluster_ids(statuses: Sequence[_Status]) -> dict[int, str]:
@@ -42,15 +37,12 @@ def _between_nodes(statuses: Sequence[_Status], silent_count: int) -> Iterator[P
         yield Problem(f"no status from {silent_count} of the {asked_count} given nodes", alert)
     if len(set(cluster_ids(statuses).values())) > 1:
         listed = ", ".join(f"node {node} to {cluster_id}" for node, cluster_id in cluster_ids(statuses).items())
-        yield Problem(f"these nodes belong to different clusters: {listed}")
-    for status in statuses:
-        if advice := why_too_old(status["node"], status["version"], status["format_max"]):
-            yield Problem(advice, "QuorateMixedVersions")
-            return
-    formats = [status["format"] for status in statuses if status["role"] not in ("witness", "edge")]
-    if len({status["version"] for status in statuses}) > 1:
-        yield Problem("the nodes run different versions; finish the upgrade", "QuorateMixedVersions")
-    elif formats and statuses[0]["format_max"] > max(formats):
-        is_automatic = max(formats) < ROLLBACK_FORMAT and statuses[0]["version"] == __version__
-        condition = "all members are up" if is_automatic else "you run `quorate rollout finalize`"
-        yield Problem(f"new features are refused until {condition}", "QuorateUpgradeNotFinalized")
+        yield Problem(f"these nodes belong to different clusters: {listed}", effect="their clients see different data")
+    yield from of_releases([_release_of(status) for status in statuses])
+
+
+def _release_of(status: _Status) -> Release:
+    applies_entries = status["role"] not in ("witness", "edge")
+    return Release(
+        status["node"], status["version"], status["format_max"], status["format"] if applies_entries else None
+    )

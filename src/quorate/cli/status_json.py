@@ -5,6 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 from quorate.base.common.backend import PostgresqlInfo, Problem, SlotInfo
+from quorate.base.common.problems import meaning_of
 
 # The reply of a node to QUORATE.STATUS.
 _Status: TypeAlias = Mapping[str, Any]
@@ -108,7 +109,10 @@ def _read_port(info: PostgresqlInfo, xmin_age: int | None) -> dict[str, object] 
 
 def _to_text(fields: Mapping[str, object], archiver: _Status, problems: Sequence[Problem]) -> str:
     backups = {"text": archiver.get("backups") or None, "restorable_ms": archiver.get("restorable_ms") or None}
+    backups["spans"] = archiver.get("backup_spans") or []
     listed = [
-        {"text": problem.text, "alert": problem.alert or None, "is_note": problem.is_note} for problem in problems
+        {"text": problem.text, "alert": problem.alert or None, "is_note": problem.is_note}
+        | {"effect": meaning_of(problem).effect or None}
+        for problem in problems
     ]
     return json.dumps({**fields, "backups": backups, "problems": listed}, indent=2)

@@ -43,6 +43,7 @@ COMMANDS: Final = {
     "lab museum run": Statuses(),
     "lab museum measure": Statuses(),
     "cluster health": Statuses(),
+    "cluster test-alert": Statuses(),
     "status": Statuses(),
     "postgresql status": Statuses(),
     "cluster doctor": Statuses(kept=("Corrupt", "ForeignData")),

@@ -110,6 +110,12 @@ def restore_under_load(original):
     return lines, original.restored("--before", time_us, "--skip-ids", 1_000)
 
 
+def test_the_status_shows_the_restorable_span_and_the_room_for_waiting_wal(original):
+    original.until("PostgreSQL: restorable from", "backup_spans")
+    assert original.node.status()["backup_spans"][0][:56] in original.backup("list")
+    assert 0 <= original.node.status()["counters"]["archive_wal_used_percent"] < 25
+
+
 def test_a_restore_has_rows_jobs_runs_and_keys_of_one_moment(original):
     lines, restored = restore_under_load(original)
     with restored as site:

@@ -109,10 +109,12 @@ def test_a_standby_that_alone_survives_does_not_report_a_primary_that_serves(rig
     survivor, other = rig.others(primary)
     for machine in (other, primary):
         machine.kill()
-    wait_until(lambda: (info := survivor.info()).is_serving and info.load is None)
+    wait_until(lambda: "no majority" in survivor.problems())
 
     for command in ("quorate postgresql status", "quorate status"):
-        assert f"the primary is on node {primary.node}, but does not answer" in rig.cli(command, status=1)
+        printed = rig.cli(command, status=1)
+        assert "PostgreSQL does not serve\n" in printed
+        assert "is reachable [QuoratePostgresqlDown]" in printed
 
 
 def test_a_frozen_supervisor_is_named_until_it_answers_again(rig, primary):

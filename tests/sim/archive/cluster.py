@@ -200,6 +200,8 @@ class Node:
                 return self._views.pop(int(handle), b"")
             case ["DONE", _, *reported]:
                 self._note(dict(zip(reported[::2], reported[1::2], strict=True)))
+            case ["SPANS", _, spans]:
+                assert "[[" not in str(spans), f"the status has a gap: {spans}"
             case other:
                 raise AssertionError(other)
         return b"OK"

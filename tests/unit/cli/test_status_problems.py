@@ -11,6 +11,7 @@ import pytest
 from typer.testing import CliRunner
 
 from quorate.base.common.backend import NodeInfo, PeerInfo
+from quorate.base.common.problems import MEANINGS, meaning_of
 from quorate.cli.access import Access
 from quorate.cli.app import app
 from quorate.cli.problems import find_problems
@@ -51,15 +52,15 @@ def events(**counts):
     return status(samples=history(events=counts))
 
 
-def ago(span_s, *names):
-    return status(numbers={f"{name}_time_ms": (NOW_S - span_s) * 1_000 for name in names})
+def ago(span_s, *names, **counters):
+    return status(counters=counters, numbers={f"{name}_time_ms": (NOW_S - span_s) * 1_000 for name in names})
 
 
 def expiry(name, day_count):
     return status(numbers={f"{name}_expiry_time_seconds": NOW_S + day_count * DAY_S})
 
 
-def postgresql(*, entry=None, record=None, lags=None, slot=None, notes=(), **load):
+def postgresql(*, entry=None, record=None, lags=None, slot=None, notes=(), has_majority=True, **load):
     """Return the reply of the primary of three members."""
     entries = dict.fromkeys((1, 2, 3), Entry("", "", **entry or {})) | dict.fromkeys((2, 3), Entry("", ""))
     fields = {"primary": 1, "is_serving": True, "has_served": True, "members": (1, 2, 3)} | (record or {})
@@ -72,7 +73,7 @@ def postgresql(*, entry=None, record=None, lags=None, slot=None, notes=(), **loa
         report=Report(activity="primary", session_count_max=200, load=load, slots=slots, notes=list(notes)),
     )
     config = SimpleNamespace(node=1, postgresql=SimpleNamespace(listen="db:5432", read_listen=""))
-    return status(postgresql=describe_postgresql(stored, config))
+    return status(postgresql=describe_postgresql(stored, config, has_majority=has_majority))
 
 
 # Alert, words, and the replies of the nodes; None for one that is down.
@@ -121,6 +122,8 @@ CASES = [
     ("BackupForked", f"backups: {FORKED}", [status(backup_problems=[FORKED])]),
     ("BackupStale", "27 hours old", [ago(27 * 3_600, "backup")]),
     ("BackupStale", "archived for 16 minutes", [ago(16 * 60, "backup_log")]),
+    ("ArchiveBehind", "archived for 16 minutes", [ago(16 * 60, "backup_log", backup_problems=0)]),
+    ("ArchiveBehind", "a quarter of its room", [ago(180, "backup_log", archive_wal_used_percent=25)]),
     ("RestoreUntested", "nine days", [ago(10 * DAY_S, "restore_test")]),
     ("RestoreUntested", "in the future", [ago(-DAY_S, "restore_test")]),
     ("RunsPaused", "wait for a person: 2", [status(queue={"runs_paused": 2})]),
@@ -155,7 +158,7 @@ def problems_in(replies):
 
 def test_every_alert_has_words():
     """A new rule needs its condition in `node/server/problems.py` or `cli/problems.py`, and a case here."""
-    assert {alert for alert, _words, _replies in CASES} == set(ALERTS)
+    assert {alert for alert, _words, _replies in CASES} == set(ALERTS) == MEANINGS.keys()
 
 
 @pytest.mark.parametrize(("alert", "words", "replies"), CASES, ids=[case[0] for case in CASES])
@@ -164,6 +167,7 @@ def test_the_condition_of_an_alert_gives_one_problem(alert, words, replies):
     assert problem.alert == f"Quorate{alert}"
     assert words in problem.text
     assert "private" not in problem.text
+    assert meaning_of(problem).effect
 
 
 def test_what_stays_within_the_limits_of_the_rules_is_no_problem():
@@ -177,6 +181,8 @@ def test_what_stays_within_the_limits_of_the_rules_is_no_problem():
         events(leader_changes=4, failed_logins=20),
         ago(25 * 3_600, "backup", "restore_test"),
         ago(8 * DAY_S, "backup_log"),
+        ago(14 * 60, "backup_log", backup_problems=0, archive_wal_used_percent=24),
+        ago(60, "backup_log", backup_problems=0, archive_wal_used_percent=50),
         postgresql(lags={2: 60, 3: 0}, connection_count=179, oldest_transaction_s=3_600, longest_block_s=30),
     ):
         assert problems_in([reply]) == []
@@ -202,6 +208,17 @@ def test_every_finding_of_health_is_a_problem(fields):
 
 def test_a_primary_without_standbys_is_down_although_the_record_says_that_it_serves():
     assert "QuoratePostgresqlDown" in [problem.alert for problem in problems_in([postgresql(lags={})])]
+
+
+def test_without_a_majority_postgresql_is_not_called_serving():
+    reply = postgresql(lags={}, has_majority=False)
+    assert not reply["postgresql"]["is_serving"]
+    assert "no majority" in str([one.text for one in problems_in([reply]) if one.alert == "QuoratePostgresqlDown"])
+
+
+def test_health_names_failing_backups_without_their_cause_and_does_not_fail():
+    info = info_of(backup_problems=["the log is not archived on node 2: s3://private refuses the key"])
+    assert probe("/health", info) == (200, "ok, but backups: the log is not archived on node 2")
 
 
 def test_a_problem_of_the_cluster_is_shown_once():

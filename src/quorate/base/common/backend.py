@@ -91,6 +91,8 @@ class Problem(msgspec.Struct, frozen=True):
     is_of_cluster: bool = False
     # Whether it needs no action, for example because it is over. A note does not fail `quorate status --check`.
     is_note: bool = False
+    # What it means for the site; empty if that follows from its alert. See `base/common/problems.py`.
+    effect: str = ""
 
 
 class PostgresqlLoad(msgspec.Struct, frozen=True, kw_only=True):
@@ -198,6 +200,8 @@ class PostgresqlInfo(msgspec.Struct, frozen=True, kw_only=True):
     oldest_report_s: float = 0.0
     # Whether its release guards the source of a move, and keeps a restored copy from continuing one.
     watches_moves: bool = False
+    # Whether the primary refuses writes, because its disk is short of space.
+    is_read_only: bool = False
     # Only on the primary, sorted by name.
     slots: list[SlotInfo] = []
 
@@ -245,6 +249,8 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     # False in designs where each node is its own `leader`. Only those report that too few nodes are reachable.
     has_leader: bool = True
     lacks_quorum: bool = False
+    # How many more voters may fail; negative without a majority. None in designs that need another quorum.
+    tolerated_failure_count: int | None = None
     # The release that the node runs, the format of the cluster, and the newest format that the release supports.
     version: str = ""
     format: int = FORMAT
@@ -273,6 +279,10 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     backups: str = ""
     restorable_ms: int = 0
     backup_problems: list[str] = []
+    # The times to which PostgreSQL can be restored, and the gaps between them, in words.
+    backup_spans: list[str] = []
+    # Which addresses of [alerts] this node has failed to call.
+    alert_problems: list[str] = []
     # Whether the cluster has none, although it spans machines and has not declared that; whether its file has a key.
     lacks_backups: bool = False
     has_backup_key: bool = False

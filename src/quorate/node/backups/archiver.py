@@ -29,12 +29,13 @@ from quorate.node.backups.images import fetch_readable
 from quorate.node.backups.log_pieces import pieces_after
 from quorate.node.backups.ownership import Ownership
 from quorate.node.backups.pacing import CLOCK_ERROR_US_MAX, ClusterTime, Stopwatch, is_own_report, quiet_s
+from quorate.node.backups.postgresql.archive import MOMENT_AGE_US_MAX
 from quorate.node.backups.postgresql.archiver import PostgresqlArchiver
 from quorate.node.backups.postgresql.primary import LocalFiles
 from quorate.node.backups.postgresql.rounds import PostgresqlRounds
 from quorate.node.backups.repository import CONTINUOUS, FLAT, Backup, Repository, Segment, is_group, to_date
 from quorate.node.backups.source import Relay, Source
-from quorate.node.backups.upkeep import Pruner, find_loss
+from quorate.node.backups.upkeep import Pruner, SpanReporter, find_loss
 from quorate.node.backups.waiting import answer_of, in_thread
 from quorate.node.server import exports
 from quorate.node.store import decisions, range_calls
@@ -75,6 +76,7 @@ class Archiver:
         self._report = report
         self._keep_s = keep_s
         self._pruner = Pruner(keep_s, self._note_prune)
+        self._spans = SpanReporter()
         # The log has its own connections, so that it is archived during a backup.
         self._source, self._log_source = Source(executor), Source(executor)
         self._lock = asyncio.Lock()
@@ -133,6 +135,11 @@ class Archiver:
         if cause:
             self._report(f"warning: old backups were not removed: {cause}")
         self._on_outcome("prune", cause)
+        self._report_spans()
+
+    def _report_spans(self) -> None:
+        if self.postgresql_id:
+            self._spans.is_wanted.set()
 
     @property
     def _repository(self) -> Repository:
@@ -203,6 +210,7 @@ class Archiver:
         self._time.has_gone_back = False
         self._time.note(backup.cluster.time_us)
         self._postgresql.continue_from(self._repository, backup, backup.cluster.postgresql_id)
+        self._report_spans()
 
     async def _look_for_test(self, cluster: exports.Description) -> None:
         with suppress(OSError):  # only the status needs it
@@ -272,6 +280,8 @@ class Archiver:
             await self._postgresql.resume()
             jobs = [self._archive(interval_s), self._back_up(next_backup, interval_s), self._take_inventories()]
             jobs += [self._pruner.run(repository), self._log_source.watch()]
+            jobs.append(self._spans.run(repository, self._log_source.fork()))
+            self._report_spans()
             tasks = [*map(asyncio.create_task, [*jobs, self.ownership.watch(self._log_source.fork())])]
             try:
                 await asyncio.gather(*tasks)
@@ -374,7 +384,10 @@ class Archiver:
         if not await self._poll(cluster, heads):
             await self._release_wal()
             return False
+        earlier_us = self._moments.restorable_us
         has_moment = has_postgresql and await self._moments.finish()
+        if self._moments.restorable_us - earlier_us > MOMENT_AGE_US_MAX:
+            self._report_spans()
         has_wal = self._postgresql.positions != self._published_wal
         if self._untold_count <= 0:
             self._since_idle_round.start()

@@ -39,7 +39,6 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from datetime import UTC, datetime, timedelta
 from functools import cached_property
 from hashlib import sha256
 from io import BytesIO
@@ -49,6 +48,7 @@ from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 
+from quorate.base.common.backup_spans import to_date as to_date  # noqa: PLC0414  (most readers need both)
 from quorate.base.runtime.encryption import KEY_ID_BYTES, KeyRing
 from quorate.kernel.errors import Conflict, Corrupt, UsageError
 from quorate.node.backups import folders
@@ -551,8 +551,3 @@ def overlay(*layers: Iterable[Change]) -> Iterator[Pair]:
 def is_group(part: str) -> bool:
     """Return whether a part is one of the shared groups."""
     return part.startswith("group.")
-
-
-def to_date(time_us: int) -> str:
-    """Return a time as `--before` accepts it."""
-    return f"{datetime.fromtimestamp(0, UTC) + timedelta(microseconds=time_us):%Y-%m-%dT%H:%M:%S.%fZ}"

@@ -384,7 +384,8 @@ class Timeline:
                 spans.add(self.archive, backup)
             if self._segments and next_us and end_us < next_us:
                 yield f"  gap: no log from {to_date(end_us)} to {to_date(next_us)}"
-        yield from spans.describe()
+        if restorable := spans.result():
+            yield from restorable.describe(spans.last_us)
         yield from warnings
         tested_us = self.repository.highest("tested")
         yield f"last successful restore test: {to_date(tested_us) if tested_us else 'never'}"

@@ -2,14 +2,26 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import closing
+from functools import partial
+from typing import Final
 
+import msgspec
+
+from quorate.base.common.backup_spans import RestorableSpans
+from quorate.base.env import Address
 from quorate.kernel.errors import Corrupt, QuorateError
 from quorate.node.backups.expiry import remove_expired
 from quorate.node.backups.objects import Unreadable
+from quorate.node.backups.postgresql.archive import Archive, Spans
 from quorate.node.backups.reach import problems_of_latest
 from quorate.node.backups.repository import Repository
+from quorate.node.backups.source import Source
 from quorate.node.backups.timeline import Timeline
 from quorate.node.backups.waiting import in_thread
+
+_GAP_COUNT_MAX: Final = 10
+_RETRY_S: Final = 600
 
 
 class Pruner:
@@ -43,6 +55,42 @@ class Pruner:
                 self._on_outcome(str(cause))
             else:
                 self._on_outcome("")
+
+
+class SpanReporter:
+    """Tells the nodes the times to which PostgreSQL can be restored, whenever `is_wanted` is set."""
+
+    def __init__(self) -> None:
+        self.is_wanted = asyncio.Event()
+
+    async def run(self, repository: Repository, source: Source) -> None:
+        """Work until cancelled."""
+        spans = Spans()
+        with closing(source):
+            while True:
+                await self.is_wanted.wait()
+                self.is_wanted.clear()
+                try:
+                    archive = Archive(repository)
+                    for number in spans.keep_only(await in_thread(repository.numbers)):
+                        await in_thread(spans.read, archive, number)
+                    del archive  # it keeps a listing
+                    if (found := spans.result()) is not None:
+                        await source.on_any(partial(_tell, source, _newest_of(found)))
+                except (QuorateError, OSError):  # the archiver meets and reports the same, or the node is older
+                    await asyncio.sleep(_RETRY_S)
+                    self.is_wanted.set()
+
+
+def _newest_of(spans: RestorableSpans) -> RestorableSpans:
+    """Every client asks for the status, so it must stay short."""
+    if len(spans.gaps) <= _GAP_COUNT_MAX:
+        return spans
+    return RestorableSpans(spans.gaps[-_GAP_COUNT_MAX - 1][1], spans.gaps[-_GAP_COUNT_MAX:])
+
+
+async def _tell(source: Source, spans: RestorableSpans, at: Address) -> None:
+    await source.ask(at, "SPANS", source.history, msgspec.json.encode(spans).decode())
 
 
 def find_loss(repository: Repository) -> str:

@@ -9,6 +9,7 @@ import threading
 from contextlib import suppress
 from typing import Final
 
+from quorate.base.common.backend import NodeInfo
 from quorate.base.env import Address, parse_address
 from quorate.kernel import seconds
 from quorate.kernel.errors import Corrupt
@@ -36,19 +37,35 @@ def keep_slot(session: Session, *, is_wanted: bool, is_space_tight: bool, lsn: i
         session.rows(f"SELECT pg_replication_slot_advance(slot_name, '{text}') {_OWN} AND restart_lsn < '{text}'")
 
 
+def used_percent(session: Session, free_bytes: int) -> int:
+    """Return how much of its room the slot holds, given the space that the disk can still spare."""
+    end = "CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END"
+    for held, safe in session.rows(f"SELECT greatest(0, {end} - restart_lsn), safe_wal_size {_OWN}"):
+        room_bytes = max(1, min(free_bytes, int(safe or free_bytes)))
+        return 100 * int(held) // (int(held) + room_bytes)
+    return 0
+
+
 class ArchiveSlot:
     """Looks at the slot regularly, until `close`."""
 
     def __init__(self, node: Node, duty: BackupDuty) -> None:
         self._node, self._duty, self._thread = node, duty, threading.Thread()
         self._session: Session | None = None
+        self._used_percent: int | None = None
+        node.on_info.append(self._describe)
         self._timer = node.env.background.every(node.env.clock, _INTERVAL, self._begin, "keep WAL for the archive")
 
     def close(self) -> None:
         """Stop looking. The slot stays."""
         self._timer.cancel()
+        self._node.on_info.remove(self._describe)
         if self._session is not None:
             self._session.interrupt()
+
+    def _describe(self, info: NodeInfo) -> None:
+        if self._used_percent is not None:
+            info.counters["archive_wal_used_percent"] = self._used_percent
 
     def _begin(self) -> None:
         config, record = self._node.config, None
@@ -74,3 +91,4 @@ class ArchiveSlot:
             disk, least = shutil.disk_usage(config.data), config.storage.free_bytes_min
             level = space_level(Space.ENOUGH, free_bytes=disk.free, disk_bytes=disk.total, free_bytes_min=least)
             keep_slot(session, is_wanted=bool(config.backups.repository), is_space_tight=level >= Space.TIGHT, lsn=lsn)
+            self._used_percent = used_percent(session, disk.free - least) if config.backups.repository else None

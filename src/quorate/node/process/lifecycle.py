@@ -4,12 +4,14 @@ import asyncio
 import logging
 import signal
 from collections.abc import Callable
+from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
 
 from quorate.base.runtime import Certificates, report_ready
 from quorate.kernel.errors import ConfigError, Refused, StorageError
+from quorate.node.process.alert_calls import AlertCalls
 from quorate.node.process.backup_process import take_backups
 from quorate.node.process.mount import require_mount
 from quorate.node.process.postgresql_port import PostgresqlPort
@@ -60,8 +62,11 @@ class Lifecycle:
         following = node.env.background.keep(self._follow_certificates, "follow the certificates")
         duty = BackupDuty(node.members, self._server.backup_settings)
         backups = node.env.background.keep(lambda: take_backups(node, duty), "take backups")
+        calls = AlertCalls(Path(node.members.data_path))
+        telling = node.env.background.keep(lambda: self._server.tell_problems(calls), "tell the problems")
         await self._is_stopping.wait()
         following.cancel()
+        telling.cancel()
         if postgresql is not None:  # while the node can still pass on the vote of a primary
             if not node.failed.done():
                 await duty.flush()  # all nodes may be stopping, and a cut needs a primary with a majority

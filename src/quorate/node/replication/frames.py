@@ -83,6 +83,8 @@ class Kind(IntEnum):
     ACTIVITY_REQUEST = 44
     ACTIVITY_REPLY = 45
     ACTIVITY_ITEMS = 46
+    # The problems of the sender; see `node/server/alerts/board.py`.
+    PROBLEMS = 52
 
 
 def frame(kind: int, payload: bytes) -> bytes:

@@ -88,7 +88,7 @@ class Administration:
         match name:
             case b"MEMBERS":
                 return describe_members(self._members)
-            case b"DRAIN" | b"FINALIZE" | b"PROBE" | b"RELOAD" | b"RESTART" | b"SETTLE":
+            case b"DRAIN" | b"FINALIZE" | b"PROBE" | b"RELOAD" | b"RESTART" | b"SETTLE" | b"TESTALERT":
                 if name not in self.actions:
                     raise Refused(f"this kind of node does not support {name.decode()}")
                 if name == b"RESTART" and args != [b"FORCE"]:

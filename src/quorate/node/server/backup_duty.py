@@ -16,6 +16,9 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any, Final, NamedTuple
 
+import msgspec
+
+from quorate.base.common.backup_spans import SPANS_KEY, RestorableSpans
 from quorate.base.common.exposure import is_beyond_loopback
 from quorate.base.common.restore_tests import RESTORE_DURATION, UNRESTORED, duration_text
 from quorate.kernel import MILLISECOND, NodeId
@@ -258,6 +261,7 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
             is_included = _archived_lsn(members, system_id) is not None
             facts.append("with PostgreSQL" if is_included else "without PostgreSQL so far")
             tested_ms = tested_ms if is_included else 0
+            info.backup_spans = _spans_of(members, info.restorable_ms)
     info.is_restore_tested = bool(tested_ms)
     facts += _facts_of_tests(members, settings, info, tested_ms)
     if info.restorable_ms > members.first.context.clock.wall_ns() // MILLISECOND + _AHEAD_MS_MAX:
@@ -279,6 +283,14 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
     info.lacks_backups = is_remote and settings.wanted and not info.backups and not config.audit
     info.has_backup_key = bool(settings.key)
     describe_copy(members, info)
+
+
+def _spans_of(members: Members, restorable_ms: int) -> list[str]:
+    if isinstance(data := members.query([b"GET", SPANS_KEY]), bytes):
+        with suppress(msgspec.DecodeError):
+            spans = msgspec.json.decode(data, type=RestorableSpans)
+            return list(spans.describe(min(restorable_ms, _DATE_MS_MAX) * 1_000))
+    return []
 
 
 def _facts_of_tests(members: Members, settings: Backups, info: NodeInfo, tested_ms: int) -> list[str]:

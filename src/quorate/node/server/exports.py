@@ -11,6 +11,7 @@
     KEEP keyspace time         keeps a time of a keyspace in ranges readable for two minutes
     DONE history (name ms)*    stores the times that all nodes report as metrics. With the name `backup:archived`, the
                                  value is a JSON object: the position up to which each part is archived
+    SPANS history json         stores the `RestorableSpans` of PostgreSQL for the status
 
 A part is `group.N` or `keyspace.NAME`. A position is a log index, or a commit time in a keyspace in ranges.
 The history is a random name that a cluster gets with its first backup and loses in a restore.
@@ -29,6 +30,7 @@ from zlib import crc32
 import msgspec
 from msgspec.msgpack import encode
 
+from quorate.base.common.backup_spans import SPANS_KEY
 from quorate.base.common.caller import reply_to
 from quorate.base.common.restore_tests import RESTORE_DURATION
 from quorate.client import LocalExecutor, RangeKeyspace
@@ -240,6 +242,11 @@ class Exports:
             case [b"DONE", history, *times] if all(name in (*BACKUP_TIMES, _ARCHIVED) for name in times[::2]):
                 await self._require(history)
                 await self._members.run([b"MSET", *times])
+                return OK
+            case [b"SPANS", history, spans]:
+                await self._require(history)
+                if self._members.query([b"GET", SPANS_KEY]) != spans:
+                    await self._members.run([b"SET", SPANS_KEY, spans])
                 return OK
             case [b"TOOK", duration_s] if _is_number(duration_s):
                 if self._members.query([b"GET", RESTORE_DURATION]) != duration_s:

@@ -9,6 +9,7 @@ from typing import Final
 import msgspec
 
 from quorate.base.common.backend import Problem
+from quorate.base.common.problems import OTHER_ALERT, meaning_of, sentence_of
 from quorate.kernel import MILLISECOND
 from quorate.node.doors.http import GroupRow, Overview, RangeRow, render_metrics
 from quorate.node.server.config import Config
@@ -17,7 +18,7 @@ from quorate.node.server.drills import Drills
 from quorate.node.server.event_log import recent_events
 from quorate.node.server.history import History, leader_change_count, request_totals
 from quorate.node.server.node import Node
-from quorate.node.server.problems import problems_of, severity_of
+from quorate.node.server.problems import problems_of
 from quorate.node.server.queue_census import WORKFLOW, QueueCensus
 from quorate.node.server.raft_recovery import BACKUP_TIMES
 from quorate.node.store import tenure_counts
@@ -92,7 +93,6 @@ def overview_of(
         members, unapplied_count = group.configuration, max(0, group.commit_index - group.state.applied_index)
         overview.groups.append(GroupRow(group.group, group.leader, members.voters, members.learners, unapplied_count))
     overview.problems = problems_of(overview, list(history.samples), dict(queues))
-    overview.alerts = _alerts(overview.problems)
     return overview
 
 
@@ -121,12 +121,9 @@ def _ranges(node: Node) -> Iterator[RangeRow]:
             yield RangeRow(name, str(one.id), one.leader, one.voters, one.size_bytes, one.requests_per_s)
 
 
-def _alerts(problems: Iterable[Problem]) -> list[tuple[str, str, str]]:
-    """Return the alerts of the console, the most severe first."""
+def alerts_of(problems: Iterable[Problem]) -> list[tuple[str, str, str]]:
+    """Return those that fail `quorate status --check`, for the console and the metrics; the most severe first."""
     alerts = [
-        (problem.alert, severity_of(problem.alert), problem.text)
-        for problem in problems
-        # A queue has no workers during each of their restarts, and the console shows that in its table of queues.
-        if problem.alert not in ("", "QuorateQueueUnattended") and not problem.is_note
+        (one.alert or OTHER_ALERT, meaning_of(one).severity, sentence_of(one)) for one in problems if not one.is_note
     ]
     return sorted(alerts, key=lambda alert: _SEVERITIES.index(alert[1]))

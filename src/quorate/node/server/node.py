@@ -543,7 +543,8 @@ class Node:
         self.time.describe(info)
         self.long_control.describe(info)
         describe_backups(self.members, self.config.backups, info)
-        info.postgresql = describe_postgresql(self.postgresql, self.config)
+        has_majority = (info.tolerated_failure_count or 0) >= 0
+        info.postgresql = describe_postgresql(self.postgresql, self.config, has_majority=has_majority)
         if self.healer is not None:
             self.healer.describe(info)
         for describe in self.on_info:

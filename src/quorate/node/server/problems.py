@@ -1,4 +1,4 @@
-"""What is wrong with a node, in words. `quorate status`, the console and incident files all show this list.
+"""What is wrong with a node, in words. `base/common/problems.py` joins these lists, and says what each problem means.
 
 It has the findings of `/health`, and those rules of `monitoring/alerts.yml` that one node can evaluate. The rules that
 compare nodes are in `cli/problems.py`. A condition counts at once here, whereas Prometheus waits for it to last.
@@ -13,7 +13,7 @@ from typing import Final
 
 from quorate.base.common.backend import NodeInfo, Problem
 from quorate.kernel import MILLISECOND
-from quorate.node.doors.http import Overview, Sample, health_findings
+from quorate.node.doors.http import Overview, Sample, effect_of_absence, health_findings
 from quorate.node.server.backup_writer import FORKED
 from quorate.node.server.deadlines import deadline_alerts
 from quorate.node.server.history import SAMPLE_INTERVAL_S
@@ -23,29 +23,7 @@ _HOUR_S: Final = 3_600
 _DAY_S: Final = 86_400
 _LAG_COUNT_MAX: Final = 10_000
 _ERROR_BUDGET: Final = 0.001
-
-# All other alerts are tickets.
-_SEVERITIES: Final = {
-    "QuorateNoLeader": "page",
-    "QuorateMajorityDown": "page",
-    "QuorateFastErrorBurn": "page",
-    "QuorateDiskFull": "page",
-    "QuorateHistorySplit": "page",
-    "QuorateCertificateCritical": "page",
-    "QuorateRevocationListExpiring": "page",
-    "QuoratePostgresqlDown": "page",
-    "QuoratePostgresqlDiskShort": "page",
-    "QuoratePostgresqlWraparound": "page",
-    "QuoratePostgresqlSlotLost": "page",
-    "QuorateUpgradeNotFinalized": "info",
-    "QuorateDrill": "info",
-    "QuorateRestarted": "info",
-}
-
-
-def severity_of(alert: str) -> str:
-    """Return "page", "ticket" or "info"."""
-    return _SEVERITIES.get(alert, "ticket")
+_ARCHIVE_WAL_PERCENT_MAX: Final = 25
 
 
 def problems_of(overview: Overview, samples: Sequence[Sample], queues: Mapping[str, dict[str, int]]) -> list[Problem]:
@@ -92,7 +70,7 @@ def _of_replication(overview: Overview) -> Iterator[Problem]:
         yield Problem(f"it is {lag_count:,} entries behind its log", "QuorateApplyLag")
     for peer in info.peers:
         if peer.obstacle:
-            yield Problem(peer.obstacle, "QuoratePeerUnreachable")
+            yield Problem(peer.obstacle, "QuoratePeerUnreachable", effect=effect_of_absence(info))
         if peer.match_index and (missing_count := info.commit_index - peer.match_index) > _LAG_COUNT_MAX:
             yield Problem(f"node {peer.node} lacks {missing_count:,} committed entries", "QuorateReplicaBehind")
 
@@ -103,7 +81,10 @@ def _of_settings(overview: Overview, numbers: Mapping[str, float], now_s: float)
         yield Problem(text, alert)
     for text in info.login_problems:
         yield Problem(text, "QuorateLoginsDiffer")
-    yield from map(Problem, info.overruled_settings)
+    for text in info.overruled_settings:
+        yield Problem(text, effect="the setting in this node's file has no effect")
+    for text in info.alert_problems:
+        yield Problem(text, effect="the site works, but you may not be told of its problems")
     if overview.drill:
         yield Problem(f"the drill {overview.drill} ends in {numbers['drill_remaining_seconds']} s", "QuorateDrill")
 
@@ -118,15 +99,21 @@ def _of_backups(info: NodeInfo, numbers: Mapping[str, float], now_s: float) -> I
     if info.restored_copy:
         yield Problem(info.restored_copy, is_of_cluster=True, is_note=True)
     if info.lacks_backups:
-        yield problem("this cluster has none; under [backups], set `repository`, or declare `wanted = false`", "")
+        text = "backups: this cluster has none; under [backups], set `repository`, or declare `wanted = false`"
+        yield Problem(text, is_of_cluster=True, effect="the site works, but nothing could be restored")
     for text in info.backup_problems:
         yield problem(text, "QuorateBackupForked") if text.startswith(FORKED) else problem(text)
     backup_age_s = age_s(numbers.get("backup_time_ms", info.restorable_ms))
     if backup_age_s > 26 * _HOUR_S:
         yield problem(f"the last backup is {backup_age_s // _HOUR_S:,.0f} hours old")
-    # After a week, the archive is taken to have been ended on purpose.
-    if 15 * _MINUTE_S < (log_age_s := age_s(numbers.get("backup_log_time_ms"))) < 7 * _DAY_S:
-        yield problem(f"the log has not been archived for {log_age_s // _MINUTE_S:,.0f} minutes")
+    log_age_s, is_configured = age_s(numbers.get("backup_log_time_ms")), "backup_problems" in numbers
+    text = f"the log has not been archived for {log_age_s // _MINUTE_S:,.0f} minutes"
+    if is_configured and log_age_s > 15 * _MINUTE_S:
+        yield problem(text, "QuorateArchiveBehind")
+    elif log_age_s > 2 * _MINUTE_S and numbers.get("archive_wal_used_percent", 0) >= _ARCHIVE_WAL_PERCENT_MAX:
+        yield problem(f"{text}, and the waiting WAL has used over a quarter of its room", "QuorateArchiveBehind")
+    elif 15 * _MINUTE_S < log_age_s < 7 * _DAY_S:  # after a week, `backup follow` is taken to have ended on purpose
+        yield problem(text)
     test_age_s = age_s(numbers.get("restore_test_time_ms", numbers.get("backup_time_ms")))
     if test_age_s > 9 * _DAY_S:
         yield problem("no restore test has passed for nine days", "QuorateRestoreUntested")
@@ -141,7 +128,8 @@ def _of_applications(
     for command in info.long_commands:
         yield Problem(
             f"{command.name} has been running in group {command.group} for {command.age_s} s; waiting requests: "
-            f"{command.waiting_count}. To end it, run `quorate cluster kill-command`"
+            f"{command.waiting_count}. To end it, run `quorate cluster kill-command`",
+            effect="other requests to that group wait",
         )
     if (age_s := numbers.get("sql_oldest_blocker_ms", 0) / 1_000) > 30:
         yield Problem(f"SQL transactions wait for one that has been open for {age_s:.0f} s", "QuorateSqlBlocked")

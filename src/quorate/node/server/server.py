@@ -13,6 +13,7 @@ from quorate.node.doors.access import Trail
 from quorate.node.doors.dns import DNSServer
 from quorate.node.doors.http import HttpConfig, HttpServer, Overview
 from quorate.node.doors.resp import RespConfig, RespServer
+from quorate.node.server.alerts import Board, Outside, Teller
 from quorate.node.server.config import Backups, Config, parse_address
 from quorate.node.server.config.loader import users_in
 from quorate.node.server.console.application import Application
@@ -21,7 +22,7 @@ from quorate.node.server.deleting_settings import overruled_settings, with_longe
 from quorate.node.server.drills import Drills
 from quorate.node.server.file_logins import FileLogins
 from quorate.node.server.history import History
-from quorate.node.server.monitor import overview_of, report_of
+from quorate.node.server.monitor import alerts_of, overview_of, report_of
 from quorate.node.server.node import Node
 from quorate.node.server.queue_census import QueueCensus
 from quorate.node.server.quota_shares import QuotaShares
@@ -62,6 +63,7 @@ class Server:
         self.drills = Drills(node)
         self.history = History(node, self.users.numbers)
         self._census = QueueCensus(node)
+        self._board = Board(node)
         self.tls = tls
         # Called with the new configuration after a reload; they must not fail.
         self.on_reload: list[Callable[[Config], None]] = []
@@ -214,7 +216,15 @@ class Server:
 
     def overview(self, has_names: bool) -> Overview:  # noqa: FBT001  (a callback of the HTTP port)
         """Return the state of this node, with or without the names of users' data."""
-        return overview_of(self.node, self._numbers(), self.history, self.drills, self._census, has_names=has_names)
+        overview = overview_of(self.node, self._numbers(), self.history, self.drills, self._census, has_names=has_names)
+        overview.alerts = alerts_of(self._board.problems(overview.node, overview.problems))
+        return overview
+
+    async def tell_problems(self, outside: Outside) -> None:
+        """Share the problems with the peers, and call the addresses of [alerts], until cancelled."""
+        teller = Teller(self.node, self._board, lambda: self.overview(has_names=False), outside)
+        self.node.actions[b"TESTALERT"] = teller.send_test
+        await teller.run()
 
     def _numbers(self) -> dict[str, int | float]:
         node, resp = self.node, self._resp

@@ -92,9 +92,17 @@ def node_info(members: Members) -> NodeInfo:
         in_sync=first.configuration.view.replicas if first.configuration.view is not None else (),
         has_leader=first.machine.HAS_LEADER,
         lacks_quorum=first.machine.lacks_quorum(members.reachable()),
+        tolerated_failure_count=_tolerated_failure_count(members),
         behind=tuple(node for node in first.configuration.voters if _part_of(members, node) == "behind"),
         why_no_leader=_why_no_leader(members) if leader is None else "",
     )
+
+
+def _tolerated_failure_count(members: Members) -> int | None:
+    first = members.first
+    if first.context.config.design.name != "raft" or not (voters := first.configuration.voters):
+        return None
+    return len([voter for voter in members.reachable() if voter in voters]) - len(voters) // 2 - 1
 
 
 def _is_edge(members: Members) -> bool:

@@ -11,7 +11,7 @@ from quorate.cli.backup_postgresql import _require_end_of_archive
 from quorate.cli.backup_reach import command_with, heading, with_postgresql
 from quorate.kernel.errors import Corrupt, UsageError
 from quorate.node.backups import Repository, Timeline, folders, open_objects, reach
-from quorate.node.backups.postgresql.archive import Archive
+from quorate.node.backups.postgresql.archive import Archive, Spans
 from quorate.node.backups.postgresql.formats import MomentName, System, WalPiece
 from quorate.node.backups.pruning import remove_before
 from quorate.node.backups.repository import Segment, to_date
@@ -137,6 +137,24 @@ def test_a_gap_is_listed_and_refused_with_the_nearest_times(site, is_upgrade):
     with pytest.raises(UsageError, match=f"in a gap.* up to {start}, and again from {end}"):
         _require_end_of_archive(timeline, *Archive(site.repository).around(end_us - 1), end_us - 1)
     assert [reached(site.repository.objects, at + 1).time_us for at in (start_us, end_us)] == [start_us, end_us]
+
+
+def test_the_spans_of_the_status_follow_new_backups_and_prunes(site):
+    spans = Spans()
+
+    def update():
+        for number in spans.keep_only(site.repository.numbers()):
+            spans.read(Archive(site.repository), number)
+        listed = [line for line in Timeline(site.repository).describe() if line.startswith("PostgreSQL")]
+        assert list(spans.result().describe(site.last.time_us)) == listed
+        return spans.result().gaps
+
+    assert update() == []
+    gap = site.interrupt()
+    site.fill("s")
+    assert update() == [gap]
+    remove_before(site.repository, 3)
+    assert update() == []
 
 
 def test_an_idle_time_is_no_gap_but_a_long_time_without_moments_is(site):

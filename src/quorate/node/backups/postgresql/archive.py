@@ -1,13 +1,14 @@
 """Reads the moments and the WAL of a repository."""
 
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from contextlib import suppress
 from itertools import pairwise
 from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
+from quorate.base.common.backup_spans import RestorableSpans
 from quorate.kernel.errors import Corrupt, UsageError
 from quorate.node.backups.folders import MOMENTS, WAL, filed, flat, flat_of
 from quorate.node.backups.objects import Unreadable
@@ -117,7 +118,8 @@ class Archive:
         gaps = [step for step in steps if step.end_us - step.start_us > MOMENT_AGE_US_MAX]
         if base is not None and steps and steps[-1] not in gaps:
             is_continued = base.moment.follows(backup.postgresql.moment)
-            if not is_continued or self.end_lsn(backup, base.moment) < base.first_lsn:
+            has_own_wal = base.first_lsn > backup.postgresql.moment.lsn
+            if not is_continued or (has_own_wal and self.end_lsn(backup, base.moment) < base.first_lsn):
                 gaps.append(steps[-1])
         return gaps
 
@@ -239,29 +241,35 @@ class Spans:
     """The times to which PostgreSQL can be restored, collected from the backups in their order."""
 
     def __init__(self) -> None:
+        # The time of the last moment.
+        self.last_us = 0
         self._previous: Backup | None = None
-        self._gaps: list[Gap] = []
-        self._first_us = self._last_us = 0
-        # Those after the last backup, which the next one may shorten.
-        self._open_gaps: list[Gap] = []
+        # By backup: the time of its moment, and the gaps up to the next backup.
+        self._found: dict[int, tuple[int, list[Gap]]] = {}
 
     def add(self, archive: Archive, backup: Backup) -> None:
-        """Add a backup with PostgreSQL."""
+        """Add a backup with PostgreSQL, or look at the later moments of the last one again."""
         assert backup.postgresql is not None, "it has moments"
-        if self._previous is None:
-            self._first_us = backup.postgresql.moment.time_us
-        else:
-            self._gaps += archive.gaps(self._previous, backup)
-        self._previous, self._open_gaps = backup, archive.gaps(backup, None)
-        names = archive.names(backup)
-        self._last_us = names[-1].time_us if names else backup.postgresql.moment.time_us
+        if (previous := self._previous) is not None and previous.number != backup.number:
+            self._found[previous.number] = self._found[previous.number][0], archive.gaps(previous, backup)
+        self._found[backup.number] = backup.postgresql.moment.time_us, archive.gaps(backup, None)
+        self._previous, names = backup, archive.names(backup)
+        self.last_us = names[-1].time_us if names else backup.postgresql.moment.time_us
 
-    def describe(self) -> Iterator[str]:
-        """Yield a line for each span, and for each gap between two."""
-        start_us = self._first_us
-        for gap in (*self._gaps, *self._open_gaps):
-            yield f"PostgreSQL: restorable from {to_date(start_us)} to {to_date(gap.start_us)}"
-            yield f"PostgreSQL: gap from {to_date(gap.start_us)} to {to_date(gap.end_us)}"
-            start_us = gap.end_us
-        if self._previous is not None:
-            yield f"PostgreSQL: restorable from {to_date(start_us)} to {to_date(self._last_us)}"
+    def keep_only(self, numbers: list[int]) -> list[int]:
+        """Forget the pruned backups. Return the numbers to add: that of the last known backup, and the newer ones."""
+        if self._previous is not None and self._previous.number not in numbers:
+            self._previous, self._found = None, {}
+        self._found = {number: found for number, found in self._found.items() if number in numbers}
+        return numbers[numbers.index(self._previous.number) if self._previous else 0 :]
+
+    def read(self, archive: Archive, number: int) -> None:
+        """Add a backup by its number, if it has PostgreSQL."""
+        with suppress(Corrupt, UsageError):  # `backup verify` and the restore test report it
+            if (backup := archive.repository.backup(number)).postgresql is not None:
+                self.add(archive, backup)
+
+    def result(self) -> RestorableSpans | None:
+        """Return None if no backup has PostgreSQL."""
+        found = list(self._found.values())
+        return RestorableSpans(found[0][0], [gap for _time_us, gaps in found for gap in gaps]) if found else None

@@ -1,7 +1,7 @@
 """The HTTP port: health, readiness, status and metrics of a node, for load balancers, operators and Prometheus."""
 
 from quorate.node.doors.http.framing import BoundedHttp
-from quorate.node.doors.http.health import health_findings, probe
+from quorate.node.doors.http.health import effect_of_absence, health_findings, probe, quorum_problem
 from quorate.node.doors.http.metrics import render_metrics
 from quorate.node.doors.http.overview import REQUEST_KINDS, GroupRow, LogEvent, Overview, RangeRow, Sample
 from quorate.node.doors.http.request import APPLICATION_PATH, HttpRequest, Refusal, RequestReader
@@ -22,7 +22,9 @@ __all__ = [
     "Refusal",
     "RequestReader",
     "Sample",
+    "effect_of_absence",
     "health_findings",
     "probe",
+    "quorum_problem",
     "render_metrics",
 ]

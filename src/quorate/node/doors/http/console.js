@@ -84,8 +84,8 @@ function showCluster({ node, cluster, alerts, groups, ranges }) {
     + ` · backups: ${node.backups || "none"}`;
   if (!byId("node").hidden) document.title = byId("place").textContent;
   const has = severity => alerts.some(alert => alert[1] === severity);
-  byId("state").replaceChildren(has("page") ? pill("failing", "page") : has("ticket") ? pill("degraded", "ticket") : pill("healthy"));
-  const shown = alerts.length ? alerts : [["No alerts.", "healthy", "This node sees no problem."]];
+  byId("state").replaceChildren(has("page") ? pill("failing", "page") : alerts.length ? pill("degraded", "ticket") : pill("healthy"));
+  const shown = alerts.length ? alerts : [["No alerts.", "healthy", "No connected node sees a problem."]];
   byId("alerts").replaceChildren(...shown.map(([name, severity, text]) => element("div", `alert ${severity}`, element("b", "", name), ` ${text}`)));
   table("keyspaces", ["Keyspace", "Consistency", "Design"], node.keyspaces.map(one => [one.name, one.consistency, one.design]), "No declared keyspaces.");
   const voters = one => one.voters.map(voter => pill(voter, voter === one.leader ? "leader" : ""));
@@ -95,7 +95,7 @@ function showCluster({ node, cluster, alerts, groups, ranges }) {
   ]);
 }
 
-function showPostgresql({ node: { node, postgresql: info, backups } }) {
+function showPostgresql({ node: { node, postgresql: info, backups, backup_spans } }) {
   byId("postgresql").hidden = byId("postgresql-tab").hidden = !info;
   if (!info) return;
   const { load } = info, seconds = value => value < 120 ? `${count(value)}\u00a0s` : `${count(Math.round(value / 60))}\u00a0min`;
@@ -105,7 +105,8 @@ function showPostgresql({ node: { node, postgresql: info, backups } }) {
     made.classList.toggle("problem", info.problems.some(problem => problem.alert === `QuoratePostgresql${alert}`));
     return made;
   };
-  const service = !info.is_serving ? "not serving" : !load && info.members.includes(node) ? "does not answer" : "serving";
+  const isDown = !info.is_serving || info.problems.some(problem => problem.alert === "QuoratePostgresqlDown");
+  const service = isDown ? "not serving" : !load && info.members.includes(node) ? "does not answer" : "serving";
   byId("postgresql-load").replaceChildren(
     figure("Primary", "Down", info.primary ? `node ${info.primary}` : "none", service),
     figure("Connections", "Connections", load ? count(load.connection_count) : "–", `of ${count(info.session_count_max)}`),
@@ -119,7 +120,8 @@ function showPostgresql({ node: { node, postgresql: info, backups } }) {
       : !info.members.includes(Number(id)) ? pill("not a member", "") : load ? pill("not replicating", "ticket") : pill("unknown", "ticket");
     return [id, state, lag === undefined ? "" : `${size(lag)} · ${seconds(load.replay_lag_s[id])}`, port];
   }), "No node has started it yet.");
-  byId("postgresql-archive").textContent = `Archive: ${backups || "no backups are configured"}`;
+  byId("postgresql-archive").replaceChildren(`Archive: ${backups || "no backups are configured"}`,
+    ...backup_spans.flatMap(line => [element("br"), line.replace("PostgreSQL: ", "")]));
 }
 
 function showLatencies({ histograms, buckets_ns, slow }) {

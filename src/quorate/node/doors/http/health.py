@@ -26,7 +26,7 @@ def probe(path: str, info: NodeInfo) -> tuple[int, str] | None:
         problem = None
     elif path == "/health":
         problem = _joined(_faults(info)) or _joined(islice(_obstacles(info), 1))
-        risks = _joined([*_risks(info), *_refusing_port(info)])
+        risks = _joined([*_risks(info), *_refusing_port(info), *_failing_backups(info)])
         fine += risks and f", but {risks}"
     elif path == "/ready":
         lag_count = info.commit_index - info.applied_index
@@ -51,7 +51,7 @@ def probe(path: str, info: NodeInfo) -> tuple[int, str] | None:
 
 def health_findings(info: NodeInfo) -> list[Problem]:
     """Return all that `/health` can say. The probe itself gives only the first kind of reason that it finds."""
-    stopped = [Problem(_STOPPED)] if info.has_stopped else []
+    stopped = [Problem(_STOPPED, effect="clients must use other nodes")] if info.has_stopped else []
     return [*stopped, *_faults(info), *_obstacles(info), *_risks(info)]
 
 
@@ -63,7 +63,8 @@ def _faults(info: NodeInfo) -> Iterator[Problem]:
     """Yield what is broken on the node itself."""
     for text in info.failures:
         yield Problem(text, "QuorateBackgroundFailure")
-    yield from map(Problem, info.ailments)
+    for text in info.ailments:
+        yield Problem(text, effect="clients use other nodes")
 
 
 def _obstacles(info: NodeInfo) -> Iterator[Problem]:
@@ -74,23 +75,41 @@ def _obstacles(info: NodeInfo) -> Iterator[Problem]:
     if info.role != "edge" and (text := quorum_problem(info)):
         yield Problem(text, "QuorateNoLeader")
     if refusal:
-        yield Problem(refusal, "" if info.has_stopped else "QuorateDiskFull")
+        yield Problem(refusal, "" if info.has_stopped else "QuorateDiskFull", effect="this node refuses writes")
 
 
 def _risks(info: NodeInfo) -> Iterator[Problem]:
     """Yield what does not keep a node from working."""
     if info.counters.get("disk_is_short"):
         yield Problem("the disk is short of space", "QuorateDiskShort")
-    yield from map(Problem, info.repairs)
+    for text in info.repairs:
+        yield Problem(text, effect="the cluster has less reserve until that is repaired")
     for text in info.clock_problems:
         yield Problem(text, "QuorateClockWrong")
     for text in info.recent_failures:
         yield Problem(text, "QuorateBackgroundFailure")
     for peer in info.peers:
         if not peer.reachable:
-            yield Problem(f"node {peer.node} is not reachable", "QuoratePeerUnreachable")
+            yield Problem(
+                f"node {peer.node} is not reachable", "QuoratePeerUnreachable", effect=effect_of_absence(info)
+            )
     for node in info.behind:
         yield Problem(f"node {node} is not in sync, so it cannot take over", "QuorateReplicaBehind")
+
+
+def effect_of_absence(info: NodeInfo) -> str:
+    """Return what it means for the site that some peers are not reachable."""
+    if info.tolerated_failure_count is None:
+        return ""
+    if info.tolerated_failure_count < 0:
+        return "this node has no majority, so it serves no writes"
+    return "writes go on" if info.tolerated_failure_count else "writes go on; one more failure stops them"
+
+
+def _failing_backups(info: NodeInfo) -> Iterator[Problem]:
+    """A restart would not help. The cause is left out, because a probe needs no password."""
+    for text in info.backup_problems:
+        yield Problem(f"backups: {text.partition(':')[0]}")
 
 
 def _refusing_port(info: NodeInfo) -> Iterator[Problem]:

@@ -3,6 +3,7 @@
 Source: Prometheus exposition formats, text format 0.0.4.
 """
 
+from collections import Counter
 from itertools import accumulate
 from typing import Final
 
@@ -70,6 +71,9 @@ def _put_node(page: _Page, overview: Overview) -> None:
     page.put("term", info.term)
     page.put("commit_index", info.commit_index)
     page.put("applied_index", info.applied_index)
+    page.put("problems", len(overview.alerts))
+    for (alert, severity), count in Counter(alert[:2] for alert in overview.alerts).items():
+        page.put("problems_by_alert", count, alert=alert, severity=severity)
     for role in _ROLES:
         page.put("role", int(role == info.role.removeprefix("pre_")), role=role)
     for peer in info.peers:

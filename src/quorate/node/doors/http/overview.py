@@ -79,7 +79,7 @@ class Overview(msgspec.Struct):
     buckets_ns: tuple[int, ...] = BUCKETS_NS
     slow: list[SlowBatch] = []
     problems: list[Problem] = []
-    # Name, severity and text of those problems that the console shows as alerts.
+    # Name, severity and text of the problems of all connected nodes, without the notes.
     alerts: list[tuple[str, str, str]] = []
     # If false, each table below has at most one row, "*", with the sums, and there are no events.
     has_names: bool = False

@@ -6,6 +6,7 @@ import msgspec
 
 from quorate.base.env import Address, parse_address
 from quorate.kernel import Duration, NodeId, milliseconds
+from quorate.node.server.config.alerts import Alerts
 from quorate.node.server.config.backups import Backups
 from quorate.node.server.config.eviction import Eviction
 from quorate.node.server.config.keyspaces import Keyspace, Site
@@ -261,6 +262,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     allow_hidden_keys: tuple[str, ...] = ()
     eviction: Eviction = Eviction()
     backups: Backups = Backups()
+    alerts: Alerts = Alerts()
     quotas: Quotas = Quotas()
     postgresql: Postgresql = Postgresql()
 

@@ -16,7 +16,9 @@ from quorate.postgresql.election import common_versions
 from quorate.postgresql.record import Entry, Readiness, Record, Stage
 
 
-def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlInfo | None:
+def describe_postgresql(
+    stored: PostgresqlRecord, config: Config, *, has_majority: bool = True
+) -> PostgresqlInfo | None:
     """Return what one node knows; None if the cluster runs no PostgreSQL."""
     try:
         record = stored.last_known()
@@ -56,19 +58,31 @@ def describe_postgresql(stored: PostgresqlRecord, config: Config) -> PostgresqlI
         relays=tuple(RelayLoad(relay.pid, relay.session_count, relay.processor_s) for relay in report.relays),
         port_processor_s=report.port_processor_s,
         watches_moves=True,
+        is_read_only=record.primary in entries and entries[record.primary].is_short_of_space,
         read_port=_read_port(config),
         read_route=report.read_route,
         read_session_count=report.read_session_count,
         oldest_report_s=report.oldest_report_s,
         slots=[SlotInfo(**msgspec.structs.asdict(slot)) for slot in report.slots],
     )
+    return _with_problems(info, stored, record, config, has_majority=has_majority)
+
+
+def _with_problems(
+    info: PostgresqlInfo, stored: PostgresqlRecord, record: Record, config: Config, *, has_majority: bool
+) -> PostgresqlInfo:
+    report, removed = stored.report or Report(activity=""), stored.removed()
+    first = [*(problem("Down", text) for text in _of_election(record)), *load_problems(info)]
+    # Without a majority the record cannot change, so it goes on naming a primary.
+    if record.is_serving and not has_majority and (info.port_refusal or not info.can_commit):
+        info = msgspec.structs.replace(info, is_serving=False)
+        first.append(problem("Down", "it does not serve, because no majority of the nodes is reachable"))
     own = [*report.problems, *_of_settings(report)]
     if stored.report is None and config.postgresql.listen:
         own.append("its supervisor is starting, or waits for a majority of the nodes")
     problems = [
-        *(problem("Down", text) for text in _of_election(record)),
-        *(found for node, entry in entries.items() for found in _of_entry(node, entry)),
-        *load_problems(info),
+        *first,
+        *(found for node in info.ports for found in _of_entry(node, record.nodes[node])),
         *slot_problems(info),
         *(problem("Degraded", text) for text in _of_record(record, removed)),
         *(Problem(f"PostgreSQL: {text}", "QuoratePostgresqlDegraded") for text in own),

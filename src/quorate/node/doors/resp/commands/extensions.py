@@ -231,6 +231,7 @@ def _restored(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
 @_declare_admin("QUORATE.RELOAD", 1, "Reads the configuration file and the certificates of this node again.")
 @_declare_admin("QUORATE.CHECK", 1, "Fails if this node would refuse its configuration file; changes nothing.")
 @_declare_admin("QUORATE.SETTLE", 1, "Waits for the followers of this node; returns a group that needs this node.")
+@_declare_admin("QUORATE.TESTALERT", 1, "Makes this node call the addresses of [alerts] with a test message.")
 @_declare_admin("QUORATE.DRAIN", 1, "Transfers the leadership of all groups and ranges to other nodes.")
 def _action(connection: Connection, args: list[bytes]) -> DoorReply | NoReply:
     return _admin(connection, args[0].upper().removeprefix(b"QUORATE."), [])
