@@ -47,6 +47,7 @@ _COMMANDS: Final[dict[str, tuple[str, str | dict[str, str]]]] = {
             "owner": "project_owner:owner",
             "move": "moving:app",
             "incident": "incident:incident",
+            "test-alert": "alerts:send_test",
             "snapshot": "data:snapshot",
             "repair": "keyspaces:repair",
             "doctor": "data:doctor",
