@@ -80,7 +80,7 @@ class PostgresqlCommands:
     async def _pause(self, duration_s: int) -> None:
         """With 0, it does not end by itself."""
         first = self._members.first
-        if first.group.state.format < _PAUSE_FORMAT:
+        if first.state.format < _PAUSE_FORMAT:
             raise Refused("a pause needs a finalized upgrade; see `quorate rollout finalize`")
         until_s = first.context.clock.wall_ns() // SECOND + duration_s if duration_s else None
         await self.stored.update(partial(_paused, pause=Pause(until_s)))
