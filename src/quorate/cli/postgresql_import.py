@@ -14,12 +14,14 @@ from quorate.postgresql.imports.clients import Clients, Place, choose_clients, i
 from quorate.postgresql.imports.copy import Import
 from quorate.postgresql.imports.source import Facts, read_facts, source_at
 from quorate.postgresql.imports.staging import Staging
+from quorate.postgresql.moves.table_locks import PAUSE_S_MAX
 
-_CHECK: Final = "With --live: only list the changes and obstacles."
+_CHECK: Final = "With --live: rehearse, and print the obstacles and their remedies."
 _REDIRECT: Final = "With --live: make one URL lead to the side that takes the writes."
 _ONE_WAY: Final = "With --live: accept that there is no way back."
 _WAY_BACK: Final = 'With --live: how the source reaches the cluster, as in "host=a,b,c port=5432".'
 _WAL_LIMIT: Final = "With --live: the most WAL that the source keeps. Default: 10 % of its size, and at least 2GB."
+_PAUSE_LIMIT: Final = "With --live: the most seconds for which the writers of a table may wait."
 _WITHOUT_ROWS: Final = "With --live: a table that moves without its rows; may be repeated."
 
 
@@ -46,6 +48,7 @@ def import_(
     way_back: Annotated[str, typer.Option(help=_WAY_BACK)] = "",
     wal_limit: Annotated[str, typer.Option(help=_WAL_LIMIT)] = "",
     without_rows: Annotated[list[str] | None, typer.Option(help=_WITHOUT_ROWS)] = None,
+    pause_limit: Annotated[float, typer.Option(help=_PAUSE_LIMIT, min=0.1)] = PAUSE_S_MAX,
 ) -> None:
     """Copy a database from another PostgreSQL, compare the copy, and print the settings for an application."""
     if not live and any((check, redirect, one_way, way_back, wal_limit, without_rows)):
@@ -83,6 +86,7 @@ def import_(
         is_one_way=one_way,
         way_back=way_back,
         wal_limit=wal_limit,
+        pause_s_max=pause_limit,
         empty_tables=tuple(without_rows or ()),
     )
     import_live(access, info, source, facts, importer, staging, options)

@@ -29,7 +29,7 @@ from quorate.postgresql.moves.connections import (
 from quorate.postgresql.moves.link import Link
 from quorate.postgresql.moves.obstacles import SOURCE_VERSION_MIN
 from quorate.postgresql.moves.record import Plan, Scope
-from quorate.postgresql.session import SqlFailed, quoted_text
+from quorate.postgresql.session import NO_TIMEOUTS, SqlFailed, quoted_text
 
 # The source keeps the WAL that is written while its largest table is copied. For 100 GB at 30 MB/s and 5 MB/s of WAL,
 # that is 17 GB. A disk that a database fills to 70 % has four times this share free.
@@ -48,6 +48,7 @@ class LiveOptions:
     is_one_way: bool
     way_back: str
     wal_limit: str
+    pause_s_max: float
     empty_tables: tuple[str, ...]
 
 
@@ -69,6 +70,8 @@ def import_live(
     clients = newest_clients()
     with Link(clients, source) as link:
         login = completed(parse_connection(source.connection), link.used_values())
+        # A timeout of the login would end the copy of a large table.
+        login["options"] = f"{login.get('options', '')} {NO_TIMEOUTS}".strip()
         wal_bytes_max = _wal_bytes_max(link, options.wal_limit, facts)
     ports = [info.ports[node] for node in sorted(info.ports)]
     # The source has no file with our authority. With channel binding, the login proves the server too.
@@ -77,7 +80,7 @@ def import_live(
     way_back = {**NOTICES_SILENCE, **hosts_of(ports[:1] if "host" in given else ports), **tls, **given}
     importer.introduce()
     LiveImport(
-        cluster=cluster_of(access, info, clients),
+        cluster=cluster_of(access, info, clients, options.pause_s_max),
         importer=importer,
         staging=staging,
         login=login,
@@ -90,6 +93,7 @@ def import_live(
         free_bytes=min(infos[node].free_bytes for node in info.members if node in infos),
         silent_nodes=tuple(node for node in sorted(info.ports) if node not in infos),
         report=partial(echo, err=True),
+        print_sql=echo,
     ).run(only_checks=options.only_checks)
     if options.only_checks:
         return

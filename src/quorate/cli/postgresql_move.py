@@ -1,6 +1,7 @@
 """`quorate postgresql move`: switches a database that `import --live` has copied, takes it back, and ends the move."""
 
 import contextlib
+import time
 from functools import partial
 from typing import Annotated, Final
 
@@ -20,21 +21,20 @@ from quorate.postgresql.moves.cluster import Cluster
 from quorate.postgresql.moves.handover import hand_over
 from quorate.postgresql.moves.link import CLIENT_VERSION_MIN, Link
 from quorate.postgresql.moves.move import Move, opened_move
+from quorate.postgresql.moves.pacing import StreamState
 from quorate.postgresql.moves.record import Phase
 from quorate.postgresql.moves.side import Relation, Side
-from quorate.postgresql.moves.stream import StreamState, progress_text
+from quorate.postgresql.moves.stream import progress_text
+from quorate.postgresql.moves.table_locks import PAUSE_S_MAX
 
 app = typer.Typer(help="Switch, take back and end the move that `import --live` has begun.", no_args_is_help=True)
 
-_PAUSE_S_MAX: Final = 5.0
-_DRAIN_S: Final = 2.0
+_LAG_S_MAX: Final = 10.0
 _SKIPPED_COUNT: Final = 1_000_000
 _report = partial(echo, err=True)
 
 Name = Annotated[str, typer.Argument(help="The database in the cluster.")]
-PauseLimit = Annotated[
-    float, typer.Option(help="After this many seconds without writes, give up and open the same side again.", min=0.1)
-]
+PauseLimit = Annotated[float, typer.Option(help="The most seconds for which the command may stop writes.", min=0.1)]
 SkipComparison = Annotated[
     bool, typer.Option("--skip-comparison", help="Do not compare the rows again after a restart or a migration.")
 ]
@@ -50,12 +50,12 @@ def hosts_of(ports: list[str]) -> dict[str, str]:
     }
 
 
-def cluster_of(access: Access, info: PostgresqlInfo, clients: Clients) -> Cluster:
+def cluster_of(access: Access, info: PostgresqlInfo, clients: Clients, pause_s_max: float) -> Cluster:
     """Return the ports of a cluster, the primary's first."""
     address = hosts_of([info.ports[node] for node in sorted(info.ports, key=lambda node: node != info.primary)])
     if authority := authority_of(access, info):
         address |= {"sslmode": "verify-full", "sslrootcert": authority}
-    return Cluster(clients, address, access.ask(b"POSTGRESQL", b"LOGIN").decode())
+    return Cluster(clients, address, access.ask(b"POSTGRESQL", b"LOGIN").decode(), pause_s_max)
 
 
 def newest_clients() -> Clients:
@@ -70,8 +70,8 @@ def table_name(text: str) -> str:
     return text if "." in text else str(Relation("public", text))
 
 
-def _cluster(access: Access) -> Cluster:
-    return cluster_of(access, ask_info(access)[1], newest_clients())
+def _cluster(access: Access, pause_s_max: float = PAUSE_S_MAX) -> Cluster:
+    return cluster_of(access, ask_info(access)[1], newest_clients(), pause_s_max)
 
 
 def _way_back_text(access: Access, move: Move) -> str:
@@ -79,12 +79,19 @@ def _way_back_text(access: Access, move: Move) -> str:
     return health.way_back_text(move, risks[0] if risks else "the primary has not seen its slot yet")
 
 
-def _is_following(move: Move, state: StreamState) -> bool:
-    """A worker that keeps failing is connected for a moment each time."""
-    if not state.is_enabled or move.stream.has_drained(_DRAIN_S):
-        return state.is_enabled
+def _show_follower(move: Move, state: StreamState) -> list[str]:
+    """Measure how long the follower takes to get all commits so far. Return its problem, if it has one."""
+    began_s = time.monotonic()
+    is_current = state.is_enabled and move.stream.has_drained(_LAG_S_MAX)
+    lag = f"{time.monotonic() - began_s:.1f} s or " if is_current and not state.is_copying else ""
+    echo(f"follows:  {move.follower.title}, {move.writer.record.peer}; {lag}{progress_text(state)}")
+    if is_current:
+        return []
     later = move.stream.state()
-    return later.is_connected and later.error_count == state.error_count
+    # A worker that keeps failing is connected for a moment each time.
+    if not (later.is_enabled and later.is_connected and later.error_count == state.error_count):
+        return [health.of_stop(move, state)]
+    return [health.of_lag(move, _LAG_S_MAX)] if move.plan.is_copied else []
 
 
 @app.command()
@@ -92,19 +99,17 @@ def _is_following(move: Move, state: StreamState) -> bool:
 def status(name: Name, access: Access) -> None:
     """Show which side takes the writes, and how far the other is. Exit with status 1 after a problem."""
     with opened_move(_cluster(access), name, _report) as move:
-        peers = {move.source: move.cluster.record.peer, move.cluster: move.source.record.peer}
         is_switching = move.writer.record.phase in (Phase.PAUSED, Phase.FOLLOWS)
-        echo(f"writes:   {'paused for a switch' if is_switching else f'{move.writer.title}, {peers[move.writer]}'}")
+        writer = f"{move.writer.title}, {move.follower.record.peer}"
+        echo(f"writes:   {'paused for a switch' if is_switching else writer}")
         move.require_running()
         state, idle = move.stream.state(), move.idle_stream.state()
+        problems = [*health.of_schema(move), *health.of_streams(move, state, idle)]
         if not move.is_wanted(move.stream):
             echo("follows:  nothing, because the move began with --one-way")
         elif not state.is_lost:
-            echo(f"follows:  {move.follower.title}, {peers[move.follower]}; {progress_text(state)}")
+            problems += _show_follower(move, state)
         echo(f"way back: {_way_back_text(access, move)}")
-        problems = [*health.of_schema(move), *health.of_streams(move, state, idle)]
-        if move.is_wanted(move.stream) and not state.is_lost and not _is_following(move, state):
-            problems.append(health.of_stop(move, state))
         if not move.plan.is_copied:
             echo("the copy has not been compared yet; `quorate postgresql import --live` waits for it, and does that")
     for problem in problems:
@@ -116,10 +121,10 @@ def status(name: Name, access: Access) -> None:
 @app.command()
 @for_new_database
 def switch(
-    name: Name, access: Access, pause_limit: PauseLimit = _PAUSE_S_MAX, skip_comparison: SkipComparison = False
+    name: Name, access: Access, pause_limit: PauseLimit = PAUSE_S_MAX, skip_comparison: SkipComparison = False
 ) -> None:
     """Send the writes to the cluster, after a short pause. From then on the source follows it."""
-    with opened_move(_cluster(access), name, _report) as move:
+    with opened_move(_cluster(access, pause_limit), name, _report) as move:
         _hand_over(move, move.cluster, pause_limit, skips_comparison=skip_comparison)
         echo(f"way back: {_way_back_text(access, move)}")
 
@@ -127,10 +132,10 @@ def switch(
 @app.command()
 @for_new_database
 def back(
-    name: Name, access: Access, pause_limit: PauseLimit = _PAUSE_S_MAX, skip_comparison: SkipComparison = False
+    name: Name, access: Access, pause_limit: PauseLimit = PAUSE_S_MAX, skip_comparison: SkipComparison = False
 ) -> None:
     """Send the writes to the source again, after a short pause. From then on the cluster follows it."""
-    with opened_move(_cluster(access), name, _report) as move:
+    with opened_move(_cluster(access, pause_limit), name, _report) as move:
         _hand_over(move, move.source, pause_limit, skips_comparison=skip_comparison)
 
 
@@ -154,9 +159,10 @@ def refresh(
     same_definitions: Annotated[
         bool, typer.Option("--same-definitions", help="Accept definitions that the two servers word differently.")
     ] = False,
+    pause_limit: PauseLimit = PAUSE_S_MAX,
 ) -> None:
     """After a migration on both sides, add its new tables to the move, and compare the rows."""
-    with opened_move(_cluster(access), name, _report) as move:
+    with opened_move(_cluster(access, pause_limit), name, _report) as move:
         move.lock()
         move.require_running()
         move.require_stream()
@@ -172,9 +178,9 @@ def refresh(
 
 @app.command()
 @for_new_database
-def compare(name: Name, access: Access) -> None:
+def compare(name: Name, access: Access, pause_limit: PauseLimit = PAUSE_S_MAX) -> None:
     """Compare the rows of both sides, while the application runs."""
-    with opened_move(_cluster(access), name, _report) as move:
+    with opened_move(_cluster(access, pause_limit), name, _report) as move:
         move.lock()
         move.require_running()
         move.require_stream()
@@ -183,16 +189,16 @@ def compare(name: Name, access: Access) -> None:
 
 @app.command()
 @for_new_database
-def finish(name: Name, access: Access) -> None:
+def finish(name: Name, access: Access, pause_limit: PauseLimit = PAUSE_S_MAX) -> None:
     """Remove the move from both sides. The side that takes the writes keeps them, and the other stays read-only."""
-    ending.finish(_cluster(access), name, echo, drops_copy=False)
+    ending.finish(_cluster(access, pause_limit), name, echo, drops_copy=False)
 
 
 @app.command()
 @for_new_database
-def abandon(name: Name, access: Access) -> None:
+def abandon(name: Name, access: Access, pause_limit: PauseLimit = PAUSE_S_MAX) -> None:
     """While the source takes the writes, remove the move from it, and drop the cluster's copy."""
-    cluster = _cluster(access)
+    cluster = _cluster(access, pause_limit)
     if cluster.has_database(name):
         ending.finish(cluster, name, echo, drops_copy=True)
         return

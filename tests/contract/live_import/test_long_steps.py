@@ -8,7 +8,7 @@ import pytest
 
 from quorate.cli.postgresql_move import newest_clients
 from quorate.kernel.errors import Refused
-from quorate.postgresql.moves import derived, rows, side
+from quorate.postgresql.moves import derived, rows
 from quorate.postgresql.moves.cluster import Cluster
 from quorate.postgresql.moves.move import opened_move
 from tests.contract.live_import.sites import SHOP
@@ -40,12 +40,11 @@ def test_a_busy_table_does_not_discard_a_long_comparison(site, monkeypatch):
     site.import_live()
     monkeypatch.setattr(rows, "_SMALL_BYTES_MAX", -1)
     monkeypatch.setattr(rows.RowComparison, "_compare_snapshots", compare_slowly)
-    for module in (rows, side):
-        monkeypatch.setattr(module, "LOCK_PATIENCE_S", 1, raising=False)
+    monkeypatch.setattr(rows, "PATIENCE_S", 1)
     lines, hash_s = [], 0
     with locked_move(site, lines.append) as move, site.old() as batch:
         batch.execute("BEGIN; DELETE FROM orders")
-        with pytest.raises(Refused, match=r"have kept public\.orders locked"):
+        with pytest.raises(Refused, match=rf"kept public\.orders locked .* {batch.info.backend_pid} of customer"):
             move.compare()
         hash_s = 6
         (ending := threading.Timer(9, batch.execute, ["COMMIT"])).start()

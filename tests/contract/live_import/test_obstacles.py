@@ -37,6 +37,7 @@ def test_all_obstacles_are_listed_before_anything_changes(site):
         "obstacle to the way back: the login may not create a subscription",
     ):
         assert words in printed
+    assert 'ALTER TABLE "public"."keyless" REPLICA IDENTITY FULL;' in printed
     assert "s3cret" not in printed
     assert site.traces() == []
 

@@ -175,7 +175,7 @@ def test_a_schema_whose_name_begins_like_that_of_an_extension_arrives(rig, prima
         assert sql.execute('TABLE "public old".notes').fetchall() == [(7,)]
 
 
-def test_an_import_prints_the_statement_that_restricts_its_functions_again(rig, primary, provider):
+def test_a_function_that_the_source_restricts_stays_restricted(rig, primary, provider):
     functions = """CREATE FUNCTION open() RETURNS int RETURN 1;
         CREATE FUNCTION "Pay out"(int) RETURNS int SECURITY DEFINER RETURN 1; CREATE PROCEDURE wipe() BEGIN ATOMIC END;
         REVOKE EXECUTE ON ROUTINE "Pay out", wipe FROM PUBLIC"""
@@ -187,8 +187,6 @@ def test_an_import_prints_the_statement_that_restricts_its_functions_again(rig, 
     printed = rig.cli(f"quorate postgresql import '{url}'")
 
     with psycopg.connect(re.search(r"(?m)^postgresql://\S+", printed)[0]) as sql:
-        assert sql.execute(allowed).fetchall() == [("Pay out",), ("open",), ("wipe",)]
-        sql.execute(re.search("REVOKE EXECUTE .*", printed)[0])
         assert sql.execute(allowed).fetchall() == [("open",)]
     assert "pg_buffercache" not in printed
 
@@ -232,7 +230,7 @@ def test_a_generated_column_with_another_lower_case_is_named_and_fails_no_import
 
     Import(clients, source, facts, staging_for(rig, "town"), lines.append).run("")
 
-    assert 'note: the generated columns public.streets."Key" are computed again' in "\n".join(lines)
+    assert "note: the generated columns public.streets.Key are computed again" in "\n".join(lines)
     with primary.superuser("town") as sql:
         assert sql.execute("""SELECT letters FROM streets WHERE "Key" = lower('ΟΔΟΣ')""").fetchall() == [(4,)]
 
@@ -271,7 +269,7 @@ def test_the_programs_are_those_closest_to_the_cluster_that_can_read_the_source(
     def chosen(source, target):
         return choose_clients(installed, source_version=source, target_version=target).version
 
-    assert [chosen(12, 15), chosen(12, 17), chosen(16, 17)] == [15, 15, 18]
+    assert [chosen(12, 15), chosen(12, 17), chosen(16, 17), chosen(15, 18)] == [15, 15, 18, 15]
 
 
 def test_large_objects_are_compared_in_parts_and_the_source_may_be_a_list_of_keywords(provider, monkeypatch):

@@ -1,4 +1,4 @@
-from quorate.postgresql.moves.stream import Stall, StreamState
+from quorate.postgresql.moves.pacing import Marks, Pace, Stall, StreamState, TableCopy
 
 RUNNING = StreamState(exists=True, is_enabled=True, table_count=2, copied_count=2, is_connected=True, confirmed_lsn="1")
 
@@ -33,3 +33,40 @@ def test_a_copy_that_keeps_failing_is_stuck_although_the_stream_goes_on():
 
 def test_a_worker_that_cannot_connect_is_stuck_without_errors():
     assert first_stuck_second(lambda second: RUNNING._replace(is_connected=second <= 100)) == 121
+
+
+def test_a_copy_whose_rows_arrive_is_not_stuck_after_one_broken_connection():
+    def state_at(second):
+        attempt, row_count = (1, second) if second < 100 else (2, second - 100)
+        return RUNNING._replace(
+            copied_count=1, error_count=3 * (attempt - 1), copies=(TableCopy(7, attempt, row_count),)
+        )
+
+    assert first_stuck_second(state_at) is None
+
+
+def test_a_copy_that_fails_late_each_time_is_stuck_at_its_fourth_attempt():
+    def state_at(second):
+        attempt, row_count = divmod(second, 500)
+        return RUNNING._replace(copied_count=1, error_count=attempt, copies=(TableCopy(7, attempt, row_count),))
+
+    assert first_stuck_second(state_at) == 1_500
+
+
+def test_a_follower_that_cannot_keep_up_while_it_waits_tries_that_seldom():
+    pace, is_waiting, waiting_seconds = Pace(), True, []
+    for second in range(0, 3_600, 3):
+        is_waiting = pace.should_wait(second, is_waiting=is_waiting, is_current=not is_waiting)
+        if is_waiting:
+            waiting_seconds.append(second)
+
+    assert waiting_seconds == [6, 30, 114, 438, 1722]
+
+
+def test_the_lag_of_a_follower_that_is_never_current_does_not_grow():
+    marks = Marks()
+    for second in range(100):
+        marks.add(str(second), second)
+        followed_until = marks.followed_until(lambda mark, now=second: int(mark) <= now - 7)
+
+    assert (followed_until, marks.lag_s(99)) == (92, 6)

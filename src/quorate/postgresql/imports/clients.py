@@ -130,11 +130,16 @@ def installed_clients() -> list[Clients]:
 
 
 def choose_clients(installed: list[Clients], *, source_version: int, target_version: int) -> Clients:
-    """Return those that can read the source, and are closest to the target. Raise UsageError if there are none."""
+    """Return the source's own, or else those that are closest to the target. Raise UsageError if none can read it.
+
+    A later major version does not understand what a minor version has added to the source since its own release.
+    """
     able = [clients for clients in installed if clients.version >= source_version]
     if not able:
         raise UsageError(
             f"the source runs PostgreSQL {source_version}, but pg_dump on this machine has version "
             f"{installed[-1].version}; install the package postgresql-client-{target_version}"
         )
+    if able[0].version == source_version:
+        return able[0]
     return min(able, key=lambda clients: (clients.version > target_version, abs(clients.version - target_version)))

@@ -22,20 +22,22 @@ SETTINGS: Final = (
 # This writes one query for each table and sequence. Columns are sorted by name, because a dump may move the inherited
 # ones. Of the tables of an extension, a dump has only the rows that the extension has marked as the user's. Each
 # generated column has a hash of its own: the copy computes it again, with the lower case, the stemmers and the
-# libraries that its own queries use.
+# libraries that its own queries use. Names have no quotes, because the version decides which need them.
 _QUERIES: Final = """SELECT {columns}CASE relkind
   WHEN 'S' THEN format('SELECT json_build_array(%L, ''the value '' || last_value || CASE WHEN is_called THEN '''' '
-    'ELSE '' unused'' END) FROM %s', 'the sequence ' || c.oid::regclass, c.oid::regclass)
+    'ELSE '' unused'' END) FROM %s', 'the sequence ' || title, c.oid::regclass)
   ELSE format('SELECT json_build_array(%L, count(*) || '' rows'', '
-    '{hash}, json_object(ARRAY[%s]::text[])) FROM ONLY %s %s', 'the table ' || c.oid::regclass, copied, generated,
+    '{hash}, json_object(ARRAY[%s]::text[])) FROM ONLY %s %s', 'the table ' || title, copied, generated,
     c.oid::regclass, extcondition[array_position(extconfig, c.oid)]) END
 FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
   LEFT JOIN pg_depend ON classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e'
   LEFT JOIN pg_extension e ON e.oid = refobjid,
-  LATERAL (SELECT string_agg(name, ', ' ORDER BY name COLLATE "C") FILTER (WHERE NOT is_generated) AS copied,
-      string_agg(format('%L, {hash}::text', c.oid::regclass || '.' || name, name), ', ')
+  concat(nspname, '.', relname) AS title,
+  LATERAL (SELECT string_agg(quote_ident(name), ', ' ORDER BY name COLLATE "C") FILTER (WHERE NOT is_generated)
+        AS copied,
+      string_agg(format('%L, {hash}::text', title || '.' || name, quote_ident(name)), ', ')
         FILTER (WHERE is_generated) AS generated
-    FROM (SELECT quote_ident(attname) AS name, coalesce(to_json(a) ->> 'attgenerated', '') <> '' AS is_generated
+    FROM (SELECT attname::text AS name, coalesce(to_json(a) ->> 'attgenerated', '') <> '' AS is_generated
       FROM pg_attribute a WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped) AS attributes) AS columns
 WHERE relkind IN ('r', 'S') AND nspname !~ '^pg_' AND nspname <> ALL (ARRAY[{schemas}]::name[])
   AND (e.oid IS NULL OR c.oid = ANY (extconfig) AND extname <> ALL (ARRAY[{extensions}]::name[]))"""

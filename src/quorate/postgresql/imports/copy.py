@@ -22,6 +22,8 @@ from quorate.postgresql.session import SqlFailed, quoted_name, quoted_text
 _PROGRESS_S: Final = 5.0
 _SHOWN_COUNT_MAX: Final = 5
 _WITHOUT_ROLES: Final = ("--no-owner", "--no-privileges", "--no-tablespaces", "--no-security-labels")
+# A later version has more keywords.
+_QUOTES: Final = "--quote-all-identifiers"
 # An entry of `pg_restore --list` has three numbers, its kind, its schema or "-", its name and its owner.
 _ENTRY: Final = r"\d+; \d+ \d+ "
 # These need a superuser, or belong to the roles and the replication of the source.
@@ -110,6 +112,21 @@ class Import:
             except (Refused, UsageError) as cause:
                 yield str(cause)
 
+    def rehearse(self) -> Iterator[str]:
+        """Like `obstacles`, but also create the empty tables, which prints all notes, and remove them again."""
+        if found := [*self.obstacles()]:
+            yield from found
+            return
+        roles = [role for role in (self._staging.owner, *self._facts.policy_roles) if not self._staging.has_role(role)]
+        try:
+            self._create()
+            with tempfile.TemporaryDirectory(prefix="quorate-import-") as directory:
+                self._copy(Path(directory), has_rows=False)
+        except Refused as cause:
+            yield str(cause)
+        finally:
+            self._staging.close(unused_roles=roles)
+
     def copy_schema(self, *, then: Callable[[], None]) -> None:
         """Create the database for a move, with empty tables. It gets its name after `then`."""
         try:
@@ -193,11 +210,6 @@ class Import:
                 self._note(f"the role {role} was created without a login, because a policy names it")
         if facts.other_roles:
             self._note(f"{staging.owner} owns everything; the privileges of {listed(facts.other_roles)} are not copied")
-        if functions := [name for schema, name in facts.private_functions if schema not in self._excluded_schemas]:
-            self._note(
-                "every role that can connect to the copy may run all its functions. To restrict them as the source "
-                f"does, run there: REVOKE EXECUTE ON ROUTINE {', '.join(functions)} FROM PUBLIC"
-            )
         with staging.superuser_session() as inside:
             for name, schema in self._extensions:
                 if not schema.startswith("pg_"):
@@ -217,19 +229,23 @@ class Import:
                 exclusions.append(f"--exclude-table-data={table}")
         self._report("creating the tables")
         sections = ("--section=pre-data", "--section=post-data")
-        clients.run("pg_dump", source, "--format=custom", f"--file={archive}", *sections, *exclusions)
+        clients.run("pg_dump", source, "--format=custom", f"--file={archive}", _QUOTES, *sections, *exclusions)
         entries = self._wanted(clients.contents_of(archive))
         if not has_rows:  # their queries may fail on empty tables
             entries = [entry for entry in entries if not re.match(_ENTRY + "MATERIALIZED VIEW DATA ", entry)]
         listing.write_text("".join(f"{entry}\n" for entry in entries), "utf-8")
         restore = ["pg_restore", "--file=-", f"--use-list={listing}", *_WITHOUT_ROLES, str(archive)]
         clients.pipe([*restore, sections[0]], source, target, lambda _size_bytes: None)
+        if functions := [
+            name for schema, name in self._facts.private_functions if schema not in self._excluded_schemas
+        ]:
+            clients.query(target, f"REVOKE EXECUTE ON ROUTINE {', '.join(functions)} FROM PUBLIC")
         copy = read_facts(clients, target)
         self._check_search_columns(copy)
         self._copy_settings(copy)  # checks and materialized views may depend on the time zone or the language
 
         self._reported_s = time.monotonic()
-        dump = ["pg_dump", f"--dbname={source.connection}", "--section=data", *_WITHOUT_ROLES, *exclusions]
+        dump = ["pg_dump", f"--dbname={source.connection}", "--section=data", _QUOTES, *_WITHOUT_ROLES, *exclusions]
         if has_rows:
             self._report("copying the rows")
             clients.pipe(dump, source, target, self._count)
@@ -297,8 +313,16 @@ class Import:
 
     def _copy_settings(self, copy: Facts) -> None:
         """The owner sets them, so the source cannot give a setting that needs a superuser."""
-        of_server = [setting for setting in self._facts.server_settings if setting not in copy.server_settings]
-        for name, _, value in (setting.partition("=") for setting in (*of_server, *self._facts.settings)):
+        facts, role = self._facts, self._facts.application_role(self._staging.owner)
+        of_server = [setting for setting in facts.server_settings if setting not in copy.server_settings]
+        of_application = [setting for of_role, setting in facts.settings if of_role in ("", role)]
+        for other in sorted({of_role for of_role, _ in facts.settings if of_role in facts.logins} - {role}):
+            names = sorted({setting.partition("=")[0] for of_role, setting in facts.settings if of_role == other})
+            self._note(
+                f"the copy has the settings of the role {role}, and not those of {other}: {', '.join(names)}. "
+                f"If the application logs in as {other}, give --owner {other}"
+            )
+        for name, _, value in (setting.partition("=") for setting in (*of_server, *of_application)):
             if name in _SKIPPED_SETTINGS:
                 self._note(f"the setting {name}={value} is not copied")
                 continue

@@ -30,10 +30,13 @@ SELECT json_build_object(
   'server_settings', ARRAY(SELECT name || '=' || reset_val FROM pg_settings
     WHERE name IN ('TimeZone', 'DateStyle', 'IntervalStyle', 'search_path', 'default_text_search_config',
       'default_transaction_isolation')
-    AND source <> 'client'),
-  'settings', ARRAY(SELECT unnest(setconfig) FROM pg_db_role_setting
-    WHERE setdatabase IN (0, d.oid) AND setrole IN (0, (SELECT oid FROM pg_roles WHERE rolname = session_user))
-    ORDER BY setrole, setdatabase),
+    AND source NOT IN ('client', 'user', 'database user')),
+  'settings', ARRAY(SELECT ARRAY[coalesce(rolname::text, ''), unnest(setconfig)] FROM pg_db_role_setting
+    LEFT JOIN pg_roles r ON r.oid = setrole WHERE setdatabase IN (0, d.oid) ORDER BY setrole, setdatabase),
+  'logins', ARRAY(SELECT rolname FROM pg_roles WHERE rolcanlogin AND has_database_privilege(oid, d.oid, 'CONNECT')),
+  'table_owner', coalesce((SELECT rolname FROM pg_tables JOIN pg_roles ON rolname = tableowner
+    WHERE schemaname !~ '^pg_' AND schemaname <> 'information_schema' AND rolcanlogin
+    GROUP BY 1 ORDER BY count(*) DESC, 1 LIMIT 1), session_user),
   'policy_roles', ARRAY(SELECT DISTINCT rolname FROM pg_policy JOIN pg_roles r ON r.oid = ANY (polroles)),
   'policy_tables', ARRAY(SELECT ARRAY[nspname::text, c.oid::regclass::text]
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
@@ -79,10 +82,13 @@ class Facts(msgspec.Struct, frozen=True):
     extension_schema_oids: dict[str, str]
     # The tables of extensions whose rows a dump has, each after the name of its extension.
     extension_tables: list[tuple[str, str]]
-    # Those that the session has from any place, and those of the database and of the login, as name=value. A later
-    # one prevails.
+    # Those of the server and the database that the login does not override, as name=value.
     server_settings: list[str]
-    settings: list[str]
+    # Those of the database and of roles, each after its role or "". A later one prevails.
+    settings: list[tuple[str, str]]
+    # The roles that can connect; and the one of them that owns the most tables.
+    logins: list[str]
+    table_owner: str
     policy_roles: list[str]
     # The tables whose policies would not restrict a new owner, each after its schema: those without FORCE, and those
     # with a restrictive policy for certain roles.
@@ -94,6 +100,10 @@ class Facts(msgspec.Struct, frozen=True):
     # The roles that own objects or have privileges, besides the login and the owner of the database.
     other_roles: list[str]
     session_count: int
+
+    def application_role(self, owner: str) -> str:
+        """Return the role that the owner of the copy replaces: its namesake, or else the owner of the tables."""
+        return owner if owner in self.logins else self.table_owner
 
 
 def source_at(connection: str) -> Place:

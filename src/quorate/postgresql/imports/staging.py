@@ -11,6 +11,7 @@ import contextlib
 import hashlib
 import os
 import secrets
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import Final
 
@@ -67,6 +68,8 @@ class Staging:
 
     def require_free_name(self) -> None:
         """Raise Refused if the final name is taken."""
+        if self.database == "postgres":
+            raise Refused("the cluster needs its database postgres for itself. Give another --name, and an --owner")
         if self._has_database(self.database):
             raise Refused(
                 f"the database {self.database} exists already, and an import creates its own. Give another --name. "
@@ -117,10 +120,12 @@ class Staging:
     def _password_statement(self, password: str) -> str:
         return f"ALTER ROLE {quoted_name(self.owner)} PASSWORD '{stored_password(password)}'"
 
-    def close(self) -> None:
+    def close(self, *, unused_roles: Sequence[str] = ()) -> None:
         """Remove a copy that was not published. If that fails, the next import does it."""
         with self.control, contextlib.suppress(SqlFailed, Refused):
             self._remove_leftover()
+            for role in unused_roles:
+                self.control.rows(f"DROP ROLE IF EXISTS {quoted_name(role)}")
 
     def has_role(self, name: str) -> bool:
         """Return whether the cluster has a role."""

@@ -8,10 +8,13 @@ connections  connection strings, without showing a password
 link         a lasting session through `psql`
 side         one database: its record, its fence and its tables
 stream       the changes of one side on their way to the other
+pacing       whether a stream is stuck, how far it is behind, and whether its commits wait
+table_locks  how a move locks a table that is in use
+indexes      those of large tables, which are built after the copy
 schema       whether both sides have the same definitions
 derived      what no stream carries: sequences and materialized views
 rows         whether both sides have the same rows, while one of them is written
-obstacles    what would make a move fail, or harm the source
+obstacles    what would make a move fail, or harm the source; functions finds those in the bodies of functions
 cluster      how a process reaches the cluster's side, and the roles of a move there
 move         both sides together
 beginning    `import --live`; small_tables copies most tables at once

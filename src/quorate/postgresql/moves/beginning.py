@@ -5,24 +5,32 @@ The source is not changed before the cluster has stored how to reach it. So `mov
 
 import contextlib
 import secrets
+import time
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from typing import Final
 
 from msgspec.structs import replace
 
 from quorate.kernel.errors import Refused, UsageError
 from quorate.postgresql.imports.copy import Import, listed, size_text
 from quorate.postgresql.imports.staging import Staging
-from quorate.postgresql.moves import derived, obstacles, schema
+from quorate.postgresql.moves import derived, functions, indexes, obstacles, schema
 from quorate.postgresql.moves.cluster import Cluster, source_login
-from quorate.postgresql.moves.connections import place_of, title_of
+from quorate.postgresql.moves.connections import title_of
 from quorate.postgresql.moves.ending import remove_way_back
 from quorate.postgresql.moves.link import Link
 from quorate.postgresql.moves.move import LOCK_S, TICKET_SCHEMAS, Move, Report, is_same_move, require_not_restored
+from quorate.postgresql.moves.obstacles import Obstacle
 from quorate.postgresql.moves.record import Phase, Plan, Record, Scope
 from quorate.postgresql.moves.side import FENCE, PUBLICATION, Side, in_scope
 from quorate.postgresql.moves.small_tables import copy_small_tables
 from quorate.postgresql.moves.stream import FAILOVER_VERSION, INWARD, Stream, unsubscribe_statements
+
+_WAL_POSITION: Final = """SELECT (CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn()
+  ELSE pg_current_wal_lsn() END - '0/0')::bigint"""
+# What one worker applies with a core of its own, if its pages are in memory.
+_APPLIED_BYTES_PER_S: Final = 20 << 20
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -37,6 +45,7 @@ class LiveImport:
         needed_bytes: the room for the copy.
         free_bytes: the least that a member has.
         silent_nodes: those whose release and room are not known.
+        print_sql: gets each line of the remedies.
     """
 
     cluster: Cluster
@@ -52,12 +61,13 @@ class LiveImport:
     free_bytes: int
     silent_nodes: tuple[int, ...]
     report: Report
+    print_sql: Report
 
     def run(self, *, only_checks: bool) -> None:
         """Return when the copy is equal and follows. Raise Refused with all obstacles."""
         name = self.staging.database
         with contextlib.ExitStack() as stack:
-            source = Side(Link(self.cluster.clients, place_of("the source", self.login)))
+            source = self.cluster.source(self.login)
             stack.callback(source.close)
             is_new, wal_bytes_max = not self.cluster.has_database(name), self.plan.wal_bytes_max
             if not is_new:
@@ -68,10 +78,16 @@ class LiveImport:
                     if side.record.turn and is_same_move(side, source):
                         move = Move(side, source, self.report)
                         if move.writer is side:
+                            if source_login(side) != self.login and not only_checks:
+                                move.inward.change_login(self.login)
                             self.report(f"{name} has been switched already")
                             return
-            self._check(source, wal_bytes_max, is_new=is_new)
+            began_s, first_lsn = time.monotonic(), source.link.value(_WAL_POSITION)
+            self._check(source, wal_bytes_max, is_new=is_new, rehearses=only_checks and is_new)
             if only_checks:
+                wal_bytes = source.link.value(_WAL_POSITION) - first_lsn
+                self.report(_rate_text(wal_bytes / (time.monotonic() - began_s), wal_bytes_max))
+                self.report("no obstacles")
                 return
             if is_new:
                 self._create(source)
@@ -97,7 +113,7 @@ class LiveImport:
                 f"or --redirect. Give the same ones, or run {abandon}"
             )
 
-    def _check(self, source: Side, wal_bytes_max: int, *, is_new: bool) -> None:
+    def _check(self, source: Side, wal_bytes_max: int, *, is_new: bool, rehearses: bool) -> None:
         link = source.link
         tables = link.column(
             "SELECT nspname || '.' || relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace "
@@ -112,35 +128,49 @@ class LiveImport:
             found += obstacles.of_tables(link, self.scope, newest_version=cluster.version)
             found += obstacles.of_way_in(cluster, self.login)
             of_way_back = [*obstacles.of_way_back(link, cluster, self.plan.way_back)] if self.plan.way_back else []
-        for text in found:
-            self.report(f"obstacle: {text}")
-        for text in of_way_back:
-            self.report(f"obstacle to the way back: {text}")
+        if rehearses:
+            found += map(Obstacle, self.importer.rehearse())
+        elif is_new:
+            found += map(Obstacle, self.importer.obstacles())
+        for obstacle in found:
+            self.report(f"obstacle: {obstacle.text}")
+        for obstacle in of_way_back:
+            self.report(f"obstacle to the way back: {obstacle.text}")
+        if statements := [statement for obstacle in (*found, *of_way_back) for statement in obstacle.statements]:
+            self.print_sql("-- The remedies that are SQL. Read them, and run them in the source.")
+            for statement in statements:
+                self.print_sql(f"{statement};")
         if found or of_way_back:
             one_way = "; with --one-way, the move goes on without a way back" if of_way_back else ""
             raise Refused(f"nothing was changed. Remove the obstacles above, and repeat the command{one_way}")
-        self.report("no obstacles")
 
-    def _obstacles_of_new(self, source: Side, cluster: Link, table_count: int) -> Iterator[str]:
+    def _obstacles_of_new(self, source: Side, cluster: Link, table_count: int) -> Iterator[Obstacle]:
         if source.has_record and source.record.phase is not Phase.ALONE:
-            yield (
+            yield Obstacle(
                 f"the source is already in a move to {source.record.peer}. "
                 "End it with `quorate postgresql move finish`, "
                 "or with `force-back` if that cluster or its copy is gone"
             )
         if self.redirects and source.database != self.staging.database:
-            yield f"--redirect needs one name on both sides. Leave out --name, so that the copy is {source.database}"
-        yield from self.importer.obstacles()
+            yield Obstacle(
+                f"--redirect needs one name on both sides. Leave out --name, so that the copy is {source.database}"
+            )
         yield from obstacles.of_source_server(source.link)
-        yield from obstacles.of_unchecked_rows(source.link, self.scope)
+        for check in (
+            obstacles.of_unchecked_rows,
+            obstacles.of_empty_tables,
+            functions.of_search_paths,
+            functions.of_event_triggers,
+        ):
+            yield from check(source.link, self.scope)
         if self.needed_bytes > self.free_bytes:
-            yield (
+            yield Obstacle(
                 f"the copy needs about {size_text(self.needed_bytes)}, "
                 f"and a node has only {size_text(self.free_bytes)} "
                 "free. Enlarge the disks"
             )
         if self.silent_nodes:
-            yield (
+            yield Obstacle(
                 f"the nodes {[*self.silent_nodes]} do not answer, so they may lack the room for the copy, or run a "
                 "release that cannot watch a move. Start them, or remove them from the cluster"
             )
@@ -170,10 +200,6 @@ class LiveImport:
             yield (
                 "while the whole cluster is down, only the source's max_slot_wal_keep_size limits that WAL, "
                 "and it is not set"
-            )
-        if (timeout_ms := source.value("SELECT reset_val::int FROM pg_settings WHERE name = 'statement_timeout'")) > 0:
-            yield (
-                f"the login has a statement_timeout of {timeout_ms:,} ms, and the copy of each table must end within it"
             )
         if not self.plan.way_back:
             yield "there is no way back: after the switch, the source gets no further rows"
@@ -238,8 +264,9 @@ class LiveImport:
         """A new subscription takes the published tables for copied. A refresh would skip their first changes."""
         self.report("adding the triggers")
         move.add_fences()
-        self.report("copying the small tables")
+        self.report("copying the small tables, once the transactions that now write to any database there have ended")
         copy_small_tables(move.inward)
+        indexes.postpone(move.cluster, {*move.source.streamed_tables()} - move.inward.published())
         subscribing = self._subscribing(move.inward, "create_slot = false", "copy_data = false")
         move.cluster.link.run(*unsubscribe_statements(move.inward.name), *subscribing)
 
@@ -256,6 +283,8 @@ class LiveImport:
             self._begin_stream(move)
         self.report("copying the large tables; the cluster goes on with that if this command ends")
         move.extend()
+        if not move.plan.is_copied:
+            indexes.build_postponed(move.cluster, self.report)
         move.prepare_idle_stream()
         self.report("collecting statistics")
         move.cluster.owner.run("ANALYZE", timeout_s=float("inf"))
@@ -272,3 +301,12 @@ class LiveImport:
         self.report(
             f"{move.name} follows the source; `quorate postgresql move switch {move.name}` sends the writes here"
         )
+
+
+def _rate_text(bytes_per_s: float, wal_bytes_max: int) -> str:
+    text = f"during this check, the source's server wrote {size_text(round(bytes_per_s))} of WAL a second"
+    if bytes_per_s > _APPLIED_BYTES_PER_S:
+        return f"warning: {text}. One stream applies at most about {size_text(_APPLIED_BYTES_PER_S)}"
+    if (hours := wal_bytes_max / max(1, bytes_per_s) / 3_600) < 100:
+        text += f". At that rate, the copy of its largest table may take {hours:.1f} h; --wal-limit allows more"
+    return text

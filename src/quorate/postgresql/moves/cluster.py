@@ -16,6 +16,7 @@ from quorate.postgresql.moves.link import Link
 from quorate.postgresql.moves.record import decode_record
 from quorate.postgresql.moves.side import READ_RECORD, Side
 from quorate.postgresql.moves.stream import INWARD, OUTWARD, UNLOGGED_STATEMENTS
+from quorate.postgresql.moves.table_locks import PAUSE_S_MAX
 from quorate.postgresql.scram import stored_password
 from quorate.postgresql.session import OPERATOR_ROLE, quoted_name, quoted_text
 
@@ -29,11 +30,13 @@ class Cluster:
     Args:
         address: the host, port and options of TLS for libpq.
         password: that of the operator's superuser.
+        pause_s_max: as for a `Side`, on both sides.
     """
 
     clients: Clients
     address: Mapping[str, str]
     password: str = field(repr=False)
+    pause_s_max: float = PAUSE_S_MAX
 
     def link(self, database: str) -> Link:
         """Return a session of the superuser."""
@@ -52,7 +55,11 @@ class Cluster:
         if (comment := link.value(READ_RECORD)) is None:
             return Side(link)
         role = INWARD + decode_record(comment).id
-        return Side(link, self._place(database, role, self._password_of(role)))
+        return Side(link, self._place(database, role, self._password_of(role)), pause_s_max=self.pause_s_max)
+
+    def source(self, login: Mapping[str, str]) -> Side:
+        """Return the other side of a move, which the caller must close."""
+        return Side(Link(self.clients, place_of("the source", login)), pause_s_max=self.pause_s_max)
 
     def applier_statements(self, side: Side) -> list[str]:
         """Return those that create the first role."""

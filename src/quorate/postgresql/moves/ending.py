@@ -1,7 +1,7 @@
 """Ends a move, on both sides or on one side alone. Each form can be repeated from any step.
 
 The side that does not take the writes stays read-only by default. Without that, a forgotten process would write to it
-unnoticed once its fence is gone.
+unnoticed once its fence is gone. A source that cannot be closed in that way keeps its fence.
 """
 
 import contextlib
@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from quorate.kernel.errors import QuorateError, Refused
 from quorate.postgresql.imports.copy import listed
-from quorate.postgresql.moves import derived
+from quorate.postgresql.moves import derived, indexes
 from quorate.postgresql.moves.cluster import Cluster, drop_roles, owner_of
 from quorate.postgresql.moves.move import (
     LOCK_S,
@@ -57,15 +57,16 @@ def finish(cluster: Cluster, database: str, report: Report, *, drops_copy: bool)
             move.lock()
             _require_droppable(side, source, is_wanted=drops_copy)
             _begin_ending(move)
-            _retire(move.follower, report, is_kept=not drops_copy)
+            is_closed = _maybe_retire(move.follower, report, is_kept=not drops_copy)
             remove_way_back(side, source)
             _stop_inward(side, source)
-            source.uninstall()
+            if is_closed:
+                source.uninstall()
         else:
             _require_droppable(side, None, is_wanted=drops_copy)
             side.store(replace(side.record, is_ending=True))
             if not side.record.phase.is_open:
-                _retire(side, report, is_kept=not drops_copy)
+                _maybe_retire(side, report, is_kept=not drops_copy)
         is_writer, owner = side.record.phase.is_open, owner_of(side)
         _remove_from_cluster(side, keeps_schema=drops_copy)
     if drops_copy:
@@ -105,24 +106,27 @@ def _begin_ending(move: Move) -> None:
     move.cluster.store(replace(move.cluster.record, is_ending=True))
 
 
-def _retire(follower: Side, report: Report, *, is_kept: bool) -> None:
-    if not is_kept and follower.record.plan is not None:
-        return
-    if follower.record.plan is None and follower.record.scope.excluded_schemas and not follower.record.redirects:
-        statement = read_only_statement(follower.database, is_read_only=True)
-        report(f"warning: the source will accept writes again, for its excluded schemas; `{statement}` stops that")
-        return
+def _maybe_retire(follower: Side, report: Report, *, is_kept: bool) -> bool:
+    """Make it read-only by default. Return False for a source that only its fence can keep closed."""
+    is_source, keeps = follower.record.plan is None, "the moved tables of the source keep their triggers, because"
+    opens = "`DROP SCHEMA quorate_move CASCADE` opens them"
+    if not (is_kept or is_source):
+        return True
+    if is_source and follower.record.scope.excluded_schemas and not follower.record.redirects:
+        report(f"{keeps} its excluded schemas must accept writes; {opens}")
+        return False
     try:
         follower.link.run(read_only_statement(follower.database, is_read_only=True))
     except SqlFailed as cause:
         if cause.state != _NO_RIGHT:
             raise
-        report(f"warning: {follower.title} will accept writes again, because the login does not own it; shut it down")
-        return
+        report(f"{keeps} the login may not make that database read-only; {opens}")
+        return False
     undo = read_only_statement(follower.database, is_read_only=False)
     report(f"{follower.title} stays read-only; `SET default_transaction_read_only = off; {undo}` undoes that")
     if roles := follower.end_sessions():
-        report(f"warning: open sessions of {listed(roles)} can write to {follower.title} again; end them")
+        report(f"{keeps} the login may not end the sessions of {listed(roles)}; {opens}")
+    return not roles
 
 
 def remove_way_back(side: Side, source: Side) -> None:
@@ -254,6 +258,8 @@ def _missing(side: Side) -> str:
 def _open_alone(side: Side, report: Report, skipped_count: int) -> None:
     report(f"warning: {_missing(side)}")
     _unsubscribe(side, _subscription_of(side))
+    if side.record.plan is not None and not side.record.plan.is_copied:
+        indexes.build_postponed(side, report)
     report(f"sequences that were moved ahead, so that no id is used twice: {derived.skip_ids(side, skipped_count):,}")
     side.enter(Step(Phase.ALONE, side.record.turn))
     if side.record.redirects:

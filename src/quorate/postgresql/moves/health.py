@@ -3,9 +3,11 @@
 from collections.abc import Iterator
 
 from quorate.postgresql.imports.copy import listed, size_text
+from quorate.postgresql.moves import derived
 from quorate.postgresql.moves.move import Move
 from quorate.postgresql.moves.obstacles import HAS_LARGE_OBJECTS
-from quorate.postgresql.moves.stream import FAILOVER_VERSION, StreamState
+from quorate.postgresql.moves.pacing import StreamState
+from quorate.postgresql.moves.stream import FAILOVER_VERSION
 
 
 def way_back_text(move: Move, slot_risk: str) -> str:
@@ -50,6 +52,15 @@ def of_streams(move: Move, state: StreamState, idle: StreamState) -> Iterator[st
         )
     if move.is_wanted(move.stream) and move.writer.link.value(HAS_LARGE_OBJECTS):
         yield f"{move.writer.title} has large objects, which no stream carries, so a switch is refused"
+
+
+def of_lag(move: Move, lag_s: float) -> str:
+    """Return the problem of a stream that runs, but is too slow."""
+    return (
+        f"{move.follower.title} is more than {lag_s:,.0f} s behind; it has all commits until "
+        f"{derived.followed_until(move.follower)}. The usual causes are a large transaction, a lock there, a table "
+        "with REPLICA IDENTITY FULL, or more writes than one stream can apply"
+    )
 
 
 def of_stop(move: Move, state: StreamState) -> str:

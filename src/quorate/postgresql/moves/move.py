@@ -11,8 +11,7 @@ from quorate.kernel.errors import Refused, UsageError
 from quorate.postgresql.imports.copy import listed
 from quorate.postgresql.moves import obstacles, schema
 from quorate.postgresql.moves.cluster import Cluster, follower_statements, source_login
-from quorate.postgresql.moves.connections import place_of
-from quorate.postgresql.moves.link import Link, together
+from quorate.postgresql.moves.link import together
 from quorate.postgresql.moves.record import Phase, Plan, Step, repair_of
 from quorate.postgresql.moves.rows import RowComparison
 from quorate.postgresql.moves.side import Relation, Side
@@ -146,9 +145,11 @@ class Move:
         return together(lambda: schema.stamp(self.source.link), lambda: schema.stamp(self.cluster.link))
 
     def _describe(self, side: Side) -> schema.Description:
-        stamp = schema.stamp(side.link)
+        is_copying = side is self.cluster and not self.plan.is_copied
+        stamp = f"{schema.stamp(side.link)} {is_copying}"
         if side not in self._descriptions or self._descriptions[side][0] != stamp:
-            self._descriptions[side] = (stamp, schema.describe(side.link, side.record.scope))
+            description = schema.describe(side.link, side.record.scope, has_postponed_indexes=is_copying)
+            self._descriptions[side] = (stamp, description)
         return self._descriptions[side][1]
 
     def schema_differences(self) -> list[schema.Difference]:
@@ -187,7 +188,7 @@ class Move:
         if (state := self.stream.guarded_state()).is_lost:
             raise Refused(f"{self.stream.loss(state)}. {self.remedy_for_loss()}")
         if found := list(obstacles.of_tables(writer.owner, writer.record.scope, newest_version=newest_version)):
-            raise Refused(f"in {writer.title}, {'. Also, '.join(found)}")
+            raise Refused(f"in {writer.title}, {'. Also, '.join(obstacle.text for obstacle in found)}")
         self.follower.add_fences()
         writer.add_fences()
 
@@ -256,8 +257,9 @@ class Move:
 
     def _occasion(self) -> str:
         """A follower that was restored or has failed over may lack changes that its stream has passed."""
-        starts = [side.link.value("SELECT pg_postmaster_start_time()") for side in (self.source, self.cluster)]
-        return " ".join([schema.digest(self._describe(self.cluster)), *starts])
+        sides = (self.source, self.cluster)
+        starts = [side.link.value("SELECT pg_postmaster_start_time()") for side in sides]
+        return " ".join([*(schema.stamp_of_rows(side.link, side.record.scope) for side in sides), *starts])
 
     def compare(self) -> None:
         """Raise Refused unless both sides have the same rows."""
@@ -288,7 +290,7 @@ def _turn(side: Side) -> int:
 def open_source(cluster: Cluster, side: Side) -> Side | None:
     """Return the source of the cluster's side, which the caller must close; None if the cluster does not know it."""
     login = source_login(side)
-    return None if login is None else Side(Link(cluster.clients, place_of("the source", login)))
+    return None if login is None else cluster.source(login)
 
 
 def is_same_move(side: Side, source: Side) -> bool:

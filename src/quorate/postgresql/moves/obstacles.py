@@ -1,13 +1,14 @@
-"""What would make a move fail, or harm the source. Each obstacle is a sentence with its remedy.
+"""What would make a move fail, or harm the source. Each obstacle is a sentence with its remedy, and its SQL.
 
 Nothing here changes the source. Hosted services grant rights in their own ways, so a right is tried, in a transaction
 that is rolled back, and not derived from the names of roles.
 """
 
 import contextlib
+import json
 import secrets
-from collections.abc import Iterator, Mapping
-from typing import Final
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Final, NamedTuple
 
 from quorate.postgresql.imports.copy import listed
 from quorate.postgresql.moves.connections import keywords_text
@@ -37,6 +38,22 @@ _SUBSCRIPTIONS: Final = f"""SELECT subname FROM pg_subscription WHERE subenabled
   AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())"""
 _PROBE_ROLE: Final = "quorate_probe_"
 _LOGICAL: Final = "On RDS set rds.logical_replication to 1, and on Cloud SQL cloudsql.logical_decoding to on"
+# For each row that changes, a follower reads the whole of a table with REPLICA IDENTITY FULL.
+_WHOLE_BYTES_MAX: Final = 1 << 20
+# Source: REPLICA IDENTITY under "ALTER TABLE" in the manual of PostgreSQL.
+_KEY_AND_SIZE: Final = """SELECT (SELECT relname FROM pg_index JOIN pg_class i ON i.oid = indexrelid
+  WHERE indrelid = {0} AND indisunique AND indisvalid AND indimmediate AND indpred IS NULL AND indexprs IS NULL
+    AND NOT EXISTS (SELECT FROM pg_attribute
+      WHERE attrelid = indrelid AND attnum = ANY (indkey) AND (NOT attnotnull OR attgenerated <> ''))
+  ORDER BY indnatts, 1 LIMIT 1), pg_table_size({0})"""
+_TRIGGERS: Final = "SELECT tgname FROM pg_trigger WHERE tgrelid = {} AND tgenabled IN ('A', 'R') ORDER BY 1"
+
+
+class Obstacle(NamedTuple):
+    """`statements` remove it from the source, or a part of it."""
+
+    text: str
+    statements: Sequence[str] = ()
 
 
 def _names(link: Link, scope: Scope, condition: str) -> list[Relation]:
@@ -47,49 +64,90 @@ def _listed(relations: list[Relation]) -> str:
     return listed([str(relation) for relation in relations])
 
 
-def of_tables(link: Link, scope: Scope, *, newest_version: int) -> Iterator[str]:
+def of_tables(link: Link, scope: Scope, *, newest_version: int) -> Iterator[Obstacle]:
     """Yield those of the tables of either side. Publishing a table without a key would break its updates."""
     streamed = f"relkind = 'r' AND nspname || '.' || relname <> ALL ({text_array(scope.empty_tables)})"
     leave = "or leave its rows behind with --without-rows"
     if tables := _names(link, scope, f"{streamed} AND relpersistence = 'u'"):
-        yield f"no stream carries the unlogged tables {_listed(tables)}. Run ALTER TABLE … SET LOGGED for each, {leave}"
-    keyless = "relpersistence = 'p' AND relreplident <> 'f' AND pg_get_replica_identity_index(c.oid) IS NULL"
+        yield Obstacle(
+            f"no stream carries the unlogged tables {_listed(tables)}. Run ALTER TABLE … SET LOGGED for each, {leave}",
+            [f"ALTER TABLE {table.sql} SET LOGGED" for table in tables],
+        )
+    keyless = "relreplident <> 'f' AND pg_get_replica_identity_index(c.oid) IS NULL"
     if tables := _names(link, scope, f"{streamed} AND {keyless}"):
-        yield (
+        yield Obstacle(
             f"the tables {_listed(tables)} have no primary key, or a deferrable one, so a stream would make their "
-            f"updates fail. Give each a key, or run ALTER TABLE … REPLICA IDENTITY FULL if it is small, {leave}"
+            f"updates fail. Give each a REPLICA IDENTITY or a key, {leave}",
+            [_identity_statement(link, table) for table in tables],
         )
     whole = f"{streamed} AND relreplident = 'f'"
     if columns := [column for table in _names(link, scope, whole) for column in _incomparable_columns(link, table)]:
-        yield (
+        yield Obstacle(
             f"the columns {listed(columns)} cannot be compared, as REPLICA IDENTITY FULL needs. Give their tables a "
             "primary key and REPLICA IDENTITY DEFAULT"
         )
     if newest_version >= 18 and (tables := _names(link, scope, f"{whole} AND EXISTS ({_GENERATED})")):
-        yield (
+        yield Obstacle(
             f"the tables {_listed(tables)} have REPLICA IDENTITY FULL and a generated column, so their updates would "
             "fail on PostgreSQL 18. Give each a primary key and REPLICA IDENTITY DEFAULT"
         )
     fires_twice = "EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgenabled IN ('A', 'R'))"
     if tables := _names(link, scope, fires_twice):
-        yield (
+        yield Obstacle(
             f"the tables {_listed(tables)} have triggers with ENABLE ALWAYS or REPLICA, which would fire again on the "
-            "side that follows. Run ALTER TABLE … ENABLE TRIGGER for each"
+            "side that follows. Run ALTER TABLE … ENABLE TRIGGER for each",
+            [
+                f"ALTER TABLE {table.sql} ENABLE TRIGGER {quoted_name(name)}"
+                for table in tables
+                for name in link.column(_TRIGGERS.format(_oid_of(table)))
+            ],
         )
     in_key = "SELECT FROM pg_index WHERE indexrelid = pg_get_replica_identity_index(c.oid) AND attnum = ANY (indkey)"
     if tables := _names(link, scope, f"{streamed} AND EXISTS ({_GENERATED} AND EXISTS ({in_key}))"):
-        yield f"the keys of {_listed(tables)} have a generated column, which no stream carries. Give each another key"
+        yield Obstacle(
+            f"the keys of {_listed(tables)} have a generated column, which no stream carries. Give each another key"
+        )
     if link.value(HAS_LARGE_OBJECTS):
-        yield (
+        yield Obstacle(
             "no stream carries large objects. Remove unused ones with vacuumlo, and convert the others to bytea, or "
             "use `quorate postgresql import` without --live"
+        )
+
+
+def _oid_of(table: Relation) -> str:
+    return f"{quoted_text(table.sql)}::regclass"
+
+
+def _identity_statement(link: Link, table: Relation) -> str:
+    """A unique index is best. A table that can have neither it nor FULL gets a column, which rewrites it."""
+    [[index, size_bytes]] = link.rows(_KEY_AND_SIZE.format(_oid_of(table)))
+    if index is not None:
+        return f"ALTER TABLE {table.sql} REPLICA IDENTITY USING INDEX {quoted_name(index)}"
+    has_generated = link.rows(f"SELECT FROM pg_class c WHERE oid = {_oid_of(table)} AND EXISTS ({_GENERATED})")
+    if size_bytes <= _WHOLE_BYTES_MAX and not has_generated and _has_equality(link, table, "*"):
+        return f"ALTER TABLE {table.sql} REPLICA IDENTITY FULL"
+    name = json.dumps(str(table), ensure_ascii=False)
+    return f"-- {name} needs a primary key: FULL would fail, or read all its rows for each one that changes"
+
+
+def of_empty_tables(link: Link, scope: Scope) -> Iterator[Obstacle]:
+    """Yield those of the tables whose rows stay behind."""
+    empty = f"""SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+        WHERE nspname || '.' || relname = ANY ({text_array(scope.empty_tables)})"""
+    parts = f"SELECT relid FROM ({empty}) AS empty, pg_partition_tree(oid)"
+    if tables := _names(link, scope, f"relkind = 'r' AND c.oid IN ({parts}) AND c.oid NOT IN ({empty})"):
+        yield Obstacle(f"a partitioned table has no rows of its own. Give --without-rows for {_listed(tables)} too")
+    refers = f"SELECT FROM pg_constraint WHERE conrelid = c.oid AND confrelid IN ({empty})"
+    if tables := _names(link, scope, f"relkind = 'r' AND c.oid NOT IN ({empty}) AND EXISTS ({refers})"):
+        yield Obstacle(
+            f"the rows of {_listed(tables)} would refer to rows that stay behind. Give --without-rows for them too"
         )
 
 
 def _incomparable_columns(link: Link, table: Relation) -> list[str]:
     if _has_equality(link, table, "*"):
         return []
-    attributes = f"attrelid = {quoted_text(table.sql)}::regclass AND attnum > 0 AND NOT attisdropped"
+    attributes = f"attrelid = {_oid_of(table)} AND attnum > 0 AND NOT attisdropped"
     names = link.column(f"SELECT attname FROM pg_attribute WHERE {attributes} ORDER BY attnum")
     return [f"{table}.{name}" for name in names if not _has_equality(link, table, quoted_name(name))]
 
@@ -104,124 +162,128 @@ def _has_equality(link: Link, table: Relation, columns: str) -> bool:
     return True
 
 
-def of_rights(source: Link, scope: Scope, *, redirects: bool) -> Iterator[str]:
+def of_rights(source: Link, scope: Scope, *, redirects: bool) -> Iterator[Obstacle]:
     """Yield what the login of the source lacks, apart from the rights for streams."""
     [[user, database, may_create, is_owner]] = source.rows(
         "SELECT current_user, datname, has_database_privilege(oid, 'CREATE'), pg_has_role(datdba, 'USAGE') "
         "FROM pg_database WHERE datname = current_database()"
     )
     if not may_create:
-        yield (
-            f"{user} may not create a publication. Run GRANT CREATE ON DATABASE {quoted_name(database)} TO "
-            f"{quoted_name(user)}"
-        )
+        grant = f"GRANT CREATE ON DATABASE {quoted_name(database)} TO {quoted_name(user)}"
+        yield Obstacle(f"{user} may not create a publication. Run {grant}", [grant])
     if redirects and not is_owner:
-        yield f"--redirect changes a setting of the database, which {user} does not own. Grant it the owner's role"
+        yield Obstacle(
+            f"--redirect changes a setting of the database, which {user} does not own. Grant it the owner's role"
+        )
     if others := _names(source, scope, "relkind IN ('r', 'p', 'm', 'S') AND NOT pg_has_role(relowner, 'USAGE')"):
-        yield (
+        yield Obstacle(
             f"{user} does not own {_listed(others)}. Grant it the roles of their owners, or leave a schema of the "
             "provider out with --exclude-schema"
         )
     if hidden := _names(source, scope, "relkind = 'r' AND row_security_active(c.oid)"):
-        yield (
+        yield Obstacle(
             f"policies hide rows of {_listed(hidden)} from {user}. Make a login for the move alone, with CREATE ROLE "
             f"mover LOGIN REPLICATION BYPASSRLS PASSWORD '…' IN ROLE {quoted_name(user)}. Never give BYPASSRLS to the "
             "role of an application, because it would then see all rows"
         )
 
 
-def of_source_server(source: Link) -> Iterator[str]:
+def of_source_server(source: Link) -> Iterator[Obstacle]:
     """Yield those in the settings and the state of the source's server."""
     if source.value("SELECT pg_is_in_recovery()"):
-        yield "the source is a standby. Give the address of its primary"
+        yield Obstacle("the source is a standby. Give the address of its primary")
     if (level := source.value("SELECT current_setting('wal_level')")) != "logical":
-        yield f"the source has wal_level={level}. Set it to logical, and restart the source. {_LOGICAL}"
+        yield Obstacle(f"the source has wal_level={level}. Set it to logical, and restart the source. {_LOGICAL}")
     [free_counts] = source.rows(_FREE_SLOTS)
     for setting, free_count in zip(("max_replication_slots", "max_wal_senders"), free_counts, strict=True):
         if free_count < _SLOT_COUNT:
-            yield (
+            yield Obstacle(
                 f"the move needs {_SLOT_COUNT} of the source's {setting}, and {free_count} are free. Raise that setting"
             )
     if "*" in source.value("SELECT current_setting('synchronous_standby_names')"):
-        yield (
+        yield Obstacle(
             "the source has * in synchronous_standby_names, so it would take the cluster for one of its standbys. "
             "Name the standbys there"
         )
     if names := source.column(_SUBSCRIPTIONS):
-        yield f"the subscriptions {listed(names)} write to the source, and would pass the fence. Disable them"
+        yield Obstacle(f"the subscriptions {listed(names)} write to the source, and would pass the fence. Disable them")
 
 
-def of_release(link: Link) -> Iterator[str]:
+def of_release(link: Link) -> Iterator[Obstacle]:
     """Yield one if a stream of this server can silently skip changes after its publication has changed."""
     minor = link.value("SELECT current_setting('server_version_num')::int % 10000")
     if minor < (needed := _MINOR_VERSIONS_MIN.get(link.version, 0)):
-        yield (
+        yield Obstacle(
             f"{link.place.title} runs PostgreSQL {link.version}.{minor}, whose streams can lose changes. "
             f"Update it to {link.version}.{needed} or later"
         )
 
 
-def of_unchecked_rows(source: Link, scope: Scope) -> Iterator[str]:
+def of_unchecked_rows(source: Link, scope: Scope) -> Iterator[Obstacle]:
     """Yield one for checks that old rows may violate. The copy has its constraints before its rows."""
-    names = source.column(
-        "SELECT format('%s of %s.%s', conname, nspname, coalesce(relname, typname)) FROM pg_constraint k "
+    found = source.rows(
+        "SELECT conname, contypid <> 0, nspname, coalesce(relname, typname) FROM pg_constraint k "
         "JOIN pg_namespace n ON n.oid = connamespace LEFT JOIN pg_class c ON c.oid = conrelid LEFT JOIN pg_type t ON "
         f"t.oid = contypid WHERE contype IN ('c', 'n') AND NOT convalidated AND {in_scope(scope)} "
-        "AND coalesce((to_json(k) ->> 'conenforced')::bool, true) ORDER BY 1"
+        "AND coalesce((to_json(k) ->> 'conenforced')::bool, true) ORDER BY 1, 3, 4"
     )
-    if names:
-        yield (
+    checks = [(name, "DOMAIN" if is_domain else "TABLE", Relation(*owner)) for name, is_domain, *owner in found]
+    if names := [f"{name} of {owner}" for name, _kind, owner in checks]:
+        yield Obstacle(
             f"the constraints {listed(names)} are NOT VALID, so the copy of an old row could fail. Run "
-            "ALTER TABLE … VALIDATE CONSTRAINT for each, or drop it until the move is finished"
+            "ALTER TABLE … VALIDATE CONSTRAINT for each, or drop it until the move is finished",
+            [f"ALTER {kind} {owner.sql} VALIDATE CONSTRAINT {quoted_name(name)}" for name, kind, owner in checks],
         )
 
 
-def of_locks(link: Link, table_count: int) -> Iterator[str]:
+def of_locks(link: Link, table_count: int) -> Iterator[Obstacle]:
     """Yield one if a transaction cannot lock all tables, as a dump and a new subscription do, and leave room."""
     [[per_process, process_count]] = link.rows(_LOCK_ROOM)
     if table_count > 0.8 * per_process * process_count:
         needed = 2 * table_count // process_count
-        yield (
+        yield Obstacle(
             f"{link.place.title} cannot lock {table_count:,} tables at once. "
             f"Raise max_locks_per_transaction to {needed}"
         )
 
 
-def of_way_in(cluster: Link, login: Mapping[str, str]) -> Iterator[str]:
+def of_way_in(cluster: Link, login: Mapping[str, str]) -> Iterator[Obstacle]:
     """Yield one if the cluster's primary cannot stream from the source."""
     if (error := _probe(cluster, login)) is None:
         return
     user = quoted_name(login["user"])
     if "replication role" in str(error).lower() or "WAL sender" in str(error) or "rds_replication" in str(error):
-        yield (
+        yield Obstacle(
             f"{login['user']} may not replicate. Run ALTER ROLE {user} REPLICATION in the source, or on RDS "
-            f"GRANT rds_replication TO {user}"
+            f"GRANT rds_replication TO {user}",
+            [f"GRANT rds_replication TO {user}" if "rds_" in str(error) else f"ALTER ROLE {user} REPLICATION"],
         )
     else:
-        yield (
+        yield Obstacle(
             f"the cluster's primary cannot stream from the source ({error}). All nodes need a route to the source's "
             "own port, not to a pooler, and any file that the URL names"
         )
 
 
-def of_way_back(source: Link, cluster: Link, address: Mapping[str, str]) -> Iterator[str]:
+def of_way_back(source: Link, cluster: Link, address: Mapping[str, str]) -> Iterator[Obstacle]:
     """Yield what keeps the source from following the cluster."""
     if cluster.value("SELECT current_setting('wal_level')") != "logical":
-        yield "the cluster has no wal_level=logical. Run `quorate postgresql settings wal_level=logical`"
+        yield Obstacle("the cluster has no wal_level=logical. Run `quorate postgresql settings wal_level=logical`")
     if source.value("SELECT current_setting('max_logical_replication_workers')::int") == 0:
-        yield "the source has max_logical_replication_workers=0. Raise it, and restart the source"
+        yield Obstacle("the source has max_logical_replication_workers=0. Raise it, and restart the source")
     with _probe_login(cluster) as login:
         error = _probe(source, {**address, **login})
     if error is not None and error.state == _NO_RIGHT:
         user = quoted_name(source.value("SELECT current_user"))
+        grants = [f"GRANT pg_create_subscription TO {user}"] if source.version >= 16 else []
         remedy = (
-            f"Run GRANT pg_create_subscription TO {user} there"
-            if source.version >= 16
+            f"Run {grants[0]} there"
+            if grants
             else "Before version 16 that needs a superuser, or the administrator's role of a hosted service"
         )
-        yield f"the login may not create a subscription in the source. {remedy}"
+        yield Obstacle(f"the login may not create a subscription in the source. {remedy}", grants)
     elif error is not None:
-        yield (
+        yield Obstacle(
             f"the source cannot stream from the cluster ({error}). Open a route to the cluster's ports, or give "
             'their address as the source sees it, with --way-back "host=… port=…"'
         )

@@ -15,8 +15,9 @@ from quorate.postgresql.imports import comparison
 from quorate.postgresql.imports.comparison import Content
 from quorate.postgresql.imports.copy import listed
 from quorate.postgresql.moves.link import Link, batches, together
-from quorate.postgresql.moves.side import LOCK_CONFLICTS, LOCK_PATIENCE_S, Relation, Side, lock_statements
+from quorate.postgresql.moves.side import Relation, Side
 from quorate.postgresql.moves.stream import Stream
+from quorate.postgresql.moves.table_locks import CONFLICTS, PATIENCE_S, TableLock
 from quorate.postgresql.session import SqlFailed
 
 _SMALL_BYTES_MAX: Final = 8 << 20
@@ -70,41 +71,40 @@ class RowComparison:
 
     def _compare_with_locks(self, locker: Link, tables: list[Relation], total_count: int) -> None:
         """Busy tables come last. Giving up discards all work so far, so the wait for them may be as long as that."""
-        compared_s = time.monotonic()
+        compared_s, writer = time.monotonic(), self._writer
+        locks = {table: TableLock(writer.link, [table.sql], writer.pause_s_max) for table in tables}
         while tables:
             busy = []
             for table in tables:
-                if self._maybe_take_snapshots(locker, table):
+                if locks[table].is_worth_trying() and self._maybe_take_snapshots(locker, table, locks[table]):
                     self._compare_snapshots(table, total_count)
                     compared_s = time.monotonic()
                 else:
                     busy.append(table)
             if tables := busy:
                 names, waited_s = listed([str(table) for table in busy]), time.monotonic() - compared_s
-                if waited_s > max(LOCK_PATIENCE_S, compared_s - self._began_s):
-                    raise self._writer.lock_refusal(names, waited_s)
+                if waited_s > max(PATIENCE_S, compared_s - self._began_s):
+                    raise locks[busy[0]].refusal(names, waited_s)
                 self._maybe_report(f"  waiting for the transactions that have locked {names}")
                 time.sleep(min(max(_PAUSE_S_MIN, waited_s / 10), _PAUSE_S_MAX))
 
     def _contents(self, side: Side, tables: Sequence[Relation]) -> list[Content]:
         """One transaction hashes them all, so it holds a lock on each."""
         lines = side.owner.run(*(self._queries[side][table] for table in tables), timeout_s=math.inf).split("\n")
-        return [
-            Content(description, digest, {name.replace('"', ""): value for name, value in generated.items()})
-            for _name, description, digest, generated in map(json.loads, lines)
-        ]
+        return [Content(*values) for _name, *values in map(json.loads, lines)]
 
-    def _maybe_take_snapshots(self, locker: Link, table: Relation) -> bool:
+    def _maybe_take_snapshots(self, locker: Link, table: Relation, lock: TableLock) -> bool:
         self._stream.catch_up(self._report)
         try:
-            locker.run("BEGIN", *lock_statements(table), f"LOCK ONLY {table.sql} IN SHARE MODE")
+            locker.run("BEGIN", *lock.statements(), f"LOCK ONLY {table.sql} IN SHARE MODE")
             if not self._stream.has_drained(_DRAIN_S):
                 return False
             for side in (self._writer, self._follower):
                 side.owner.run(*_SNAPSHOT)
         except SqlFailed as cause:
-            if cause.state not in LOCK_CONFLICTS:
+            if cause.state not in CONFLICTS:
                 raise
+            lock.note_failure()
             return False
         finally:
             locker.run("ROLLBACK")  # it fails if the lock was lost

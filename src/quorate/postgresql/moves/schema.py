@@ -10,6 +10,7 @@ import re
 from collections.abc import Collection
 from typing import Final, NamedTuple
 
+from quorate.postgresql.moves.indexes import IS_LEFTOVER
 from quorate.postgresql.moves.link import Link
 from quorate.postgresql.moves.record import Scope
 from quorate.postgresql.moves.side import FENCE, in_scope, text_array
@@ -34,7 +35,7 @@ UNION ALL SELECT title, 'the column ' || attname, concat_ws(' ', format_type(att
 UNION ALL SELECT title, 'the constraint ' || conname, contype::text, pg_get_constraintdef(k.oid)
   FROM r JOIN pg_constraint k ON conrelid = r.oid WHERE contype NOT IN ('n', 't') AND conparentid = 0
 UNION ALL SELECT title, 'the index ' || i.relname, indisunique::text, pg_get_indexdef(i.oid)
-  FROM r JOIN pg_index ON indrelid = r.oid JOIN pg_class i ON i.oid = indexrelid WHERE indisvalid
+  FROM r JOIN pg_index ON indrelid = r.oid JOIN pg_class i ON i.oid = indexrelid WHERE {{of_indexes}}
 UNION ALL SELECT title, 'the trigger ' || tgname, tgenabled::text, pg_get_triggerdef(t.oid)
   FROM r JOIN pg_trigger t ON tgrelid = r.oid WHERE NOT tgisinternal AND tgparentid = 0 AND tgname <> '{FENCE}'
 UNION ALL SELECT title, 'the policy ' || polname, polcmd::text || polpermissive,
@@ -81,6 +82,12 @@ SELECT count(*) || ' ' || sum(mark) FROM (
         }.items()
     ),
 )
+_STAMP_OF_ROWS: Final = f"""WITH tables AS (SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+  WHERE relkind IN ('r', 'p') AND {{}})
+SELECT count(*) || '/' || coalesce(sum(xmin::text::bigint), 0) FROM (
+  SELECT xmin FROM pg_attribute WHERE attnum > 0 AND attrelid IN (TABLE tables)
+  UNION ALL SELECT xmin FROM pg_inherits WHERE inhrelid IN (TABLE tables)
+  UNION ALL SELECT xmin FROM pg_trigger WHERE tgname = '{FENCE}') AS versions"""
 _CAST: Final = r"::(?:character varying|double precision|time(?:stamp)? with(?:out)? time zone|[\w.]+)(?:\[\])?"
 _NOISE: Final = re.compile(rf"{_CAST}|\b[a-z_]\w*\.(?=\w)|[()\s]")
 
@@ -110,10 +117,11 @@ class Difference(NamedTuple):
     is_of_wording: bool
 
 
-def describe(link: Link, scope: Scope) -> Description:
+def describe(link: Link, scope: Scope, *, has_postponed_indexes: bool = False) -> Description:
     """Return the objects of a database. This takes some seconds for 10,000 tables."""
     query = _DESCRIPTION.format(
         of_relations=in_scope(scope),
+        of_indexes=f"indisvalid OR NOT {IS_LEFTOVER}" if has_postponed_indexes else "indisvalid",
         of_functions=in_scope(scope, "pg_proc", "p.oid"),
         of_types=in_scope(scope, "pg_type", "t.oid"),
         extensions=text_array(scope.excluded_extensions),
@@ -130,10 +138,13 @@ def stamp(link: Link) -> str:
     return str(link.value(_STAMP))
 
 
-def digest(description: Description) -> str:
-    """Return a short text that changes with the shapes of the tables, whose change may also change rows."""
-    shapes = sorted((*name, definition.shape) for name, definition in description.items() if "the table " in name.whole)
-    return hashlib.sha256(repr(shapes).encode()).hexdigest()[:16]
+def stamp_of_rows(link: Link, scope: Scope) -> str:
+    """Return a text that changes with each statement that may have changed rows past the stream or the fence.
+
+    A column that is dropped and added again has its old shape, and so has a trigger that was disabled for a while.
+    But their rows in the catalogs are new.
+    """
+    return str(link.value(_STAMP_OF_ROWS.format(in_scope(scope))))
 
 
 def differences(source: Description, cluster: Description, accepted: Collection[str] = ()) -> list[Difference]:

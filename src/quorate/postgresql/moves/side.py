@@ -10,7 +10,7 @@ transaction can write. The workers of subscriptions fire no such triggers.
 
 import contextlib
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from msgspec.structs import replace
@@ -20,18 +20,13 @@ from quorate.postgresql.imports import comparison
 from quorate.postgresql.imports.clients import Place
 from quorate.postgresql.moves.link import LOCK_NOT_AVAILABLE, Link
 from quorate.postgresql.moves.record import Phase, Record, Scope, Step, decode_record, encode_record
+from quorate.postgresql.moves.table_locks import PAUSE_S_MAX, TableLock
 from quorate.postgresql.session import SqlFailed, quoted_name, quoted_text
 
 PUBLICATION: Final = "quorate_move"
 FENCE: Final = "quorate_fence"
 """The name of the function, and of each trigger."""
 READ_RECORD: Final = "SELECT obj_description(oid, 'pg_namespace') FROM pg_namespace WHERE nspname = 'quorate_move'"
-WRITERS_WAIT: Final = "200ms"
-"""The longest wait for a lock behind which the application's writers queue."""
-LOCK_PATIENCE_S: Final = 60.0
-"""How long such attempts are repeated for one table."""
-LOCK_CONFLICTS: Final = (LOCK_NOT_AVAILABLE, "40P01")
-"""The errors of such an attempt: it has waited in vain, or for a deadlock."""
 
 _LOCK_KEY: Final = int.from_bytes(b"quormove")
 # Workers know a shut fence by the word RAISE, and its error by the constraint. They take the code 25006 at a receipt
@@ -134,10 +129,11 @@ class Side:
         link: the session that holds the lock, and changes the record.
         owner: a login without the rights of a superuser, if `link` has them. Only that login reads and writes the
             application's relations, which can run the application's own functions.
+        pause_s_max: the longest wait for the lock of a table, behind which the application's sessions queue.
     """
 
-    def __init__(self, link: Link, owner: Place | None = None) -> None:
-        self.link, self.title = link, link.place.title
+    def __init__(self, link: Link, owner: Place | None = None, *, pause_s_max: float = PAUSE_S_MAX) -> None:
+        self.link, self.title, self.pause_s_max = link, link.place.title, pause_s_max
         self._owner_place = owner
         self._owner: Link | None = None
         self._record: Record | None = None
@@ -258,7 +254,7 @@ class Side:
     def remove_fences(self) -> None:
         """Drop the triggers one by one. A single transaction would lock all tables together."""
         for table in [Relation(*row) for row in self.link.rows(_FENCED_TABLES)]:
-            self._change_table(table, f"DROP TRIGGER IF EXISTS {FENCE} ON {table.sql}")
+            self._change_table(table, f"DROP TRIGGER IF EXISTS {FENCE} ON {table.sql}", stops_readers=True)
 
     def uninstall(self) -> None:
         """Remove the fences, the publication and the record."""
@@ -266,32 +262,10 @@ class Side:
         self.link.run(f"DROP PUBLICATION IF EXISTS {PUBLICATION}", "DROP SCHEMA quorate_move CASCADE")
         self._record = None
 
-    def _change_table(self, table: Relation, statement: str) -> None:
+    def _change_table(self, table: Relation, statement: str, *, stops_readers: bool = False) -> None:
         """The next commit that waits for the standbys also makes this one durable."""
-        statements = ("SET LOCAL synchronous_commit = off", *lock_statements(table), statement)
-        self.with_patience(table, lambda: self.link.run(*statements))
-
-    def with_patience(self, what: object, attempt: Callable[[], object]) -> None:
-        """Repeat an attempt that gives up its wait for a lock. The application has the time between two attempts."""
-        deadline = time.monotonic() + LOCK_PATIENCE_S
-        while True:
-            try:
-                attempt()
-            except SqlFailed as cause:
-                if cause.state not in LOCK_CONFLICTS:
-                    raise
-                if time.monotonic() > deadline:
-                    raise self.lock_refusal(what, LOCK_PATIENCE_S) from None
-                time.sleep(0.5)
-            else:
-                return
-
-    def lock_refusal(self, what: object, waited_s: float) -> Refused:
-        """Return the error of a command that gives up such attempts."""
-        return Refused(
-            f"other transactions in {self.title} have kept {what} locked for {waited_s:,.0f} s; "
-            "repeat the command when they have ended"
-        )
+        lock = TableLock(self.link, [table.sql], self.pause_s_max, stops_readers=stops_readers)
+        lock.run(str(table), "SET LOCAL synchronous_commit = off", statement)
 
     # -- other sessions --------
 
@@ -332,11 +306,3 @@ class Side:
                 link.deadline = float("inf")
                 with contextlib.suppress(SqlFailed):
                     link.run("SET idle_session_timeout = 0")
-
-
-def lock_statements(table: Relation) -> list[str]:
-    """Return those that precede a lock which stops writers.
-
-    The first lock stops none. Its wait is long enough to displace autovacuum, which gives way after a second.
-    """
-    return [f"LOCK ONLY {table.sql} IN SHARE UPDATE EXCLUSIVE MODE", f"SET LOCAL lock_timeout = '{WRITERS_WAIT}'"]

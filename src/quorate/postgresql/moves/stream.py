@@ -3,24 +3,21 @@
 Both streams of a move stay connected all the time. That of the follower carries nothing, because its publication is
 switched off, and so a switch needs no new connection.
 
-A subscription applies one transaction at a time. If each commit waits for a disk and a standby, it manages some hundred
-a second. So while it is behind, its commits do not wait. A failover of the follower can then lose changes that it has
-confirmed, which is why a switch compares the rows again after either server has restarted.
-
 Source: "Logical Replication" in the manual of PostgreSQL.
 """
 
 import math
 import time
 from collections.abc import Callable, Collection, Mapping
-from functools import partial
-from typing import Final, NamedTuple
+from typing import Final
 
 from quorate.kernel.errors import Refused
 from quorate.postgresql.imports.copy import listed, size_text
 from quorate.postgresql.moves.connections import keywords_text
 from quorate.postgresql.moves.link import batches
+from quorate.postgresql.moves.pacing import Stall, StreamState, TableCopy
 from quorate.postgresql.moves.side import PUBLICATION, Relation, Side
+from quorate.postgresql.moves.table_locks import TableLock
 from quorate.postgresql.session import SqlFailed, quoted_text
 
 INWARD: Final = "quorate_move_"
@@ -44,13 +41,9 @@ UNLOGGED_STATEMENTS: Final = (
 # Each table of a transaction needs an entry in the server's table of locks.
 _TABLES_PER_STATEMENT: Final = 100
 _PROGRESS_S: Final = 5.0
-# A stream is behind if it takes longer to drain, or lacks more WAL.
-_CURRENT_S: Final = 1.0
-_BEHIND_BYTES: Final = 32 << 20
-_FAR_BEHIND_BYTES: Final = 4 * _BEHIND_BYTES
-# A worker that has failed is started again within 5 s.
-_STALL_S: Final = 20.0
-_STALL_ERROR_COUNT: Final = 3
+CURRENT_S: Final = 1.0
+"""A stream is behind if it takes longer to drain."""
+_FAR_BEHIND_BYTES: Final = 128 << 20
 _RELEASE_S: Final = 30.0
 _OWN: Final = "subname = '{0}' AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())"
 # Its worker sets this when it begins to apply a message, or gets a keepalive. It has then applied all earlier commits.
@@ -60,6 +53,8 @@ _SUBSCRIPTION: Final = f"""SELECT s.oid::bigint, subenabled, coalesce(obj_descri
 FROM pg_subscription s LEFT JOIN pg_subscription_rel ON srsubid = s.oid WHERE {_OWN}
 GROUP BY s.oid, subenabled, subsynccommit"""
 _ERROR_COUNT: Final = "SELECT apply_error_count + sync_error_count FROM pg_stat_subscription_stats WHERE subname = '{}'"
+_COPIES: Final = """SELECT relid::bigint, pid, tuples_processed FROM pg_stat_progress_copy
+JOIN pg_stat_subscription USING (pid, relid) WHERE subname = '{}' ORDER BY 1"""
 _SUBSCRIBED: Final = f"""SELECT nspname, relname FROM pg_subscription s JOIN pg_subscription_rel ON srsubid = s.oid
 JOIN pg_class c ON c.oid = srrelid JOIN pg_namespace n ON n.oid = relnamespace WHERE {_OWN}"""
 _PUBLISHED: Final = f"""SELECT nspname, relname FROM pg_publication p JOIN pg_publication_rel ON prpubid = p.oid
@@ -72,55 +67,6 @@ FROM pg_replication_slots s WHERE database = current_database() AND (slot_name =
 _MARK: Final = "SELECT pg_current_wal_insert_lsn() FROM setval('quorate_move.marks', 1)"
 _END_OF_LOG: Final = """SELECT encode(pg_read_binary_file('../postgresql.log',
   greatest(0, (pg_stat_file('../postgresql.log', true)).size - 262144), 262144, true), 'hex')"""
-
-
-class StreamState(NamedTuple):
-    """What both sides show of a stream."""
-
-    exists: bool = False
-    is_enabled: bool = False
-    # Why it was given up; empty if it was not.
-    failure: str = ""
-    table_count: int = 0
-    copied_count: int = 0
-    is_synchronous: bool = False
-    is_connected: bool = False
-    error_count: int = 0
-    has_slot: bool = False
-    confirmed_lsn: str = ""
-    # The WAL that the publisher keeps for it, also for the copies of tables; the WAL that it has not applied.
-    kept_bytes: int = 0
-    lag_bytes: int = 0
-
-    @property
-    def has_begun(self) -> bool:
-        """Whether it has ever been more than a place for the publisher's login."""
-        return self.is_enabled or self.table_count > 0
-
-    @property
-    def is_lost(self) -> bool:
-        """Whether it has run, and can never go on."""
-        return bool(self.failure) or (self.is_enabled and not self.has_slot)
-
-
-class Stall:
-    """Tells from successive states whether a stream is stuck. A large table is slow, but causes no errors."""
-
-    def __init__(self) -> None:
-        self._progress: object = None
-        self._since_s = 0.0
-        self._error_count = 0
-        self._connected_s = 0.0
-
-    def is_stuck(self, state: StreamState, now_s: float) -> bool:
-        """Note a state, and return whether the stream has only failed for a while."""
-        is_copying = state.copied_count < state.table_count
-        if (progress := state.copied_count if is_copying else state.confirmed_lsn) != self._progress:
-            self._progress, self._since_s, self._error_count = progress, now_s, state.error_count
-        if state.is_connected:
-            self._connected_s = now_s
-        keeps_failing = state.error_count >= self._error_count + _STALL_ERROR_COUNT
-        return now_s - self._since_s > _STALL_S and (keeps_failing or now_s - self._connected_s > _STALL_S)
 
 
 class Stream:
@@ -147,6 +93,9 @@ class Stream:
                 )
         if oid and self.subscriber.link.version >= 15:
             state = state._replace(error_count=self.subscriber.link.value(_ERROR_COUNT.format(self.name)) or 0)
+        if state.is_copying:
+            copies = self.subscriber.link.rows(_COPIES.format(self.name))
+            state = state._replace(copies=tuple(TableCopy(*row) for row in copies))
         return state
 
     def guarded_state(self) -> StreamState:
@@ -224,23 +173,15 @@ class Stream:
                 raise Refused(
                     f"{self.subscriber.title} does not catch up with {self.publisher.title}. {self.trouble()}"
                 )
-            if state.copied_count < state.table_count:
-                self.pace(state)
+            if state.is_copying:
                 time.sleep(0.5)
-            elif self.has_drained(_CURRENT_S):
+            elif self.has_drained(CURRENT_S):
                 return
-            elif state.is_connected and state.is_synchronous:
-                self._set_synchronous(is_synchronous=False)
+            if state.is_connected and state.is_synchronous:
+                self.set_synchronous(is_synchronous=False)
             if time.monotonic() - reported_s > _PROGRESS_S:
                 reported_s = time.monotonic()
                 report(f"  {progress_text(state)}")
-
-    def pace(self, state: StreamState) -> None:
-        """Make its commits wait for the follower's standbys, unless it is behind. The caller holds the locks."""
-        if state.is_synchronous and state.lag_bytes > _BEHIND_BYTES:
-            self._set_synchronous(is_synchronous=False)
-        elif not state.is_synchronous and state.is_connected and state.lag_bytes < _BEHIND_BYTES // 8:
-            self._set_synchronous(is_synchronous=True)
 
     def pace_without_locks(self, state: StreamState) -> None:
         """Stop the waiting of one that is far behind. A command may hold the locks for hours without looking at it.
@@ -248,10 +189,10 @@ class Stream:
         Two changes of a subscription at the same time fail. But a command that looks has made this one much earlier.
         """
         if state.is_synchronous and state.lag_bytes > _FAR_BEHIND_BYTES:
-            self._set_synchronous(is_synchronous=False)
+            self.set_synchronous(is_synchronous=False)
 
-    def _set_synchronous(self, *, is_synchronous: bool) -> None:
-        """Its worker reads the change between two transactions."""
+    def set_synchronous(self, *, is_synchronous: bool) -> None:
+        """Say whether its commits wait for the follower's standbys, from its next transaction on."""
         value = "on" if is_synchronous else "off"
         self.subscriber.link.run(f"ALTER SUBSCRIPTION {self.name} SET (synchronous_commit = {value})")
 
@@ -294,8 +235,8 @@ class Stream:
         """Add tables to the publication, or DROP them. Its locks stop no reader and no writer."""
         for batch in batches(sorted(tables), _TABLES_PER_STATEMENT):
             statement = f"ALTER PUBLICATION {PUBLICATION} {action} TABLE " + ", ".join(f"ONLY {t.sql}" for t in batch)
-            what = f"one of {listed([str(table) for table in batch])}"
-            self.publisher.with_patience(what, partial(self.publisher.link.run, statement))
+            lock = TableLock(self.publisher.link, [table.sql for table in batch], self.publisher.pause_s_max)
+            lock.run(f"one of {listed([str(table) for table in batch])}", statement)
 
     def follow_publication(self, *, copies: bool) -> None:
         """Make the subscription apply the changes of exactly the published tables, and perhaps copy the new ones."""
@@ -378,6 +319,7 @@ def unsubscribe_statements(name: str) -> list[str]:
 
 def progress_text(state: StreamState) -> str:
     """Return how far a stream is."""
-    copied = f"{state.copied_count:,} of {state.table_count:,} tables copied, "
+    row_count = sum(copy.row_count for copy in state.copies)
+    copied = f"{state.copied_count:,} of {state.table_count:,} tables and {row_count:,} further rows copied, "
     lag = f"{size_text(state.lag_bytes)} behind, {size_text(state.kept_bytes)} of WAL kept"
-    return (copied if state.copied_count < state.table_count else "") + lag
+    return (copied if state.is_copying else "") + lag

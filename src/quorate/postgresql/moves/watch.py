@@ -18,9 +18,10 @@ from quorate.kernel.errors import QuorateError, Refused
 from quorate.postgresql.moves import derived, health
 from quorate.postgresql.moves.cluster import Cluster
 from quorate.postgresql.moves.move import Move, is_same_move, open_source
+from quorate.postgresql.moves.pacing import Marks, Pace, Stall, StreamState
 from quorate.postgresql.moves.record import Phase, Step
 from quorate.postgresql.moves.side import Side
-from quorate.postgresql.moves.stream import INWARD, Stall, StreamState
+from quorate.postgresql.moves.stream import CURRENT_S, INWARD
 from quorate.postgresql.session import Login, Session, SqlFailed
 
 log = logging.getLogger("quorate.postgresql")
@@ -30,7 +31,7 @@ _INTERVAL_S: Final = 3.0
 _REST_FACTOR: Final = 5
 _REST_S_MAX: Final = 6.0
 _SEQUENCES_S: Final = 30.0
-_DRAIN_S: Final = 1.0
+_LAG_S_MAX: Final = 60.0
 _LOCK_S: Final = 0.01
 _LOOK_S_MAX: Final = 60.0
 # A connection that has failed for this time is a problem.
@@ -47,6 +48,10 @@ class _Memory:
     of_schema: list[str] = field(default_factory=list)
     sequences_at_s: float = -_SEQUENCES_S
     stall: Stall = field(default_factory=Stall)
+    pace: Pace = field(default_factory=Pace)
+    # Those of the writer with this turn.
+    marks: Marks = field(default_factory=Marks)
+    turn: int = 0
     # When both sides last answered as parts of this move.
     worked_at_s: float = field(default_factory=time.monotonic)
     problems: list[str] = field(default_factory=list)
@@ -131,13 +136,15 @@ def _look(cluster: Cluster, database: str, memory: _Memory, *, is_space_tight: b
         state = inward if move.stream is move.inward else move.stream.state()
         is_stuck = move.is_wanted(move.stream) and memory.stall.is_stuck(state, time.monotonic())
         # Each attempt of a copy that fails leaves its rows on the disk, and no stream heeds a read-only mode.
-        is_filling = is_space_tight or (is_stuck and state.copied_count < state.table_count)
+        is_filling = is_space_tight or (is_stuck and state.is_copying)
         if is_filling and move.stream is move.inward and state.is_enabled:
             move.inward.disable()
+            memory.stall = Stall()
         move.stream.pace_without_locks(state)
         problems = _problems_of(move, memory, state, is_stuck=is_stuck)
         with contextlib.suppress(Refused):  # a command has the lock
-            _maintain(move, memory, is_stuck=is_stuck)
+            if (lag_s := _maintain(move, memory, is_stuck=is_stuck)) > _LAG_S_MAX and not problems:
+                problems.append(health.of_lag(move, lag_s))
             if move.stream is move.inward and not (state.has_begun or state.is_lost):
                 problems.append(health.of_stop(move, state))
         return problems
@@ -175,22 +182,35 @@ def _problems_of(move: Move, memory: _Memory, state: StreamState, *, is_stuck: b
     return problems
 
 
-def _maintain(move: Move, memory: _Memory, *, is_stuck: bool) -> None:
+def _maintain(move: Move, memory: _Memory, *, is_stuck: bool) -> float:
+    """Return how far a follower with a complete copy is behind at least."""
     move.lock(_LOCK_S)
     move.require_running()
     if not (move.is_wanted(move.stream) and (state := move.stream.state()).is_enabled):
-        return
+        return 0.0
     deadline = time.monotonic() + _LOOK_S_MAX
     with move.cluster.limited(deadline), move.source.limited(deadline):
-        move.stream.pace(state)
         if memory.of_schema:  # a migration may have added tables
             move.follower.add_fences()
         if is_stuck:  # a clone of the follower may have taken the slot, and with it some changes
             move.change_plan(compared="")
-        began_at = time.time()
-        if move.stream.has_drained(_DRAIN_S) and not memory.of_schema:
-            derived.note_followed(move.follower, began_at)
+        _look_at_lag(move, memory, state)
         if move.plan.is_copied and not memory.of_schema and time.monotonic() - memory.sequences_at_s > _SEQUENCES_S:
             memory.sequences_at_s = time.monotonic()
             derived.copy_sequences(move.writer, move.follower)
             move.rename_tickets()
+    return memory.marks.lag_s(time.time()) if move.plan.is_copied else 0.0
+
+
+def _look_at_lag(move: Move, memory: _Memory, state: StreamState) -> None:
+    stream, began_at = move.stream, time.time()
+    if memory.turn != move.writer.record.turn:
+        memory.turn, memory.marks = move.writer.record.turn, Marks()
+    memory.marks.add(mark := stream.mark(), began_at)
+    is_current = stream.has_passed(mark, CURRENT_S)
+    should_wait = memory.pace.should_wait(time.monotonic(), is_waiting=state.is_synchronous, is_current=is_current)
+    if state.is_connected and should_wait != state.is_synchronous:
+        stream.set_synchronous(is_synchronous=should_wait)
+    followed_at = memory.marks.followed_until(lambda mark: stream.has_passed(mark, 0))
+    if followed_at is not None and not memory.of_schema:
+        derived.note_followed(move.follower, followed_at)

@@ -1,0 +1,108 @@
+"""The functions of a source that would stop a move. PostgreSQL records nothing about their bodies, so they are read.
+
+A stream and a restore have an empty search path. A function that a check or an index calls then fails at a name
+without its schema, perhaps only with the first row after the switch.
+"""
+
+import re
+from collections.abc import Iterator
+from typing import Final, NamedTuple
+
+from quorate.postgresql.imports.copy import listed
+from quorate.postgresql.moves.link import Link
+from quorate.postgresql.moves.obstacles import Obstacle
+from quorate.postgresql.moves.record import Scope
+from quorate.postgresql.moves.side import in_scope
+from quorate.postgresql.session import quoted_name
+
+# A body in SQL's own syntax has no text, and its names are resolved already.
+_FUNCTIONS: Final = """SELECT p.oid::regprocedure::text, proname, prosrc, coalesce(pg_get_function_sqlbody(p.oid), ''),
+  EXISTS (SELECT FROM unnest(proconfig) AS setting WHERE setting ^@ 'search_path='),
+  EXISTS (SELECT FROM pg_depend WHERE refclassid = 'pg_proc'::regclass AND refobjid = p.oid AND (
+    classid = 'pg_constraint'::regclass
+    OR classid = 'pg_class'::regclass AND (SELECT relkind <> 'm' FROM pg_class WHERE oid = objid)
+    OR classid = 'pg_attrdef'::regclass AND (SELECT attgenerated <> '' FROM pg_attrdef d
+      JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum) WHERE d.oid = objid)))
+FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace JOIN pg_language l ON l.oid = prolang
+WHERE lanname IN ('sql', 'plpgsql') AND {}"""
+# The names that only a search path finds, each with how a body uses it.
+_NAMES: Final = """SELECT kind, name, min(nspname::text) FROM (
+  SELECT 'call', proname, pronamespace FROM pg_proc
+  UNION ALL SELECT 'table', relname, relnamespace FROM pg_class WHERE relkind IN ('r', 'p', 'v', 'm', 'f')
+  UNION ALL SELECT 'type', typname, typnamespace FROM pg_type WHERE typrelid = 0) AS names (kind, name, schema)
+JOIN pg_namespace n ON n.oid = schema WHERE nspname <> 'information_schema'
+GROUP BY 1, 2 HAVING NOT bool_or(nspname ~ '^pg_')"""
+_EVENT_TRIGGERS: Final = """SELECT evtname, prosrc FROM pg_event_trigger JOIN pg_proc p ON p.oid = evtfoid
+WHERE evtenabled IN ('O', 'A') AND evtevent <> 'login' ORDER BY 1"""
+_TABLE_NAMES: Final = """SELECT relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+WHERE relkind IN ('r', 'p') AND {}"""
+_COMMENT_OR_TEXT: Final = re.compile(r"(?s)--[^\n]*|/\*.*?\*/|'[^']*'")
+_NAME: Final = re.compile(
+    r"(?i)(?P<table>\b(?:from|join|into|update)\s+)?"
+    r'(?P<schema>(?:\w+|"[^"]+")\.)?(?:(?P<bare>\w+)|"(?P<quoted>[^"]+)")(?P<call>\s*\()?'
+)
+
+
+class _Function(NamedTuple):
+    signature: str
+    name: str
+    text: str
+    resolved_body: str
+    has_search_path: bool
+    is_called_by_table: bool
+
+
+class Mention(NamedTuple):
+    """A name in a body."""
+
+    # "call", "table", or "type" for any other word.
+    kind: str
+    name: str
+    has_schema: bool
+
+
+def mentions_in(body: str) -> Iterator[Mention]:
+    """Yield the names outside comments and strings."""
+    for match in _NAME.finditer(_COMMENT_OR_TEXT.sub(" ", body)):
+        kind = "table" if match["table"] else "call" if match["call"] else "type"
+        yield Mention(kind, match["quoted"] or match["bare"].lower(), bool(match["schema"]))
+
+
+def of_search_paths(source: Link, scope: Scope) -> Iterator[Obstacle]:
+    """Yield one for the functions that a stream calls, and that need a search path."""
+    functions = [_Function(*row) for row in source.rows(_FUNCTIONS.format(in_scope(scope, "pg_proc", "p.oid")))]
+    if not (waiting := [function for function in functions if function.is_called_by_table]):
+        return
+    schemas = {(kind, name): schema for kind, name, schema in source.rows(_NAMES)}
+    needs: dict[str, set[str]] = {}
+    while waiting:
+        if (function := waiting.pop()).has_search_path or function.signature in needs:
+            continue
+        mentions = [*mentions_in(function.text)]
+        needs[function.signature] = {schemas[one[:2]] for one in mentions if not one.has_schema and one[:2] in schemas}
+        called = {one.name for one in (*mentions, *mentions_in(function.resolved_body)) if one.kind != "type"}
+        waiting += [other for other in functions if other.name in called]
+    if names := sorted(name for name, needed in needs.items() if needed):
+        yield Obstacle(
+            f"checks, indexes or generated columns call {listed(names)}, which use names without their schemas. A "
+            "stream has no search path. Give each function its own, with ALTER FUNCTION … SET search_path",
+            [
+                f"ALTER FUNCTION {name} SET search_path = {', '.join(map(quoted_name, sorted(needs[name])))}"
+                for name in names
+            ],
+        )
+
+
+def of_event_triggers(source: Link, scope: Scope) -> Iterator[Obstacle]:
+    """Yield one for those that use a table of the move. A switch changes definitions while the fence is shut."""
+    tables = set(source.column(_TABLE_NAMES.format(in_scope(scope))))
+    if names := [
+        name
+        for name, body in source.rows(_EVENT_TRIGGERS)
+        if any(one.kind == "table" and one.name in tables for one in mentions_in(body))
+    ]:
+        yield Obstacle(
+            f"the event triggers {listed(names)} use tables of the move, which accept no writes during a switch. "
+            "Disable them until the move is finished",
+            [f"ALTER EVENT TRIGGER {quoted_name(name)} DISABLE" for name in names],
+        )
