@@ -91,7 +91,7 @@ def test_a_switchover_names_the_sessions_that_it_ends_or_is_abandoned_for_them(r
 
         printed = rig.cli("quorate postgresql switchover --wait 1")
 
-        assert f"(process {busy.info.backend_pid}, user 'app', database 'app'): 'BEGIN'" in printed
+        assert f"(process {busy.info.backend_pid}, user 'app', database 'app'): 'SELECT 42'" in printed
         assert f"had to end {named}" in printed
         assert "silent outside a transaction: 1" in printed
         busy.close()
@@ -127,8 +127,11 @@ def test_a_pause_keeps_serving_starts_no_server_and_ends_by_itself(rig, primary)
     primary.server()[0].send_signal(signal.SIGQUIT)
     time.sleep(8)
 
-    assert (primary.info().epoch, primary.server(), standby.server()) == (epoch, [], [])
+    servers = [machine.processes("bin/postgres -D") for machine in (primary, standby)]
+    seen_epoch = primary.info().epoch
     rig.cli("quorate postgresql pause --for 1s")
+
+    assert (seen_epoch, servers) == (epoch, [[], []])
     assert rig.serving(after=epoch)[1].epoch > epoch
 
 

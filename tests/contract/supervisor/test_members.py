@@ -2,6 +2,7 @@
 
 import shutil
 import time
+from pathlib import Path
 
 import pytest
 
@@ -121,6 +122,7 @@ def test_a_lost_record_founds_nothing_over_the_data_which_an_operator_can_adopt(
         for machine in rig.machines.values():
             for path in set(machine.data.iterdir()) - {machine.home}:
                 shutil.rmtree(path) if path.is_dir() else path.unlink()
+            Path(f"{machine.config}.founded").unlink()  # as the log of the node advises
         shutil.rmtree(rig.machines[1].home)
         rig.start()
         wait_until(lambda: rig.machines[1].problems().count("quorate postgresql adopt") == 2)

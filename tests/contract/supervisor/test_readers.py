@@ -113,8 +113,13 @@ def test_a_report_that_is_killed_on_its_standby_is_not_repeated_on_a_server_that
         assert backend in standby.server()
         backend.kill()
 
-        with pytest.raises(psycopg.OperationalError, match="a standby recovers from a crash"):
-            psycopg.connect(other.url().replace(":5432", ":5433"))
+        def refusal():
+            with pytest.raises(psycopg.OperationalError) as raised:
+                psycopg.connect(other.url().replace(":5432", ":5433"))
+            return str(raised.value)
+
+        # The first attempts may come before the supervisor has noticed the crash.
+        wait_until(lambda: "a standby recovers from a crash" in refusal())
 
     with reader(chosen_standby(rig)):
         assert primary.info().epoch == epoch
