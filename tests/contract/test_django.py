@@ -100,10 +100,9 @@ def test_the_checks_of_the_backends_pass_in_parallel_and_leave_real_data_alone(p
     output = probe.run("test", "--pattern=check_*.py", "--parallel=2")
 
     assert int(re.search(r"Ran (\d+) tests", output)[1]) >= 30
-    assert set(re.findall(r"real keys of the cluster, such as (.*?)\. ", output)) == {"'django:other'"}
     with quorate.sync.open(data) as db:  # the store has stopped with its last user
         assert (quorate.sql.names(db), db.queue_names()) == (["app"], ["app:default"])
-        assert [item.key for item in db.scan("django:{")] == [b"django:{app:}::1:real"]
+        assert [item.key for item in db.scan("django:")] == [b"django:{app:}::1:real"]
         assert db.queue("app:default").counts().ready == 1
         with contextlib.closing(quorate.sql.open(db, "app")) as sql:
             assert sql.execute("SELECT * FROM probe_row").fetchall() == [(1, 7)]

@@ -20,7 +20,8 @@ from quorate.client.origins import Origins
 from quorate.client.ranges.inner import InnerTransaction
 from quorate.client.ranges.keyspace import RangeKeyspace
 from quorate.client.ranges.transaction import RangeTransaction
-from quorate.client.transaction import Transaction, observe, read_each, to_command
+from quorate.client.stored_keys import prefix_for, stored_bounds, stored_command, stored_key
+from quorate.client.transaction import Transaction, read_each, to_command
 from quorate.client.values import Key, Value, check_limit, to_bytes, to_names
 from quorate.client.waiting_rooms import WaitingRooms
 from quorate.client.watch import Watch
@@ -115,7 +116,7 @@ class Database:
         self, key: Key, kind: Any = None, *, consistency: Consistency = "linearizable"
     ) -> Versioned[Any]:
         """Return the value and the version of a key; see `get`."""
-        name, read = to_bytes(key), self._origins.reader(kind)
+        name, read = stored_key(self._project, key), self._origins.reader(kind)
         value, version = await self.executor.read([b"QUORATE.GET", name], consistency)
         return Versioned(read(name, value), version)
 
@@ -124,7 +125,7 @@ class Database:
         self, keys: Iterable[Key], kind: Any = None, *, consistency: Consistency = "linearizable"
     ) -> list[Any]:
         """Return the values of several keys; see `get`. Those of one keyspace and group come from one state."""
-        names, read = to_names(keys), self._origins.reader(kind)
+        names, read = [stored_key(self._project, key) for key in to_names(keys)], self._origins.reader(kind)
         try:
             values = await self.executor.read([b"MGET", *names], consistency) if names else []
         except Refused:  # they are in several keyspaces or groups
@@ -153,7 +154,7 @@ class Database:
             ttl: Time until the key expires; None for never.
             while_held: Write only while this client holds a lock; otherwise raise Fenced.
         """
-        await self._origins.refresh(name := to_bytes(key), value, self.get)
+        await self._origins.refresh(name := stored_key(self._project, key), value, self.get)
         args = [b"QUORATE.PUT", name, self._origins.encode(name, value)]
         if if_version is not None:
             args += [b"VERSION", str(if_version).encode()]
@@ -162,7 +163,7 @@ class Database:
         if while_held is not None:
             check_held(while_held)
             args = transaction(0, [], [Command(0, args)], [while_held.hold]).args
-        reply: Any = await self._write(args)
+        reply: Any = await self.executor.write(args)
         if while_held is not None:
             reply = reply[0]
             if isinstance(reply, QuorateError):
@@ -172,16 +173,16 @@ class Database:
 
     async def delete(self, key: Key, *, if_version: int | None = None) -> bool:
         """Delete a key; return whether it existed. Raise Conflict if it has another version."""
-        args = [b"QUORATE.DELETE", to_bytes(key)]
+        args = [b"QUORATE.DELETE", stored_key(self._project, key)]
         if if_version is not None:
             args += [b"VERSION", str(if_version).encode()]
-        has_existed = bool(await self._write(args))
+        has_existed = bool(await self.executor.write(args))
         self._origins.forget(args[1])
         return has_existed
 
     async def increment(self, key: Key, by: int = 1) -> int:
         """Add to an integer (0 if absent); return the sum."""
-        total: int = await self._write([b"INCRBY", to_bytes(key), str(by).encode()])
+        total: int = await self.executor.write([b"INCRBY", stored_key(self._project, key), str(by).encode()])
         return total
 
     @signatures.scan_items
@@ -205,15 +206,16 @@ class Database:
         """
         check_limit(limit)
         read, yielded_count = self._origins.reader(kind), 0
-        async for item in items_in(self.executor, *to_bounds(prefix, start, end), limit):
-            yield item if kind is None else item._replace(value=read(item.key, item.value))
+        first, last, added_bytes = stored_bounds(self._project, *to_bounds(prefix, start, end))
+        async for key, value, version in items_in(self.executor, first, last, limit):
+            yield Item(key[added_bytes:], value if kind is None else read(key, value), version)
             yielded_count += 1
             if yielded_count == limit:
                 return
 
     def watch(self, prefix: Key = b"") -> Watch:
         """Return a watch of the keys with a prefix: `async with db.watch(…) as changes`, then read, then iterate."""
-        return Watch(self.executor, to_bytes(prefix))
+        return Watch(self.executor, given := to_bytes(prefix), prefix_for(self._project, given))
 
     @signatures.scan_items
     async def follow(self, prefix: Key = b"", kind: Any = None) -> AsyncIterator[Item[Any]]:
@@ -352,11 +354,7 @@ class Database:
 
     async def execute(self, *args: Key | float) -> Any:
         """Run any Redis command through the log and return its reply as plain values."""
-        return await self._write(to_command(args))
-
-    def _write(self, args: list[bytes]) -> Awaitable[Any]:
-        observe(self._project, args)
-        return self.executor.write(args)
+        return await self.executor.write(stored_command(self._project, to_command(args)))
 
     def spawn(self, work: Coroutine[Any, Any, T], name: str) -> asyncio.Task[T]:
         """Run background work of a service. `close` cancels it, and waits for it while the cluster is still usable."""

@@ -20,6 +20,7 @@ from quorate.client.locks import Held, check_held
 from quorate.client.origins import Origins
 from quorate.client.ranges.keyspace import RangeKeyspace
 from quorate.client.ranges.transaction import Owner, RangeTransaction, owner_of
+from quorate.client.stored_keys import stored_bounds, stored_command, stored_key
 from quorate.client.values import Key, Value, check_limit, to_bytes, to_names
 from quorate.kernel import TimeSpan
 from quorate.kernel.errors import Conflict, Refused, TooLarge, UsageError, WrongType
@@ -30,16 +31,6 @@ _READS_AT_ONCE_COUNT = 256
 
 current_work = ContextVar("quorate_work", default="")
 """The queue, stream or workflow whose handler the calling code belongs to. Its SQL transactions report that."""
-
-key_observers: list[Callable[[Any, list[bytes]], None]] = []
-"""Functions of frameworks. Each gets a project and a write of its client, in any thread."""
-
-
-def observe(project: object, args: list[bytes]) -> None:
-    """Show a command to `key_observers`. `project` is None for a client that no project owns."""
-    if project is not None:
-        for observer in key_observers:
-            observer(project, args)
 
 
 def to_command(args: tuple[Key | float, ...]) -> list[bytes]:
@@ -114,7 +105,7 @@ class Transaction:
         self.replies: list[Any] = []
         self.db: Any = db  # for its user, the whole `Database`
         self.participants: dict[object, Participant] = {}
-        self._executor = executor
+        self._executor, self._project = executor, getattr(db, "_project", None)
         self._watches: dict[bytes, int] = {}
         self._values: dict[bytes, bytes | None] = {}
         self._origins = Origins(db._origins if db is not None else Origins())
@@ -137,7 +128,6 @@ class Transaction:
     def _add(self, args: list[bytes]) -> None:
         if self._has_ended:
             raise UsageError("the transaction has ended; write to it inside its block or handler")
-        observe(getattr(self.db, "_project", None), args)
         self._commands.append(Command(0, args))
         self._has_tried = False
 
@@ -157,7 +147,7 @@ class Transaction:
     async def get_many(self, keys: Iterable[Key], kind: Any = None, *, lock: bool = False) -> list[Any]:
         """Return the values of several keys; see `get`."""
         del lock
-        names, read = to_names(keys), self._origins.reader(kind)
+        names, read = [stored_key(self._project, key) for key in to_names(keys)], self._origins.reader(kind)
         missing = [name for name in dict.fromkeys(names) if name not in self._values]
         found = await read_each(self._executor, missing, "linearizable")
         for name, (value, version) in zip(missing, found, strict=True):
@@ -181,11 +171,12 @@ class Transaction:
         read, (first, last), yielded_count = self._origins.reader(kind), to_bounds(prefix, start, end), 0
         if end in {"", b""} or b"" < last <= first:
             return
+        first, last, added_bytes = stored_bounds(self._project, first, last)
         self._scans.append(scanned := _Scanned(first))
         async for key, value in self._merged(scanned, last, limit):
             scanned.reached = key + b"\0"
             if value is not None:
-                yield key, read(key, value)
+                yield key[added_bytes:], read(key, value)
                 yielded_count += 1
                 if yielded_count == limit:
                     return
@@ -230,13 +221,13 @@ class Transaction:
 
     def put(self, key: Key, value: Value, *, ttl: TimeSpan | None = None) -> None:
         """Set a key when the transaction is applied. It expires after `ttl`; without `ttl`, never."""
-        data = self._origins.encode(name := to_bytes(key), value)
+        data = self._origins.encode(name := stored_key(self._project, key), value)
         self._add([b"SET", name, data] if ttl is None else [b"SET", name, data, b"PX", b"%d" % to_ttl_ms(ttl)])
         self._values[name] = data
 
     def delete(self, key: Key) -> None:
         """Delete a key when the transaction is applied."""
-        name = to_bytes(key)
+        name = stored_key(self._project, key)
         self._add([b"DEL", name])
         self._values[name] = None
         self._origins.forget(name)
@@ -246,7 +237,7 @@ class Transaction:
 
         Its reply is in `replies`. If it fails, nothing is applied and the transaction raises its error.
         """
-        self._add(to_command(args))
+        self._add(stored_command(self._project, to_command(args)))
 
     def require(self, held: Held) -> None:
         """Apply the transaction only while this client holds a lock; otherwise it raises Fenced."""
@@ -255,7 +246,7 @@ class Transaction:
 
     def expect(self, key: Key, version: int) -> None:
         """Apply the transaction only if a key of any type has this version; otherwise it raises Conflict."""
-        self._watches[to_bytes(key)] = version
+        self._watches[stored_key(self._project, key)] = version
 
     def tx_in(self, keyspace: RangeKeyspace | str) -> RangeTransaction:
         """Return the part of this transaction in a keyspace in ranges. It has indexes, and no key prefix."""

@@ -6,6 +6,8 @@ from collections.abc import AsyncIterator, Callable
 from types import TracebackType
 from typing import Self
 
+from msgspec.structs import replace
+
 from quorate.client.executor import Executor, KeyChange
 from quorate.kernel.errors import ConnectionLost
 
@@ -31,9 +33,9 @@ class Watch:
             or more than `BACKLOG_COUNT_MAX` changes waited. Start a new watch, then read again.
     """
 
-    def __init__(self, executor: Executor, prefix: bytes) -> None:
+    def __init__(self, executor: Executor, prefix: bytes, hidden_prefix: bytes = b"") -> None:
         self._executor = executor
-        self._prefix = prefix
+        self._prefix, self._hidden_bytes = hidden_prefix + prefix, len(hidden_prefix)
         # None at the end means that changes were missed.
         self._changes: deque[KeyChange | None] = deque()
         self._arrived = asyncio.Event()
@@ -97,4 +99,4 @@ class Watch:
             self._end()
             raise ConnectionLost("changes may have been missed: start a new watch, then read again")
         self._changes.popleft()
-        return change
+        return replace(change, key=change.key[self._hidden_bytes :]) if self._hidden_bytes else change

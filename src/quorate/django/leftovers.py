@@ -1,4 +1,4 @@
-"""Removes the queues, schedules, runs, streams and idempotency keys of tests; see `services/scopes.py`."""
+"""Removes the queues, schedules, runs, streams, idempotency keys and plain keys of tests; see `services/scopes.py`."""
 
 import contextlib
 
@@ -19,7 +19,7 @@ async def remove_work_async(db: Client, name: str) -> None:
         with contextlib.suppress(Denied):  # then the tests have not left any
             async for item in db.scan(prefix):
                 await db.queue(queue_messages.name_of(item.key)).delete()
-    for prefix in _prefixes_of_other_services(name):
+    for prefix in _prefixes_of_other_keys(name):
         await remove_keys(db, prefix)
 
 
@@ -32,13 +32,13 @@ async def remove_keys(db: Client, prefix: bytes) -> None:
 
 def prefixes_of_work(name: str) -> list[bytes]:
     """Return the prefixes under which `remove_work` searches."""
-    return [*_prefixes_of_queues(name), *_prefixes_of_other_services(name)]
+    return [*_prefixes_of_queues(name), *_prefixes_of_other_keys(name)]
 
 
 def _prefixes_of_queues(name: str) -> list[bytes]:
     return [queue_messages.HEADER_PREFIX + f"{{{kind}{name}:".encode() for kind in ("", "workflow.", "schedule.")]
 
 
-def _prefixes_of_other_services(name: str) -> list[bytes]:
+def _prefixes_of_other_keys(name: str) -> list[bytes]:
     starts = ("workflow:{workflow.", "stream:{", "once:", "request:")
-    return [f"quorate:{start}{name}:".encode() for start in starts]
+    return [*(f"quorate:{start}{name}:".encode() for start in starts), f"{name}::".encode()]

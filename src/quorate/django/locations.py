@@ -28,8 +28,7 @@ from quorate.base.common.slots import place_of
 from quorate.base.common.urls import SCHEME, split_url
 from quorate.base.system.shutdown import closers
 from quorate.client import Database
-from quorate.client.transaction import key_observers
-from quorate.django import internals, real_keys, reports
+from quorate.django import internals, reports
 from quorate.django.leftovers import remove_work
 from quorate.django.shared_leftovers import remove_after_tests
 from quorate.django.shared_store import address_of
@@ -303,13 +302,7 @@ def _scope_of_tests(cluster: str) -> scopes.NameScope | None:
     return scopes.NameScope(name, (f"{name}:", *(f"{one.name}:" for one in own)), files_name=own[0].name)
 
 
-def _note_keys_of_tests(project: scopes.Project, args: list[bytes]) -> None:
-    if project.cluster and _is_testing() and not hooks.redirect(project.cluster):
-        real_keys.note_command(args)
-
-
 scopes.finders.append(_scope_of_tests)
-key_observers.append(_note_keys_of_tests)
 
 
 def _addresses_in(cluster: str) -> set[str]:

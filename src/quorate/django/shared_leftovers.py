@@ -11,6 +11,7 @@ the key of another test process. Otherwise it removes nothing.
 import asyncio
 import contextlib
 import functools
+import logging
 import multiprocessing.util
 import os
 import socket
@@ -24,9 +25,10 @@ from django.db.utils import load_backend
 
 from quorate.api import shared_client
 from quorate.django import cache_keys, leftovers
-from quorate.django.real_keys import log
 from quorate.kernel.errors import Denied, QuorateError
 from quorate.services import Client, running_loop
+
+log: Final = logging.getLogger("quorate.django.tests")
 
 _RUNNING: Final = b"running"
 _ENDED: Final = b"ended"

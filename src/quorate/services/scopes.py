@@ -124,6 +124,11 @@ class Project:
         scope = self._scope_for(name)
         return "" if scope is None or name.startswith(scope.own_prefixes) else scope.name + _SEPARATOR
 
+    def prefix_of_keys(self) -> bytes:
+        """Return what precedes a plain key. Only tests have their own."""
+        scope = self.scope_of_tests()
+        return b"" if scope is None else (scope.name + _SEPARATOR).encode()
+
     def stored_bucket(self, bucket: str) -> str:
         """Return the name in the keys of a bucket. Only tests have their own; that of their uploads already is."""
         scope = self.scope_of_tests()

@@ -64,8 +64,12 @@ def test_the_checks_with_workers_pass_and_so_do_the_tests_of_a_project(site):
     site.cluster.start()
     output = site.run("test", "site_tests", "--noinput")
     assert "Ran 5 tests" in output
-    assert "real keys" not in output
-    assert "real keys of the cluster, such as 'cart', 'greeting', 'stock'. " in site.run("test", "key_tests")
+    with quorate.sync.connect(site.cluster.url) as db:
+        db.put("stock", 7)
+        assert "Ran 3 tests" in site.run("test", "key_tests")
+        assert [
+            (item.key, item.value) for item in db.scan() if b"{" not in item.key and b"quorate" not in item.key
+        ] == [(b"stock", b"7")]
     with new_database() as other:
         site.environment["ROWS"] += f" {other}"
         site.shell(
