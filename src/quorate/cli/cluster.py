@@ -275,6 +275,9 @@ def replace_member(
     """Give the vote and the data of a node to another one, and remove it."""
     if new is not None and not redis:
         raise typer.BadParameter("give the id, the peer address and the Redis address of the new node, or none of them")
+    if {old, new} & {member[b"node"] for member in access.ask(b"MEMBERS")} == {new}:
+        echo(f"node {new} is a member already, and node {old} is none")
+        return
     if not allow_slot_loss:
         _require_slots_without(access, old)
     words = [str(word).encode() for word in ((old,) if new is None else (old, new, peer, redis))]

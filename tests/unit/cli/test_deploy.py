@@ -16,6 +16,7 @@ from quorate.cli.deploy.hosts import Found
 from quorate.cli.deploy.nodes import read_nodes
 from quorate.kernel.errors import UsageError
 from quorate.lab.processes.programs import program
+from quorate.node.process.provisioning import predecessors_of, write_next_node
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
 
@@ -122,6 +123,23 @@ def test_the_unit_of_an_earlier_release_is_replaced_without_an_objection(nodes):
 
     assert objections(nodes, text) == []
     assert plan.changes_of(nodes[0], Found.parse(text), {15}).replaced_paths == [path]
+
+
+def test_a_node_may_write_to_its_test_directory(directory, tmp_path):
+    path = shutil.copytree(directory, tmp_path / "cluster") / "node-1.toml"
+    path.write_text(path.read_text().replace("[backups]\n", '[backups]\ntest_directory = "/mnt/scratch"\n'))
+
+    files = read_nodes(path.parent, build=b"")[0].files
+
+    assert b"ReadWritePaths=/mnt/scratch\n" in files["/etc/systemd/system/quorate-node@.service.d/paths.conf"]
+
+
+def test_the_directory_knows_which_node_a_new_one_replaces(directory, tmp_path):
+    copy = shutil.copytree(directory, tmp_path / "cluster")
+    write_next_node(copy, "d", 2)
+    write_next_node(copy, "e")
+
+    assert [predecessors_of(copy, node) for node in range(1, 6)] == [[], [], [], [2], []]
 
 
 def test_the_key_of_the_authority_never_leaves_this_machine(directory, tmp_path):

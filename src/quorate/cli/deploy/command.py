@@ -7,6 +7,7 @@ import shlex
 import sys
 from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Final, cast
 
@@ -33,6 +34,7 @@ from quorate.cli.postgresql_access import (
 from quorate.client import RemoteExecutor, Rollout
 from quorate.kernel import seconds
 from quorate.kernel.errors import QuorateError, Refused, Unreachable, UsageError
+from quorate.node.process.provisioning import predecessors_of
 from quorate.postgresql.record import MEMBER_COUNT_MAX
 from quorate.postgresql.versions import SUPPORTED_VERSIONS
 
@@ -87,6 +89,7 @@ def deploy(
     try:
         _install({host: changes[host] for host in changed}, wheel_files)
         _start(changes, access, timeout, allows_downtime=allow_downtime, allows_slot_loss=allow_slot_loss)
+        _replace_members(directory, nodes, access, timeout, allows_slot_loss=allow_slot_loss)
         _wait(nodes, access, timeout)
     except QuorateError as cause:
         raise Refused(f"{cause}\nNo data was changed. Repair that, and run this command again") from cause
@@ -196,6 +199,25 @@ def _start(
 
 def _members(access: Access) -> list[int]:
     return [member[b"node"] for member in access.ask(b"MEMBERS", timeout=KNOCK_TIMEOUT_S)]
+
+
+def _replace_members(
+    directory: Path, nodes: list[Wanted], access: Access, timeout_s: float, *, allows_slot_loss: bool
+) -> None:
+    """Do what `init --add --replace` has prepared. The former node may be dead, so nothing can wait for it first."""
+    for wanted in nodes:
+        if wanted.config.design.name != "raft" or not (former := predecessors_of(directory, wanted.node)):
+            continue
+        members = wait_for(lambda: _members(access), min(timeout_s, _FORMING_S_MAX))
+        for old in [old for old in former if old in members]:
+            if not allows_slot_loss:
+                require_slots_without(access, [old])
+            addresses = (wanted.config.peers[wanted.node], wanted.config.redis[wanted.node])
+            words = [str(word).encode() for word in (old, wanted.node, *addresses)]
+            wait_for(partial(access.ask, b"MEMBERS", b"REPLACE", *words), min(timeout_s, _FORMING_S_MAX))
+            echo(
+                f"node {wanted.node} has replaced node {old}; give your applications {wanted.host} in place of its host"
+            )
 
 
 def _wait(nodes: list[Wanted], access: Access, timeout_s: float) -> None:

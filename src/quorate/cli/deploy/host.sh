@@ -127,7 +127,7 @@ prepare() {
   fi
   [ -e "$program/.complete" ] || install_program
   install_files
-  for directory in "$data" ${backups:+"$backups"}; do
+  for directory in "$data" ${backups:+"$backups"} ${tests:+"$tests"}; do
     mkdir -p "$directory"
     if [ -z "$(ls -A "$directory" | grep -vx 'lost+found')" ] && [ "$(stat -c %U "$directory")" = root ]; then
       chown quorate:quorate "$directory"

@@ -113,6 +113,7 @@ class Host:
         wanted = self.wanted
         inputs |= {"node": str(wanted.node), "program": wanted.program, "extras": wanted.extras}
         inputs |= {"data": wanted.config.data, "mount": wanted.config.storage.mount, "backups": wanted.backup_directory}
+        inputs["tests"] = wanted.config.backups.test_directory
         variables = "".join(f"{name}={shlex.quote(value)}\n" for name, value in inputs.items())
         script = Path(__file__).with_name("host.sh").read_bytes()
         archive = _archive_of({"host.sh": script, "variables": variables.encode(), **(files or {})})

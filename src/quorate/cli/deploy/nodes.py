@@ -74,7 +74,7 @@ def read_nodes(directory: Path, *, build: bytes) -> list[Wanted]:
         require_protection(config, name=str(path))
         if config.backups.wanted and not config.backups.repository:
             raise UsageError(f"{path} has no backups; under [backups], set `repository`, or declare `wanted = false`")
-        for what, place in (("data", config.data), ("backups.repository", _directory_of(config.backups.repository))):
+        for what, place in _places_of(config).items():
             if place and (
                 Path(place).is_relative_to(directory.resolve()) or not re.fullmatch(r"(/[\w.@+-]+)+/?", place)
             ):
@@ -83,6 +83,16 @@ def read_nodes(directory: Path, *, build: bytes) -> list[Wanted]:
         program = f"/opt/quorate-{__version__}-{hashlib.sha256(build + extras.encode()).hexdigest()[:12]}"
         nodes.append(Wanted(int(node), host, config, program, extras, _own_files(path) | _unit_files(config)))
     return nodes
+
+
+def _places_of(config: Config) -> dict[str, str]:
+    """Return the directories to which a node writes, by their keys; an unused one is empty."""
+    backups = config.backups
+    return {
+        "data": config.data,
+        "backups.repository": _directory_of(backups.repository),
+        "backups.test_directory": backups.test_directory,
+    }
 
 
 def _directory_of(repository: str) -> str:
@@ -123,7 +133,7 @@ def _texts_in(value: Any) -> Iterator[str]:
 def _unit_files(config: Config) -> dict[str, bytes]:
     units = shared_files() / "deploy" / "systemd"
     files = {f"{_UNITS}/{path.relative_to(units)}": path.read_bytes() for path in units.rglob("*") if path.is_file()}
-    places = [config.data, _directory_of(config.backups.repository)]
+    places = _places_of(config).values()
     paths = " ".join(place for place in places if place and not PurePosixPath(place).is_relative_to(_USUAL_DATA))
     text = "# Written by `quorate deploy`.\n"
     if paths:

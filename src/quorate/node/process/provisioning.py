@@ -142,6 +142,15 @@ def newest_config(directory: Path) -> Table:
     return parse_toml(read_text(newest), str(newest))
 
 
+def predecessors_of(directory: Path, node: int) -> list[int]:
+    """Return the nodes that `write_next_node` has replaced by a node: the file before its own still names them."""
+    paths = [directory / f"node-{number}.toml" for number in (node - 1, node)]
+    if not paths[0].exists():
+        return []
+    before, after = (parse_toml(read_text(path), str(path))["peers"] for path in paths)
+    return [int(old) for old in before if old not in after]
+
+
 def write_next_node(directory: Path, host: str, replaced_node: int | None = None) -> tuple[int, list[str]]:
     """Write the files of one more node, with the settings of the newest one.
 
