@@ -97,10 +97,12 @@ def wait_for_standbys(
 
 
 def wait_for_tested_backup(access: Access, timeout_s: float) -> str:
-    """Return the state of the backups once a restore test has passed, which includes the present PostgreSQL."""
+    """Return the state of the backups once they have the present PostgreSQL, and a test has passed or has no room."""
 
     def check() -> str:
         status = json.loads(access.ask(b"STATUS", timeout=KNOCK_TIMEOUT_S))
+        if status.get("is_restore_untestable"):
+            return f"{status['backups']}\nwarning: {status['backup_problems'][0]}"
         if status["backup_problems"]:
             raise Refused(f"backups: {'; '.join(status['backup_problems'])}")
         if not status.get("is_restore_tested"):

@@ -23,6 +23,8 @@ OWN_ROLE: Final = "quorate"
 """The superuser of supervisors and ports. Standbys replicate with it too."""
 OPERATOR_ROLE: Final = "postgres"
 """The superuser of `quorate postgresql shell`."""
+ARCHIVE_SLOT: Final = "quorate_archive"
+"""It keeps the WAL that the backups lack."""
 NO_TIMEOUTS: Final = (
     "-c statement_timeout=0 -c lock_timeout=0 -c idle_session_timeout=0 -c idle_in_transaction_session_timeout=0"
 )

@@ -15,11 +15,11 @@ import redis
 
 from quorate.base.env import parse_address
 from quorate.base.runtime.encryption import add_key
-from quorate.node.process.archive_slot import SLOT, keep_slot
+from quorate.node.process.archive_slot import keep_slot
 from quorate.node.process.config_file import load_config
 from quorate.postgresql.positions import parse_lsn
 from quorate.postgresql.programs import Programs
-from quorate.postgresql.session import OPERATOR_ROLE, Login, Session, SqlFailed
+from quorate.postgresql.session import ARCHIVE_SLOT, OPERATOR_ROLE, Login, Session, SqlFailed
 from tests.contract.drill.postgresql_rig import (
     PATIENCE_S,
     LocalNode,
@@ -202,7 +202,9 @@ def test_the_restore_test_finds_an_index_that_lacks_rows_although_all_checksums_
 
 def test_the_slot_releases_only_archived_wal_and_goes_only_for_a_reason(original):
     def restart_lsn():
-        return parse_lsn(sql.value(f"SELECT restart_lsn FROM pg_replication_slots WHERE slot_name = '{SLOT}'") or "0/0")
+        return parse_lsn(
+            sql.value(f"SELECT restart_lsn FROM pg_replication_slots WHERE slot_name = '{ARCHIVE_SLOT}'") or "0/0"
+        )
 
     with original.superuser() as sql:
         lsn = parse_lsn(

@@ -15,13 +15,12 @@ from quorate.kernel import seconds
 from quorate.kernel.errors import Corrupt
 from quorate.node.server import BackupDuty, Node
 from quorate.postgresql.positions import lsn_text
-from quorate.postgresql.session import OWN_ROLE, Login, Session, SqlFailed, password_of
+from quorate.postgresql.session import ARCHIVE_SLOT, OWN_ROLE, Login, Session, SqlFailed, password_of
 from quorate.postgresql.supervisor.space import Space, space_level
 
-SLOT: Final = "quorate_archive"
 _INTERVAL: Final = seconds(2)
 _TIMEOUT_S: Final = 10.0
-_OWN: Final = f"FROM pg_replication_slots WHERE slot_name = '{SLOT}'"
+_OWN: Final = f"FROM pg_replication_slots WHERE slot_name = '{ARCHIVE_SLOT}'"
 
 
 def keep_slot(session: Session, *, is_wanted: bool, is_space_tight: bool, lsn: int | None) -> None:
@@ -29,9 +28,9 @@ def keep_slot(session: Session, *, is_wanted: bool, is_space_tight: bool, lsn: i
     status = session.value(f"SELECT coalesce(wal_status, 'lost') {_OWN}")
     is_in_the_way = is_space_tight and status in ("extended", "unreserved")
     if status and (not is_wanted or status == "lost" or is_in_the_way):
-        session.rows(f"SELECT pg_drop_replication_slot('{SLOT}')")
+        session.rows(f"SELECT pg_drop_replication_slot('{ARCHIVE_SLOT}')")
     elif is_wanted and not status:
-        session.rows(f"SELECT pg_create_physical_replication_slot('{SLOT}', true)")
+        session.rows(f"SELECT pg_create_physical_replication_slot('{ARCHIVE_SLOT}', true)")
     elif is_wanted and lsn is not None:
         text = lsn_text(lsn)
         session.rows(f"SELECT pg_replication_slot_advance(slot_name, '{text}') {_OWN} AND restart_lsn < '{text}'")

@@ -256,6 +256,7 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
     backup_ms, log_ms, tested_ms = (_number(members, key) for key in BACKUP_TIMES)
     info.restorable_ms = max(backup_ms, log_ms)
     facts = [f"restorable up to {_date(info.restorable_ms)}" if info.restorable_ms else "none yet"]
+    is_included = True
     with suppress(Corrupt):  # the status of PostgreSQL reports it
         if system_id := served_system_id(members):
             is_included = _archived_lsn(members, system_id) is not None
@@ -273,6 +274,8 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
             if isinstance(problems := members.query([b"HVALS", key]), list):
                 info.backup_problems += [one.decode() for one in problems if isinstance(one, bytes)]
         info.counters["backup_problems"] = len(info.backup_problems)
+        lacks_only_room = info.counters["backup_is_unrestored"] == len(info.backup_problems) == 1
+        info.is_restore_untestable = is_included and lacks_only_room
     if forks := fork_report(members):
         info.backup_problems.append(FORKED + forks)
     if settings.repository or info.restorable_ms:

@@ -15,6 +15,7 @@ from quorate.node.server.members import Members
 from quorate.node.server.postgresql.stored_record import PostgresqlRecord
 from quorate.node.server.raft_recovery import SYSTEM_DB
 from quorate.node.store import Command
+from quorate.postgresql.record import Stage
 from quorate.postgresql.session import OWN_ROLE, password_of
 
 
@@ -30,6 +31,8 @@ class PostgresqlServers(msgspec.Struct, frozen=True):
     port: str
     servers: list[str]
     cluster_id: str
+    # Whether the port is closed for a major upgrade. The primary still runs, for its last moment.
+    is_closed: bool = False
 
 
 class LogIndexes(msgspec.Struct, frozen=True):
@@ -46,9 +49,9 @@ def served_system_id(members: Members) -> int:
 
 
 def describe_servers(members: Members) -> PostgresqlServers:
-    """Raise Unreachable unless PostgreSQL serves."""
+    """Raise Unreachable unless PostgreSQL serves, or is being converted."""
     record = PostgresqlRecord(members).last_known()
-    if record is None or not record.is_serving:
+    if record is None or not (record.is_serving or record.stage is Stage.CONVERTING):
         raise Unreachable("PostgreSQL does not serve; `quorate postgresql status` says why")
     primary = record.nodes[record.primary]
     standbys = [node for node in record.all_members if node != record.primary and node in record.nodes]
@@ -61,6 +64,7 @@ def describe_servers(members: Members) -> PostgresqlServers:
         port=primary.port,
         servers=[primary.server, *(record.nodes[node].server for node in standbys)],
         cluster_id=id_text(members.first.context.links.origin()),
+        is_closed=not record.is_serving,
     )
 
 

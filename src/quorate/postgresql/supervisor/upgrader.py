@@ -10,6 +10,7 @@ A copy is put aside only if the record knows its identifier, and deleted only if
 import logging
 import shutil
 import threading
+import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
@@ -18,7 +19,8 @@ import msgspec
 
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.postgresql.programs import Programs
-from quorate.postgresql.record import Record, Stage
+from quorate.postgresql.record import Record, Stage, Upgrade
+from quorate.postgresql.session import ARCHIVE_SLOT, Session
 from quorate.postgresql.settings import changeable_settings
 from quorate.postgresql.steps import Conversion
 from quorate.postgresql.supervisor.conversion import Converter, remove_folder
@@ -29,6 +31,11 @@ from quorate.postgresql.supervisor.space import Space, SpaceGuard
 log = logging.getLogger("quorate.postgresql")
 
 _NOTE: Final = "copy.json"
+# The archive takes a moment every 10 s by default. One that has failed must not prolong the outage much.
+_ARCHIVE_S_MAX: Final = 60.0
+_ARCHIVE_LOOK_S: Final = 0.2
+_SQL_TIMEOUT_S: Final = 5.0
+_IS_BEHIND: Final = f"SELECT FROM pg_replication_slots WHERE slot_name = '{ARCHIVE_SLOT}' AND restart_lsn < '{{}}'"
 
 
 class KeptCopies:
@@ -133,21 +140,35 @@ class Upgrader:
 
         settings = changeable_settings(instance.setup, disk_bytes=shutil.disk_usage(instance.home.path).total)
         converter = Converter(self._folder, versions[record.version], versions[upgrade.version], settings, is_wanted)
-        arguments = (converter, instance.source(record, "upgrade"), upgrade.attempt, upgrade.version)
+        arguments = (converter, instance.source(record, "upgrade"), upgrade)
         log.info("converting a copy to PostgreSQL %d", upgrade.version)
         self._thread = threading.Thread(target=self._run, args=arguments, name="conversion", daemon=True)
         self._thread.start()
 
-    def _run(self, converter: Converter, source: str, attempt: str, version: int) -> None:
-        clock = self._instance.clock
+    def _run(self, converter: Converter, source: str, upgrade: Upgrade) -> None:
+        clock, attempt = self._instance.clock, upgrade.attempt
         began_s = clock.now_s
         try:
-            converter.run(source, version)
-            self.conversion = Conversion(attempt, system_id_in(converter.result), duration_s=clock.since(began_s))
+            with Session(self._instance.login, _SQL_TIMEOUT_S) as session:
+                last_lsn = session.value("SELECT pg_current_wal_insert_lsn()")
+            converter.run(source, upgrade.version)
+            duration_s = clock.since(began_s)
+            if upgrade.stage is Stage.CONVERTING:
+                self._wait_for_archive(last_lsn, attempt, began_s)
+            self.conversion = Conversion(attempt, system_id_in(converter.result), duration_s=duration_s)
         except (QuorateError, OSError) as cause:
             failure = "the disk has no room for a second copy" if self._space.level >= Space.TIGHT else str(cause)
             self.conversion = Conversion(attempt, failure=failure)
         self._on_result.set()
+
+    def _wait_for_archive(self, lsn: str, attempt: str, began_s: float) -> None:
+        """A restore is the only way back, so the backups must have the last commits of the old version."""
+        with Session(self._instance.login, _SQL_TIMEOUT_S) as session:
+            while self._wanted_attempt == attempt and session.rows(_IS_BEHIND.format(lsn)):
+                if self._instance.clock.since(began_s) > _ARCHIVE_S_MAX:
+                    log.warning("the backups may lack the last commits of the old version; the upgrade goes on")
+                    return
+                time.sleep(_ARCHIVE_LOOK_S)
 
     def exchange(self, own_system_id: int, record: Record) -> None:
         """Put the node's copy aside, and take the one that the record names if this node has that."""

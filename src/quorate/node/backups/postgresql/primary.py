@@ -210,6 +210,25 @@ class WalHold:
         self._lsn = lsn
 
 
+class _Silence:
+    """Takes the place of a `ReplyHold` while the port is closed. No reply is due if no transaction ends."""
+
+    def __init__(self, primary: Primary) -> None:
+        self._session, self._snapshot = primary.session(), ""
+
+    def begin(self, _hold_s: float) -> None:
+        self._snapshot = self._session.value("SELECT pg_current_snapshot()")
+
+    def confirm(self) -> None:
+        if self._session.value("SELECT pg_current_snapshot()") != self._snapshot:
+            raise Unreachable("a transaction has ended during the cut")
+        # This commit waits until a majority has all earlier WAL.
+        self._session.rows("SET synchronous_commit = on; SELECT pg_logical_emit_message(true, 'quorate', '')")
+
+    def close(self) -> None:
+        self._session.close()
+
+
 class Cut:
     """One attempt to find a moment. Read the ends of the logs between `begin` and `confirm`.
 
@@ -219,7 +238,8 @@ class Cut:
 
     def __init__(self, primary: Primary) -> None:
         self._primary, servers = primary, primary.servers
-        self._hold = ReplyHold(parse_address(servers.port, "the port"), servers.epoch, servers.password)
+        port = parse_address(servers.port, "the port")
+        self._hold = _Silence(primary) if servers.is_closed else ReplyHold(port, servers.epoch, servers.password)
         self._name = f"quorate_{secrets.token_hex(8)}"
         self._lsn = self._commit_us = 0
         self._settings: dict[str, str] = {}
