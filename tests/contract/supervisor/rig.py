@@ -90,7 +90,7 @@ class Machine:
 
     def start(self):
         if not self.is_running:
-            self._set_relay_count()
+            self._fit_config_to_release()
             command = [*self.host.prefix, sys.executable, "-m", "quorate", "serve", "--config", self.config]
             with self.log.open("ab") as log:
                 variables = os.environ | self.environment
@@ -98,11 +98,14 @@ class Machine:
                     command, stdout=log, stderr=log, env=variables, preexec_fn=die_with_parent
                 )
 
-    def _set_relay_count(self):
-        """Have three relays, unless the node runs the tree of a release that does not know that key."""
-        line, text = f"relay_count = {RELAY_COUNT}\n", self.config.read_text()
-        header = "[postgresql]\n" + ("" if self.environment.get("PYTHONPATH", "").endswith("/src") else line)
-        self.config.write_text(text.replace(line, "").replace("[postgresql]\n", header))
+    def _fit_config_to_release(self):
+        """Have three relays, unless the node runs the tree of an earlier release, which refuses keys that it lacks."""
+        line = f"relay_count = {RELAY_COUNT}\n"
+        text = self.config.read_text().replace(line, "")
+        if self.environment.get("PYTHONPATH", "").endswith("/src"):
+            self.config.write_text(text.replace("wanted = false\n", ""))
+        else:
+            self.config.write_text(text.replace("[postgresql]\n", f"[postgresql]\n{line}"))
 
     def processes(self, title=""):
         found = family(psutil.Process(self.process.pid)) if self.is_running else []
