@@ -10,6 +10,7 @@ import pytest
 
 from quorate.lab.processes.programs import NotInstalled
 from quorate.postgresql.moves.stream import unsubscribe_statements
+from tests.contract.drill.postgresql_rig import private_copy, quorate_command
 from tests.contract.supervisor.load import checked_load
 from tests.contract.supervisor.rig import new_rig, send, wait_until
 
@@ -22,6 +23,8 @@ TITLES = """CREATE EXTENSION unaccent;
 CREATE FUNCTION plain(text) RETURNS text IMMUTABLE LANGUAGE sql AS 'SELECT public.unaccent($1)';
 CREATE TABLE titles (title text DEFAULT plain('é'), plain text GENERATED ALWAYS AS (plain(title)) STORED,
   size int GENERATED ALWAYS AS (length(title)) STORED)"""
+STAMPED = """ALTER TABLE numbers ALTER version SET DEFAULT current_setting('server_version_num')::int / 10000,
+ALTER at SET DEFAULT clock_timestamp()"""
 ORDER = """SELECT pg_relation_filenode('words_word_key'), pg_collation_actual_version(oid), collversion
 FROM pg_collation WHERE collname = 'en-x-icu'"""
 
@@ -209,8 +212,22 @@ def test_an_upgrade_under_load_keeps_every_commit_and_is_backed_up_again(rig):
         sql.execute(TITLES)
 
     with checked_load(rig, is_heavy=False):
+        with rig.connect() as sql:
+            sql.execute("ALTER TABLE numbers ADD version int, ADD at timestamptz")
+            sql.execute(STAMPED)
         printed = rig.cli(f"quorate postgresql upgrade {rig.new}", timeout_s=2 * CONVERSION_S)
 
+    with rig.connect() as sql:
+        of_old_version = f"FROM numbers WHERE version = {rig.old}"
+        count, end = sql.execute(f"SELECT count(*), max(at) + interval '1 s' {of_old_version}").fetchone()
+    command = quorate_command(
+        "backup", "open", rig.directory / "backups", "--database=app", "--before", end.isoformat()
+    )
+    with (
+        private_copy(["bash", "-c", f'. {rig.directory}/env && exec "$@"', "bash", *command]) as url,
+        psycopg.connect(url) as sql,
+    ):
+        assert sql.execute(f"SELECT count(*) {of_old_version}").fetchone() == (count,)
     print(printed)
     assert f"all members have PostgreSQL {rig.new}" in printed
     assert "with PostgreSQL; restore tested at" in printed
