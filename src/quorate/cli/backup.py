@@ -41,6 +41,7 @@ from quorate.cli.backup_owner import detach, owner
 from quorate.cli.backup_postgresql import open_
 from quorate.cli.backup_promotion import promote, release_jobs
 from quorate.cli.backup_reach import heading, with_postgresql
+from quorate.cli.backup_table import restore_table
 from quorate.cli.backup_undo import undo
 from quorate.cli.output import echo
 from quorate.kernel.errors import DiskError, DiskFull, QuorateError, UsageError
@@ -61,6 +62,9 @@ _REACH: Final = f"Fail unless the restore reaches {TIME}."
 _STOP_OLD: Final = "With --config: replace production. The old nodes stop, jobs run, and sequences move ahead."
 _RELEASE_JOBS: Final = "Make a copy that runs its jobs and its pg_cron from the start, with their outside effects."
 _KEEP_SUBSCRIPTIONS: Final = "Leave logical subscriptions enabled, if the old cluster has received nothing since then."
+_NOT_SEARCHED: Final = (
+    "PostgreSQL is not searched. `quorate backup restore-table` finds the last DROP or TRUNCATE there"
+)
 _NICENESS: Final = 5
 _SEARCH_LAG_S_MAX: Final = 20
 _Restore = Callable[["list[Config]"], None]
@@ -141,13 +145,16 @@ def list_(location: RepositoryArgument, backup_key: BackupKey = "") -> None:
 def search(
     location: RepositoryArgument,
     word: Annotated[str | None, typer.Argument(help="Such as FLUSHALL, or a key.")] = None,
-    table: Annotated[str | None, typer.Option(help="Show the commits that changed this SQL table instead.")] = None,
+    table: Annotated[
+        str | None, typer.Option(help="Show the commits that changed this embedded table instead.")
+    ] = None,
     database: Annotated[str, typer.Option(help="With --table: only in this database.")] = "",
     since: Annotated[str | None, typer.Option(help=f"With --table: only in a span such as 2h, or from {TIME}.")] = None,
     backup_key: BackupKey = "",
 ) -> None:
     """Find the archived commands with a word, or the commits that changed a table (exit status 1: not found)."""
     from quorate.node import backups
+    from quorate.node.process.backup_process import FORMAT_4_MARK
     from quorate.services import to_seconds
 
     if word is None and table is None and (usual := os.environ.get("QUORATE_BACKUPS")) and usual != location:
@@ -158,6 +165,8 @@ def search(
     root, _number = backups.split_location(location)
     if backups.open_objects(root).names("nodes"):  # the cluster archives its log, and the mistake may be seconds old
         timeline = covering(timeline, time.time_ns() // 1_000, _SEARCH_LAG_S_MAX)
+    if FORMAT_4_MARK in timeline.repository.objects.names("keys"):
+        echo(_NOT_SEARCHED, err=True)
     if table is None:
         for line in timeline.search((word or "").encode()):
             echo(line)
@@ -428,6 +437,7 @@ def decrypt(
 app.command()(copy)
 app.command()(undo)
 app.command("open")(open_)
+app.command()(restore_table)
 app.command()(release_jobs)
 app.command()(promote)
 app.command()(owner)

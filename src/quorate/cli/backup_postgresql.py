@@ -3,7 +3,8 @@
 import math
 import signal
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Annotated, Final
 from urllib.parse import quote
 
@@ -25,6 +26,7 @@ from quorate.kernel.errors import Corrupt, UsageError
 if TYPE_CHECKING:
     from quorate.node.backups.postgresql.archive import Archive
     from quorate.node.backups.postgresql.formats import Moment
+    from quorate.node.backups.postgresql.founding import PrivateCopy
     from quorate.node.backups.repository import Backup, Repository
     from quorate.node.backups.timeline import Timeline
 
@@ -42,13 +44,29 @@ def open_(
     base: EarlierBase = None,
 ) -> None:
     """Run a private, read-only copy of PostgreSQL as of a past time, and print its URL. Ctrl-C deletes it."""
+    with past_copy(location, backup_key, parse_time(before), database, postgresql_programs, base, port) as (
+        copy,
+        state,
+    ):
+        echo(f"{state}; read-only. Ctrl-C stops and deletes this copy.", err=True)
+        for name in [database] if database else copy.databases:
+            echo(f"{copy.url}/{quote(name, safe='')}")
+        with suppress(KeyboardInterrupt):
+            copy.wait()
+
+
+@contextmanager
+def past_copy(
+    location: str, key_file: str, before_us: int | None, database: str, folder: str, base: int | None, port: int = 0
+) -> Iterator[tuple["PrivateCopy", str]]:
+    """Run PostgreSQL as it was before a time; yield it, and its state in words. `folder` has the programs."""
     from quorate.node import backups
     from quorate.node.backups.repository import to_date
 
-    now_us, before_us = time.time_ns() // 1_000, parse_time(before)
+    now_us = time.time_ns() // 1_000
     if before_us is not None and before_us > now_us + _LAG_US_MAX:
         raise UsageError(f"--before is in the future: it is {to_date(now_us)} now, got {to_date(before_us)}")
-    timeline = open_timeline(location, backup_key, before_us)
+    timeline = open_timeline(location, key_file, before_us)
     archive = _covering(timeline.repository, before_us)
     backup, moment = archive.around(before_us)
     wanted_us = math.inf if before_us is None else before_us
@@ -58,7 +76,7 @@ def open_(
     echo(heading(backup, wanted_us, before_us or moment.time_us), err=True)
     if base is not None:
         backup = archive.with_base_of(backup, base)
-    programs = backups.find_programs(postgresql_programs, moment)
+    programs = backups.find_programs(folder, moment)
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # removes the temporary data
     with backups.private_copy(programs, archive, backup, moment, before_us=before_us, port=port) as copy:
         if database and database not in copy.databases:
@@ -67,11 +85,7 @@ def open_(
                 "give a time before its DROP DATABASE began"
             )
         state = f"as of {to_date(moment.time_us)}" if before_us is None else f"before {to_date(before_us)}"
-        echo(f"PostgreSQL {moment.system.version} {state}; read-only. Ctrl-C stops and deletes this copy.", err=True)
-        for name in [database] if database else copy.databases:
-            echo(f"{copy.url}/{quote(name, safe='')}")
-        with suppress(KeyboardInterrupt):
-            copy.wait()
+        yield copy, f"PostgreSQL {moment.system.version} {state}"
 
 
 def _require_end_of_archive(timeline: "Timeline", backup: "Backup", moment: "Moment", before_us: int | None) -> None:

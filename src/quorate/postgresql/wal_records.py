@@ -1,12 +1,14 @@
 """Looks at the kinds of the records in some WAL. Source: xlogrecord.h, rmgrlist.h and xact.h of PostgreSQL 15 to 18."""
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from typing import Final, NamedTuple
+
+import google_crc32c
 
 from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES
 
-_PAGE_BYTES: Final = 8_192
+PAGE_BYTES: Final = 8_192
 _PAGE_HEADER_BYTES: Final = 24
 _FIRST_PAGE_HEADER_BYTES: Final = 40
 # The header of a page says here what is left of a record from the page before.
@@ -35,13 +37,19 @@ class _Record(NamedTuple):
         return self.manager == _TRANSACTION and not self.kind & 0x70
 
 
+class WalRecord(NamedTuple):
+    """A record that changes no page."""
+
+    manager: int
+    kind: int
+    transaction: int
+    data: bytes
+
+
 def without_page_headers(wal: bytes, start_lsn: int) -> bytes:
     """Return the bytes of the records in some WAL."""
-    parts = []
-    for page_lsn in range(start_lsn - start_lsn % _PAGE_BYTES, start_lsn + len(wal), _PAGE_BYTES):
-        header_bytes = _PAGE_HEADER_BYTES if page_lsn % SEGMENT_BYTES else _FIRST_PAGE_HEADER_BYTES
-        parts.append(wal[max(0, page_lsn + header_bytes - start_lsn) : page_lsn + _PAGE_BYTES - start_lsn])
-    return b"".join(parts)
+    pages = range(start_lsn - start_lsn % PAGE_BYTES, start_lsn + len(wal), PAGE_BYTES)
+    return b"".join(wal[max(0, lsn + _header_bytes(lsn) - start_lsn) : lsn + PAGE_BYTES - start_lsn] for lsn in pages)
 
 
 def _records(wal: bytes, start_lsn: int, skipped_bytes: int = 0) -> Iterator[_Record]:
@@ -53,6 +61,54 @@ def _records(wal: bytes, start_lsn: int, skipped_bytes: int = 0) -> Iterator[_Re
             return
         yield _Record(manager, flags & 0xF0, transaction, content[offset + _RECORD_HEADER.size : offset + size_bytes])
         offset += size_bytes
+
+
+def _header_bytes(page_lsn: int) -> int:
+    return _PAGE_HEADER_BYTES if page_lsn % SEGMENT_BYTES else _FIRST_PAGE_HEADER_BYTES
+
+
+def first_record_page_end(wal: bytes, page_lsn: int) -> int:
+    """Return how many bytes of WAL that begins with a page are needed to complete the record from before it."""
+    for offset in range(0, len(wal) - _REST.size, PAGE_BYTES):
+        if _REST.unpack_from(wal, offset)[0] <= PAGE_BYTES - _header_bytes(page_lsn + offset):
+            return offset + PAGE_BYTES
+    return len(wal)
+
+
+def whole_records(wal: bytes, page_lsn: int, end_lsn: int, managers: Collection[int]) -> Iterator[WalRecord]:
+    """Yield the sound records of some managers that begin in the pages from one position up to another.
+
+    Each page says where its first record begins. So the rest of a segment, or a record that a crash has left
+    incomplete, hides no other.
+    """
+    content, page_end = without_page_headers(wal, page_lsn), 0
+    for page_offset in range(0, min(end_lsn - page_lsn, len(wal) - _REST.size), PAGE_BYTES):
+        offset = page_end + _REST.unpack_from(wal, page_offset)[0]
+        page_end += PAGE_BYTES - _header_bytes(page_lsn + page_offset)
+        while (offset := offset + -offset % 8) < page_end and offset + _RECORD_HEADER.size <= len(content):
+            size_bytes, transaction, flags, manager = _RECORD_HEADER.unpack_from(content, offset)
+            if size_bytes < _RECORD_HEADER.size:
+                break
+            if manager in managers and (data := _data_of(content[offset : offset + size_bytes])):
+                yield WalRecord(manager, flags & 0xF0, transaction, data)
+            offset += size_bytes
+
+
+def _data_of(record: bytes) -> bytes:
+    """Return nothing for a wrong checksum, which covers the body and then the header."""
+    body = record[_RECORD_HEADER.size :]
+    if google_crc32c.extend(google_crc32c.value(body), record[:20]) != struct.unpack_from("=I", record, 20)[0]:
+        return b""
+    while body and (kind := body[0]) in _DATA_HEADER_BYTES:
+        body = body[_DATA_HEADER_BYTES[kind] :]
+        if kind in (_SHORT_DATA, _LONG_DATA):
+            return body
+    return b""
+
+
+def commit_time_us(data: bytes) -> int:
+    """Return the time in the data of a commit, in µs since 1970."""
+    return int(_YEAR_2000_US + struct.unpack_from("=q", data)[0])
 
 
 def is_routine(wal: bytes, start_lsn: int) -> bool:
@@ -89,8 +145,8 @@ def commits_in(segment: bytes, start_lsn: int, following: bytes) -> list[tuple[i
     has left incomplete hides no other.
     """
     commits = []
-    for page_offset in range(0, len(segment) - _PAGE_HEADER_BYTES, _PAGE_BYTES):
-        page, end = segment[page_offset : page_offset + _PAGE_BYTES], page_offset + _PAGE_BYTES
+    for page_offset in range(0, len(segment) - _PAGE_HEADER_BYTES, PAGE_BYTES):
+        page, end = segment[page_offset : page_offset + PAGE_BYTES], page_offset + PAGE_BYTES
         if end < SEGMENT_BYTES:
             content = page + segment[end + _PAGE_HEADER_BYTES : end + _PAGE_HEADER_BYTES + _COMMIT_TIME_END]
         else:

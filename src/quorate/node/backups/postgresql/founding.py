@@ -236,6 +236,8 @@ class PrivateCopy(NamedTuple):
     databases: list[str]
     # Raises UsageError when the server ends by itself.
     wait: Callable[[], None]
+    login: Login
+    programs: Programs
 
 
 @contextmanager
@@ -258,4 +260,6 @@ def private_copy(
             unbind_tickets(login, databases)
         with recovery.running(port, default_transaction_read_only="on") as login:
             url = f"postgresql://{OPERATOR_ROLE}:{password_of(OPERATOR_ROLE, secret)}@{login.address}"
-            yield PrivateCopy(url, [name for name in databases if name != "template1"], recovery.wait)
+            names = [name for name in databases if name != "template1"]
+            operator = replace(login, user=OPERATOR_ROLE, password=password_of(OPERATOR_ROLE, secret))
+            yield PrivateCopy(url, names, recovery.wait, operator, programs)

@@ -1,0 +1,115 @@
+"""Brings a table with its partitions from a private copy into a new schema of the running database.
+
+The copy is changed first, so that `pg_dump` writes nothing outside that schema, and nothing that acts on other tables.
+"""
+
+import subprocess
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Final
+
+from quorate.kernel.errors import Corrupt, Refused, UsageError
+from quorate.node.backups.postgresql.removals import TREE
+from quorate.postgresql.programs import Programs
+from quorate.postgresql.session import Login, Session, quoted_name, quoted_text
+
+# Both servers must print the values alike. With `replica`, the event triggers of the copy do not run.
+_SETTINGS: Final = """SET search_path = pg_catalog; SET statement_timeout = 0; SET TimeZone = 'UTC';
+SET DateStyle = 'ISO'; SET IntervalStyle = 'postgres'; SET extra_float_digits = 3; SET bytea_output = 'hex';
+SET lc_monetary = 'C'"""
+_WRITABLE: Final = "SET default_transaction_read_only = off; SET session_replication_role = replica"
+_OWNER: Final = "SELECT relowner::regrole FROM tree JOIN pg_class USING (oid) LIMIT 1"
+# What is left out, and the statement that removes it.
+_TIES: Final = """SELECT format('ALTER TABLE %s ADD CONSTRAINT %I %s', conrelid::regclass, conname,
+    pg_get_constraintdef(oid)), format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname)
+  FROM pg_constraint WHERE contype = 'f' AND conparentid = 0 AND conrelid IN (TABLE tree)
+UNION ALL SELECT pg_get_triggerdef(oid), format('DROP TRIGGER %I ON %s', tgname, tgrelid::regclass)
+  FROM pg_trigger WHERE NOT tgisinternal AND tgparentid = 0 AND tgrelid IN (TABLE tree)
+UNION ALL SELECT pg_get_ruledef(oid), format('DROP RULE %I ON %s', rulename, ev_class::regclass)
+  FROM pg_rewrite WHERE ev_class IN (TABLE tree)"""
+_DETACHING: Final = """SELECT format(CASE WHEN relispartition THEN 'ALTER TABLE %2$s DETACH PARTITION %1$s'
+    ELSE 'ALTER TABLE %1$s NO INHERIT %2$s' END, inhrelid::regclass, inhparent::regclass)
+FROM pg_inherits JOIN pg_class ON oid = inhrelid WHERE inhrelid IN (TABLE tree) AND inhparent NOT IN (TABLE tree)"""
+_TYPES: Final = """SELECT DISTINCT own.oid::regtype FROM pg_attribute JOIN pg_type used ON used.oid = atttypid
+JOIN pg_type own ON own.oid IN (used.oid, used.typelem)
+WHERE attrelid IN (TABLE tree) AND own.typtype IN ('c', 'd', 'e', 'r') AND own.oid >= 16384"""
+_SEQUENCES: Final = """SELECT DISTINCT refobjid::regclass FROM pg_attrdef
+JOIN pg_depend ON (classid, objid, refclassid) = ('pg_attrdef'::regclass, pg_attrdef.oid, 'pg_class'::regclass)
+JOIN pg_class ON pg_class.oid = refobjid WHERE adrelid IN (TABLE tree) AND relkind = 'S'"""
+_SUMS: Final = """SELECT format('SELECT count(*), sum(hashtextextended(ROW(%s)::text, 0)) FROM ONLY %s', (
+    SELECT string_agg(quote_ident(attname), ', ' ORDER BY attname) FROM pg_attribute
+    WHERE attrelid = oid AND attnum > 0 AND NOT attisdropped), oid::regclass), oid::regclass
+FROM tree JOIN pg_class USING (oid) WHERE relkind = 'r'"""
+
+
+@dataclass(frozen=True, kw_only=True)
+class TableCopy:
+    """One table on its way. Both sessions are those of superusers, and have no time limit."""
+
+    programs: Programs
+    past: Session
+    live: Session
+    # The file of the authority of the running PostgreSQL; empty without TLS.
+    authority: str
+    schema: str
+    name: str
+    new_schema: str
+
+    def run(self) -> Iterator[str]:
+        """Yield a report. Raise UsageError or Refused if nothing was changed, and Corrupt if the rows differ."""
+        self.past.rows(f"{_WRITABLE}; {_SETTINGS}")
+        self.live.rows(_SETTINGS)
+        left_out = self._isolate()
+        with TemporaryDirectory(prefix="quorate-table-") as scratch:
+            dump, only = Path(scratch, "dump"), f"--schema={quoted_name(self.new_schema)}"
+            self._run("pg_dump", self.past.login, only, "--format=custom", "--no-publications", f"--file={dump}")
+            self._run("pg_restore", self.live.login, "--single-transaction", str(dump))
+        row_count, sums = 0, self._ask(self.new_schema, _SUMS)
+        for statement, table in sums:
+            if (expected := self.past.rows(statement)) != self.live.rows(statement):
+                raise Corrupt(f"the rows of {table} differ from those of the backup; drop the schema {self.new_schema}")
+            row_count += int(expected[0][0])
+        parts = f" in {len(sums):,} partitions" if len(sums) > 1 else ""
+        yield f"{self.new_schema}.{self.name} has {row_count:,} rows{parts}, which equal those of the backup"
+        if left_out:
+            yield "These act on other tables, so they were left out:"
+            yield from (f"  {statement.removesuffix(';')};" for statement in left_out)
+
+    def _ask(self, schema: str, query: str) -> list[list[str]]:
+        return self.past.rows(f"{TREE.format(schema=quoted_text(schema), name=quoted_text(self.name))} {query}")
+
+    def _isolate(self) -> list[str]:
+        """Move the table of the copy to the new schema. Return the statements for what it has lost on the way."""
+        if not (owners := self._ask(self.schema, _OWNER)):
+            raise UsageError(f"there was no table {self.schema}.{self.name} at that time; nothing was changed")
+        target = quoted_name(self.new_schema)
+        self.past.rows(f"DROP SCHEMA IF EXISTS {target} CASCADE; CREATE SCHEMA {target} AUTHORIZATION {owners[0][0]}")
+        for (statement,) in self._ask(self.schema, _DETACHING):
+            self.past.rows(statement)
+        ties = self._ask(self.schema, _TIES)
+        for _definition, statement in ties:
+            self.past.rows(statement)
+        for (name,) in self._ask(self.schema, _TYPES):
+            if not self.live.value(f"SELECT to_regtype({quoted_text(name)})"):  # it was dropped too
+                self.past.rows(f"ALTER TYPE {name} SET SCHEMA {target}")
+        for (table,) in self._ask(self.schema, "SELECT oid::regclass FROM tree"):
+            self.past.rows(f"ALTER TABLE {table} SET SCHEMA {target}")
+        own = (f"{self.new_schema}.", f"{target}.")
+        for (name,) in self._ask(self.new_schema, _SEQUENCES):  # one of another table may be gone
+            if not self.live.value(f"SELECT to_regclass({quoted_text(name)})") and not name.startswith(own):
+                self.past.rows(f"ALTER SEQUENCE {name} OWNED BY NONE; ALTER SEQUENCE {name} SET SCHEMA {target}")
+        return [definition for definition, _statement in ties]
+
+    def _run(self, program: str, login: Login, *options: str) -> None:
+        variables = self.programs.process_options()["env"] | {"PGPASSWORD": login.password, "PGUSER": login.user}
+        variables |= {"PGHOST": login.address.host, "PGPORT": str(login.address.port), "PGDATABASE": login.database}
+        variables |= {"PGSSLMODE": "verify-full", "PGSSLROOTCERT": self.authority} if login.tls else {}
+        command = [self.programs.path(program), "--no-password", "--dbname=connect_timeout=20", *options]
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, env=variables, check=False)
+        if done.returncode:
+            raise Refused(
+                f"{program} has failed: {done.stderr.decode(errors='replace').strip()[:1_000]}\nIf the table needs "
+                "other dropped objects, take them from `quorate backup open`, and repeat this command"
+            )
