@@ -321,13 +321,14 @@ class Archiver:
         if (newest := self._newest) is None:
             return
         try:
-            loss = await in_thread(find_loss, self._repository)
+            loss = await in_thread(find_loss, self._repository, self.promised_us if self.postgresql_id else 0)
         except (OSError, UsageError):
             self._since_idle_round.forget()  # the next round reports an absent repository
             self._since_check.forget()
             return
         if loss and self._newest is newest:
             self._report(f"warning: a new backup begins, because the last one cannot be restored: {loss}")
+            self._on_outcome("backup", f"the last one cannot be restored, so a new one begins: {loss}")
             self._newest = None
 
     async def _archive(self, interval_s: float) -> None:

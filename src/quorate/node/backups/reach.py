@@ -135,8 +135,12 @@ def require_no_gap(timeline: Timeline, wanted: Point, point: Point) -> None:
     wanted_us = time_of(timeline, wanted)
     if wanted_us - moment.time_us <= _ROUNDING_US:
         return
+    # In this order, because a running cluster adds a backup before the moments of that backup.
+    later = next(folders.filed(timeline.repository.objects, folders.MOMENTS, point.backup.number + 1), None)
     following = timeline.archive.following(point.backup)
     gaps = timeline.archive.gaps(point.backup, following)
+    if following is None and later and moment == timeline.archive.last_moment(point.backup):
+        raise _loss(moment.time_us, f"backup {later[0]}, which would show whether a gap follows, is lost")
     gap = next((gap for gap in gaps if gap.start_us < wanted_us <= gap.end_us), None)
     if gap is None and wanted_us - moment.time_us <= MOMENT_AGE_US_MAX:
         return
@@ -148,10 +152,10 @@ def require_no_gap(timeline: Timeline, wanted: Point, point: Point) -> None:
         )
 
 
-def problems_of_latest(timeline: Timeline) -> Iterator[str]:
+def problems_of_latest(timeline: Timeline, promised_us: int = 0) -> Iterator[str]:
     """Yield why a restore would end earlier than it should, if it would."""
     try:
-        latest_whole(timeline)
+        latest_whole(timeline, promised_us)
     except Corrupt as cause:
         yield str(cause)
     except UsageError:  # the newest backup lacks PostgreSQL, and says so itself

@@ -93,7 +93,7 @@ async def _tell(source: Source, spans: RestorableSpans, at: Address) -> None:
     await source.ask(at, "SPANS", source.history, msgspec.json.encode(spans).decode())
 
 
-def find_loss(repository: Repository) -> str:
+def find_loss(repository: Repository, promised_us: int = 0) -> str:
     """Return why the latest state cannot be restored; empty if nothing is missing. Raise OSError or UsageError.
 
     A listing may miss an object that is added meanwhile, and yet have a later one. So a loss must show twice.
@@ -102,7 +102,7 @@ def find_loss(repository: Repository) -> str:
     for _ in range(2):
         try:
             (timeline := Timeline(repository)).require_complete()
-            for problem in problems_of_latest(timeline):
+            for problem in problems_of_latest(timeline, promised_us):
                 raise Corrupt(problem)
         except (Corrupt, Unreadable) as cause:
             loss = str(cause)

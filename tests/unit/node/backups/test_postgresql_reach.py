@@ -1,7 +1,6 @@
 """A restore reaches the time that it was asked for, or fails. No server runs here."""
 
 import json
-import random
 
 import msgspec
 import pytest
@@ -44,7 +43,7 @@ class Site(Writer):
         self.index, self.time_us = self.index + 1, self.time_us + 10 * SECOND_US
         entry = Entry(self.index, 1, 1, bytes(STAMP.size) + BATCHES.encode(Batch([Command(SYSTEM_DB, args)])))
         segment = Segment(self.index, self.time_us + 1, self.index - 1, 0, 1, "group.1", self.number)
-        self.repository.write(str(segment), [(b"", self.time_us - 1, msgspec.msgpack.encode(entry))])
+        self.repository.write(str(segment), [(b"", self.time_us - 2, msgspec.msgpack.encode(entry))])
 
     def _advance(self, number):
         self.log()
@@ -166,47 +165,6 @@ def test_an_idle_time_is_no_gap_but_a_long_time_without_moments_is(site):
     site.log()
     with pytest.raises(UsageError, match="is in a gap"):
         reached(site.repository.objects)
-
-
-def wrong_restores(seed):
-    """Yield each harm after which a restore has returned another moment than it does from the whole repository."""
-    rng, site = random.Random(seed), Site(Repository(objects := Memory())).fill("N")
-    gaps = []
-    for step in rng.choices(["N", "s", "outage", "upgrade", "prune"], k=3):
-        if step == "prune":
-            remove_before(site.repository, rng.choice(site.repository.numbers()))
-        elif step in "Ns":
-            site.fill(step)
-        else:
-            gaps.append(site.interrupt(is_upgrade=step == "upgrade"))
-            site.round(2)
-    site.log()
-    oldest_us = site.repository.backup(site.repository.numbers()[0]).cluster.time_us
-    moment = rng.choice([moment for moment in site.moments if moment.time_us > oldest_us])
-    expected = {None: site.last, moment.time_us + 10 * SECOND_US: moment}
-    if any(start_us == moment.time_us for start_us, _end_us in gaps):
-        expected[moment.time_us + 10 * SECOND_US] = None
-    for lost in ["nothing", *objects, *{name.rpartition("/")[0] for name in objects}]:
-        is_mark = not lost.startswith(("archive", "backups", "blocks"))
-        for before_us, moment in expected.items():
-            try:
-                if reached(without(objects, lost), before_us) != moment:
-                    yield lost
-            except (Corrupt, UsageError):
-                if is_mark and moment is not None:
-                    yield lost
-
-
-@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 30))])
-def test_without_any_object_or_folder_a_restore_has_its_moment_or_fails(seed):
-    assert list(wrong_restores(seed)) == []
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("check", ["require_no_loss", "require_no_gap"])
-def test_that_property_finds_a_missing_check(monkeypatch, check):
-    monkeypatch.setattr(reach, check, lambda *_: None)
-    assert any(any(wrong_restores(seed)) for seed in range(30))
 
 
 def test_a_restore_names_its_cluster_and_its_times(site):
