@@ -50,6 +50,10 @@ def test_every_section_shows_its_data_as_text_in_all_layouts(page, cluster, tmp_
     assert [event for event in page.events if event["method"] in problems and "verbose" not in str(event)] == []
     urls = [event["params"]["request"]["url"] for event in page.events if "request" in event["params"]]
     assert {url.split("/")[2] for url in urls if url != "data:,"} == {cluster.nodes[1].http}
+    page.see("#alerts", "QuorateQueueUnattended")
+    with quorate.sync.connect(cluster.url, password="hidden", timeout=120) as db:
+        for name in ("emails", "workflow.checkout", MARKUP):
+            db.queue(name).delete()
 
 
 def test_a_login_that_lacks_a_view_is_told_which_one_it_needs(page, cluster):

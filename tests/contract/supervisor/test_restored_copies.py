@@ -1,11 +1,15 @@
 """A restore is a harmless copy until it replaces production, and then gives no number twice."""
 
 import asyncio
+import shutil
+import subprocess
+from pathlib import Path
 
 import pytest
 
 import quorate
-from tests.contract.drill.postgresql_rig import LocalNode
+from tests.contract.drill.postgresql_rig import LocalNode, quorate_command
+from tests.contract.supervisor.rig import wait_until
 from tests.contract.supervisor.test_backups import PASSWORD, new_original
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
@@ -68,3 +72,32 @@ def test_a_copy_runs_no_job_until_it_is_promoted_and_then_continues_beyond_the_o
                 [3_278, 1_002, 34],
             )  # any recovery skips 32
             assert "not a restored copy" in original.backup("release-jobs", "--at", site.at, status=1)
+
+
+def test_a_copy_runs_no_pg_cron_until_it_is_released_or_its_backup_replaces_production(programs):
+    """Another library stands in for pg_cron, which only reads the setting."""
+
+    def is_off(site):
+        with site.sql() as sql:
+            return sql.execute("SELECT current_setting('cron.launch_active_jobs', true) = 'off'").fetchone()[0]
+
+    with new_original(programs, test_every="") as original:
+        with original.superuser() as superuser:
+            folder = superuser.value("SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'")
+        library = shutil.copy(Path(folder, "auto_explain.so"), original.directory / "pg_cron.so")
+        command = quorate_command("postgresql", "settings", f"shared_preload_libraries={library}")
+        subprocess.run(command, env=original.variables, timeout=120, check=True)
+        original.site.shop("order", "later")
+        original.archived_us()
+        node = LocalNode(original.directory, original.programs, PASSWORD)
+        original.backup("restore", "--config", node.config)
+        with node.running() as site:
+            assert is_off(site)
+            original.backup("create", own := original.directory / "of-the-copy", "--at", site.at)
+            original.backup("release-jobs", "--at", site.at)
+            wait_until(lambda: not is_off(site))
+            assert "restored copy that runs its jobs" in node.status()["restored_copy"]
+        node = LocalNode(original.directory, original.programs, PASSWORD)
+        original.backup("restore", own, "--config", node.config, "--stop-old-nodes")
+        with node.running() as site:
+            assert (bool(is_off(site)), node.status()["restored_copy"]) == (False, "")
