@@ -9,13 +9,14 @@ import os
 import secrets
 import sys
 import threading
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Final
 from urllib.parse import quote, urlencode
 
 from django.conf import settings as project_settings
 from django.core.exceptions import ImproperlyConfigured
+from django.core.signals import setting_changed
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.creation import TEST_DATABASE_PREFIX
 from django.db.utils import load_backend
@@ -48,6 +49,9 @@ _BROKER_SETTINGS: Final = ("CELERY_BROKER_WRITE_URL", "CELERY_BROKER_URL", "BROK
 
 # By the URL of the cluster, and the number of `broker_urls`.
 _projects: Final[dict[tuple[str, int], scopes.Project]] = {}
+
+# Each task needs these several times. They are kept only outside of tests, and for a project without embedded tables.
+_service_locations: Final[dict[tuple[object, ...], tuple[str, "Location"]]] = {}
 
 broker_urls: Final[list[str]] = []
 """Those that Celery has used in this process. Its app may have them from elsewhere than the settings."""
@@ -335,6 +339,30 @@ def locate_service(url: str) -> Location:
 
     Tests get another name, so they neither read nor clear real data. It is that of their database if they have one.
     """
+    return _remembered(url, functools.partial(_locate_service, url))
+
+
+def _remembered(key: str | None, locate: Callable[[], Location]) -> Location:
+    if internals.has_test_environment():
+        return locate()
+    inputs = (key, len(broker_urls), len(connections.settings), os.environ.get("CELERY_BROKER_URL"))
+    known = _service_locations.get(inputs)
+    if known is not None and not hooks.redirect(known[0]):
+        return known[1]
+    location = locate()
+    if (url := project_url()) and not hooks.redirect(key or url):
+        _service_locations[inputs] = (key or url, location)
+    return location
+
+
+def _forget_locations(**_signal: object) -> None:
+    _service_locations.clear()
+
+
+setting_changed.connect(_forget_locations)
+
+
+def _locate_service(url: str) -> Location:
     for alias in sorted(connections.settings, key=lambda alias: alias != DEFAULT_DB_ALIAS):
         settings = connections.settings[alias]
         real = real_url(settings)
@@ -374,4 +402,4 @@ def has_celery_broker() -> bool:
 
 def locate_project() -> Location:
     """Return the location for `client` and for tickets."""
-    return locate_service(project_url() or "")
+    return _remembered(None, lambda: _locate_service(project_url() or ""))

@@ -70,13 +70,13 @@ def test_a_stream_of_commits_shares_its_entries_and_statements(shop):
     statement_count = sum(1 + message.count("; ") for message in messages)
 
     print(entry_count / TASK_COUNT, statement_count / TASK_COUNT)
-    assert statement_count > 5 * TASK_COUNT
+    assert statement_count > 4 * TASK_COUNT
     expect_in_time(entry_count <= 0.7 * TASK_COUNT, "0.7 entries for a task")
-    expect_in_time(statement_count <= 5.5 * TASK_COUNT, "5.5 statements for a task")
+    expect_in_time(statement_count <= 4.5 * TASK_COUNT, "4.5 statements for a task")
 
 
-def test_a_task_with_a_row_writes_little_wal_and_its_transaction_has_five_statements(shop):
-    """With the worker's share above, that is at most 5.5 statements. The sweeps add a few in each second."""
+def test_a_task_with_a_row_writes_little_wal_and_its_transaction_has_four_statements(shop):
+    """With the worker's share above, that is at most 4.5 statements. The sweeps add a few in each second."""
     shop.environment["SETTINGS"] = json.dumps({"CELERY_TASK_IGNORE_RESULT": True})
     log = installation()._directory / "log"
     wal_query = "SELECT pg_current_wal_insert_lsn() - '0/0'"
@@ -88,9 +88,9 @@ def test_a_task_with_a_row_writes_little_wal_and_its_transaction_has_five_statem
         wait_until(lambda: not sql.execute("SELECT FROM quorate_tickets").fetchall())
         [(wal_after,)] = sql.execute(wal_query)
         log_start = len(log.read_text())
-        logged = "connection.cursor().execute('SET log_statement = \"all\"; SET log_min_messages = warning')"
-        shop.call(f"for _ in range(2):\n{order}\n    {logged}")
+        logged = "connection.connection.execute('SET log_statement = \"all\"; SET log_min_messages = warning')"
+        shop.call(f"for number in range(3):\n{order}\n    if number: {logged}")
     messages = log.read_text()[log_start:].split("statement: ")[1:-1]
 
     assert (wal_after - wal_before) / TASK_COUNT <= 2_500
-    assert sum(1 + message.count("; ") for message in messages) == 5
+    assert sum(1 + message.count("; ") for message in messages) == 4

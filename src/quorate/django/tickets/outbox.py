@@ -6,6 +6,7 @@ from typing import Any
 from django.db.backends.base.base import BaseDatabaseWrapper
 
 from quorate.django.tickets import round_trips
+from quorate.django.tickets.session_trust import SessionTrust
 from quorate.services import tickets
 
 
@@ -44,6 +45,7 @@ class DjangoOutbox(tickets.Outbox):
         self._wrapper = wrapper
         # The tickets of the open transaction by the ids of their tasks. Several calls with one key share an id.
         self.task_tickets: dict[str, list[str]] = {}
+        self.trust = SessionTrust()
         wrapper.execute_wrappers.insert(0, self._execute)  # a block of `execute_wrapper` removes the last one
 
     def add(self, ticket: tickets.NewTicket) -> None:
@@ -73,9 +75,10 @@ class DjangoOutbox(tickets.Outbox):
     def _run(self, statement: str, *parameters: object) -> tickets.Rows:
         return run_on(self._wrapper, statement, *parameters)
 
-    def _execute(self, execute: Callable[..., Any], *args: object) -> Any:
+    def _execute(self, execute: Callable[..., Any], statement: object, *args: object) -> Any:
         self.flush()
-        return execute(*args)
+        self.trust.note_statement(self._wrapper.connection, statement)
+        return execute(statement, *args)
 
     def commit(self, commit: Callable[[], None]) -> None:
         """Commit the transaction with its tickets, and offer them."""

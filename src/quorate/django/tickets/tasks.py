@@ -59,10 +59,10 @@ def outbox_for(location: Location, wrapper: BaseDatabaseWrapper, *, is_required:
     found: DjangoOutbox | Obstacle | None = None
     if wrapper.in_atomic_block:
         if not wrapper.needs_rollback:
-            found = _find_outbox(location, wrapper)
+            found = _find_outbox(location, wrapper, may_trust=is_required is not False)
     elif wrapper.vendor == "postgresql" and not hasattr(wrapper, "_join") and not _may_be_forbidden(wrapper):
         with contextlib.suppress(Error):  # a task without a transaction does not need PostgreSQL
-            found = _find_outbox(location, wrapper)
+            found = _find_outbox(location, wrapper, may_trust=False)
     if not isinstance(found, Obstacle):
         return found
     text = f"{found.describe(wrapper.alias)}; {found.remedy}"
@@ -87,8 +87,13 @@ def may_query(wrapper: BaseDatabaseWrapper) -> bool:
     return wrapper.connection is not None or not _is_testing()
 
 
-def _find_outbox(location: Location, wrapper: BaseDatabaseWrapper) -> DjangoOutbox | Obstacle | None:
-    """Return None for a transaction that is read-only, and so has no rows with which a task could commit."""
+def _find_outbox(
+    location: Location, wrapper: BaseDatabaseWrapper, *, may_trust: bool
+) -> DjangoOutbox | Obstacle | None:
+    """Return None for a transaction that is read-only, and so has no rows with which a task could commit.
+
+    `may_trust` says that a missing grant fails the transaction in any case; see `session_trust.py`.
+    """
     if obstacle := obstacles.obstacle_in_settings(wrapper) or obstacles.obstacle_in_location(location):
         return None if _is_read_only(wrapper) else obstacle
     source = tickets.source_named(wrapper.alias)
@@ -104,7 +109,10 @@ def _find_outbox(location: Location, wrapper: BaseDatabaseWrapper) -> DjangoOutb
         return outbox
     if duty is not None and duty.rows is not None and duty.rows.is_required:  # a ticket that fails is right there
         return outbox
+    if may_trust and outbox.trust.holds_for(wrapper.connection):
+        return outbox
     access, role = source.access_of(wrapper)
+    outbox.trust.note_answer(wrapper.connection, may_write=access == tickets.Access.WRITES)
     if access == tickets.Access.MISSING:
         return obstacles.missing_tables(source)
     if access == tickets.Access.DENIED:

@@ -22,6 +22,7 @@ from kombu.exceptions import EncodeError
 from shop import app, notes, record, write
 
 from quorate.celery import publish_now
+from quorate.django import locations
 from quorate.kernel.errors import TooLarge, UsageError
 from quorate.services import tickets
 
@@ -278,6 +279,37 @@ class Order(unittest.TestCase):
                     record.delay(number)
             record.delay(count)
             self.assertEqual(take_all(), list(range(count + 1)))
+
+
+class Costs(unittest.TestCase):
+    def publish(self, *statements):
+        with transaction.atomic():
+            for statement in statements:
+                sql(statement)
+            record.apply_async(["counted"], queue="unserved")
+
+    def test_a_stream_of_tasks_reads_neither_the_settings_nor_the_grants(self):
+        connection.close()
+        for _ in range(2):
+            self.publish()
+        with (
+            mock.patch.object(locations, "_locate_service", wraps=locations._locate_service) as locate,
+            mock.patch.object(tickets, "probe_session", wraps=tickets.probe_session) as probe,
+        ):
+            for _ in range(20):
+                self.publish("SELECT 1")
+            self.assertEqual(locate.call_count, 0)
+            self.assertLessEqual(probe.call_count, 1)
+
+    def test_a_change_of_the_session_is_still_noticed(self):
+        for change in ("SET LOCAL ROLE pg_monitor", "SELECT set_config('role', 'pg_monitor', true)"):
+            connection.close()
+            for _ in range(2):
+                self.publish()
+            self.assertRaisesRegex(UsageError, "GRANT", self.publish, change)
+        connection.close()
+        self.publish()
+        self.publish("SET TRANSACTION READ ONLY")
 
 
 class Surprises(unittest.TestCase):

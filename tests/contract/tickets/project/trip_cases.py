@@ -79,6 +79,7 @@ class Trips(unittest.TestCase):
 
     def trips_of_a_commit(self, task_count):
         finished(plain.enqueue("the process finds its tables"))
+        plain.enqueue("it asks for its rights")
         trace = Trace()
         with transaction.atomic():
             note("order")
@@ -87,14 +88,17 @@ class Trips(unittest.TestCase):
         assert all(finished(result).status == "SUCCESSFUL" for result in results)
         return trace.trip_count
 
-    def test_tickets_add_only_the_question_for_the_rights_of_the_session(self):
+    def test_tickets_add_no_trip_unless_the_session_may_have_changed(self):
+        connection.close()
+        assert [self.trips_of_a_commit(count) for count in (0, 1, 50)] == [3, 3, 3]
+        sql("RESET ROLE")
         assert [self.trips_of_a_commit(count) for count in (0, 1, 50)] == [3, 4, 4]
 
     def test_parameters_that_the_server_binds_need_a_trip_more(self):
         self.addCleanup(connection.close)
         with mock.patch.dict(connection.settings_dict["OPTIONS"], server_side_binding=True):
             connection.close()
-            assert self.trips_of_a_commit(1) == 5
+            assert self.trips_of_a_commit(1) == 4
 
     def test_a_receipt_adds_no_trip(self):
         finished(read_settings.enqueue())
