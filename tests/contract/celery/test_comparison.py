@@ -8,13 +8,14 @@ import subprocess
 import pytest
 
 from quorate.lab.processes import program
+from tests.contract.celery.comparison import behaviour
 from tests.contract.celery.comparison.programs import generate
 from tests.contract.celery.comparison.runs import run_program
 from tests.contract.celery.comparison.verdicts import differences
 from tests.contract.celery.conftest import Shop
 from tests.contract.conftest import free_ports
 from tests.contract.postgresql.server import new_database
-from tests.releases.trees import ROOT, SIXTH, environment_of, source_tree
+from tests.releases.trees import ROOT, SEVENTH, SIXTH, environment_of, source_tree
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
 
@@ -33,28 +34,36 @@ def real_redis(directory):
     ]
     with subprocess.Popen(command, stdout=subprocess.DEVNULL, cwd=directory) as server:
         try:
-            yield f"redis://127.0.0.1:{port}"
+            yield f"redis://127.0.0.1:{port}", server
         finally:
             server.terminate()
 
 
-def compare(seed, node, directory, tree=ROOT):
-    """Both sides keep their results in Redis, so that only the broker differs."""
-    generated = generate(seed)
-    print(generated.settings, *generated.steps, sep="\n")
-    with real_redis(directory) as redis_url, new_database() as rows_url:
+@contextlib.contextmanager
+def both_shops(settings, node, directory, tree):
+    """Yield ours, that on Redis, and the process of Redis. Both keep their results there, so only the broker differs."""
+    with real_redis(directory) as (redis_url, server), new_database() as rows_url:
         shops = []
         for number, name in enumerate(("quorate", "redis")):
             (directory / name).mkdir()
             shops.append(shop := Shop("compared", node, rows_url, directory / name))
             shop.environment |= {"DJANGO_SETTINGS_MODULE": "settings", "RESULTS": f"{redis_url}/{number}"}
         ours, theirs = shops
-        ours.environment |= {"SETTINGS": json.dumps(generated.settings), **environment_of(tree)}
+        ours.environment |= {"SETTINGS": json.dumps(settings), **environment_of(tree)}
         without_quorate = {"CELERY_BROKER_TRANSPORT": None, "INSTALLED_APPS": []}
-        theirs.environment |= {"SETTINGS": json.dumps(generated.settings | without_quorate), "BROKER": f"{redis_url}/2"}
+        theirs.environment |= {"SETTINGS": json.dumps(settings | without_quorate), "BROKER": f"{redis_url}/2"}
         ours.run("migrate", "quorate")
-        with concurrent.futures.ThreadPoolExecutor() as threads:
-            outcomes = list(threads.map(run_program, [generated] * 2, shops))
+        yield ours, theirs, server
+
+
+def compare(seed, node, directory, tree=ROOT):
+    generated = generate(seed)
+    print(generated.settings, *generated.steps, sep="\n")
+    with (
+        both_shops(generated.settings, node, directory, tree) as (*shops, _),
+        concurrent.futures.ThreadPoolExecutor() as threads,
+    ):
+        outcomes = list(threads.map(run_program, [generated] * 2, shops))
     print(*outcomes, sep="\n")
     return differences(*outcomes)
 
@@ -80,3 +89,38 @@ def test_the_comparison_finds_the_faults_of_an_earlier_release(faults, node, tmp
     found = "\n".join(compare(seed, node, tmp_path, source_tree(SIXTH)))
     print(found)
     assert [difference for difference in expected if difference not in found] == []
+
+
+def compare_behaviour(seed, node, directory, tree=ROOT):
+    """Return the names of the observations that differ."""
+    program = behaviour.generate(seed)
+    with (
+        both_shops(program[0], node, directory, tree) as (*shops, server),
+        concurrent.futures.ThreadPoolExecutor() as threads,
+    ):
+        ours, theirs = threads.map(behaviour.observe, [program] * 2, shops, [node.nodes[1].process, server])
+    different = sorted(name for name in ours if ours[name] != theirs[name])
+    for name in different:
+        print(name, ours[name], theirs[name], sep="\n")
+    assert len(theirs["tasks of hooks"]) > 10
+    return different
+
+
+@pytest.mark.parametrize(("pool", "seed"), [(behaviour.generate(seed)[1], seed) for seed in range(16)])
+def test_tasks_start_in_the_order_and_number_in_which_they_do_on_redis(pool, seed, node, tmp_path):
+    assert compare_behaviour(seed, node, tmp_path) == [], pool
+
+
+def test_the_comparison_finds_the_faults_of_0_6_0(make_cluster, tmp_path):
+    tree = source_tree(SEVENTH)
+    old = make_cluster(1)
+    old.nodes[1].prefix = ["env", *(f"{name}={value}" for name, value in environment_of(tree).items())]
+    old.start()
+    found = compare_behaviour(0, old, tmp_path, tree)
+    assert found == [
+        "a bulk passes a due task",
+        "copies at once",
+        "hooks and signals",
+        "order of two producers",
+        "tasks of hooks",
+    ]

@@ -3,4 +3,5 @@
 programs    what a seed does
 runs        one program on one broker, with Celery's own workers
 verdicts    the differences that the manual does not name
+behaviour   other programs, about the order, the time and the copies of tasks
 """

@@ -8,6 +8,7 @@ from zoneinfo import ZoneInfo
 
 import calls
 import celery
+import compared_scenes
 import django
 from celery import signals
 from django.db import transaction
@@ -35,11 +36,14 @@ def work(self, *earlier, label, retry_count=0, retry_s=0, fails=False):
     return [*earlier, label]
 
 
-@app.task(name="hold")
-def hold(label):
+def wait_for_release(label):
     note("run", label)
     while f'["release", "{label}"' not in calls.PATH.read_text():
         time.sleep(0.05)
+
+
+hold = app.task(name="hold")(wait_for_release)
+globals().update(compared_scenes.define(app, note, wait_for_release))
 
 
 def signature_of(shape):
