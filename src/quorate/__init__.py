@@ -65,6 +65,7 @@ if TYPE_CHECKING:
         KeyReused,
         Paused,
         RemoteError,
+        RetryAfter,
         StepCancelled,
         Undo,
     )
@@ -104,6 +105,7 @@ __all__ = [
     "Refused",
     "Rejected",
     "RemoteError",
+    "RetryAfter",
     "SessionForgotten",
     "SiblingsFound",
     "Stale",
@@ -146,6 +148,7 @@ _PACKAGES = {
         "KeyReused",
         "Paused",
         "RemoteError",
+        "RetryAfter",
         "StepCancelled",
         "Undo",
     ),

@@ -61,10 +61,12 @@ def list_runs(
     until: Moment = None,
     limit: Annotated[int | None, typer.Option(help="Print one page of at most this many runs.")] = None,
     after: Annotated[str | None, typer.Option(help="Print the page that follows an earlier one.")] = None,
+    attribute: Annotated[list[str] | None, typer.Option(help="Only runs with NAME=VALUE; may be repeated.")] = None,
     why: Annotated[bool, typer.Option("--why", help="In place of an error, print what a run waits for.")] = False,
 ) -> None:
     """Print workflow, id, status, error and start of each run, newest first and separated by tabs."""
     chosen: dict[str, Any] = {"status": status, "since": _to_moment(since), "until": _to_moment(until)}
+    chosen["attributes"] = dict(one.partition("=")[::2] for one in attribute or ())
     with access.connect_sync() as db, listing("workflow", workflow):
         page = None
         if limit is not None or after is not None:
@@ -89,6 +91,26 @@ def counts(
         for name, by_status in db.workflow_counts(workflow, reindex=reindex).items():
             for status, count in by_status.items():
                 echo(f"{name}\t{status}\t{count}")
+
+
+@app.command()
+@for_clients
+def versions(
+    access: Access, workflow: Annotated[str | None, typer.Argument(help="Only this workflow.")] = None
+) -> None:
+    """Print workflow, version, open runs and workers, separated by tabs."""
+    with access.connect_sync() as db, listing("workflow", workflow):
+        for version in db.workflow_versions(workflow):
+            echo("\t".join(map(str, version)))
+
+
+@app.command()
+@for_clients
+def follow(workflow: Name, run_id: RunId, access: Access) -> None:
+    """Print what the steps of a run emit, as lines of JSON, until the run has ended."""
+    with access.connect_sync() as db:
+        for item in db.workflow_run(workflow, run_id).follow():
+            echo(json.dumps(item._asdict(), ensure_ascii=False, default=str))
 
 
 @app.command()
@@ -174,7 +196,7 @@ def restart(
     step: Annotated[str | None, typer.Argument(help="Its path or name; by default where the run failed.")] = None,
     signals: Annotated[bool, typer.Option(help="--no-signals drops the signals that arrived after the step.")] = True,
 ) -> None:
-    """Run an ended or paused run again, from a step on."""
+    """Run an ended or paused run again: what has not succeeded, or all from a step on."""
     with access.connect_sync() as db:
         path = db.workflow_run(workflow, run_id).restart(step, keep_signals=signals)
     echo(f"restarted from step {path}" if path else "restarted after its last step")

@@ -74,6 +74,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
         step,
         workflow,
     )
+    from quorate.services.workflows import RetryAfter as RetryAfter
     from quorate.services.workflows.index import count_runs, run_counts_key
     from quorate.services.workflows.listing import workflow_counts, workflow_page
 

@@ -93,4 +93,6 @@ async def _read(db: Database, source: WorkSource, now_s: float) -> Backlog:
         counts = await queue.counts()  # a job may have become due between the two reads
     # Jobs that wait for a limit count as ready, but more processes would not start them. One free place is enough.
     ready_count = min(counts.ready, 1) if source.kind == "limited queue" else counts.ready
+    if ready_count and await queue.is_paused():
+        ready_count = 0
     return Backlog(counts.running + ready_count, source.concurrency, due_in_s)

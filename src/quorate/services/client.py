@@ -16,7 +16,7 @@ else:
         "actor barrier cached cells config every expose flags host_actors invalidate leader leadership objects "
         "once once_transaction queue queue_names rate_limit read_lock release serve service signal_with_start start "
         "start_in stream unschedule wide_rows workflow_counts workflow_page workflow_run workflow_runs "
-        "workflow_worker write_lock",
+        "workflow_versions workflow_worker write_lock pause_schedule resume_schedule",
     )
 
 

@@ -19,7 +19,7 @@ from quorate.services.leadership import Leadership, leader_key
 from quorate.services.objects.bucket import Bucket
 from quorate.services.once import once, once_transaction
 from quorate.services.queues.queue import Queue, queue_names
-from quorate.services.queues.schedules import every, unschedule
+from quorate.services.queues.schedules import every, pause_schedule, resume_schedule, unschedule
 from quorate.services.rates import ClusterRate
 from quorate.services.read_write_locks import ReadLock, WriteLock
 from quorate.services.registry.registration import expose, serve
@@ -31,6 +31,7 @@ from quorate.services.wide_rows import WideRows
 from quorate.services.workflows import AnyWorkflow, Startable, Step, Workflow, WorkflowWorker
 from quorate.services.workflows.listing import workflow_counts, workflow_page, workflow_runs
 from quorate.services.workflows.runs import Run, bound, signal_run, start_run
+from quorate.services.workflows.versions import workflow_versions
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -59,6 +60,8 @@ class ServiceMethods(Database):
     queue_names = queue_names
     every = every
     unschedule = unschedule
+    pause_schedule = pause_schedule
+    resume_schedule = resume_schedule
     once = once
     once_transaction = once_transaction
     cached = cached
@@ -118,6 +121,7 @@ class ServiceMethods(Database):
     workflow_runs = workflow_runs
     workflow_page = workflow_page
     workflow_counts = workflow_counts
+    workflow_versions = workflow_versions
 
     def workflow_worker(
         self, *workflows: AnyWorkflow | Step[..., Any], concurrency: int = 100, lease: Span = 15

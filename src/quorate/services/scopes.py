@@ -25,6 +25,7 @@ from collections.abc import Callable, Coroutine, Iterable, Sequence
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from quorate.base.common.projects import OWNER_KEY, SERVICE_KINDS, TESTS_PREFIX, UNDECIDED, digest_of_project
+from quorate.base.common.queue_messages import split_lane
 from quorate.base.common.slots import place_of, slot_of
 from quorate.client import Database
 from quorate.kernel.errors import Denied
@@ -32,7 +33,7 @@ from quorate.kernel.processes import hooks
 
 _SEPARATOR: Final = "::"
 _OF_A_PROJECT: Final = re.compile(rf"[\w.-]+{_SEPARATOR}")
-_ADDED_NUMBER: Final = re.compile(r"[~#]\d+$")
+_ADDED_NUMBER: Final = re.compile(r"[~#]\d+(?=(\{\w+\})?$)")
 
 
 class NameScope(NamedTuple):
@@ -201,6 +202,9 @@ def _split(name: str) -> tuple[str, str]:
 
 @functools.lru_cache(4096)
 def _stored_in(scope: NameScope, name: str) -> str:
+    base, lane = split_lane(name)
+    if lane:
+        return _stored_in(scope, base) + lane
     kind, rest = _split(name)
     if rest.startswith(scope.own_prefixes):
         return name

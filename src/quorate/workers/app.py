@@ -76,16 +76,22 @@ class App:
 
         return declare
 
-    def workflows(self, *workflows: AnyWorkflow, concurrency: int = 100, lease: Span = 15) -> None:
+    def workflows(
+        self, *workflows: AnyWorkflow | _workflows.Step[..., Any], concurrency: int = 100, lease: Span = 15
+    ) -> None:
         """Declare workflows, including their children. See `Client.workflow_worker`."""
 
-        def start(workflow: AnyWorkflow, db: Client) -> object:
+        def start(workflow: Any, db: Client) -> object:
             return db.workflow_worker(workflow, concurrency=concurrency, lease=lease)
 
         for workflow in workflows:
-            if not isinstance(workflow, Workflow):
+            if isinstance(workflow, _workflows.Step) and workflow._home and not workflow.workers:
+                self._declare("step with limits", workflow.name, functools.partial(start, workflow))
+            elif isinstance(workflow, Workflow):
+                kind = "workflow" if workflow.version == 1 else f"workflow in version {workflow.version}"
+                self._declare(kind, workflow.name, functools.partial(start, workflow))
+            else:
                 raise UsageError(f"expected a function with the decorator @workflow, got {workflow!r}")
-            self._declare("workflow", workflow.name, functools.partial(start, workflow))
 
     def steps(self, *steps: _workflows.Step[..., Any], concurrency: int = 1, lease: Span = 15) -> None:
         """Declare all steps that name some `workers`. A process runs `concurrency` of them for each such name."""

@@ -106,6 +106,8 @@ class AppQueue(Queue):
     put_many = _awaited(Queue.put_many)
     put_in = _any_transaction(Queue.put_in)
     cancel = _awaited(Queue.cancel)
+    pause = _awaited(Queue.pause)
+    resume = _awaited(Queue.resume)
     retry = _awaited(Queue.retry)
     run_now = _awaited(Queue.run_now)
     discard = _awaited(Queue.discard)

@@ -170,7 +170,11 @@ def test_a_payload_is_put_with_its_transaction_or_not_at_all(small):
 def test_a_commit_that_comes_after_the_lease_of_its_upload_is_refused(small, pause_s):
     async def main(db):
         tx, runs = db.transaction(), records.Records(db, "child")
-        runs.post(tx, "id", history.Event("signalled", data=history.to_data(large(1), "")))
+        runs.post(
+            tx,
+            history.RunInfo(history.Address("child", "id", "token"), 1),
+            history.Event("signalled", data=history.to_data(large(1), "")),
+        )
         await tx._prepare()
         await asyncio.sleep(pause_s)
         with pytest.raises(Conflict):

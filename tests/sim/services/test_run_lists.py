@@ -185,7 +185,7 @@ def test_a_list_does_not_read_every_workflow_for_every_page(fleet, monkeypatch):
     async def main(db):
         for number in range(40):
             await db.start(workflow(name=f"w{number % 2 * number}")(behave), "running", id=str(number))
-        await (selection := listing._Selection(db, None, None, None)).open(None)
+        await (selection := listing._Selection(db, None, None, None, None)).open(None)
         read, commands, after, found = db.executor.read, [], b"", []
         monkeypatch.setattr(db.executor, "read", lambda args, level: commands.append(args[0]) or read(args, level))
         while after is not None:

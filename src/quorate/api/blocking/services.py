@@ -65,6 +65,8 @@ class SyncServices(SyncStateServices):
     wide_rows = wrapped(ServiceMethods.wide_rows, SyncWideRows)
     every = threaded(ServiceMethods.every)
     unschedule = blocking(ServiceMethods.unschedule)
+    pause_schedule = blocking(ServiceMethods.pause_schedule)
+    resume_schedule = blocking(ServiceMethods.resume_schedule)
     serve = wrapped(ServiceMethods.serve, SyncRegistration)
     expose = wrapped(ServiceMethods.expose, SyncRegistration)
     release = wrapped(ServiceMethods.release, SyncRelease)
@@ -72,6 +74,7 @@ class SyncServices(SyncStateServices):
     workflow_runs = iterated(ServiceMethods.workflow_runs)
     workflow_page = blocking(ServiceMethods.workflow_page)
     workflow_counts = blocking(ServiceMethods.workflow_counts)
+    workflow_versions = blocking(ServiceMethods.workflow_versions)
 
     @overload
     def start(self, workflow: Workflow[T, P], /, *args: P.args, **kwargs: P.kwargs) -> SyncRun[T]: ...

@@ -4,13 +4,20 @@ import asyncio
 import dataclasses
 from typing import Any, TypeVar, cast
 
-from quorate.api.blocking.bridge import BorrowedLoop, Twin, blocking
+from quorate.api.blocking.bridge import BorrowedLoop, Twin, blocking, iterated
 from quorate.api.blocking.store import DjangoConnection, SyncTransaction
 from quorate.client import SqlConnection
 from quorate.kernel.errors import UsageError
 from quorate.services import Run, Span, tickets, workflows
 
 T = TypeVar("T")
+
+
+def _add_to(tx: SyncTransaction | SqlConnection | DjangoConnection, change: Any) -> None:
+    if isinstance(tx, SyncTransaction):
+        tx._loop.run(change(tx._inner))
+    else:  # a connection cannot be used from the event loop
+        cast("SqlConnection", getattr(tx, "_inner", tx))._join(change)
 
 
 class SyncRun(Twin[Run[T]]):
@@ -37,16 +44,20 @@ class SyncRun(Twin[Run[T]]):
         if outbox := tickets.outbox_of(tx):
             outbox.add(self._inner._ticket_for(self._inner._signal_event(name, value, key)))
             return
-        send: Any = self._loop.run(self._inner._sender(name, value, key, None))
-        if isinstance(tx, SyncTransaction):
-            tx._loop.run(send(tx._inner))
-        else:  # a connection cannot be used from the event loop
-            cast("SqlConnection", getattr(tx, "_inner", tx))._join(send)
+        _add_to(tx, self._loop.run(self._inner._sender(name, value, key, None)))
+
+    def cancel_in(self, tx: SyncTransaction | SqlConnection | DjangoConnection) -> None:
+        """Like `cancel`, when a transaction is applied. It fails like `signal_in` if the run has ended."""
+        if outbox := tickets.outbox_of(tx):
+            outbox.add(self._inner._cancellation_ticket())
+        else:
+            _add_to(tx, self._inner._cancel)
 
     info = blocking(Run.info)
     status = blocking(Run.status)
     steps = blocking(Run.steps)
     history = blocking(Run.history)
+    follow = iterated(Run.follow)
     arguments = blocking(Run.arguments)
     export = blocking(Run.export)
     query = blocking(Run.query)

@@ -22,6 +22,7 @@ BLOB_GRACE_MS: Final = 600_000
 # A mark (`base/payloads/marks.py`), so a reader that does not know references refuses it, whatever type it expects.
 REFERENCE: Final = re.compile(rb'\[1e999,"object","([0-9a-f]{32})",([0-9]{1,12})\]')
 
+_LANE: Final = re.compile(r"(workflow\.[^{}]+)(\{\w+\})")
 _Number: TypeAlias = Annotated[int, Meta(ge=0, lt=1 << 48)]
 _Label: TypeAlias = Annotated[bytes, Meta(max_length=64)]
 Verdict: TypeAlias = Literal["done", "failed", "dropped", "conflict"]
@@ -30,7 +31,30 @@ JobState: TypeAlias = Literal["ready", "delayed", "blocked", "running", "failed"
 
 def name_of(queue: bytes) -> str:
     """Return the name in the key of a queue."""
-    return queue[len(HEADER_PREFIX) + 1 : -1].decode(errors="backslashreplace")
+    name = queue[len(HEADER_PREFIX) + 1 : -1].decode(errors="backslashreplace")
+    base, separator, lane = name.partition("}{")
+    return f"{base}{{{lane}}}" if separator else name
+
+
+def key_of(name: str) -> bytes:
+    """Return the key of a queue."""
+    base, lane = split_lane(name)
+    return b"%b{%b}%b" % (HEADER_PREFIX, base.encode(), lane.encode())
+
+
+def split_lane(name: str) -> tuple[str, str]:
+    """Return the name of a queue without its lane, and the lane with its braces or else nothing.
+
+    A lane is a further queue of a workflow, such as "workflow.order{v2}". Its keys have the hash tag of the workflow,
+    so that one transaction can change a run and put its job.
+    """
+    found = _LANE.fullmatch(name)
+    return (found[1], found[2]) if found else (name, "")
+
+
+def paused_key(queue: bytes) -> bytes:
+    """Return the key that exists while a queue starts no jobs. From format 7."""
+    return parts_prefix(queue) + b"paused"
 
 
 def parts_prefix(queue: bytes) -> bytes:

@@ -98,12 +98,12 @@ def create_app(alias: str, queue_names: Sequence[str] = (), *, waits: bool = Fal
     declare_schedules(app, backend, names)
     found, lease = list(map(_find_workflow, backend.options["WORKFLOWS"])), backend.options["LEASE"]
     app.steps(
-        *(one for one in found if isinstance(one, _workflows.Step)),
+        *(one for one in found if isinstance(one, _workflows.Step) and one.workers),
         concurrency=backend.options["CONCURRENCY"],
         lease=lease,
     )
     if not queue_names or "default" in names:
-        app.workflows(*(one for one in found if not isinstance(one, _workflows.Step)), lease=lease)
+        app.workflows(*(one for one in found if not getattr(one, "workers", None)), lease=lease)
     return app
 
 

@@ -58,6 +58,7 @@ Format 7 added these. The step to it runs a parked command again.
 
 - FLUSHDB and FLUSHALL keep the services. FLUSHALL in the system database erases them too.
 - Database 0 can have a ledger for the entries of Django's caches alone, with the setting `maxmemory-cache`.
+- `QUORATE.QPAUSE`, and the key `paused` of a queue. The rule `workflow=` of a user also covers the lanes of its queue.
 - A new client of a semaphore sets its number of places, if its name and those of the others begin with `s`.
 - Queues count their dead letters without an expiry in the key `kept`. Streams have `holders` and `overdue:`.
 

@@ -18,7 +18,7 @@ from quorate.node.server.event_log import recent_events
 from quorate.node.server.history import History, leader_change_count, request_totals
 from quorate.node.server.node import Node
 from quorate.node.server.problems import problems_of, severity_of
-from quorate.node.server.queue_census import WORKFLOW, QueueCensus
+from quorate.node.server.queue_census import WORKFLOW, QueueCensus, is_of_runs
 from quorate.node.server.raft_recovery import BACKUP_TIMES
 from quorate.node.store import tenure_counts
 
@@ -83,8 +83,8 @@ def overview_of(
         histograms=[(*key, histogram) for key, histogram in node.timings.histograms.items()],
         slow=list(islice(node.timings.slow, _SLOW_COUNT_MAX)),
         has_names=has_names,
-        queues=table(queue for queue in queues if not queue[0].startswith(WORKFLOW)),
-        workflows=table((name.removeprefix(WORKFLOW), row) for name, row in queues if name.startswith(WORKFLOW)),
+        queues=table(queue for queue in queues if not is_of_runs(queue[0])),
+        workflows=table((name.removeprefix(WORKFLOW), row) for name, row in queues if is_of_runs(name)),
         locks=table(tenure for space in spaces for tenure in tenure_counts(space)),
         events=recent_events() if has_names else [],
     )

@@ -20,6 +20,11 @@ _RECENT_MINUTE_COUNT: Final = 60
 _Rows: TypeAlias = dict[str, dict[str, int]]
 
 
+def is_of_runs(queue: str) -> bool:
+    """Return whether a queue stands for a workflow. Its lanes count as ordinary queues."""
+    return queue.startswith(WORKFLOW) and not queue_messages.split_lane(queue)[1]
+
+
 class _FailedRuns:
     """Tells the recent failures of one workflow from those that are kept for days, as `QuorateRunsFailed` does.
 
@@ -92,7 +97,7 @@ class QueueCensus:
 
     def _with_runs(self, replica: Replica, queues: Iterable[tuple[str, dict[str, int]]]) -> _Rows:
         for name, counts in (rows := dict(queues)).items():
-            if name.startswith(WORKFLOW):
+            if is_of_runs(name):
                 from quorate.services import count_runs, run_counts_key  # slow to import
 
                 fields: Any = replica.query(Command(0, [b"HGETALL", run_counts_key(name.removeprefix(WORKFLOW))]))

@@ -110,7 +110,7 @@ class Queue:
         group_limit: Limit | None = None,
         shared: bool = False,
     ) -> None:
-        if "}" in check_name(name, "the name of a queue"):
+        if "}" in messages.split_lane(check_name(name, "the name of a queue"))[0]:
             raise UsageError(f"the name of a queue must not contain '}}', got {name!r}")
         if not isinstance(backoff, tuple | list) or len(backoff) != 2:
             raise UsageError(f"backoff must be the first and the longest wait, such as (1, 600), got {backoff!r}")
@@ -138,12 +138,12 @@ class Queue:
     @property
     def key(self) -> bytes:
         """The key that names it in commands."""
-        return b"%b{%b}" % (messages.HEADER_PREFIX, self._project.stored_name(self.name).encode())
+        return messages.key_of(self._project.stored_name(self.name))
 
     @property
     def _plain_key(self) -> bytes:
         """The key for a ticket, which must not wait for the cluster; see `tickets/names.py`."""
-        return b"%b{%b}" % (messages.HEADER_PREFIX, self.name.encode())
+        return messages.key_of(self.name)
 
     @property
     def payloads(self) -> Payloads:
@@ -329,6 +329,18 @@ class Queue:
             raise UsageError(f"a running job of {self.name!r} cannot be cancelled; cancel the run or end the schedule")
         which = [b"ID", b"%d" % job] if isinstance(job, int) else [b"KEY", _digest(job, "key")]
         return [b"QUORATE.QABORT" if running else b"QUORATE.QCANCEL", key, *which]
+
+    async def pause(self) -> bool:
+        """Start no more jobs until `resume`, on any worker. Puts and running jobs go on. Return whether this is new."""
+        return bool(await self.db.execute("QUORATE.QPAUSE", self.key, 1))
+
+    async def resume(self) -> bool:
+        """End a pause. Return whether there was one."""
+        return bool(await self.db.execute("QUORATE.QPAUSE", self.key, 0))
+
+    async def is_paused(self) -> bool:
+        """Return whether the queue starts no jobs."""
+        return await self.db.get(messages.paused_key(self.key)) is not None
 
     async def counts(self) -> Counts:
         """Return the numbers of jobs by state."""

@@ -21,7 +21,7 @@ import cronsim
 from quorate.base.common import queue_messages as messages
 from quorate.client import Database, Transaction
 from quorate.kernel.annotations import signature_of
-from quorate.kernel.errors import QuorateError, UsageError
+from quorate.kernel.errors import QuorateError, Refused, UsageError
 from quorate.services.queues.cron import NICKNAMES, next_match
 from quorate.services.queues.handlers import check_handler
 from quorate.services.queues.job import Job
@@ -146,6 +146,32 @@ async def unschedule(db: Database, name: str) -> bool:
     for schedule in _running_schedules(db):
         schedule._is_unscheduled |= schedule.queue.key == queue.key
     return bool(tx.replies[0])
+
+
+async def pause_schedule(db: Database, name: str) -> bool:
+    """Run no ticks of a schedule until `resume_schedule`, also after a deployment. Return whether this is new.
+
+    Raises:
+        Refused: There is no such schedule.
+    """
+    if await _read_plan(db, queue := _queue_of(db, name)) is None:
+        raise Refused(f"there is no schedule {name!r}")
+    return await queue.pause()
+
+
+async def resume_schedule(db: Database, name: str) -> bool:
+    """End the pause of a schedule, without the ticks that it has missed. Return whether there was one."""
+    queue = _queue_of(db, name)
+
+    async def resume(tx: Transaction) -> bool:
+        if await tx.get(messages.paused_key(queue.key)) is None:
+            return False
+        if plan := await _read_plan(tx, queue):
+            tx.put(_plan_key(queue), encode(dataclasses.replace(plan, is_new=True), "the schedule"))
+        tx.execute("QUORATE.QPAUSE", queue.key, 0)
+        return True
+
+    return await db.run(resume)
 
 
 class Schedule(Worker):

@@ -63,11 +63,13 @@ class CommandCall(msgspec.Struct, tag="command", omit_defaults=True):
 
 
 class RunCall(msgspec.Struct, tag="run", omit_defaults=True):
-    """Start or signal a run. The payload is the JSON of its `Start`, or of the `Event`."""
+    """Start, signal or cancel a run. The payload is the JSON of its `Start`, or of the `Event`."""
 
     workflow: str
     run_id: str
     is_start: bool
+    # Release 0.6.0 ignores it, and passes the event on like a signal.
+    is_cancel: bool = False
     destination: Destination | None = None
     # See `names.py`. Release 0.6.0 neither writes nor reads it.
     project: str = ""

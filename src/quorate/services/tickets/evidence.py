@@ -8,7 +8,7 @@ so a receipt replaces all rows that its transaction has seen, and the list stays
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final, NamedTuple, TypeVar
 
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import QuorateError
@@ -25,11 +25,21 @@ T = TypeVar("T")
 # Then the id of the database and the key of the row. The value describes it for a person.
 _FIELD_PREFIX: Final = b"commit "
 _END_POLL_S: Final = 0.05
+# Steps that follow each other within this time share one look at PostgreSQL. No failover or restore is quicker, and a
+# commit could also be lost just after a look.
+_FOUND_KEEP_S: Final = 0.5
 SIGNAL_TITLE: Final = b"a signal"
 
 
 class LostCommit(QuorateError):
     """Pauses a run."""
+
+
+class _Found(NamedTuple):
+    fields: list[bytes]
+    # By the clock of the event loop.
+    at: float
+    keys: dict[TicketSource, list[str]]
 
 
 def field_of(source_id: str, key: str) -> bytes:
@@ -60,6 +70,7 @@ class RunEvidence:
         self._db = db
         self.gates = gates
         self._progress = progress
+        self._found: _Found | None = None
 
     async def patiently(self, request: Callable[[], Awaitable[T]]) -> T:
         """Repeat a request until it is answered."""
@@ -86,12 +97,17 @@ class RunEvidence:
                     return True
         return False
 
-    async def check(self) -> dict[TicketSource, list[str]]:
+    async def check(self, *, is_before_step: bool = False) -> dict[TicketSource, list[str]]:
         """Return the keys of the rows by their database. Raise LostCommit if one is missing."""
-        return await self.patiently(self._check)
+        return await self.patiently(lambda: self._check(_FOUND_KEEP_S if is_before_step else 0))
 
-    async def _check(self) -> dict[TicketSource, list[str]]:
-        fields = await read_fields(self._db, self._progress)
+    async def _check(self, age_s_max: float) -> dict[TicketSource, list[str]]:
+        fields, now = await read_fields(self._db, self._progress), asyncio.get_running_loop().time()
+        if self._found is None or self._found.fields != fields or now >= self._found.at + age_s_max:
+            self._found = _Found(fields, now, await self._find(fields))
+        return dict(self._found.keys)
+
+    async def _find(self, fields: list[bytes]) -> dict[TicketSource, list[str]]:
         rows = [field.removeprefix(_FIELD_PREFIX).decode().split(" ", 1) for field in fields]
         findings = await asyncio.gather(*(self.gates.search.find(source_id, key) for source_id, key in rows))
         checked = defaultdict(list)

@@ -213,12 +213,15 @@ class Offer:
                 return TicketFate(TicketState.FAILED, str(error))
             if info is not None:
                 return ENDED
+        elif call.is_cancel and info is not None and info.status in {"cancelled", "failed"}:
+            return ENDED
         elif info is None or info.has_ended:
-            return TicketFate(TicketState.FAILED, f"{title} has ended or does not exist, so it has not got the signal")
-        elif await records.read(b"LLEN", records.key(call.run_id, "inbox")) >= INBOX_COUNT_MAX:
+            what = "the cancellation" if call.is_cancel else "the signal"
+            return TicketFate(TicketState.FAILED, f"{title} has ended or does not exist, so it has not got {what}")
+        elif not call.is_cancel and await records.read(b"LLEN", records.key(call.run_id, "inbox")) >= INBOX_COUNT_MAX:
             raise Refused(f"{INBOX_COUNT_MAX:,} signals wait for {title}; start a worker or resume the run")
         else:
-            records.post(tx, call.run_id, msgspec.json.decode(await self._payload_of(ticket), type=Event))
+            records.post(tx, info, msgspec.json.decode(await self._payload_of(ticket), type=Event))
         tx.execute("HSET", progress, field, "its start" if call.is_start else evidence.SIGNAL_TITLE)
         return OFFERED
 

@@ -30,12 +30,15 @@ from quorate.services.workflows.history import AttemptInfo, Event, Failed, Pause
 from quorate.services.workflows.listing import RunPage
 from quorate.services.workflows.observers import Observer
 from quorate.services.workflows.operations import Operation, is_replaying
+from quorate.services.workflows.outputs import Output
 from quorate.services.workflows.pulse import StepCancelled
 from quorate.services.workflows.reactions import is_updating, on_update, wait_until
+from quorate.services.workflows.retry_after import RetryAfter
 from quorate.services.workflows.runs import Run
 from quorate.services.workflows.standard_steps import new_id, now, send_signal
 from quorate.services.workflows.steps import Attempt, current_step
 from quorate.services.workflows.timeline import Timeline, TimelineItem
+from quorate.services.workflows.versions import VersionInfo
 from quorate.services.workflows.worker import WorkflowWorker
 
 __all__ = [
@@ -47,7 +50,9 @@ __all__ = [
     "Failed",
     "Observer",
     "Operation",
+    "Output",
     "Paused",
+    "RetryAfter",
     "Run",
     "RunInfo",
     "RunPage",
@@ -59,6 +64,7 @@ __all__ = [
     "Timeline",
     "TimelineItem",
     "Undo",
+    "VersionInfo",
     "Workflow",
     "WorkflowWorker",
     "answer",

@@ -37,6 +37,7 @@ from quorate.services.workflows.records import PAGE_ROW_COUNT, Records, timer_of
 from quorate.services.workflows.step_receipts import StepReceipts
 from quorate.services.workflows.steps import cancellation, failure
 from quorate.services.workflows.suspects import maybe_admit
+from quorate.services.workflows.versions import maybe_move
 
 # While steps run, `Wake` jobs wait for the turn, so the inbox is read this often. Progress is stored as often.
 _INBOX_S: Final = 0.5
@@ -83,7 +84,7 @@ class Activation:
         self._is_outdated = False
         # Why the store takes no more events, or must not.
         self._overflow: TooLarge | LostCommit | None = None
-        self._receipts = StepReceipts(self._db, info, run.interpreter, job.held, self._halt)
+        self._receipts = StepReceipts(records, info, run.interpreter, job.held, self._halt)
         self._tick_at = asyncio.get_running_loop().time() + _INBOX_S
         self._progress = records.key(info.address.id, "progress")
         self._history = records.key(info.address.id, "history")
@@ -190,6 +191,7 @@ class Activation:
             # `Inbox` finds a cancellation by its bytes.
             plain = msgspec.structs.replace(event, at=0.0) if event.type == "cancelled" else event
             tx.execute("LPUSH", self._inbox.key, self._records.to_row(tx, self._info.address.id, plain))
+        maybe_move(self._records, tx, self._info, self._interpreter.workflow.version)
         await self._writer.commit(tx)
 
     async def _maybe_cancel_early(self) -> bool:
@@ -545,7 +547,7 @@ class Activation:
             if event.path in withheld and event.type == "started":
                 self._defer(tx, Event("failed", event.path, "child", event.name, error=Error("Cancelled", _WITHHELD)))
             else:
-                put_jobs(self._records, self._interpreter, self._info.address, tx, event)
+                put_jobs(self._records, self._interpreter, self._info, tx, event)
             batch.append(event)
             data_bytes += size_bytes
         status, result, error = self._interpreter.outcome()
@@ -568,7 +570,7 @@ class Activation:
                 return cancellation(call, _WITHHELD)
             if conflicted is not None:
                 await running.contender.wait(conflicted.tx)
-                running.pulse.inherited = conflicted.pulse.inherited
+                running.pulse.inherited, running.pulse.is_repeated = conflicted.pulse.inherited, True
             elif call._attempt > 1:
                 running.pulse.inherited = await self._records.read_patiently(
                     b"HGET", self._progress, call.path.encode()

@@ -26,4 +26,4 @@ async def is_cancelled_above(db: Database, parent: tuple[Address, str] | None) -
 async def _has_timed_out(records: Records, info: RunInfo) -> bool:
     if info.status != "running" or info.deadline is None or records.now() < info.deadline:
         return False
-    return await records.postponed_to(time_limit_of(info)[0]) is None
+    return await records.postponed_to(info, time_limit_of(info)[0]) is None

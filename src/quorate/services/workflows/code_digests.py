@@ -40,9 +40,14 @@ def code_digest(function: Callable[..., object]) -> str:
 
 def context_variables_of(function: Callable[..., object]) -> set[str]:
     """Return the names of the context variables that a function names, also through other code of the application."""
+    return {value.name for value in values_named_by(function) if type(value) is contextvars.ContextVar}
+
+
+def values_named_by(function: Callable[..., object]) -> list[object]:
+    """Return the objects that a function names, also through other code of the application, but not through steps."""
     reach = _Reach(function)
     reach.digest()
-    return {value.name for _, value in reach._texts.values() if type(value) is contextvars.ContextVar}
+    return [value for _, value in reach._texts.values()]
 
 
 def _package_of(module: object) -> str:

@@ -27,8 +27,10 @@ import msgspec
 from quorate.kernel.annotations import signature_of
 from quorate.kernel.errors import UsageError
 from quorate.services.argument_digests import digest_of
+from quorate.services.queues.queue import Limit, _to_limit
 from quorate.services.values import Span, check_integer, check_name, check_type, decode, to_seconds
 from quorate.services.workflows import arguments
+from quorate.services.workflows.attributes import Attributes, check_attributes, to_label
 from quorate.services.workflows.code_digests import code_digest
 from quorate.services.workflows.history import NULL, Event, Failed, Paused, Undo, to_data
 from quorate.services.workflows.interpreter import Interpreter, WorkflowBase, current
@@ -43,7 +45,13 @@ from quorate.services.workflows.operations import (
     _current,
     is_replaying,
 )
-from quorate.services.workflows.records import HEARTBEAT_S_MAX, STEPS_PREFIX, check_workflow_name
+from quorate.services.workflows.records import (
+    HEARTBEAT_S_MAX,
+    LIMITED_PREFIX,
+    STEPS_PREFIX,
+    check_workflow_name,
+    lane_of,
+)
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -52,6 +60,7 @@ Item = TypeVar("Item")
 Args = TypeVarTuple("Args")
 
 _COUNT_MAX: Final = 1_000
+_VERSION_MAX: Final = 10**14
 _CHILD_KEEP_S_MIN: Final = 86_400
 _Errors: TypeAlias = type[Exception] | tuple[type[Exception], ...]
 # These pause a run even if they end only a branch or an update, whose caller could catch them.
@@ -74,6 +83,9 @@ class StepOptions(TypedDict, total=False):
     heartbeat: Span
     undo: Callable[..., object]
     workers: str
+    limit: Limit
+    group: Callable[..., object]
+    group_limit: Limit
 
 
 class Step(StepBase, Generic[P, T]):
@@ -91,11 +103,23 @@ class Step(StepBase, Generic[P, T]):
         heartbeat: Span | None = None,
         undo: Callable[..., object] | None = None,
         workers: str | None = None,
+        limit: Limit | None = None,
+        group: Callable[..., object] | None = None,
+        group_limit: Limit | None = None,
     ) -> None:
         super().__init__(function, name)
         self.workers = workers
-        if workers is not None:
-            check_workflow_name(STEPS_PREFIX + check_name(workers, "workers"))
+        if (group is None) != (group_limit is None) or not (group is None or callable(group)):
+            raise UsageError("group and group_limit belong together; group is a function of the step's arguments")
+        self._group = group
+        # The options of its queue. What it does not declare is removed from there.
+        self._limits = {"limit": limit or Limit.NONE, "group_limit": group_limit or Limit.NONE}
+        for what, given in self._limits.items():
+            _to_limit(given, what)
+        # The workflow whose runs stand for its calls; None if the worker of the caller runs them.
+        self._home = None if workers is None else check_workflow_name(STEPS_PREFIX + check_name(workers, "workers"))
+        if limit or group_limit:
+            self._home = check_workflow_name(LIMITED_PREFIX + self.name)
         if not isinstance(delays, list | tuple) or not delays:
             raise UsageError(f'delays must be a list of time spans, such as [1, "5m"], got {delays!r}')
         self.attempts = check_integer(attempts, "attempts", 1, _COUNT_MAX)
@@ -127,14 +151,17 @@ class Step(StepBase, Generic[P, T]):
         if recorded is not None:  # the code may have changed since, but the call stays where it began
             is_sent = recorded.kind == "child" and recorded.name.endswith(suffix)
             return (SentStep(recorded.name, call) if is_sent else call), NULL
-        if self.workers is None:
+        if self._home is None:
             return call, NULL
         data, original = self._encode_call(*call.arguments), None
         if undone := call.undoes:
             result = to_data(undone._value, "a result", undone._result_type) if undone.has_succeeded else None
             original = (undone.name, undone.path, result and bytes(result).decode())
         sent = to_data([self.name, bytes(data).decode(), original], f"the arguments of {self.name!r}")
-        return SentStep(f"{STEPS_PREFIX}{self.workers}{suffix}", call), sent
+        child = SentStep(self._home + suffix, call)
+        if self._group is not None:
+            child.group = to_label(self._pass_on(self._group, *call.arguments), f"the group of {self.name!r}")
+        return child, sent
 
 
 class _StepDecorator(Protocol):
@@ -162,6 +189,9 @@ def step(function: Any = None, /, **options: Any) -> Any:
         heartbeat: An attempt fails if it does not call `current_step().heartbeat()` for this long.
         undo: A function or step with the same parameters. It runs if the run fails after this step has started.
         workers: A name such as "gpu". Only workers that were given this step run it, and it gets its arguments as JSON.
+        limit: A `Limit` for its attempts in all runs and workers. It then gets its arguments as JSON too.
+        group: A function with the same parameters, which returns the tenant of a call, or another name or id.
+        group_limit: A `Limit` for the attempts of each group.
     """
     return functools.partial(Step, **options) if function is None else Step(function, **options)
 
@@ -187,8 +217,18 @@ class Workflow(WorkflowBase, Generic[T, P]):
         timeout: Span | None = None,
         observers: Sequence[Observer] = (),
         shared: bool = False,
+        version: int = 1,
+        continues: Sequence[int] = (),
+        attributes: Callable[..., Attributes] | None = None,
     ) -> None:
         super().__init__(function, name)
+        self.version = check_integer(version, "version", 1, _VERSION_MAX)
+        if not isinstance(continues, list | tuple | range):
+            raise UsageError(f"continues must be a list of earlier versions, got {continues!r}")
+        self.continues = sorted({check_integer(one, "a version in continues", 1, version - 1) for one in continues})
+        if attributes is not None and not callable(attributes):
+            raise UsageError(f"attributes must be a function of the workflow's arguments, got {attributes!r}")
+        self._attributes = attributes
         self._is_shared = shared
         if not inspect.iscoroutinefunction(function):
             raise UsageError(f"a workflow must be an `async def`, also with quorate.sync, got {function!r}")
@@ -220,9 +260,13 @@ class Workflow(WorkflowBase, Generic[T, P]):
     def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Operation[T]:
         """Start the workflow as a child of the calling one. It is a run with its own history and undo steps."""
         current().require(self._check_result_type)
-        return current().start(
-            Child(self), digest_of(*args, sorted(kwargs.items())), data=self._encode_in_run(args, kwargs)
-        )
+        child, data = Child(self), self._encode_in_run(args, kwargs)
+        if current()._next_recorded() is None:
+            child.attributes = self._attributes_of(args, kwargs)
+        return current().start(child, digest_of(*args, sorted(kwargs.items())), data=data)
+
+    def _attributes_of(self, args: Sequence[object], kwargs: Mapping[str, object]) -> dict[str, str] | None:
+        return None if self._attributes is None else check_attributes(self._pass_on(self._attributes, args, kwargs))
 
     def bind(self, /, *args: P.args, **kwargs: P.kwargs) -> "BoundWorkflow[T]":
         """Return the workflow with its arguments, for `db.start`. They cannot clash with options such as `id`."""
@@ -282,19 +326,42 @@ class Startable(Protocol[T_co, *Args]):
 class Child(Operation[Any]):
     """The call of another workflow."""
 
+    # Of the run that it starts.
+    version = 1
+    attributes: dict[str, str] | None = None
+    group: str | None = None
+
     def __init__(self, definition: AnyWorkflow) -> None:
         super().__init__("child", definition.name, definition.result_type)
         # The job that starts it may be repeated after a crash, and must still find the run.
         self.keep_s = max(definition.keep_s, _CHILD_KEEP_S_MIN)
         self.timeout_s = definition.timeout_s
+        self.version = definition.version
+        self._queue_name = definition.name + lane_of(definition.version)
 
 
 class SentStep(Child):
-    """The call of a step that names its workers."""
+    """The call of a step that names its workers, or has limits."""
 
     def __init__(self, name: str, call: Call[Any]) -> None:
         Operation.__init__(self, "child", name, call._result_type)
         self.keep_s, self.timeout_s, self._sent = _CHILD_KEEP_S_MIN, None, call
+        self._queue_name = name.partition("{")[0]
+
+
+class WorkflowOptions(TypedDict, total=False):
+    """The options of `workflow`."""
+
+    name: str | None
+    keep: Span
+    fail_on: _Errors
+    pause_on: _Errors | None
+    timeout: Span | None
+    observers: Sequence[Observer]
+    shared: bool
+    version: int
+    continues: Sequence[int]
+    attributes: Callable[..., Attributes]
 
 
 class _WorkflowDecorator(Protocol):
@@ -304,32 +371,11 @@ class _WorkflowDecorator(Protocol):
 @overload
 def workflow(function: Callable[P, Awaitable[T]], /) -> Workflow[T, P]: ...
 @overload
-def workflow(
-    *,
-    name: str | None = None,
-    keep: Span = "7d",
-    fail_on: _Errors = (),
-    pause_on: _Errors | None = None,
-    timeout: Span | None = None,
-    observers: Sequence[Observer] = (),
-    shared: bool = False,
-) -> _WorkflowDecorator: ...
-def workflow(
-    function: Any = None,
-    /,
-    *,
-    name: str | None = None,
-    keep: Span = "7d",
-    fail_on: _Errors = (),
-    pause_on: _Errors | None = None,
-    timeout: Span | None = None,
-    observers: Sequence[Observer] = (),
-    shared: bool = False,
-) -> Any:
+def workflow(**options: Unpack[WorkflowOptions]) -> _WorkflowDecorator: ...
+def workflow(function: Any = None, /, **options: Any) -> Any:
     """Make an `async def` a workflow. Its code is replayed, so clocks, random numbers and I/O belong in steps.
 
-    Args:
-        function: The code.
+    Options:
         name: Its name in the cluster; by default the name of the function.
         keep: How long a run is kept after it has ended. Then its id can be used again.
         fail_on: The errors that the workflow raises on purpose. Like `Undo` and `Failed`, they fail and undo the run.
@@ -338,18 +384,11 @@ def workflow(
         timeout: A run that has not ended this long after its start fails with TimeoutError, and is undone.
         observers: Workers tell them what they do with the runs.
         shared: Let a worker with a PostgreSQL of its own continue the runs that have committed in another one.
+        version: New runs get this number (1), and only workers that have it or list it in `continues` take them.
+        continues: The earlier versions whose runs this code can continue.
+        attributes: A function with the same parameters. It returns a dict by which `workflow_runs` finds the run.
     """
-    declare = functools.partial(
-        Workflow,
-        name=name,
-        keep=keep,
-        fail_on=fail_on,
-        pause_on=pause_on,
-        timeout=timeout,
-        observers=observers,
-        shared=shared,
-    )
-    return declare if function is None else declare(function)
+    return functools.partial(Workflow, **options) if function is None else Workflow(function, **options)
 
 
 def sleep(span: Span, *, name: str = "sleep") -> Operation[None]:

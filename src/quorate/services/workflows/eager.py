@@ -13,7 +13,7 @@ from quorate.client import Database
 from quorate.services.queues.job import Job
 from quorate.services.queues.worker import Worker
 from quorate.services.workflows.history import RunInfo
-from quorate.services.workflows.records import Records, Start
+from quorate.services.workflows.records import Records, Start, lane_of
 
 _RUNNERS: Final = "workflow runners"
 
@@ -44,7 +44,7 @@ class _Runner(Protocol):
 
 
 def runners_of(db: Database) -> dict[str, Any]:
-    """Return the latest local runner of each workflow."""
+    """Return the latest local runner of each workflow, by its name and lane."""
     runners: dict[str, Any] = db.extensions.setdefault(_RUNNERS, {})
     return runners
 
@@ -61,7 +61,7 @@ def claim(runner: _Runner, job: Job[Any], run_id: str) -> EagerRun | None:
 async def create(records: Records, message: Start) -> EagerRun | None:
     """Create a run, and return it if a local worker may get it. Raise Conflict if it exists."""
     address = message.address
-    runner: _Runner | None = runners_of(records.db).get(address.workflow)
+    runner: _Runner | None = runners_of(records.db).get(address.workflow + lane_of(message.info.version))
     async with records.db.transaction() as tx:
         tx.expect(records.key(address.id, "run"), 0)
         run = EagerRun(*records.create(tx, message))

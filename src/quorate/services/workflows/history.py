@@ -112,6 +112,8 @@ class Event(msgspec.Struct, frozen=True, omit_defaults=True):
     is_required: bool = False
     # Of a cancellation: the code has not responded to the input before it, and must not in a replay.
     is_early: bool = False
+    # Of an attempt that has raised an error: the calls of the application that led to it.
+    traceback: str = ""
 
     def __str__(self) -> str:
         text = " ".join(filter(None, (self.kind, self.path, self.name and repr(self.name), self.type)))
@@ -155,6 +157,12 @@ class RunInfo(msgspec.Struct, frozen=True, omit_defaults=True):
     reason: str = ""
     # Of the call that has started it with an id, by parameter. Release 0.6.0 neither writes nor keeps them.
     argument_digests: dict[str, str] | None = None
+    # Only workers that list it continue the run. Release 0.6.0 neither writes nor keeps this field and the next two.
+    version: int = 1
+    # By which lists find it.
+    attributes: dict[str, str] | None = None
+    # Of a run that stands for a step with limits.
+    group: str | None = None
 
     @property
     def has_ended(self) -> bool:
@@ -174,6 +182,7 @@ class AttemptInfo(msgspec.Struct, frozen=True):
     started_at: float | None
     ended_at: float | None = None
     error: Error | None = None
+    traceback: str = ""
 
 
 class StepInfo(msgspec.Struct, frozen=True):
@@ -212,7 +221,8 @@ def _summarise_one(events: list[Event]) -> StepInfo:
         elif event.type != "abandoned":
             if attempts[-1].ended_at or attempts[-1].error:  # a restart has kept only the outcome of this attempt
                 attempts.append(AttemptInfo(len(attempts) + 1, None))
-            attempts[-1] = msgspec.structs.replace(attempts[-1], ended_at=event.at or None, error=event.error)
+            ending = {"ended_at": event.at or None, "error": event.error, "traceback": event.traceback}
+            attempts[-1] = msgspec.structs.replace(attempts[-1], **ending)
     result = decode_for_display(last.data, "a result") if last.type == "succeeded" else None
     ended_at = None if last.type in {"started", "delayed", "retried"} else last.at or None
     state = (last.path, last.kind, last.name, last.type, last.attempt, result, last.error)

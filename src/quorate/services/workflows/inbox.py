@@ -90,7 +90,7 @@ class Inbox:
             self._may_hide_cancellation = False
         if self._deadline is not None and self._deadline <= self._records.now():
             key, event = time_limit_of(self._info)
-            if (due_at := await self._records.postponed_to(key)) is None:
+            if (due_at := await self._records.postponed_to(self._info, key)) is None:
                 return Input(event)
             self._deadline = due_at
         if not self._is_cancelled_above and self._ancestors_at <= (now := asyncio.get_running_loop().time)():
@@ -125,7 +125,7 @@ class Inbox:
         if (
             start
             and due_at < moment
-            and await self._records.postponed_to(key_of(self._info.address, start.path)) is None
+            and await self._records.postponed_to(self._info, key_of(self._info.address, start.path)) is None
         ):
             return await self._signal_or(Input(timer_of(start)), due_at)
         return other if timer is None else await self._signal_or(timer, moment)

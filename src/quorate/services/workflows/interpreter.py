@@ -67,6 +67,7 @@ class WorkflowBase(Definition):
     """What the interpreter needs of a `Workflow`."""
 
     observers: Sequence[Observer]
+    version: int
     _runs_sent_steps = False
 
     @property
@@ -293,7 +294,7 @@ class Interpreter:
         elif isinstance(operation, Condition):
             del self._conditions[operation]
         elif operation.kind == "child":
-            self.child_counts[operation.name.partition("{")[0]] -= 1
+            self.child_counts[operation._queue_name] -= 1
 
     def _on_signal(self, event: Event) -> None:
         if event.key:
@@ -364,7 +365,7 @@ class Interpreter:
         elif isinstance(operation, Condition):
             self._conditions[operation] = None
         elif operation.kind == "child":
-            self.child_counts[operation.name.partition("{")[0]] += 1
+            self.child_counts[operation._queue_name] += 1
         if operation.kind == "signal" and self._signals[operation.name]:
             self._receive(operation)
         return operation

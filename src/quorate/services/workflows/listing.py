@@ -18,11 +18,12 @@ from quorate.client import Database
 from quorate.kernel.errors import UsageError
 from quorate.services.scopes import project_of
 from quorate.services.values import Span, check_integer, to_seconds
+from quorate.services.workflows.attributes import Attributes, check_attributes
 from quorate.services.workflows.definitions import AnyWorkflow
 from quorate.services.workflows.history import RunInfo, Status
 from quorate.services.workflows.index import LIVE, STATUSES, count_runs, position_at, position_of, run_id_at
 from quorate.services.workflows.records import Records
-from quorate.services.workflows.repair import CANNOT_WRITE, Sweep, correct
+from quorate.services.workflows.repair import CANNOT_WRITE, Sweep, correct, drop_if_wrong
 from quorate.services.workflows.runs import name_of
 
 Moment: TypeAlias = datetime | Span
@@ -50,11 +51,21 @@ class _Entry(NamedTuple):
 class _Selection:
     """The runs that a list contains: those of some workflows, with some statuses, between two positions."""
 
-    def __init__(self, db: Database, status: Status | None, since: Moment | None, until: Moment | None) -> None:
+    def __init__(
+        self,
+        db: Database,
+        status: Status | None,
+        since: Moment | None,
+        until: Moment | None,
+        attributes: Attributes | None,
+    ) -> None:
         if status is not None and status not in STATUSES:
             raise UsageError(f"status must be one of {', '.join(STATUSES)}, got {status!r}")
         now = db.executor.env.clock.wall_ns() / 1e9
         self._db = db
+        self._attributes = check_attributes(attributes) or {}
+        # The index of the first one is read.
+        self._attribute = next(iter(self._attributes.items()), None)
         self._statuses = STATUSES if status is None else (status,)
         self._start = b"" if until is None else position_at(_to_ms(until, "until", now) - 1)
         self._end = _LAST if since is None else position_at(_to_ms(since, "since", now) - 1)
@@ -65,9 +76,9 @@ class _Selection:
 
     async def open(self, workflow: AnyWorkflow | str | None) -> None:
         """Find the workflows, and let their indexes catch up with what an earlier release has written."""
-        self._records = await _records_of(self._db, workflow)
+        self._records = await records_of(self._db, workflow)
         for info in itertools.chain(*await asyncio.gather(*map(_sweep, self._records.values()))):
-            if info.status in self._statuses:
+            if self._has(info):
                 self._unlisted[_Entry(position_of(info), info.status, info.address.workflow)] = info
 
     async def page(self, after: bytes, limit: int) -> tuple[list[RunInfo], bytes | None]:
@@ -78,16 +89,28 @@ class _Selection:
             wrong = [
                 entry
                 for entry, info in infos.items()
-                if info is None or (position_of(info), info.status) != (entry.position, entry.status)
+                if info is None
+                or (position_of(info), info.status) != (entry.position, entry.status)
+                or (self._attribute and not info.attributes)
             ]
             if is_repaired or not wrong:
                 break
             for entry in wrong:
                 self._ahead.pop(entry.workflow, None)
             with contextlib.suppress(*CANNOT_WRITE):
-                await asyncio.gather(*(correct(self._records[name], status, at) for at, status, name in wrong))
-        found = {info.address: info for info in infos.values() if info and info.status in self._statuses}
+                await asyncio.gather(*map(self._correct, wrong))
+        found = {info.address: info for info in infos.values() if info and self._has(info)}
         return list(found.values()), entries[limit - 1].position if len(entries) > limit else None
+
+    def _has(self, info: RunInfo) -> bool:
+        return info.status in self._statuses and self._attributes.items() <= (info.attributes or {}).items()
+
+    async def _correct(self, entry: _Entry) -> None:
+        records = self._records[entry.workflow]
+        if self._attribute is None:
+            await correct(records, entry.status, entry.position)
+        else:
+            await drop_if_wrong(records, records.index.prefix_of(entry.status, self._attribute), entry.position)
 
     async def _entries(self, start: bytes, count: int) -> list[_Entry]:
         """Merge the entries of all workflows. Read only those workflows again whose known entries end too early."""
@@ -105,7 +128,7 @@ class _Selection:
 
     async def _read_ahead(self, name: str, start: bytes, count: int) -> None:
         async def scan(status: Status) -> list[_Entry]:
-            prefix = records.index.prefix_of(status)
+            prefix = records.index.prefix_of(status, self._attribute)
             rows = await records.read(b"QUORATE.SCAN", prefix + start, prefix + self._end, count)
             return [_Entry(key.removeprefix(prefix), status, name) for key, _, _ in rows]
 
@@ -152,9 +175,11 @@ def _to_position(cursor: str | None) -> bytes:
     raise UsageError(f"after must be the `next` of an earlier page, got {cursor!r}")
 
 
-async def _records_of(db: Database, workflow: AnyWorkflow | str | None) -> dict[str, Records]:
+async def records_of(db: Database, workflow: AnyWorkflow | str | None) -> dict[str, Records]:
+    """Return a workflow, or all that the client may see, by name."""
     if workflow is None:
-        stored = [queue_messages.name_of(item.key) async for item in db.scan(_QUEUES)]
+        queues = [queue_messages.name_of(item.key) async for item in db.scan(_QUEUES)]
+        stored = dict.fromkeys(queue_messages.split_lane(name)[0] for name in queues)
         names = [name.removeprefix("workflow.") for name in project_of(db).visible_names(stored)]
     else:
         names = [name_of(workflow)]
@@ -174,6 +199,7 @@ async def workflow_page(
     status: Status | None = None,
     since: Moment | None = None,
     until: Moment | None = None,
+    attributes: Attributes | None = None,
     limit: int = 100,
     after: str | None = None,
 ) -> RunPage:
@@ -185,10 +211,11 @@ async def workflow_page(
         status: Only runs with this status.
         since: Only runs that started at this time or later: a datetime, or a span before now such as "2h".
         until: Only runs that started before this time.
+        attributes: Only runs that have all of these. Put the rarest one first.
         limit: The page has at most this many runs. It may have fewer, although it is not the last one.
         after: The `next` of the previous page.
     """
-    selection, position = _Selection(db, status, since, until), _to_position(after)
+    selection, position = _Selection(db, status, since, until, attributes), _to_position(after)
     check_integer(limit, "limit", 1, PAGE_COUNT_MAX)
     await selection.open(workflow)
     runs, last = await selection.page(position, limit)
@@ -202,9 +229,10 @@ async def workflow_runs(
     status: Status | None = None,
     since: Moment | None = None,
     until: Moment | None = None,
+    attributes: Attributes | None = None,
 ) -> AsyncIterator[RunInfo]:
     """Yield the runs of a workflow or of all, newest first. The arguments are those of `workflow_page`."""
-    selection = _Selection(db, status, since, until)
+    selection = _Selection(db, status, since, until, attributes)
     await selection.open(workflow)
     after: bytes | None = b""
     while after is not None:
@@ -231,5 +259,5 @@ async def workflow_counts(
             counts[info.status] += 1
         return counts
 
-    found = await _records_of(db, workflow)
+    found = await records_of(db, workflow)
     return dict(zip(found, await asyncio.gather(*map(count, found.values())), strict=True))

@@ -54,6 +54,8 @@ class Operation(Generic[T_co]):
 
     # Of a child that stands for a step on other workers.
     _sent: "Call[Any] | None" = None
+    # Of a child: the workflow whose workers it needs, with the lane of their queue.
+    _queue_name = ""
 
     def __init__(self, kind: Kind, name: str, result_type: Any = Any) -> None:
         self.kind: Kind = kind
@@ -158,6 +160,7 @@ class StepBase(Definition):
     timeout_s: float
     heartbeat_s: float | None
     undo: "StepBase | None"
+    workers: str | None
 
     def _place(self, call: "Call[Any]") -> tuple[Operation[Any], msgspec.Raw]:
         raise NotImplementedError

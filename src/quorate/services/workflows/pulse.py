@@ -26,6 +26,8 @@ class Pulse:
         # As JSON: the last progress of earlier attempts, and of this one.
         self.inherited: bytes | None = None
         self.progress: bytes | None = None
+        # Whether the attempt runs again after a conflict.
+        self.is_repeated = False
         # Why the step should end.
         self.stop_reason: str | None = None
         # Replaced when the function is called.

@@ -1,12 +1,15 @@
 """The keys and the queue of one workflow.
 
-A run has four keys: its `RunInfo`, its history, an inbox of inputs that are not yet in the history, and the progress
-of its steps. While it runs, only the worker that holds its turn appends to the history. Every write to the inbox puts
-a `Wake` job in the same transaction, so a run that can continue always has a job. The replies to updates and the
-heartbeats of signals have keys that expire. They are hashes, because release 08a2ed9 reads every string here as a run.
+A run has five keys: its `RunInfo`, its history, an inbox of inputs that are not yet in the history, the progress of its
+steps, and their output. While it runs, only the worker that holds its turn appends to the history. Every write to the
+inbox puts a `Wake` job in the same transaction, so a run that can continue always has a job. The replies to updates and
+the heartbeats of signals have keys that expire. They are hashes, because a sweep reads every string here as a run.
 
 Each workflow may be in another Raft group. So a run reaches other runs through jobs in its own queue (`Start`,
 `Deliver`), which are part of its checkpoint and can be repeated.
+
+Each version after the first has a queue of its own, so only its workers get its jobs. The attempts of a step with
+limits have one too, so that nothing else counts towards these limits.
 
 Events in memory and in jobs have their values. In the keys of a run, a large value is a reference to its chunks.
 """
@@ -47,10 +50,14 @@ log = logging.getLogger("quorate.workflows")
 _PREFIX: Final = "quorate:workflow:"
 STEPS_PREFIX: Final = "@"
 """With the name of some workers, the workflow that runs their steps; see `sent_steps.py`."""
+LIMITED_PREFIX: Final = STEPS_PREFIX + "limited."
+"""With the name of a step that has limits, the workflow that runs it."""
+LIMITED_LANE: Final = "{limited}"
 _NAME_BYTES_MAX: Final = 100
 # Events and states in one reply. Each may have 512 KiB.
 PAGE_ROW_COUNT: Final = 64
 _DECODED_COUNT: Final = 1_000
+_QUEUE_OPTIONS: Final[dict[str, Any]] = {"attempts": None, "backoff": (1, 60), "keep_keys": 0}
 # In the hash of progress, beside the paths of steps: the names of the workflows of the children that have not ended.
 _CHILDREN_FIELD: Final = b"children"
 _CANCELLED_FIELD: Final = b"cancelled"
@@ -100,13 +107,20 @@ def check_workflow_name(name: str) -> str:
     return name
 
 
+def lane_of(version: int) -> str:
+    """Return the lane with the jobs of the runs of a version; see `split_lane`."""
+    return "" if version == 1 else f"{{v{version}}}"
+
+
 class Records:
     """Reads and writes the runs of one workflow."""
 
     def __init__(self, db: Database, workflow: str) -> None:
         tag = f"workflow.{check_workflow_name(workflow)}"
         self.db = db
-        self.queue = Queue(db, tag, attempts=None, backoff=(1, 60), keep_keys=0)
+        # That of version 1. Its keys also name the other keys of the workflow.
+        self.queue = Queue(db, tag, **_QUEUE_OPTIONS)
+        self.is_limited = workflow.startswith(LIMITED_PREFIX) or f":{LIMITED_PREFIX}" in workflow
         key = self.queue.key
         stored_tag = messages.name_of(key)
         self.prefix = f"{_PREFIX}{{{stored_tag}}}:"
@@ -116,7 +130,15 @@ class Records:
         # Until this time steps are recorded by transactions, because the cluster has refused QUORATE.EXTEND.
         self.refused_until_ns = 0
 
-    def key(self, run_id: str, part: Literal["run", "history", "inbox", "progress"]) -> bytes:
+    def lane(self, lane: str, **limits: Any) -> Queue:
+        """Return one of the queues of the workflow."""
+        return Queue(self.db, self.queue.name + lane, **_QUEUE_OPTIONS, **limits) if lane else self.queue
+
+    def queue_of(self, info: RunInfo) -> Queue:
+        """Return the queue with the timers and messages of a run."""
+        return self.lane(lane_of(info.version))
+
+    def key(self, run_id: str, part: Literal["run", "history", "inbox", "progress", "output"]) -> bytes:
         """Return one of the keys of a run."""
         return f"{self.prefix}{run_id}:{part}".encode()
 
@@ -131,6 +153,10 @@ class Records:
     def signal_keys_key(self, run: Address) -> bytes:
         """Return the key of the sorted set of `signal_keys.py`."""
         return self.key(run.id, "inbox") + _digest(run, "signals")
+
+    def writer_key(self, run: Address, path: str) -> bytes:
+        """Return the key that says which attempt of a step has last written to the output."""
+        return self.key(run.id, "output") + _digest(run, path)
 
     def _heartbeat_key(self, run: Address, name: str) -> bytes:
         return self.key(run.id, "progress") + _digest(run, name)
@@ -241,9 +267,9 @@ class Records:
         if isinstance(message, Deliver):
             if info and info.address == address and not info.has_ended:
                 if message.event.heartbeat_s and (left_s := await self._heartbeat_left_s(address, message.event)) > 0:
-                    self.expect_heartbeat(tx, address, message.event, left_s)
+                    self.expect_heartbeat(tx, info, message.event, left_s)
                 else:
-                    self.post(tx, address.id, message.event)
+                    self.post(tx, info, message.event)
         elif info is None:
             self.begin(tx, self.create(tx, message)[0])
 
@@ -261,6 +287,8 @@ class Records:
         """Store a run that does not exist; return its state and its first stored event. `begin` must follow."""
         info = msgspec.structs.replace(message.info, started_at=self.now())
         self.save(tx, info, None)
+        if info.version > 1:  # lists and metrics find a workflow by its first queue
+            tx.execute("QUORATE.QPUT", self.queue.key, msgspec.msgpack.encode(messages.Put(messages.CAPACITY_MAX, [])))
         first = Event("started", name=info.address.workflow, data=message.arguments, at=info.started_at or 0.0)
         return info, self.append(tx, info.address.id, first)
 
@@ -281,11 +309,13 @@ class Records:
         tx.execute("HSET", key := self._heartbeat_key(run, name), "name", name)
         tx.execute("EXPIRE", key, HEARTBEAT_S_MAX)
 
-    def expect_heartbeat(self, tx: Transaction, run: Address, wait: Event, delay_s: float) -> None:
+    def expect_heartbeat(self, tx: Transaction, info: RunInfo, wait: Event, delay_s: float) -> None:
         """End a wait for a signal after a delay, unless it has had a heartbeat in time. Then `receive` repeats this."""
         error = Error("TimeoutError", f"the signal {wait.name!r} had no heartbeat for {wait.heartbeat_s:g} s")
         end = Event("expired", wait.path, wait.kind, wait.name, error=error, heartbeat_s=wait.heartbeat_s)
-        self.send(tx, Deliver(run, end), delay_s=delay_s, key=heartbeat_timer_of(run, wait.path))
+        self.send(
+            tx, info, Deliver(info.address, end), delay_s=delay_s, key=heartbeat_timer_of(info.address, wait.path)
+        )
 
     async def _heartbeat_left_s(self, run: Address, wait: Event) -> float:
         left_ms: int = await self.read(b"PTTL", self._heartbeat_key(run, wait.name))
@@ -300,21 +330,30 @@ class Records:
 
     def begin(self, tx: Transaction, info: RunInfo) -> None:
         """Wake a run that starts or restarts, and begin its time limit."""
-        address = info.address
-        self.queue.put_in(tx, Wake(address.id), turn=address.id)
+        self.wake(tx, info)
         if info.timeout_s is not None:
             key, limit = time_limit_of(info)
             if info.restart_count:
-                self.queue.cancel_in(tx, key)
-            self.send(tx, Deliver(address, limit), delay_s=info.timeout_s, key=key)
+                self.queue_of(info).cancel_in(tx, key)
+            self.send(tx, info, Deliver(info.address, limit), delay_s=info.timeout_s, key=key)
 
-    def post(self, tx: Transaction, run_id: str, event: Event) -> None:
+    def wake(self, tx: Transaction, info: RunInfo, *, is_cancelling: bool = False, delay_s: float = 0) -> None:
+        """Put the job that continues a run. For a step with limits, it is the permission for one attempt."""
+        message = Wake(info.address.id, is_cancelling)
+        if self.is_limited and not is_cancelling:
+            options: dict[str, Any] = {"group": info.group, "key": info.address.token, "again": True}
+            self.lane(LIMITED_LANE).put_in(tx, message, delay=delay_s, turn=message.id, **options)
+        else:
+            self.queue_of(info).put_in(tx, message, delay=delay_s, turn=message.id, priority=URGENT * is_cancelling)
+
+    def post(self, tx: Transaction, info: RunInfo, event: Event) -> None:
         """Put an input into the inbox. The transaction must have read that the run has not ended."""
+        run_id = info.address.id
         tx.execute("RPUSH", self.key(run_id, "inbox"), self.to_row(tx, run_id, event))
         is_cancelling = event.type == "cancelled"
         if is_cancelling and event.error is None:  # the time limit has an error
             tx.execute("HSET", self.key(run_id, "progress"), _CANCELLED_FIELD, 1)
-        self.queue.put_in(tx, Wake(run_id, is_cancelling), turn=run_id, priority=URGENT * is_cancelling)
+        self.wake(tx, info, is_cancelling=is_cancelling)
 
     async def is_cancelled(self, run_id: str) -> bool:
         """Return whether a run that has not ended has got a cancellation, even if no worker has seen it."""
@@ -323,6 +362,7 @@ class Records:
     def send(
         self,
         tx: Transaction,
+        sender: RunInfo,
         message: Start | Deliver,
         *,
         delay_s: float = 0,
@@ -330,13 +370,13 @@ class Records:
         turn: str | None = None,
     ) -> None:
         """Put the job for a message, with the options of `Queue.put`."""
-        self.queue.put_in(tx, message, delay=delay_s, key=key, turn=turn, priority=URGENT)
+        self.queue_of(sender).put_in(tx, message, delay=delay_s, key=key, turn=turn, priority=URGENT)
 
-    async def postponed_to(self, key: str) -> float | None:
+    async def postponed_to(self, info: RunInfo, key: str) -> float | None:
         """Return when the job of a timer will be due; None if it has been. In an outage it counts as not due."""
         with contextlib.suppress(*OUTAGES):
-            job_id = await self.queue.id_of(key)
-            job = None if job_id is None else await stored_job(self.queue, job_id)
+            job_id = await (queue := self.queue_of(info)).id_of(key)
+            job = None if job_id is None else await stored_job(queue, job_id)
             return None if job is None or job.due_ms is None else job.due_ms / 1000
         return self.now()
 
@@ -377,14 +417,16 @@ class Records:
             return
         tx.execute("DEL", self.key(run_id, "inbox"), self.key(run_id, "progress"))
         if info.timeout_s is not None:
-            self.queue.cancel_in(tx, time_limit_of(info)[0])
-        for key in (self.key(run_id, "run"), self.key(run_id, "history")):
+            self.queue_of(info).cancel_in(tx, time_limit_of(info)[0])
+        if self.is_limited:  # a job that waits would use up the rate
+            self.lane(LIMITED_LANE).cancel_in(tx, info.address.token)
+        for key in (self.key(run_id, "run"), self.key(run_id, "history"), self.key(run_id, "output")):
             tx.execute("PEXPIRE", key, keep_ms)
         if info.parent:
             parent, path = info.parent
             name = info.address.workflow
             event = Event("failed" if info.error else "succeeded", path, "child", name, info.result, info.error)
-            self.send(tx, Deliver(parent, event))
+            self.send(tx, info, Deliver(parent, event))
 
 
 def now_of(db: Database) -> float:

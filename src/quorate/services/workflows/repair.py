@@ -67,6 +67,16 @@ async def correct(records: Records, status: Status, position: bytes) -> None:
     await adopt(records, run_id)
 
 
+async def drop_if_wrong(records: Records, prefix: bytes, position: bytes) -> None:
+    """Remove the entry for an attribute if it does not describe its run. Release 0.6.0 leaves such entries."""
+
+    async def remove(tx: Transaction) -> None:
+        if prefix + position not in records.index.attribute_entries_of(await records.info(run_id_at(position), tx)):
+            tx.delete(prefix + position)
+
+    await records.db.run(remove)
+
+
 class Sweep:
     """Compares the runs of one workflow with its index."""
 

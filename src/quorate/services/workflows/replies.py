@@ -27,7 +27,7 @@ async def send(records: Records, run: Address, request: Event) -> None:
             raise Refused(f"run {run.id!r} of {run.workflow!r} must be running for an update, but it is {status}")
         tx.expect(key, 0)
         records.reply(tx, run, request.key, None)
-        records.post(tx, run.id, request)
+        records.post(tx, info, request)
 
     await records.db.run(post)
 

@@ -180,10 +180,11 @@ def _is_input(event: Event) -> bool:
 
 def restart(records: Records, tx: Transaction, info: RunInfo, cut: Cut, inputs: Sequence[Event]) -> None:
     """Write the restart of a run. The transaction must have read its state and the version of its inbox."""
-    address, queue, now = info.address, records.queue, records.now()
+    address, queue, now = info.address, records.queue_of(info), records.now()
     history, count = records.key(address.id, "history"), max(info.restart_count, cut.restart_count) + 1
     tx.execute("LTRIM", history, 0, cut.index - 1)
     tx.execute("PERSIST", history)
+    tx.execute("PERSIST", records.key(address.id, "output"))
     records.append(tx, address.id, Event("restarted", name=cut.path, error=info.error, attempt=count))
     for event in cut.kept_results():
         records.append(tx, address.id, event)
@@ -193,14 +194,14 @@ def restart(records: Records, tx: Transaction, info: RunInfo, cut: Cut, inputs: 
         tx.execute("RPUSH", records.key(address.id, "inbox"), records.to_row(tx, address.id, event))
     for event in cut.timers():  # the key prevents a second timer
         if event.heartbeat_s:
-            records.expect_heartbeat(tx, address, event, event.heartbeat_s)
+            records.expect_heartbeat(tx, info, event, event.heartbeat_s)
         if event.delay_s is not None:
             left_s = max(0.0, (event.at or now) + event.delay_s - now)
-            records.send(tx, Deliver(address, timer_of(event)), delay_s=left_s, key=key_of(address, event.path))
+            records.send(tx, info, Deliver(address, timer_of(event)), delay_s=left_s, key=key_of(address, event.path))
     for event in cut.dropped():
         if event.kind == "child":
             child = child_address(address, event)
-            records.send(tx, Deliver(child, Event("cancelled")), turn=child.token)
+            records.send(tx, info, Deliver(child, Event("cancelled")), turn=child.token)
         elif event.delay_s is not None:
             queue.cancel_in(tx, key_of(address, event.path))
     again = msgspec.structs.replace(info, status="running", result=NULL, error=None, restart_count=count)

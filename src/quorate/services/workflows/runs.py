@@ -5,7 +5,7 @@ import contextlib
 import copy
 import functools
 from collections import deque
-from collections.abc import Awaitable, Callable, Generator, Mapping, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator, Mapping, Sequence
 from typing import Any, Final, Generic, TypeVar
 
 import msgspec
@@ -21,7 +21,7 @@ from quorate.services.tickets.calls import NewTicket, RunCall, line_of
 from quorate.services.tickets.evidence import LostCommit
 from quorate.services.tickets.sources import outbox_of, wait_for_own_offers
 from quorate.services.values import Span, check_name, check_type, decode, to_seconds
-from quorate.services.workflows import arguments, eager, replies, signal_keys
+from quorate.services.workflows import arguments, eager, outputs, replies, signal_keys
 from quorate.services.workflows.definitions import AnyWorkflow, BoundWorkflow, Workflow
 from quorate.services.workflows.history import (
     CANCELLATION,
@@ -123,7 +123,7 @@ class Run(Generic[T]):
         """Return the status of the run, why it has failed or is paused, and whether it lacks a worker."""
         if (info := await self._read(None)).status != "running":
             return await self._with_result(info)
-        return msgspec.structs.replace(info, reason=await reason_of(self._records, self.workflow, self.id))
+        return msgspec.structs.replace(info, reason=await reason_of(self._records, self.workflow, info))
 
     async def _with_result(self, info: RunInfo) -> RunInfo:
         result = await self._records.payloads.load(info.result, f"the result of {self}")
@@ -141,6 +141,19 @@ class Run(Generic[T]):
         """Return all events of the run with their times, also signals, cancellations and restarts."""
         await self._read(None)
         return await self._records.load(await self._records.history(self.id))
+
+    async def follow(self, kind: Any = Any, *, after: str | None = None) -> AsyncIterator[outputs.Output]:
+        """Yield what the steps of the run emit, from its beginning until it has ended, also through outages.
+
+        Args:
+            kind: The type of the values.
+            after: The `id` of the last item that the reader has.
+        """
+        check_type(kind, "a value of the output")
+        items = outputs.follow(self._records, (await self._read(None)).address, after, kind)
+        async with contextlib.aclosing(items):
+            async for item in items:
+                yield item
 
     async def arguments(self) -> tuple[list[Any], dict[str, Any]]:
         """Return the positional and the keyword arguments of the run, as plain JSON values."""
@@ -223,11 +236,7 @@ class Run(Generic[T]):
         if outbox := outbox_of(tx):
             outbox.add(self._ticket_for(self._signal_event(name, value, key)))
             return
-        send = await self._sender(name, value, key, None)
-        if hasattr(tx, "_join"):
-            tx._join(send)
-        else:
-            await send(tx)
+        await _add_to(tx, await self._sender(name, value, key, None))
 
     def _signal_event(self, name: str, value: object, key: str | None) -> Event:
         error = Error.from_exception(value) if isinstance(value, Exception) else None
@@ -242,7 +251,8 @@ class Run(Generic[T]):
 
     def _ticket_for(self, message: Start | Event) -> NewTicket:
         project = project_of(self._db).name_for(self.workflow)
-        call = RunCall(self.workflow, self.id, is_start=isinstance(message, Start), project=project)
+        is_start, is_cancel = isinstance(message, Start), message is CANCELLATION
+        call = RunCall(self.workflow, self.id, is_start=is_start, is_cancel=is_cancel, project=project)
         return NewTicket(call, msgspec.json.encode(message), line_of(self.workflow, self.id))
 
     async def _signal(self, name: str, value: object, key: str | None, start: Start | None) -> None:
@@ -257,8 +267,7 @@ class Run(Generic[T]):
         async def send(tx: Transaction) -> None:
             if start is not None:
                 await self._records.receive(tx, start)
-            await self._read(tx, "running", "paused")
-            self._records.post(tx, self.id, event)
+            self._records.post(tx, await self._read(tx, "running", "paused"), event)
 
         return send
 
@@ -335,16 +344,26 @@ class Run(Generic[T]):
             undo: If False, end a paused run at once, without running any code.
         """
 
-        async def stop(tx: Transaction) -> None:
-            if undo:
-                self._records.unpause_for_cancellation(tx, await self._read(tx, "running", "paused"))
-                self._records.post(tx, self.id, CANCELLATION)
-            else:
-                info = await self._read(tx, "paused")
-                error = Error("Cancelled", f"the run was cancelled without undoing its steps, after {info.error}")
-                self._records.save(tx, msgspec.structs.replace(info, status="cancelled", error=error), info)
+        async def give_up(tx: Transaction) -> None:
+            info = await self._read(tx, "paused")
+            error = Error("Cancelled", f"the run was cancelled without undoing its steps, after {info.error}")
+            self._records.save(tx, msgspec.structs.replace(info, status="cancelled", error=error), info)
 
-        await self._db.run(stop)
+        await self._db.run(self._cancel if undo else give_up)
+
+    async def cancel_in(self, tx: Transaction | SqlConnection) -> None:
+        """Like `cancel`, when a transaction is applied. It fails like `signal_in` if the run has ended."""
+        if outbox := outbox_of(tx):
+            outbox.add(self._cancellation_ticket())
+        else:
+            await _add_to(tx, self._cancel)
+
+    def _cancellation_ticket(self) -> NewTicket:
+        return self._ticket_for(CANCELLATION)
+
+    async def _cancel(self, tx: Transaction) -> None:
+        info = self._records.unpause_for_cancellation(tx, await self._read(tx, "running", "paused"))
+        self._records.post(tx, info, CANCELLATION)
 
     async def resume(self, *, skip: bool = False) -> None:
         """Continue a paused run. Raise Refused if it is not paused.
@@ -364,7 +383,7 @@ class Run(Generic[T]):
             if skip and info.error is not None and info.error.type == LostCommit.__name__:
                 accepts = True
                 await forget_rows(self._db, info)
-            self._records.post(tx, self.id, Event("resumed", data=to_data(skip and not accepts, "skip")))
+            self._records.post(tx, info, Event("resumed", data=to_data(skip and not accepts, "skip")))
 
         await self._db.run(wake)
 
@@ -413,6 +432,13 @@ class Run(Generic[T]):
         return info
 
 
+async def _add_to(tx: Transaction | SqlConnection, change: Callable[[Transaction], Awaitable[None]]) -> None:
+    if hasattr(tx, "_join"):
+        tx._join(change)
+    else:
+        await change(tx)
+
+
 def check_workflow(workflow: object) -> AnyWorkflow:
     """Return a workflow. Raise UsageError for anything else."""
     if not isinstance(workflow, Workflow):
@@ -455,6 +481,8 @@ def _prepare(db: Database, call: BoundWorkflow[Any], run_id: str | None) -> tupl
         tracestate=tracestate(),
         timeout_s=workflow.timeout_s,
         argument_digests=digests,
+        version=workflow.version,
+        attributes=workflow._attributes_of(call.args, call.kwargs),
     )
     return run, Start(info, encoded)
 
@@ -475,10 +503,8 @@ async def start_run(
             await db.run(start)
     elif outbox := outbox_of(tx):
         outbox.add(run._ticket_for(message))
-    elif hasattr(tx, "_join"):
-        tx._join(start)
     else:
-        await start(tx)
+        await _add_to(tx, start)
     return run
 
 

@@ -1,9 +1,12 @@
-"""Steps that name their workers.
+"""Steps that name their workers, or have limits.
 
 The call of such a step is a child, whose event has the name "@WORKERS{STEP}". The child is a run of the workflow
 "@WORKERS", which calls the step as an ordinary one. So it has the same attempts, heartbeats, transaction and
 cancellation, and the parent needs no worker meanwhile. The outcome of the child is that of its step, and only the
 parent undoes it.
+
+A step with limits is sent to the workflow "@limited.STEP" in the same way. Each attempt there needs one job of a queue
+that has these limits.
 """
 
 from collections.abc import Iterable
@@ -13,26 +16,46 @@ import msgspec
 
 from quorate.kernel.errors import BadPayload, UsageError
 from quorate.services.values import decode
+from quorate.services.workflows.code_digests import values_named_by
 from quorate.services.workflows.definitions import AnyWorkflow, Step, Workflow
 from quorate.services.workflows.interpreter import current
 from quorate.services.workflows.operations import Call
-from quorate.services.workflows.records import STEPS_PREFIX
+from quorate.services.workflows.records import LIMITED_PREFIX, STEPS_PREFIX
+
+
+class StepsWorkflow(Workflow[Any, ...]):
+    """The workflow that runs the steps of some workers, or one step with limits."""
+
+    _runs_sent_steps = True
+    _code_digest = ""
+    # The options of the queue for attempts; empty without limits.
+    limits: dict[str, Any]
 
 
 def as_workflows(definitions: Iterable[Any]) -> list[Any]:
-    """Return the workflows among some definitions, and one for the steps of each name of workers."""
-    workflows, steps = [], dict[str, dict[str, Step[..., Any]]]()
+    """Return the workflows among some definitions, and one for the steps of each name of workers or with limits.
+
+    The workers of a workflow also run the steps with limits that its code names, unless these name other workers.
+    """
+    workflows, steps = [], list[Step[..., Any]]()
     for one in definitions:
-        if not isinstance(one, Step) or one.workers is None:
-            workflows.append(one)
+        if isinstance(one, Step) and one._home is not None:
+            steps += [one, *([one.undo] if one.undo and one.undo._home and one.undo.workers == one.workers else ())]
             continue
-        for step in [one, *([one.undo] if one.undo and one.undo.workers == one.workers else ())]:
-            if steps.setdefault(one.workers, {}).setdefault(step.name, step).function != step.function:
-                raise UsageError(f"two steps of the workers {one.workers!r} have the name {step.name!r}")
-    return workflows + [_workflow_of(workers, known) for workers, known in steps.items()]
+        workflows.append(one)
+        if isinstance(one, Workflow):
+            named = [value for value in values_named_by(one.function) if type(value) is Step]
+            steps += [step for own in named for step in (own, own.undo) if step and step._home and not step.workers]
+    by_home: dict[str, dict[str, Step[..., Any]]] = {}
+    for step in steps:
+        if by_home.setdefault(step._home or "", {}).setdefault(step.name, step).function != step.function:
+            raise UsageError(f"two steps of the workers {step.workers or 'with limits'!r} have the name {step.name!r}")
+    return workflows + [_workflow_of(home, known) for home, known in by_home.items()]
 
 
-def _workflow_of(workers: str, steps: dict[str, Step[..., Any]]) -> AnyWorkflow:
+def _workflow_of(home: str, steps: dict[str, Step[..., Any]]) -> AnyWorkflow:
+    workers = home.removeprefix(STEPS_PREFIX)
+
     async def run_step(name: str, arguments: str, original: tuple[str, str, str | None] | None) -> None:
         undone = None
         try:
@@ -49,6 +72,6 @@ def _workflow_of(workers: str, steps: dict[str, Step[..., Any]]) -> AnyWorkflow:
         else:
             await current().start(Call(step, decoded, undone))
 
-    workflow = Workflow(run_step, STEPS_PREFIX + workers)
-    workflow._runs_sent_steps, workflow._code_digest = True, ""
+    workflow = StepsWorkflow(run_step, home)
+    workflow.limits = next(iter(steps.values()))._limits if home.startswith(LIMITED_PREFIX) else {}
     return workflow

@@ -72,16 +72,18 @@ class StepReceipts:
     """Runs the attempts of one activation. Without a database in PostgreSQL it adds nothing to them."""
 
     def __init__(
-        self, db: Database, info: RunInfo, interpreter: Interpreter, held: Held, pause: Callable[[LostCommit], None]
+        self, records: Records, info: RunInfo, interpreter: Interpreter, held: Held, pause: Callable[[LostCommit], None]
     ) -> None:
-        self._db = db
+        self._db = db = records.db
         self._info = info
         self._interpreter = interpreter
         self._held = held
         self._pause = pause
         self._evidence = None
+        origin, _ = self._origin_of("")
+        self._origin_records = records if origin == info.address else Records(db, origin.workflow)
         if (gates := gates_of(db)) and gates.has_postgresql:
-            self._evidence = RunEvidence(db, gates, _progress_of(db, self._origin_of("")[0]))
+            self._evidence = RunEvidence(db, gates, self._origin_records.key(origin.id, "progress"))
 
     def _origin_of(self, path: str) -> tuple[Address, str]:
         """Return the run and the path of a step. One that was sent to these workers belongs to its sender."""
@@ -134,8 +136,8 @@ class StepReceipts:
         Django gives each thread a connection, and a process works on 100 runs of each workflow. Without a limit, a
         backlog would take all connections of PostgreSQL from the site. Steps for named workers have their own limit.
         """
-        run, _ = self._origin_of(call.path)
-        if self._evidence is None or run != self._info.address or not has_django_block(call.step.function):
+        has_own_workers = self._interpreter.workflow._runs_sent_steps and call.step.workers is not None
+        if self._evidence is None or has_own_workers or not has_django_block(call.step.function):
             return nullcontext()
         if not await needs_sweeps(self._db):  # the project has not migrated
             return nullcontext()
@@ -146,11 +148,11 @@ class StepReceipts:
         evidence = self._evidence
         run, path = self._origin_of(call.path)
         if evidence is None:
-            return await run_attempt(run, path, call, tx, pulse, self._db)
+            return await run_attempt(self._origin_records, run, path, call, tx, pulse)
         not_counted = call._event("delayed", error=STOPPED, delay_s=0.0)
         duty = self._duty_of(run, call, tx, pulse)
         try:
-            duty.evidence = await evidence.check()
+            duty.evidence = await evidence.check(is_before_step=True)
         except LostCommit as loss:
             self._pause(loss)
             return not_counted
@@ -161,7 +163,7 @@ class StepReceipts:
                 return failure(call, error, may_retry=False)
         duties.latest.set(duty)
         try:
-            event = await run_attempt(run, path, call, tx, pulse, self._db)
+            event = await run_attempt(self._origin_records, run, path, call, tx, pulse)
         finally:
             if not duty.has_begun:
                 call.attempts_without_rows.add(call._attempt)
@@ -226,9 +228,7 @@ class StepReceipts:
 
         return duties.Duty(
             key=self._receipt_of(call),
-            owner=RunOwner(
-                Records(self._db, run.workflow).stored_name, run.id, run.token, generation, self._digest_of(call)
-            ),
+            owner=RunOwner(self._origin_records.stored_name, run.id, run.token, generation, self._digest_of(call)),
             is_over=is_over,
             has_used_tx=lambda: not tx.is_empty,
             encode=encode,

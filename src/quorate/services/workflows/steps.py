@@ -3,8 +3,11 @@
 import asyncio
 import contextvars
 import inspect
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any, Generic, NamedTuple, TypeVar, cast
+
+import msgspec
 
 from quorate.client import Database, Transaction
 from quorate.client.transaction import current_work
@@ -19,8 +22,11 @@ from quorate.services.values import decode
 from quorate.services.workflows.arguments import copied
 from quorate.services.workflows.history import Address, Error, Event, Undo, to_data
 from quorate.services.workflows.operations import Call
+from quorate.services.workflows.outputs import Emitter
 from quorate.services.workflows.pulse import Pulse, StepCancelled
-from quorate.services.workflows.records import key_of, log
+from quorate.services.workflows.records import Records, key_of, log
+from quorate.services.workflows.retry_after import RetryAfter
+from quorate.services.workflows.tracebacks import traceback_of
 
 Tx = TypeVar("Tx")
 
@@ -54,6 +60,7 @@ class Attempt(Generic[Tx]):
     # None in an attempt that a test has made.
     _pulse: Pulse | None = field(default=None, repr=False)
     _db: Database | None = field(default=None, repr=False)
+    _emit: Callable[[object], None] | None = field(default=None, repr=False)
 
     def tx_in(self, keyspace: object) -> Any:
         """Return the part of `tx` in a keyspace in ranges, given the keyspace or its name."""
@@ -72,6 +79,16 @@ class Attempt(Generic[Tx]):
         """
         if self._pulse is not None:
             self._pulse.beat(progress)
+
+    def emit(self, value: object) -> None:
+        """Add a value to the output of the run, for `Run.follow`. It needs no `await`; the end of the step waits.
+
+        Raises:
+            TooLarge: It has more than 256 KiB as JSON.
+            Overloaded: 16 MiB of this attempt's output are not stored yet.
+        """
+        if self._emit is not None:
+            self._emit(value)
 
     def progress(self, kind: Any = Any) -> Any:
         """Return the last progress that earlier attempts have reported, as this type; None if there is none."""
@@ -116,14 +133,33 @@ def current_step() -> Attempt[Transaction]:
     return attempt
 
 
-async def run_attempt(run: Address, path: str, call: Call[Any], tx: Transaction, pulse: Pulse, db: Database) -> Event:
+async def _with_output(function: Awaitable[Any], emitter: Emitter) -> Any:
+    """Store the output of a function before its rows commit. After that, no attempt would emit it again."""
+    try:
+        result = await function
+    except Exception:
+        await emitter.flush(is_complete=False)
+        raise
+    has_receipt = (duty := duties.latest.get()) is not None and bool(duty.found_owner)
+    await emitter.flush(is_complete=not has_receipt)
+    return result
+
+
+async def run_attempt(
+    records: Records, run: Address, path: str, call: Call[Any], tx: Transaction, pulse: Pulse
+) -> Event:
     """Run the current attempt of a call, and return its outcome."""
     step, undone = call.step, call.undoes
+    emitter = Emitter(
+        records, run, path, step.name, call._attempt, is_first=call._attempt == 1 and not pulse.is_repeated
+    )
     original = Original(key_of(run, undone.path), undone.has_succeeded, undone._value) if undone else None
     watched = _ThreadTransaction(tx)
     own = tx if inspect.iscoroutinefunction(step.function) else cast("Transaction", watched)
     loop = asyncio.get_running_loop()
-    _current.set(Attempt(run.id, key_of(run, path), call._attempt, own, original, loop, pulse, db))
+    _current.set(
+        Attempt(run.id, key_of(run, path), call._attempt, own, original, loop, pulse, records.db, emitter.emit)
+    )
     current_work.set(f"workflow {run.workflow}")
     args, options = copied(*call.arguments)  # a replay would not repeat the step's changes to them
     calls = ExecutorCalls(loop, _current.get(), step.timeout_s)
@@ -134,7 +170,7 @@ async def run_attempt(run: Address, path: str, call: Call[Any], tx: Transaction,
             async with pulse.limit(step, None if own is tx else tx.leave), calls:
                 try:
                     running = calls.droppable(run_function(with_atomic_rows(step.function), *args, **options))
-                    result = await with_rows(running)
+                    result = await with_rows(_with_output(running, emitter))
                 except Exception:
                     watched.require_awaited()  # it is the likely cause
                     raise
@@ -148,8 +184,9 @@ async def run_attempt(run: Address, path: str, call: Call[Any], tx: Transaction,
         if not (is_interrupted or isinstance(error, Undo)):
             calls.scope.report(error, f"step {step.name}", run=run.id, attempt=call._attempt)
         log.warning("attempt %d of %s in run %r failed", call._attempt, step.name, run.id, exc_info=True)
-        may_retry = isinstance(error, step.retry_on) and not isinstance(error, Undo) and not is_final(error)
-        return failure(call, error, may_retry=may_retry)
+        return _failure_after(call, error, records.now())
+    finally:
+        emitter.close()
     what = f"the result of {step.name!r}"
     try:
         data = to_data(result, what, step.result_type)
@@ -158,6 +195,15 @@ async def run_attempt(run: Address, path: str, call: Call[Any], tx: Transaction,
         # A model or a stream may end within a character once. A result of the wrong type would come again.
         return failure(call, error, may_retry=isinstance(error.__cause__, UnicodeEncodeError))
     return call._event("succeeded", data=data)
+
+
+def _failure_after(call: Call[Any], error: Exception, now: float) -> Event:
+    """Return the event for an attempt whose function has raised an error."""
+    may_retry = isinstance(error, call.step.retry_on) and not isinstance(error, Undo) and not is_final(error)
+    event = failure(call, error, may_retry=may_retry or isinstance(error, RetryAfter))
+    if isinstance(error, RetryAfter) and event.type == "delayed":
+        event = msgspec.structs.replace(event, delay_s=error.delay_s(now))
+    return msgspec.structs.replace(event, traceback=traceback_of(error))
 
 
 def cancellation(call: Call[Any], reason: str) -> Event:

@@ -55,6 +55,12 @@ class Definition:
             raise UsageError(f"the arguments do not fit {self.name}{self._signature}: {cause}") from None
         self._fitting_shape = shape
 
+    def _pass_on(self, other: Callable[..., Any], args: Sequence[object], kwargs: Mapping[str, object]) -> Any:
+        """Call a function with the arguments of a call, including the defaults, and by position where possible."""
+        call = self._signature.bind(*args, **kwargs)
+        call.apply_defaults()
+        return other(*call.args, **call.kwargs)
+
     def _encode_call(self, args: Sequence[object], kwargs: Mapping[str, object] | None) -> msgspec.Raw:
         what = f"the arguments of {self.name!r}"
 

@@ -6,6 +6,7 @@ from typing import Any, Final
 
 import msgspec
 
+from quorate.base.common.queue_messages import BLOB_GRACE_MS
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.services.queues.job import Job
@@ -17,13 +18,22 @@ from quorate.services.workflows.activation import Activation
 from quorate.services.workflows.definitions import AnyWorkflow
 from quorate.services.workflows.history import Error, Paused, RunInfo
 from quorate.services.workflows.live import LiveRun, LiveRuns
-from quorate.services.workflows.missing_workers import ChildWarnings
+from quorate.services.workflows.missing_workers import ChildWarnings, queue_name_of
 from quorate.services.workflows.places import Places
-from quorate.services.workflows.records import CANCELLATION_ROW, Message, Records, Start, Wake, log
+from quorate.services.workflows.records import (
+    CANCELLATION_ROW,
+    LIMITED_LANE,
+    Message,
+    Records,
+    Start,
+    Wake,
+    lane_of,
+    log,
+)
 from quorate.services.workflows.repair import Sweep, adopt
 from quorate.services.workflows.replay_check import OTHER_ARGUMENTS
 from quorate.services.workflows.runs import check_workflow
-from quorate.services.workflows.sent_steps import as_workflows
+from quorate.services.workflows.sent_steps import StepsWorkflow, as_workflows
 from quorate.services.workflows.step_receipts import is_foreign
 
 # A worker that has jobs checks a page of the index this often.
@@ -42,11 +52,12 @@ class WorkflowWorker:
 
     def __init__(self, db: Database, workflows: Sequence[Any], concurrency: int, lease: Span) -> None:
         workflows = as_workflows(workflows)
-        names = [check_workflow(workflow).name for workflow in workflows]
+        lanes = [(workflow, lane) for workflow in map(check_workflow, workflows) for lane in _lanes_of(workflow)]
+        names = [workflow.name + lane for workflow, lane in lanes]
         if not names or len(set(names)) < len(names):
-            raise UsageError(f"a worker needs one or more workflows with different names, got {names}")
+            raise UsageError(f"a worker needs one or more workflows with different names or versions, got {names}")
         live = LiveRuns()
-        self._workers = [_Runner(db, workflow, live, concurrency, lease) for workflow in workflows]
+        self._workers = [_Runner(db, workflow, lane, live, concurrency, lease) for workflow, lane in lanes]
         self._upkeep = db.spawn(self._keep(live), "keep the runs of workflows")
 
     @staticmethod
@@ -63,20 +74,30 @@ class WorkflowWorker:
         self._upkeep.cancel()
 
 
-class _Runner:
-    """Handles the jobs of one workflow."""
+def _lanes_of(workflow: AnyWorkflow) -> list[str]:
+    has_limits = isinstance(workflow, StepsWorkflow) and bool(workflow.limits)
+    return [*map(lane_of, (*workflow.continues, workflow.version)), *[LIMITED_LANE] * has_limits]
 
-    def __init__(self, db: Database, workflow: AnyWorkflow, live: LiveRuns, concurrency: int, lease: Span) -> None:
+
+class _Runner:
+    """Handles the jobs in one queue of a workflow."""
+
+    def __init__(
+        self, db: Database, workflow: AnyWorkflow, lane: str, live: LiveRuns, concurrency: int, lease: Span
+    ) -> None:
         self._records = Records(db, workflow.name)
+        self._lane = lane
+        limits = workflow.limits if isinstance(workflow, StepsWorkflow) and lane == LIMITED_LANE else {}
+        self._queue = self._records.lane(lane, **limits)
         self._workflow = workflow
         self._live = live
-        self._sweep_at = 0.0
+        self._sweep_at = self._collect_at = 0.0
         self._warnings = ChildWarnings(db, workflow.name)
-        self.worker = self._records.queue.worker(concurrency=concurrency, lease=lease)(self._handle)
+        self.worker = self._queue.worker(concurrency=concurrency, lease=lease)(self._handle)
         self.worker.on_refusal, self.worker._is_overseen = "retry", False
         self._places = Places(self.worker)
         self.offered: eager.EagerRun | None = None
-        eager.runners_of(db)[workflow.name] = self
+        eager.runners_of(db)[workflow.name + lane] = self
 
     async def _handle(self, job: Job[Message]) -> None:
         message, db = job.payload, self._records.db
@@ -85,7 +106,9 @@ class _Runner:
             db.spawn(self._sweep(), f"check the index of {self._workflow.name}")
         self._places.note_delivery()
         if isinstance(message, Wake) and self._places.is_full and not message.is_cancelling:
-            self._records.queue.put_in(job.tx, message, turn=message.id)  # it has come in place of an urgent job
+            # It has come in place of an urgent job.
+            if (info := await self._records.info(message.id)) is not None:
+                self._records.wake(job.tx, info)
         elif isinstance(message, Wake):
             with self._places.take():
                 await self._claim_or_wake(job, message.id)
@@ -94,7 +117,7 @@ class _Runner:
         else:  # possibly in another group, so not atomic with the acknowledgement
             await db.run(lambda tx: Records(db, name).receive(tx, message))
             if isinstance(message, Start):
-                self._warnings.on_start(name)
+                self._warnings.on_start(queue_name_of(message.info, name))
 
     async def _claim_or_wake(self, job: Job[Message], run_id: str) -> None:
         if (new := eager.claim(self, job, run_id)) is None:
@@ -110,6 +133,9 @@ class _Runner:
             await Sweep(self._records).run()
         except QuorateError as error:
             log.info("the index of %r is checked later: %s", self._workflow.name, error)
+        if self._lane and (now := asyncio.get_running_loop().time()) >= self._collect_at:
+            self._collect_at = now + BLOB_GRACE_MS / 1000
+            self._records.payloads.collect_soon()  # the large values of runs belong to the first queue
         self._sweep_at = asyncio.get_running_loop().time() + _SWEEP_S
 
     async def _wake(self, job: Job[Message], run_id: str) -> None:
@@ -122,6 +148,9 @@ class _Runner:
         if info is not None and info.status == "paused" and not has_crashed:
             info = await records.db.run(lambda tx: self._unpause_if_cancelled(tx, run_id))
         if info is None or info.status != "running":
+            return
+        if self._lane not in {lane_of(info.version), LIMITED_LANE}:  # it has moved since this job was put
+            records.wake(job.tx, info)
             return
         if has_crashed:
             error = Error("Crashes", f"{_CRASH_COUNT_MAX} workers in a row stopped or failed while they ran it")
@@ -160,7 +189,10 @@ class _Runner:
     async def _activate(self, job: Job[Message], info: RunInfo, run: LiveRun, new: eager.EagerRun | None) -> None:
         records, run_id = self._records, info.address.id
         interpreter, is_kept = run.interpreter, False
+        is_outside_limits = records.is_limited and self._lane != LIMITED_LANE
         try:
+            if is_outside_limits and interpreter.running and run.saved_count > 1:
+                return  # the worker of that attempt finds the cancellation
             may_fit_others = interpreter.defect and interpreter.defect.type != OTHER_ARGUMENTS
             if may_fit_others and not interpreter.is_defect_new and job.attempt <= _RETURN_COUNT_MAX:
                 raise Paused(f"leaving run {run_id!r} to a worker with other code: {interpreter.defect}")
@@ -169,7 +201,7 @@ class _Runner:
                 activation.on_status = new.on_status
             job._interrupt = activation.interrupt
             if (delay_s := await activation.run(self.worker._note_progress)) is not None:
-                records.queue.put_in(job.tx, Wake(run_id), delay=delay_s, turn=run_id)
+                records.wake(job.tx, info, is_cancelling=is_outside_limits, delay_s=delay_s)
             is_kept = activation.is_waiting
         finally:
             if is_kept:

@@ -121,8 +121,9 @@ class Visitor(LocalExecutor):
         head = queue_messages.HEADER_PREFIX + b"{"
         start = head + after.encode() + b"}\0" if after else None
         async for item in Database(LocalExecutor(self.node, self.env)).scan(head + prefix.encode(), start=start):
-            user, name = self._users.current(self._login), item.key[len(head) : -1].decode(errors="replace")
-            if user and user.may("R", item.key) and item.key == b"%b%b}" % (head, name.encode()):
+            user, name = self._users.current(self._login), queue_messages.name_of(item.key)
+            is_lane = bool(queue_messages.split_lane(name)[1])
+            if user and user.may("R", item.key) and item.key == queue_messages.key_of(name) and not is_lane:
                 yield name
 
     def _permit(self, args: list[bytes]) -> None:

@@ -92,6 +92,9 @@ class User:
         if word in _ALIASES or (setting in _SERVICES and re.fullmatch(r"[^*?\[\\{}]+", value)):
             for part in (_ALIASES[word] if word in _ALIASES else _SERVICES[setting].replace("NAME", value)).split():
                 self._apply(part)
+            if setting == "workflow" and self._store_format >= 7:  # the queues of its versions and limits
+                self._apply(f"~quorate:queues:{{workflow.{value}}}{{*")
+                self._apply(f"~quorate:queue:{{workflow.{value}}}{{*")
         elif word in ("on", "off"):
             self.is_enabled = word == "on"
         elif word in (NO_PASSWORD, "resetpass"):

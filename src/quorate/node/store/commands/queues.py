@@ -159,6 +159,19 @@ def _run_now(space: Space, args: list[bytes]) -> Reply:
     return int(is_delayed)
 
 
+@command("QUORATE.QPAUSE queue 0|1: lets jobs start, or not; returns whether that is new", 3, "write", ONE, since=7)
+def _pause(space: Space, args: list[bytes]) -> Reply:
+    if args[2] not in (b"0", b"1"):
+        raise syntax_error()
+    queue = Dispatch(space, args[1])
+    if queue.is_paused == (args[2] == b"1"):
+        return 0
+    queue.advance(0)
+    queue.set_paused(is_paused=args[2] == b"1")
+    queue.save()
+    return 1
+
+
 @command("QUORATE.QDELETE queue cursor: removes some keys of a queue; returns the next cursor", 3, "write", ONE)
 def _delete(space: Space, args: list[bytes]) -> Reply:
     _, queue, cursor = args

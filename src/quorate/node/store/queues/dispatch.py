@@ -25,6 +25,7 @@ from quorate.base.common.queue_messages import (
     TakenWithFirsts,
     TakenWithNotes,
     hang_key,
+    paused_key,
     worker_tenure,
 )
 from quorate.base.common.reply import CommandError
@@ -218,7 +219,22 @@ class Dispatch(Jobs):
     def _room(self) -> int:
         """Return how many jobs the limit of the whole queue lets start now."""
         limiting = self.groups.limiting
+        if self.is_paused:
+            return 0
         return limiting.starts.room(limiting.limits.queue, self.header.counts["running"], self.header.now_ms)
+
+    @property
+    def is_paused(self) -> bool:
+        """Whether no job may start. Only a queue with `limiting` can be paused, so the others never ask."""
+        return self.space.store.format >= 7 and self.space.find(paused_key(self.key)) is not None
+
+    def set_paused(self, *, is_paused: bool) -> None:
+        """Hold all jobs back, as a limit would, or release them."""
+        self.header.limiting = self.groups.limiting
+        if is_paused:
+            self.space.put(paused_key(self.key), b"1")
+        else:
+            self.space.delete(paused_key(self.key))
 
     def _offered_counts(self) -> tuple[int, int]:
         """Return the numbers of ready jobs and of suspects that their groups do not hold back."""
