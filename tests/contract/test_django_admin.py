@@ -92,7 +92,9 @@ def test_a_person_finds_retries_and_cancels_tasks(project, cluster):
         assert visitor.search("divide").count("probe.tasks.divide(") == 7
 
         visitor.click("h2 a[href*='state=failed']")
-        assert len(re.findall(r"\d\.\d{3} s.*the bank is closed", visitor.search("charge"))) == 6
+        assert len(re.findall(r"charge.*\d\.\d{3} s.*the bank is closed", visitor.search("bank is"))) == 6
+        page.call("Emulation.setDeviceMetricsOverride", width=1280, height=800, deviceScaleFactor=1, mobile=False)
+        assert page.run("(rows => rows.scrollWidth <= rows.clientWidth)(document.querySelector('.rows'))")
         assert "Asked to retry 6 jobs" in visitor.click("[value=retry_all]")
         wait_until(lambda: queue.counts().done == 62)
         visitor.search("divide")
@@ -100,6 +102,9 @@ def test_a_person_finds_retries_and_cancels_tasks(project, cluster):
 
         visitor.open("?in=app:idle")
         assert "delayed" in visitor.search(later_id)
+        page.run("window.confirm = text => !(window.question = text); document.querySelector('[value=cancel]').click()")
+        assert (page.run("window.question"), queue.counts().delayed) == ("Cancel 1 selected? This cannot be undone.", 1)
+        page.run("window.confirm = () => true")
         assert "Asked to cancel 1 job" in visitor.click("[value=cancel]")
         assert later_id in visitor.open("?in=app:default&state=cancelled")
 

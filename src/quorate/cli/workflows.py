@@ -141,6 +141,9 @@ def show(
             when = _time(each.started_at), _span(each.started_at, each.ended_at)
             table.add_row(step.path, step.kind, step.name, *when, str(number), str(each.error or ""))
     Console().print(table)
+    for step in steps:
+        if step.status != "succeeded" and step.attempts and step.attempts[-1].traceback:
+            echo(f"{step.kind} {step.path} {step.name}:\n{step.attempts[-1].traceback}")
     if signals:  # one with a wrong name appears nowhere else
         echo("signals received: " + ", ".join(f"{name} ({count})" for name, count in signals.items()))
 

@@ -77,6 +77,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.workflows import RetryAfter as RetryAfter
     from quorate.services.workflows.index import count_runs, run_counts_key
     from quorate.services.workflows.listing import workflow_counts, workflow_page
+    from quorate.services.workflows.versions import workflow_versions as workflow_versions
 
 __all__ = [
     "NOT_RETURNED",

@@ -135,3 +135,68 @@ def test_an_operator_repairs_an_order_and_a_dead_letter_with_the_keyboard(page, 
         press(page, "Sign out", "header")
         page.see("#application", "Sign in to see")
     assert [event for event in page.events if event["method"] == "Runtime.exceptionThrown"] == []
+
+
+@step(attempts=1)
+async def convert(amount: int) -> str:
+    current_step().emit(f"converting {amount} {MARKUP}")
+    return {}["currency"]
+
+
+@workflow(attributes=lambda tenant: {"tenant": tenant})
+async def invoice(tenant: str) -> None:
+    await convert(await signal("amount", int))
+
+
+@pytest.mark.long
+def test_an_operator_sees_why_a_step_has_failed_and_finds_one_job_among_many(page, tmp_path):
+    with quorate.sync.connect(page.cluster.url, timeout=120) as db:
+        db.workflow_worker(invoice, approval)
+        runs = [db.start(invoice, tenant, id=f"of-{tenant}") for tenant in ("acme", "other")]
+        queue = db.queue("mail-" + "x" * 110)
+        queue.put_many([{"to": f"user{number}"} for number in range(200)])
+        page.call("Page.navigate", url=f"http://{page.cluster.nodes[1].http}/#/runs?workflow=approval&id=of-other")
+        page.see("#application", "Sign in to see")
+        page.sign_in()
+        page.see("#application", "approval has no run with this id, but another workflow has")
+        page.run("location.hash = '#/runs?attribute=tenant%3Dacme'")
+        page.cluster.wait(
+            lambda: page.run("document.querySelector('[data-head=Run]')?.textContent") == "of-acme", "one"
+        )
+        press(page, "of-acme")
+        page.see("#application", "waiting")
+        press(page, "Send signal")
+        page.see("dialog", "of the type int")
+        enter(page, "textarea", "true")
+        press(page, "Send signal", "dialog")
+        page.see("dialog .problem", "waits for a value of the type int")
+        press(page, "Back", "dialog")
+
+        page.run("window.realFetch = fetch; fetch = () => Promise.reject()")
+        page.see("#outcome", "may be outdated")
+        page.see("#application h2", "Run of-acme")
+        page.run("fetch = realFetch")
+        runs[0].signal("amount", 7)
+        page.see("#application", f"converting 7 {MARKUP}")
+        page.see("#application details", 'in convert\n    return {}["currency"]')
+        assert "outdated" not in page.run("byId('outcome').textContent")
+        look(page, tmp_path / "traceback")
+
+        press(page, "Node", "#views")
+        page.see("#workflows", "invoice" + "1" + "0" + "1" + "0" + "0")  # running, paused, failed, cancelled, succeeded
+        assert page.run("byId('queues').scrollWidth <= byId('queues').clientWidth")
+        page.run(f"location.hash = '#/jobs?queue={queue._inner.name}&state=ready'")
+        for following in ("user50", "user100"):
+            press(page, "Next page")
+            page.see("#application", following)
+        press(page, "Previous page")
+        page.see("#application", "user50")
+        enter(page, "[name=q]", "user177")
+        press(page, "Search")
+        page.cluster.wait(lambda: page.run("document.querySelector('[data-head=Job]')?.textContent") == "178", "a job")
+        press(page, "Pause")
+        press(page, "Pause", "dialog")
+        page.see("#application h2", "paused")
+        assert queue.is_paused()
+        look(page, tmp_path / "search")
+    assert [event for event in page.events if event["method"] == "Runtime.exceptionThrown"] == []

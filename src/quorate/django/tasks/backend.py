@@ -26,7 +26,6 @@ from quorate.django.tasks.framework import (
     TaskResultDoesNotExist,
     signals,
 )
-from quorate.django.tasks.history import EndState, list_ended, position_of
 from quorate.django.tasks.keys import claim_key, with_key
 from quorate.django.tasks.lookup import TaskState, find_states
 from quorate.django.tasks.options import database_of_call, key_for
@@ -35,7 +34,6 @@ from quorate.django.tasks.records import (
     Call,
     Progress,
     find_task,
-    progress_key,
     progress_part,
     read_progress,
     to_result,
@@ -53,7 +51,7 @@ from quorate.django.tickets.transactions import (
     open_transactions,
 )
 from quorate.kernel.errors import UsageError
-from quorate.services import Queue, decode, tickets, to_seconds
+from quorate.services import Queue, decode, ended_tasks, task_records, tickets, to_seconds
 
 _DEFAULTS: Final[dict[str, Any]] = {
     "LOCATION": "",
@@ -73,7 +71,6 @@ _DEFAULTS: Final[dict[str, Any]] = {
 # The id of a result is that of a ticket, "-" and the name of the queue. Django promises fewer than 64 characters.
 _QUEUE_NAME_COUNT_MAX: Final = 40
 _PAGE_BYTES_MAX: Final = 8 << 20
-_CANCELLED: Final = "the task was cancelled"
 
 
 def _is_queue_name(name: object) -> bool:
@@ -171,7 +168,9 @@ class QuorateBackend(BaseTaskBackend):
         """Return the payload of a new job, for the transaction of a connection."""
         self.validate_task(task)
         wrapper = wrapper or connections[DEFAULT_DB_ALIAS]
-        call = msgspec.structs.replace(new_call(task, args, kwargs, wrapper.alias), backend=self.alias)
+        call = msgspec.structs.replace(
+            new_call(task, args, kwargs, wrapper.alias), backend=self.alias, keep_s=self.keep_s
+        )
         key = key_for(task, args, kwargs)
         return call if key is None else with_key(call, key, wrapper)
 
@@ -318,7 +317,7 @@ class QuorateBackend(BaseTaskBackend):
             queue.id_of(result_id)  # which waits for that offer
         if not queue.cancel(result_id, running=running):
             return False
-        self._note_cancellation(state.progress.decoded_call())
+        queue._loop.run(task_records.note_cancellation(queue._inner, state.progress.decoded_call(), self.keep_s))
         return True
 
     async def acancel(self, result_id: str, *, running: bool = False) -> bool:
@@ -354,34 +353,18 @@ class QuorateBackend(BaseTaskBackend):
 
     @staticmethod
     def _list_ended(
-        queue: Any, state: EndState, *, word: str, start: str, count: int
+        queue: Any, state: ended_tasks.EndState, *, word: str, start: str, count: int
     ) -> tuple[list[tuple[Call, Progress]], str | None]:
         """Return a page of `list_ended`, and the position of the next one. Large tasks make it shorter."""
         found: list[tuple[Call, Progress]] = []
         size_bytes = 0
-        entries = queue._loop.run(list_ended(queue._inner, state, word=word, start=start, count=count + 1))
+        entries = queue._loop.run(ended_tasks.list_ended(queue._inner, state, word=word, start=start, count=count + 1))
         for index, entry in enumerate(entries):
             if index == count or size_bytes > _PAGE_BYTES_MAX:
                 return found, entry.position
             progress = queue._loop.run(read_progress(queue._inner, entry.result_id))
             # After PostgreSQL has lost its commit, a task runs again and leaves its first entry behind.
-            if progress and position_of(entry.result_id, progress.finished_at or 0) == entry.position:
+            if progress and ended_tasks.position_of(entry.result_id, progress.finished_at or 0) == entry.position:
                 found.append((progress.decoded_call(), progress))
                 size_bytes += len(progress.call) + len(progress.value)
         return found, None
-
-    def _note_cancellation(self, call: Call) -> None:
-        """Make a task FAILED whose job was removed, unless it has finished."""
-        queue = self._queue(call.queue_name)
-
-        async def fail(tx: Transaction) -> None:
-            await tx.get(progress_key(queue._inner, call.id))  # for a conflict with its worker
-            progress = await read_progress(queue._inner, call.id) or Progress.of(call)
-            if not progress.outcome:
-                progress.add_error("quorate.services.JobFailed", _CANCELLED, _CANCELLED)
-                progress.outcome, progress.finished_at = "FAILED", time.time()
-                progress.store_in(tx, queue._inner, call.id, self.keep_s)
-            if progress.outcome == "FAILED":
-                progress.list_in(tx, queue._inner, "cancelled", self.keep_s)
-
-        queue._loop.run(queue._inner.db.run(fail))

@@ -13,8 +13,7 @@ from django.urls import URLPattern, path
 from django.utils.http import urlencode
 
 from quorate.django.work_admin.models import Job, Run
-from quorate.django.work_admin.searches import RetryPosition
-from quorate.django.work_admin.sources import JobSource, Listed, RunSource, list_schedules, list_tickets
+from quorate.django.work_admin.sources import JobSource, Listed, RetryPosition, RunSource, list_schedules, list_tickets
 from quorate.kernel.errors import QuorateError
 
 # Well below the usual timeouts of web servers.

@@ -16,9 +16,10 @@ from quorate.base.common.celery_messages import CeleryMessage
 from quorate.django import client
 from quorate.django.locations import locate_project
 from quorate.django.tickets.tasks import sources
-from quorate.django.work_admin.searches import RetryPosition, find_jobs, retry_some
 from quorate.kernel.errors import Denied, Refused
-from quorate.services import Plan, Workflow, decode_for_display, tickets
+from quorate.services import Plan, Workflow, decode_for_display, job_searches, operating, tickets
+
+RetryPosition = job_searches.RetryPosition
 
 _QUEUED: Final = ("ready", "delayed", "blocked", "running", "failed")
 _ENDED: Final = ("successful", "cancelled")
@@ -29,6 +30,11 @@ _STEP_COUNT_MAX: Final = 500
 _short: Final = reprlib.Repr()
 _short.maxstring = _short.maxother = 200
 _short.maxlist = _short.maxdict = 20
+# On the page of one job or run.
+_whole: Final = reprlib.Repr()
+_whole.maxstring = _whole.maxother = _whole.maxlong = 20_000
+_whole.maxlist = _whole.maxtuple = _whole.maxdict = 1_000
+_whole.maxlevel = 20
 
 
 class Listed(NamedTuple):
@@ -56,14 +62,14 @@ def _to_time(seconds: float | None) -> datetime | None:
     return None if seconds is None else datetime.fromtimestamp(seconds, UTC)
 
 
-def _task_fields(call: Any, progress: Any) -> dict[str, object]:
+def _task_fields(call: Any, progress: Any, form: reprlib.Repr = _short) -> dict[str, object]:
     """Return the columns of a task. The start and the duration are those of its last attempt."""
-    keywords = [f"{word}={_short.repr(value)}" for word, value in call.kwargs.items()]
+    keywords = [f"{word}={form.repr(value)}" for word, value in call.kwargs.items()]
     duration = None
     if progress.outcome and progress.finished_at and progress.last_attempted_at:
         duration = f"{progress.finished_at - progress.last_attempted_at:.3f} s"
     return {
-        "work": f"{call.path}({', '.join([*map(_short.repr, call.args), *keywords])})",
+        "work": f"{call.path}({', '.join([*map(form.repr, call.args), *keywords])})",
         "enqueued": _to_time(call.enqueued_at),
         "started": _to_time(progress.last_attempted_at),
         "finished": _to_time(progress.finished_at) if progress.outcome else None,
@@ -119,10 +125,10 @@ def list_schedules() -> list[dict[str, object]]:
     for name, (db, task) in sorted(schedules.items()):
         with contextlib.suppress(Denied):
             queue = db.queue(name)
-            plan = db.get(queue_messages.parts_prefix(queue._inner.key) + b"plan", Plan)
+            plan = queue._loop.run(operating.plan_of(queue._inner))
             if plan or task:
                 row = {"schedule": name.removeprefix("schedule."), "task": task, "workers": queue.counts().workers}
-                rows.append(row | _plan_fields(plan))
+                rows.append(row | _plan_fields(plan) | ({"next tick": "paused"} if queue.is_paused() else {}))
     return rows
 
 
@@ -145,13 +151,12 @@ def list_tickets() -> list[dict[str, object]]:
     return rows
 
 
-def _plan_fields(plan: Plan | None) -> dict[str, object]:
-    if plan is None:
+def _plan_fields(found: tuple[Plan, datetime] | None) -> dict[str, object]:
+    if found is None:
         return {"every": None, "next tick": "no worker has started it"}
-    if plan.is_new:
-        plan.after_ms = round(time.time() * 1000)
+    plan, next_tick = found
     rule = timedelta(milliseconds=plan.rule) if isinstance(plan.rule, int) else f"{plan.rule} ({plan.timezone})"
-    return {"every": rule, "next tick": plan.next_tick()}
+    return {"every": rule, "next tick": next_tick}
 
 
 def _aligned(rows: list[Listed]) -> list[Listed]:
@@ -199,14 +204,15 @@ class JobSource:
     def page(
         self, place: str, state: Any, after: str | None, word: str = "", count: int = _PAGE_COUNT
     ) -> tuple[list[Listed], str | None]:
-        """Return some jobs, and the position of the next page. With a word, only those that have it in their names."""
+        """Return some jobs, and the position of the next page. With a word, only those that have it."""
         queue = self._queue(place)
         if state in _ENDED:
             if not self._has_tasks(place):
                 return [], None
             ended, cursor = _backends()[0]._list_ended(queue, state, word=word, start=after or "", count=count)
             return [Listed(call.id, state, _task_fields(call, progress)) for call, progress in ended], cursor
-        search = find_jobs(queue._inner, state, word=word, cursor=after, count=count, until=self._search_until)
+        limit_s = self._search_until - time.monotonic()
+        search = job_searches.find_jobs(queue._inner, state, word=word, cursor=after, count=count, limit_s=limit_s)
         found, cursor = queue._loop.run(search)
         return _aligned([self._listed(place, job) for one in found if (job := queue.job(one.id))]), cursor
 
@@ -237,16 +243,16 @@ class JobSource:
         """Return a job or a task by its id, and the errors of a task."""
         if (found := _find_task(one_id)) and found.place == place:
             progress = found.progress
-            listed = Listed(one_id, found.state, _task_fields(found.call, progress))
+            listed = Listed(one_id, found.state, _task_fields(found.call, progress, _whole))
             if found.job is not None:
-                listed = self._listed(found.place, found.job)
+                listed = self._listed(found.place, found.job, _whole)
             elif found.state == "successful":
-                listed.fields["result"] = _short.repr(decode_for_display(progress.value, "the result"))
+                listed.fields["result"] = _whole.repr(decode_for_display(progress.value, "the result"))
         else:
             job = self._job(place, one_id)
             if (task := self._task(place, job)) is None:
-                return self._listed(place, job), []
-            listed = self._listed(place, job)
+                return self._listed(place, job, _whole), []
+            listed = self._listed(place, job, _whole)
             progress = task[0]._progress_of(task[1])
         listed.fields["workers"] = ", ".join(progress.worker_ids)
         return listed, [{"error": name, "traceback": text} for name, text in progress.errors]
@@ -255,7 +261,7 @@ class JobSource:
         """Retry some of the dead letters that match, from the first one or from a position; see `retry_some`."""
         queue = self._queue(place)
         position = position or RetryPosition(None, max(1, queue.counts().failed))
-        done: tuple[int, RetryPosition] = queue._loop.run(retry_some(queue._inner, word, position))
+        done: tuple[int, RetryPosition] = queue._loop.run(job_searches.retry_some(queue._inner, word, position))
         return done
 
     @staticmethod
@@ -265,16 +271,16 @@ class JobSource:
     def retry(self, place: str, job_id: str) -> None:
         """Run a dead letter or a delayed job now."""
         queue, job = self._queue(place), self._job(place, job_id)
-        if not (queue.retry(job.id) or queue.run_now(job.id)):
-            raise Refused(f"job {job.id} is neither failed nor delayed")
+        change = operating.retry_job if job.state == "failed" else operating.run_job_now
+        queue._loop.run(change(queue._inner, job.id))
 
     def cancel(self, place: str, job_id: str) -> None:
         """Remove a job, and make a task FAILED."""
         queue, job = self._queue(place), self._job(place, job_id)
-        if not (queue.cancel(job.id, running=True) or queue.discard(job.id)):
-            raise Refused(f"job {job.id} has ended")
-        if task := self._task(place, job):
-            task[0]._note_cancellation(task[1])
+        if job.state == "failed":
+            queue._loop.run(operating.discard_job(queue._inner, job.id))
+        else:
+            queue._loop.run(operating.cancel_job(queue._inner, job.id, running=True))
 
     def _queue(self, place: str) -> Any:
         if place not in self._queues:
@@ -292,11 +298,11 @@ class JobSource:
         """Return the backend and the call of a job that is a task."""
         return next(((one, call) for one in _backends() if (call := one._call_in(place, job.payload))), None)
 
-    def _listed(self, place: str, job: Any) -> Listed:
-        fields = _celery_fields(job.payload) or {"work": _short.repr(job.payload)}
+    def _listed(self, place: str, job: Any, form: reprlib.Repr = _short) -> Listed:
+        fields = _celery_fields(job.payload) or {"work": form.repr(job.payload)}
         if task := self._task(place, job):
             backend, call = task
-            fields = {"task id": call.id} | _task_fields(call, backend._stored_progress(self._queue(place), call))
+            fields = {"task id": call.id} | _task_fields(call, backend._stored_progress(self._queue(place), call), form)
             if job.state != "failed":  # those of a dead letter that was retried
                 fields |= {"finished": None, "duration": None}
         fields |= {"attempts": job.attempts, "due": job.due_at, "error": job.error}
@@ -326,14 +332,16 @@ class RunSource:
         run = _client().workflow_run(place, run_id)
         listed = self._listed(info := run.info())
         result = decode_for_display(info.result, "the result")
-        listed.fields.update(arguments=_short.repr(run.arguments()), result=_short.repr(result))
+        listed.fields.update(arguments=_whole.repr(run.arguments()), result=_whole.repr(result))
         return listed, [
             {
                 "step": f"{one.path} {one.name or one.kind}",
                 "status": one.status,
                 "attempt": one.attempt,
                 "started": _to_time(one.started_at),
-                "outcome": one.error or _short.repr(one.result),
+                "outcome": (one.error and one.attempts and one.attempts[-1].traceback)
+                or one.error
+                or _short.repr(one.result),
             }
             for one in run.steps()[-_STEP_COUNT_MAX:]
         ]

@@ -154,7 +154,10 @@ class Worker(Stoppable):
 
 
 def _error_text(error: BaseException) -> bytes:
-    return f"{type(error).__name__}: {error}".encode(errors="replace")[: messages.ERROR_BYTES_MAX]
+    text = f"{type(error).__name__}: {error}".encode(errors="replace")
+    if len(text) <= messages.ERROR_BYTES_MAX:
+        return text
+    return (text[: messages.ERROR_BYTES_MAX - 3].decode(errors="ignore") + "…").encode()
 
 
 class _Shift:

@@ -60,6 +60,7 @@ Item = TypeVar("Item")
 Args = TypeVarTuple("Args")
 
 _COUNT_MAX: Final = 1_000
+_TYPE_LENGTH_MAX: Final = 200
 _VERSION_MAX: Final = 10**14
 _CHILD_KEEP_S_MIN: Final = 86_400
 _Errors: TypeAlias = type[Exception] | tuple[type[Exception], ...]
@@ -415,7 +416,8 @@ def signal(name: str, kind: Any = Any, *, within: Span | None = None, heartbeat:
     if heartbeat_s and heartbeat_s > HEARTBEAT_S_MAX:
         raise UsageError(f"heartbeat may be at most 7 days, got {heartbeat!r}")
     wait._heartbeat_s = heartbeat_s
-    return current().start(wait, delay_s=delay_s, heartbeat_s=heartbeat_s)
+    value_type = "" if kind is Any else inspect.formatannotation(kind)[:_TYPE_LENGTH_MAX]
+    return current().start(wait, delay_s=delay_s, heartbeat_s=heartbeat_s, value_type=value_type)
 
 
 def patched(name: str) -> bool:

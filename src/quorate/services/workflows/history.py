@@ -114,6 +114,8 @@ class Event(msgspec.Struct, frozen=True, omit_defaults=True):
     is_early: bool = False
     # Of an attempt that has raised an error: the calls of the application that led to it.
     traceback: str = ""
+    # Of a wait for a signal: the type that it expects, for a person who sends one. Empty if it takes any value.
+    value_type: str = ""
 
     def __str__(self) -> str:
         text = " ".join(filter(None, (self.kind, self.path, self.name and repr(self.name), self.type)))

@@ -14,6 +14,7 @@ import msgspec
 
 from quorate.client import Database
 from quorate.services.workflows.history import HAS_REFERENCE, NULL, Address, Event, StepInfo, summarise
+from quorate.services.workflows.outputs import Output, latest_output
 from quorate.services.workflows.records import PAGE_ROW_COUNT, Records, child_address
 
 ITEM_COUNT: Final = 50
@@ -55,6 +56,11 @@ class TimelinePage(NamedTuple):
     # The `start` of the next page; None on the last one.
     next: int | None
 
+    def before(self, end: int) -> "TimelinePage":
+        """Return the page without the items from an index on, which a later page has."""
+        items = [item for item in self.items if item.index < end]
+        return self if len(items) == len(self.items) else TimelinePage(items, self.items[len(items)].index)
+
 
 class Timeline:
     """The history of one run on the node that a database uses. Call `open` first."""
@@ -78,6 +84,10 @@ class Timeline:
             records.read(b"LINDEX", self._key, 0),
         )
         self.arguments = _to_event(first).data if first else NULL
+
+    async def latest_output(self, count: int) -> list[Output]:
+        """Return the last items that the steps have emitted, oldest first. Their values are JSON."""
+        return await latest_output(self._records, self._address.id, count)
 
     async def start_before(self, end: int) -> int:
         """Return the start of the page that ends in front of an index."""

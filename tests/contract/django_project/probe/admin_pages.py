@@ -10,6 +10,7 @@ from django.urls import path
 from probe import tasks
 from probe.check_tasks import finished, queue_of, working
 from quorate.django import client
+from quorate.services import operating
 from quorate.services.workflows import Failed, signal, workflow
 
 urlpatterns = [path("admin/", admin.site.urls)]
@@ -63,6 +64,16 @@ class Pages(TransactionTestCase):
         assert forged.post(url, {"action": "cancel", "id": 1}).status_code == 403
         call_command("dumpdata", "--all", stdout=io.StringIO())
         call_command("makemigrations", "--check", stdout=io.StringIO())
+
+    def test_tasks_that_are_removed_without_django_keep_their_results(self):
+        """The console and the command line call the same function, with nothing but the queue."""
+        waiting, queue = tasks.echo.enqueue("x" * 1_000), queue_of()
+        self.allow("view_job")
+        url = f"{JOBS}?in=test_app:default"
+        self.assertContains(self.client.get(f"{url}&id={waiting.id}"), "x" * 1_000)
+        queue._loop.run(operating.cancel_job(queue._inner, queue.id_of(waiting.id), running=False))
+        assert (waiting.refresh() or waiting.status, waiting.errors[0].message) == ("FAILED", "the task was cancelled")
+        self.assertContains(self.client.get(f"{url}&state=cancelled"), waiting.id)
 
     def test_runs(self):
         self.addCleanup(client().workflow_worker(trip).stop)

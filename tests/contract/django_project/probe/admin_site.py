@@ -14,12 +14,12 @@ from probe.models import Row
 from quorate.django import exactly_once
 from quorate.django.tasks.framework import base
 from quorate.django.work_admin import admin as pages
-from quorate.django.work_admin import searches
+from quorate.services import job_searches
 
 urlpatterns = [path("admin/", admin.site.urls)]
 # So that a retry of a few jobs needs several requests.
 pages._RETRY_S_MAX = 0
-searches._RETRY_COUNT = 4
+job_searches._RETRY_COUNT = 4
 
 
 @base.task(takes_context=True)

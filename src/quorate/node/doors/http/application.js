@@ -40,8 +40,11 @@ function grid(heads, rows, whenEmpty) {
   return rows.length ? make("table", {}, make("tr", { className: "heads" }, heads.map(head => make("th", {}, head))), rows.map(row)) : note(whenEmpty);
 }
 
-function pager(view, fields, next, key = "after") {
-  return line(fields[key] && link("First page", view, { ...fields, [key]: null }), next && link("Next page", view, { ...fields, [key]: next }));
+const previousPages = new Map(); // a cursor only leads forward
+function pager(view, fields, next, key = "after", nextText = "Next page") {
+  const at = cursor => ({ ...fields, [key]: cursor }), previous = previousPages.get(urlOf(view, at(fields[key])));
+  if (next) previousPages.set(urlOf(view, at(next)), at(fields[key]));
+  return line(fields[key] && link("First page", view, at(null)), previous?.[key] && link("Previous page", view, previous), next && link(nextText, view, at(next)));
 }
 
 function search(view, convert, ...children) {
@@ -95,9 +98,10 @@ async function runsView(fields, get) {
   const workflow = entry("workflow", fields.workflow, { placeholder: "all" });
   workflow.setAttribute("list", "names");
   const found = page.error ? warning(page.error.message + (page.error.status === 403 && !fields.workflow ? ". Choose one of your workflows." : ""), "error")
-    : grid(["Run", "Workflow", "Status", "Started", "Took", "Reason"], page.runs.map(run => [
+    : [fields.id && fields.workflow && page.runs.some(run => run.workflow !== fields.workflow) && note(`${fields.workflow} has no run with this id, but another workflow has.`),
+    grid(["Run", "Workflow", "Status", "Started", "Took", "Reason"], page.runs.map(run => [
       runLink(run), run.workflow, pill(run.status), moment(run.started_at), took(run), run.error.replace(/^(.{160}).{2,}/s, "$1…"),
-    ]), fields.id ? "No workflow that you may read has a run with this id." : "No runs match.");
+    ]), fields.id ? "No workflow that you may read has a run with this id." : "No runs match.")];
   return ["Runs", card("Workflows",
     grid(["Name", ...STATUSES.map(one => one[0].toUpperCase() + one.slice(1)), "Workers"], known.workflows.map(({ name, runs, workers }) => [
       link(name, "runs", { workflow: name }), ...STATUSES.map(status => tally(runs[status], "runs", { workflow: name, status })),
@@ -106,34 +110,51 @@ async function runsView(fields, get) {
   card(["Runs", element("small", "", "newest first")],
     search("runs", form => form.id.trim() ? { workflow: form.workflow, id: form.id.trim() } : { ...form, id: null, since: utc(form.since), until: utc(form.until) },
       field("Id", entry("id", fields.id)), field("Workflow", workflow), field("Status", status),
+      field("Attribute", entry("attribute", fields.attribute, { placeholder: "name=value" })),
       field("Started from", entry("since", local(fields.since), { type: "datetime-local", step: 1 })),
       field("Started before", entry("until", local(fields.until), { type: "datetime-local", step: 1 })),
       make("datalist", { id: "names" }, known.workflows.map(one => new Option(one.name))), make("button", {}, "Find")),
     found, pager("runs", fields, page.next))];
 }
 
-function restartAction({ workflow, id }, item) {
+function restartAction({ workflow, id, error }, item) {
   return action(item ? "Restart here" : "Restart", "run/restart", form => ({ workflow, id, step: item?.path, keep_signals: form.keep.checked }), {
     title: item ? `Restart ${id} from step ${item.path}, ${item.name}?` : `Restart ${id}?`, isDestructive: true, then: urlOf("run", { workflow, id }),
-    text: `${item ? "This step and all later ones run again" : "It continues at the step that failed or was undone first; a run that has succeeded begins again"}. `
+    text: `${item ? "This step and all later ones run again" : "The steps run again that have not succeeded, were undone or get other arguments; a run that has succeeded begins again"}. `
       + "The later part of the time line is deleted. Nothing is undone, so effects such as payments can happen twice.",
-    inputs: () => [tick("keep", "Deliver the later signals again", true)],
+    inputs: () => [tick("keep", "Deliver the later signals again", !error.startsWith("BadPayload: the signal"))],
   });
+}
+
+// What `skip` means, by the error with which the run has paused.
+const SKIPS = {
+  UndoFailed: "Skip the undo step that failed: a person has done its work",
+  OtherArguments: "Use the recorded results, although their calls had other arguments",
+  LostCommit: "Continue without the rows that PostgreSQL has lost",
+};
+const VALUE_CHECKS = { bool: value => typeof value === "boolean", int: Number.isInteger, float: Number.isFinite, str: value => typeof value === "string" };
+
+// A value of another type would fail the run.
+function signalValue(form, waits) {
+  const type = waits.findLast(item => item.name === form.signal.value)?.value_type;
+  if (Object.hasOwn(VALUE_CHECKS, type) && !VALUE_CHECKS[type](JSON.parse(form.value.value))) throw new Error(`The run waits for a value of the type ${type}.`);
+  return form.value.value;
 }
 
 function runActions(run) {
   const { workflow, id } = run, isPaused = run.status === "paused", isLive = isPaused || run.status === "running";
-  const awaited = run.items.findLast(item => item.kind === "signal" && item.status === "started");
+  const waits = run.items.filter(item => item.kind === "signal" && item.status === "started"), awaited = waits.at(-1);
+  const type = awaited?.value_type, skip = SKIPS[run.error.split(":")[0]];
   const newKey = () => crypto.getRandomValues(new Uint32Array(4)).join("-"); // a repetition after a lost response is ignored
   return line(
     isPaused && action("Resume", "run/resume", form => ({ workflow, id, skip: Boolean(form.skip?.checked) }), {
       title: `Resume ${id}?`, text: "Remove the cause first, or the run pauses again.",
-      inputs: () => [run.error.startsWith("UndoFailed") && tick("skip", "Skip the undo step that failed: a person has done its work", false)],
+      inputs: () => [skip && tick("skip", skip, false)],
     }),
-    isLive && action("Send signal", "run/signal", form => ({ workflow, id, name: form.signal.value, value: form.value.value, key: form.key.value }), {
+    isLive && action("Send signal", "run/signal", form => ({ workflow, id, name: form.signal.value, value: signalValue(form, waits), key: form.key.value }), {
       title: `Send a signal to ${id}`, text: "The run keeps the signal until it asks for it.",
       inputs: () => [field("Name", entry("signal", awaited?.name, { required: true })), entry("key", newKey(), { type: "hidden" }),
-        field("Value as JSON", make("textarea", { name: "value", value: "true", rows: 3, required: true }))],
+        field(`Value as JSON${type ? `, of the type ${type}` : ""}`, make("textarea", { name: "value", value: !type || type === "bool" ? "true" : "", rows: 3, required: true }))],
     }),
     run.status !== "running" && restartAction(run),
     isLive && action("Cancel run", "run/cancel", form => ({ workflow, id, undo: form.undo?.checked ?? true }), {
@@ -153,6 +174,8 @@ function timelineRow(run, item) {
     ...attempts.map(one => make("div", {}, element("small", "", `Attempt ${one.number} · ${moment(one.started_at)} ${took(one) && `· ${took(one)}`} `),
       element("span", "problem", one.error))),
     !attempts.length && item.error && element("div", "problem", item.error),
+    ...item.attempts.filter(one => one.traceback).map(one => make("details", { open: item.status === "failed" },
+      make("summary", {}, `Traceback of attempt ${one.number}`), payload({ text: one.traceback }))),
     item.due_at && !hasEnded && note(`${item.status === "delayed" ? "Next attempt at about" : "Until"} ${moment(item.due_at)}`), payload(item.value),
   ], item.path && item.kind !== "undo" && run.status !== "running" && restartAction(run, item)];
 }
@@ -169,8 +192,11 @@ async function runView(fields, get) {
     run.workers > 0 && run.reason && warning(`The run waits: ${run.reason}.`),
     facts([["Workflow", link(workflow, "runs", { workflow })], ["Started", moment(run.started_at)], ["Ended", run.ended_at && moment(run.ended_at)],
       ["Took", took(run)], ["Parent", run.parent && runLink(run.parent, `${run.parent.workflow} ${run.parent.id}`)],
-      ["Restarts", run.restart_count], ["Inputs that wait for a worker", run.unread_count]]), runActions(run)),
+      ["Version", run.version > 1 && run.version], ...Object.entries(run.attributes), ["Restarts", run.restart_count], ["Inputs that wait for a worker", run.unread_count]]), runActions(run)),
   make("div", { className: "pair" }, card("Input", payload(run.input)), run.result && card("Result", payload(run.result))),
+  ...run.output.length ? [card(["Output", element("small", "", "the latest values")], grid(["Step", "Value"], run.output.map(one => [
+    [make("b", {}, one.step), element("small", "", ` ${one.path}`)], one.value ? payload(one.value) : note(`Attempt ${one.attempt} begins again.`),
+  ])))] : [],
   card(["Time line", element("small", "", problems ? "errors and unfinished steps" : "oldest first")],
     line(problems ? to("Show all") : to("Show only errors and unfinished steps", { problems: true }), pages()),
     grid(["Step", "Status", "Started", "Took", "Attempts, errors and results", ""], run.items.map(item => timelineRow(run, item)), "Nothing."), pages())];
@@ -180,9 +206,10 @@ async function runView(fields, get) {
 
 async function queuesView(fields, get) {
   const page = await get("queues", fields);
-  return ["Queues", card("Queues", grid(["Name", ...Object.values(STATES), "Done", "Workers"], page.queues.map(({ name, counts }) => [
-    link(name, "jobs", { queue: name }), ...Object.keys(STATES).map(state => tally(counts[state], "jobs", { queue: name, state })),
-    count(counts.done), counts.workers || !counts.ready ? count(counts.workers) : pill("none", "warning"),
+  return ["Queues", card("Queues", grid(["Name", ...Object.values(STATES), "Done", "Workers"], page.queues.map(({ name, counts, is_paused, next_tick }) => [
+    [link(name, "jobs", { queue: name }), is_paused ? pill("paused") : next_tick && note(`Next tick ${moment(next_tick)}`)],
+    ...Object.keys(STATES).map(state => tally(counts[state], "jobs", { queue: name, state })),
+    next_tick ? "–" : count(counts.done), counts.workers || !counts.ready ? count(counts.workers) : pill("none", "warning"),
   ]), "There is no queue that you may read."), pager("queues", fields, page.next), line(refresher()))];
 }
 
@@ -203,13 +230,21 @@ async function jobsView(fields, get) {
   const page = await get("jobs", fields), { queue } = fields;
   const tabs = Object.entries(STATES).map(([state, title]) => Object.assign(link(`${title} ${count(page.counts[state])}`, "jobs", { queue, state }),
     { ariaCurrent: state === page.state ? "page" : null }));
-  return [`Queue ${queue}`, card([`Queue ${queue}`, element("small", "", `${count(page.counts.done)} done · workers: ${count(page.counts.workers)}`)],
+  // The job of a schedule is an alarm, which also rings between its ticks.
+  const summary = page.next_tick ? `next tick ${page.is_paused ? "after the pause" : moment(page.next_tick)}` : `${count(page.counts.done)} done`;
+  const verb = page.is_paused ? "Resume" : "Pause", pause = action(verb, "queue/pause", () => ({ queue, paused: !page.is_paused }), {
+    title: `${verb} ${queue}?`, isDestructive: !page.is_paused,
+    text: page.is_paused ? "Its jobs start again. A schedule skips the ticks that it has missed." : "No job or tick starts until you resume it. Running ones finish, and new jobs wait.",
+  });
+  return [`Queue ${queue}`, card([`Queue ${queue} `, ...page.is_paused ? [pill("paused")] : [], element("small", "", `${summary} · workers: ${count(page.counts.workers)}`)],
     search("job", form => ({ queue, id: form.id }), field("Id of a job", entry("id", "", { required: true, pattern: "[0-9]+", inputMode: "numeric" })),
-      make("button", {}, "Find"), refresher()), make("nav", { ariaLabel: "States" }, tabs),
+      make("button", {}, "Find"), pause, refresher()), make("nav", { ariaLabel: "States" }, tabs),
+    search("jobs", form => ({ queue, state: page.state, q: form.q.trim() }), field("Text in the payload or error", entry("q", fields.q)), make("button", {}, "Search")),
     grid(["Job", "Attempts", "Payload", page.state === "delayed" ? "Due, last error" : "Last error", ""], page.jobs.map(job => [
       link(String(job.id), "job", { queue, id: job.id }), count(job.attempts), payload(job.payload),
-      [job.due_at && note(moment(job.due_at)), job.error && element("div", "problem", job.error)], line(...jobActions(queue, job)),
-    ]), "No jobs in this state."), pager("jobs", fields, page.next))];
+      [job.due_at && note(moment(!job.attempts && page.next_tick || job.due_at)), job.error && element("div", "problem", job.error)], line(...jobActions(queue, job)),
+    ]), !fields.q ? "No jobs in this state." : page.next ? "No job has matched so far." : "No job in this state matches."),
+    pager("jobs", fields, page.next, "after", fields.q ? "Search further" : undefined))];
 }
 
 async function jobView(fields, get) {
@@ -269,6 +304,7 @@ async function render({ isNew = false, isQuiet = false } = {}) {
   byId("node").hidden = Boolean(view);
   place.hidden = !view;
   for (const one of byId("views").children) one.ariaCurrent = one.hash === `#/${tab}` ? "page" : null;
+  if (!isQuiet) needsOtherLogin = false;
   showLogin();
   isFollowed = false;
   if (!view) return;
@@ -276,13 +312,23 @@ async function render({ isNew = false, isQuiet = false } = {}) {
   const get = async (path, fields) => { const reply = await ask(`${path}?${queryOf(fields)}`, { signal }); replies.push(reply); return reply; };
   place.ariaBusy = !isQuiet;
   place.inert = isNew; // the buttons of the previous view belong to another run or job
+  let passingError = null;
   const [title, ...cards] = await view(Object.fromEntries(new URLSearchParams(query)), get).catch(error => {
+    if (isQuiet && !(error.status < 500)) passingError = error;
+    if (error.status === 401) needsOtherLogin = tab === "postgresql";
     const [heading, text] = refusalOf(error, tab);
     return [heading, card(heading, warning(text, error.status === 401 ? "" : "error"), line(refresher()))];
   });
   if (signal.aborted) return;
   loading = null;
   place.ariaBusy = place.inert = false;
+  showLogin();
+  byId("outdated")?.remove();
+  if (passingError) { // keep what is shown, and try again
+    isFollowed = true;
+    byId("outcome").append(Object.assign(warning(`This page may be outdated. ${passingError.message}`), { id: "outdated" }));
+    return;
+  }
   if (isQuiet && (shownText === JSON.stringify(replies) || byId("confirm").open || isSelecting(place))) return;
   shownText = JSON.stringify(replies);
   const controls = () => [...place.querySelectorAll("a, button, input, select")], focused = document.activeElement;

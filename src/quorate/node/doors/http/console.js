@@ -1,7 +1,7 @@
 // Shows /overview. Data reaches the page only as text nodes, never as markup. The password stays in memory.
 "use strict";
 const INTERVAL_MS = 2000, TIMEOUT_MS = 5000;
-let headers = {}, hasNames = false;
+let headers = {}, hasNames = false, needsOtherLogin = false;
 
 const byId = id => document.getElementById(id);
 const count = value => value.toLocaleString("en", { notation: value < 1e5 ? "standard" : "compact", maximumFractionDigits: 1 });
@@ -72,9 +72,9 @@ function showNodes({ node }) {
     disc(node.node, node.standing || node.role, "this node", width / 2, 28, [62, -3])));
 }
 
-function showDrills({ drill, has_names, node }) {
-  byId("drills").disabled = drill === null || !has_names;
-  byId("drill-hint").textContent = drill === null ? "disabled in the configuration" : has_names ? `on node ${node.node}, for 30 s`
+function showDrills({ drill, may_drill, node }) {
+  byId("drills").disabled = drill === null || !may_drill;
+  byId("drill-hint").textContent = drill === null ? "disabled in the configuration" : may_drill ? `on node ${node.node}, for 30 s`
     : headers.Authorization ? "only with http_password" : "sign in first";
   for (const button of byId("drills").children) button.ariaPressed = button.value === drill;
 }
@@ -144,8 +144,10 @@ function named(section, name) {
 
 function showServices(view) {
   const jobs = ["Ready", "Running", "Delayed", "Blocked", "Failed", "Done", "Workers"];
-  for (const [id, heads] of [["queues", jobs], ["workflows", ["Paused", ...jobs]], ["locks", ["Places", "Holders", "Waiting"]]]) {
-    const row = ([name, counts]) => [view.has_names ? named(id, name) : "Total", ...heads.map(head => count(counts[head.toLowerCase()]))];
+  const runs = ["Running", "Paused", "Failed", "Cancelled", "Succeeded", "Workers"];
+  for (const [id, heads] of [["queues", jobs], ["workflows", runs], ["locks", ["Places", "Holders", "Waiting"]]]) {
+    const cell = (counts, key) => count(counts[`runs_${key}`] ?? counts[key]); // a workflow also has the counts of its queue
+    const row = ([name, counts]) => [view.has_names ? named(id, name) : "Total", ...heads.map(head => cell(counts, head.toLowerCase()))];
     table(id, ["Name", ...heads], Object.entries(view[id]).map(row), `No ${id}.`);
   }
   const events = view.events.slice(-100).reverse().map(one => [clock(one.time), pill(one.level.toLowerCase()), one.message]);
@@ -157,7 +159,7 @@ function showServices(view) {
 
 function showLogin() {
   byId("logout").hidden = !headers.Authorization;
-  byId("login").hidden = Boolean(headers.Authorization) || (hasNames && !byId("node").hidden);
+  byId("login").hidden = !needsOtherLogin && (Boolean(headers.Authorization) || (hasNames && !byId("node").hidden));
 }
 
 // Removes all that a login has shown. The page itself has nothing in these elements.
@@ -183,7 +185,7 @@ function showRefusal(status, reason) {
   if (status === 401 || status === 403) clearNode();
   if (status !== 401 || !headers.Authorization) return;
   useLogin({});
-  byId("password").setCustomValidity(reason);
+  byId("password").setCustomValidity(`The user or the password is wrong. The node says: ${reason}`);
   byId("password").reportValidity();
 }
 

@@ -72,6 +72,8 @@ class Overview(msgspec.Struct):
     samples: list[Sample] = []
     # The drill in progress, or ""; None if drills are disabled.
     drill: str | None = None
+    # Whether the request has come with http_password, which drills need.
+    may_drill: bool = False
     groups: list[GroupRow] = []
     ranges: list[RangeRow] = []
     # Kind of work, keyspace, durations.

@@ -215,7 +215,8 @@ async function postgresqlView({ database }, get) {
   const [history, sessions, statements, tables] = await Promise.all(["history", "sessions", "statements", "tables"].map(path => attempt(path)));
   if (history.error && history.error.status !== 403) throw history.error;
   isFollowed = true;
-  if (sessions.error?.status === 403) return ["PostgreSQL", warning(ADMINISTRATORS_ONLY, ""), !history.error && plotsCard(history)].filter(Boolean);
+  needsOtherLogin = sessions.error?.status === 403;
+  if (needsOtherLogin) return ["PostgreSQL", warning(ADMINISTRATORS_ONLY, ""), !history.error && plotsCard(history)].filter(Boolean);
   const order = blockingOrder(sessions.sessions ?? []), isWaiting = ({ blocked_by, state_s }) => blocked_by.length > 0 && state_s >= 1;
   const isCalm = !sessions.error && !sessions.sessions.some(isWaiting) && tables.notes?.length === 0 && statements.statements?.length > 0;
   const failure = sessions.error ?? tables.error;

@@ -187,7 +187,7 @@ class HttpServer:
         overview = self._overview(has_password or request.may_see_names)
         if request.path == "/metrics":
             return 200, _METRICS, render_metrics(overview)
-        return 200, _JSON, msgspec.json.encode(overview)
+        return 200, _JSON, msgspec.json.encode(msgspec.structs.replace(overview, may_drill=bool(has_password)))
 
     def _drill(self, request: HttpRequest) -> tuple[int, str, bytes]:
         # A browser never adds a bearer token by itself, so another site cannot forge this request.

@@ -10,10 +10,11 @@ from quorate.node.server.console.display import FULL_LENGTH, ROW_LENGTH, show, s
 from quorate.node.server.console.routes import PAGE_COUNT, WORKFLOW_QUEUES, Action, View
 from quorate.node.server.console.visitor import Visitor
 from quorate.node.store import queue_messages
-from quorate.services import NOT_RETURNED, Queue, stored_job, stored_jobs
+from quorate.services import NOT_RETURNED, Queue, job_searches, operating, stored_job
 
-_JobId = Annotated[int, msgspec.Meta(ge=1, le=1 << 62)]
-_SCHEDULE_QUEUES: Final = "schedule."
+_ID_MAX: Final = 1 << 62
+_JobId = Annotated[int, msgspec.Meta(ge=1, le=_ID_MAX)]
+_SEARCH_S_MAX: Final = 2.0
 
 
 def _row(job: queue_messages.Found, length: int) -> dict[str, object]:
@@ -30,6 +31,11 @@ def _row(job: queue_messages.Found, length: int) -> dict[str, object]:
     }
 
 
+async def _summary(queue: Queue) -> dict[str, object]:
+    counts, is_paused, plan = await asyncio.gather(queue.counts(), queue.is_paused(), operating.plan_of(queue))
+    return {"counts": counts._asdict(), "is_paused": is_paused, "next_tick": plan and plan[1].timestamp()}
+
+
 class Queues(View):
     """The queues that the user may read, with their counts."""
 
@@ -43,36 +49,39 @@ class Queues(View):
                 continue
             if len(rows) == PAGE_COUNT:
                 return {"queues": rows, "next": rows[-1]["name"]}
-            rows.append({"name": name, "counts": (await Queue(visitor.db, name).counts())._asdict()})
+            rows.append({"name": name, **await _summary(Queue(visitor.db, name))})
         return {"queues": rows, "next": None}
 
 
 class Jobs(View):
-    """The counts of a queue, and a page of its jobs in one state."""
+    """The counts of a queue, and a page of its jobs in one state; with `q`, of those that have this text."""
 
     queue: str
     state: str = "failed"
+    q: str = ""
     after: str | None = None
 
     async def answer(self, visitor: Visitor) -> object:
         """Return the jobs."""
         queue, rows = Queue(visitor.db, self.queue), []
-        jobs, cursor = await stored_jobs(queue, self.state, PAGE_COUNT, self.after)
+        jobs, cursor = await job_searches.find_jobs(
+            queue, self.state, word=self.q, cursor=self.after, count=PAGE_COUNT, limit_s=_SEARCH_S_MAX
+        )
         for job in jobs:
             rows.append(_row(job, ROW_LENGTH))
             await asyncio.sleep(0)
-        return {"counts": (await queue.counts())._asdict(), "state": self.state, "jobs": rows, "next": cursor}
+        return {**await _summary(queue), "state": self.state, "jobs": rows, "next": cursor}
 
 
 class OneJob(View):
     """A job in any state."""
 
     queue: str
-    id: _JobId
+    id: int
 
     async def answer(self, visitor: Visitor) -> object:
         """Return the job."""
-        if (job := await stored_job(Queue(visitor.db, self.queue), self.id)) is None:
+        if not 0 < self.id <= _ID_MAX or (job := await stored_job(Queue(visitor.db, self.queue), self.id)) is None:
             raise Refused(f"the queue {self.queue!r} has no job {self.id}: it has ended, was removed, or was never put")
         return _row(job, FULL_LENGTH)
 
@@ -81,54 +90,60 @@ class _JobAction(Action):
     queue: str
     id: _JobId
 
-    def report(self, was_found: bool, expected: str, outcome: str) -> str:  # noqa: FBT001
-        if not was_found:
-            raise Refused(f"job {self.id} is not {expected}; nothing was changed")
-        return f"Job {self.id} {outcome}."
-
 
 class Retry(_JobAction):
-    """See `Queue.retry`."""
+    """See `retry_job`."""
 
     async def answer(self, visitor: Visitor) -> str:
         """Retry the dead letter."""
-        return self.report(await Queue(visitor.db, self.queue).retry(self.id), "a dead letter", "is in the queue again")
+        await operating.retry_job(Queue(visitor.db, self.queue), self.id)
+        return f"Job {self.id} is in the queue again."
 
 
 class Discard(_JobAction):
-    """See `Queue.discard`."""
+    """See `discard_job`."""
 
     async def answer(self, visitor: Visitor) -> str:
         """Delete the dead letter."""
-        return self.report(await Queue(visitor.db, self.queue).discard(self.id), "a dead letter", "was deleted")
+        await operating.discard_job(Queue(visitor.db, self.queue), self.id)
+        return f"Job {self.id} was deleted."
 
 
 class Cancel(_JobAction):
-    """See `Queue.cancel`."""
+    """See `cancel_job`."""
 
     running: bool = False
 
     async def answer(self, visitor: Visitor) -> str:
-        """Cancel the job, unless a schedule or a run would wait for it forever."""
-        if self.queue.startswith(_SCHEDULE_QUEUES):
-            name = self.queue.removeprefix(_SCHEDULE_QUEUES)
-            raise Refused(f"the schedule would stop without job {self.id}; to end it, call db.unschedule({name!r})")
-        if self.queue.startswith(WORKFLOW_QUEUES):
-            raise Refused(f"a run would wait forever without job {self.id}; cancel the run instead")
-        was_found = await Queue(visitor.db, self.queue).cancel(self.id, running=self.running)
-        return self.report(was_found, "waiting or running" if self.running else "waiting", "was cancelled")
+        """Cancel the job."""
+        await operating.cancel_job(Queue(visitor.db, self.queue), self.id, running=self.running)
+        return f"Job {self.id} was cancelled."
 
 
 class RunNow(_JobAction):
-    """See `Queue.run_now`."""
+    """See `run_job_now`."""
 
     async def answer(self, visitor: Visitor) -> str:
         """End the delay of the job."""
-        return self.report(await Queue(visitor.db, self.queue).run_now(self.id), "delayed", "is due now")
+        await operating.run_job_now(Queue(visitor.db, self.queue), self.id)
+        return f"Job {self.id} is due now."
+
+
+class Pause(Action):
+    """See `set_paused`."""
+
+    queue: str
+    paused: bool
+
+    async def answer(self, visitor: Visitor) -> str:
+        """Pause or resume the queue."""
+        await operating.set_paused(visitor.db, self.queue, is_paused=self.paused)
+        return f"{self.queue} was {'paused' if self.paused else 'resumed'}."
 
 
 ROUTES: Final[dict[str, type[View] | type[Action]]] = {
     "queues": Queues,
+    "queue/pause": Pause,
     "jobs": Jobs,
     "job": OneJob,
     "job/retry": Retry,

@@ -12,7 +12,7 @@ from quorate.kernel.errors import Refused, UsageError
 from quorate.node.server.console.display import FULL_LENGTH, ROW_LENGTH, show
 from quorate.node.server.console.routes import PAGE_COUNT, WORKFLOW_QUEUES, Action, View
 from quorate.node.server.console.visitor import Visitor
-from quorate.services import Queue, Run, workflow_counts, workflow_page, workflows
+from quorate.services import Run, workflow_counts, workflow_page, workflow_versions, workflows
 
 _Index = Annotated[int, msgspec.Meta(ge=0)]
 _Moment = Annotated[datetime, msgspec.Meta(tz=True)]
@@ -28,8 +28,9 @@ def _link(address: Any) -> dict[str, object]:
     return {"workflow": address.workflow, "id": address.id}
 
 
-async def _worker_count(visitor: Visitor, workflow: str) -> int:
-    return (await Queue(visitor.db, WORKFLOW_QUEUES + workflow).counts()).workers
+async def _worker_counts(visitor: Visitor, workflow: str) -> dict[int, int]:
+    """Return the numbers of workers by version."""
+    return {one.version: one.worker_count for one in await workflow_versions(visitor.db, workflow)}
 
 
 class Workflows(View):
@@ -46,7 +47,8 @@ class Workflows(View):
             name = queue.removeprefix(WORKFLOW_QUEUES)
             with suppress(UsageError):  # a queue that only has such a name
                 counts = (await workflow_counts(visitor.db, name))[name]
-                rows.append({"name": name, "runs": counts, "workers": await _worker_count(visitor, name)})
+                workers = await _worker_counts(visitor, name)
+                rows.append({"name": name, "runs": counts, "workers": sum(workers.values())})
         return {"workflows": rows, "next": None}
 
 
@@ -58,20 +60,27 @@ class Runs(View):
     status: workflows.Status | None = None
     since: _Moment | None = None
     until: _Moment | None = None
+    # NAME=VALUE
+    attribute: str = ""
     after: str | None = None
 
     async def answer(self, visitor: Visitor) -> object:
         """Return the runs, newest first."""
         if self.id is None:
             filters: dict[str, Any] = {"status": self.status, "since": self.since, "until": self.until}
+            filters["attributes"] = dict([self.attribute.partition("=")[::2]] if self.attribute else [])
             page = await workflow_page(visitor.db, self.workflow, **filters, limit=PAGE_COUNT, after=self.after)
             return {"runs": list(map(_row, page.runs)), "next": page.next}
-        names = [self.workflow] if self.workflow else await _names(visitor)
-        found = []
-        for name in names:
-            with suppress(Refused):
-                found.append(_row(await Run(visitor.db, name, self.id).info()))
-        return {"runs": found, "next": None}
+        found = await _runs_with_id(visitor, [self.workflow], self.id) if self.workflow else []
+        return {"runs": found or await _runs_with_id(visitor, await _names(visitor), self.id), "next": None}
+
+
+async def _runs_with_id(visitor: Visitor, names: list[str], run_id: str) -> list[dict[str, object]]:
+    found = []
+    for name in names:
+        with suppress(Refused):
+            found.append(_row(await Run(visitor.db, name, run_id).info()))
+    return found
 
 
 async def _names(visitor: Visitor) -> list[str]:
@@ -96,6 +105,7 @@ class OneRun(View):
         if self.start is None and not self.problems:
             start = await timeline.start_before(timeline.event_count if self.before is None else self.before)
         page, items = await timeline.page(start, only_problems=self.problems), []
+        page = page if self.before is None else page.before(self.before)
         for item in page.items:
             items.append(_item(item))
             await asyncio.sleep(0)
@@ -108,22 +118,32 @@ class OneRun(View):
             "restart_count": info.restart_count,
             "event_count": timeline.event_count,
             "unread_count": timeline.unread_count,
-            "workers": await _worker_count(visitor, self.workflow),
+            "version": info.version,
+            "attributes": info.attributes or {},
+            "workers": (await _worker_counts(visitor, self.workflow)).get(info.version, 0),
+            "output": list(map(_output, await timeline.latest_output(PAGE_COUNT))),
             "start": start,
             "next": page.next,
             "items": items,
         }
 
 
+def _output(item: workflows.Output) -> dict[str, object]:
+    value = None if item.is_reset else show(item.value, _STEP_RESULT_LENGTH)
+    return {"step": item.step, "path": item.path, "attempt": item.attempt, "value": value}
+
+
 def _item(item: workflows.TimelineItem) -> dict[str, object]:
     first, last, step = item.first, item.events[-1], item.summary()
     has_value = last.type == "signalled" or (last.type == "succeeded" and step and bytes(last.data) != b"null")
+    last_failed = max((one.number for one in (step.attempts if step else ()) if one.traceback), default=0)
     attempts = [
         {
             "number": item.omitted_attempt_count + one.number,
             "started_at": one.started_at,
             "ended_at": one.ended_at,
             "error": str(one.error or ""),
+            "traceback": one.traceback if one.number == last_failed else "",
         }
         for one in (step.attempts if step else ())
     ]
@@ -137,6 +157,7 @@ def _item(item: workflows.TimelineItem) -> dict[str, object]:
         "due_at": last.at + last.delay_s if last.at and last.delay_s is not None else None,
         "error": str(last.error or ""),
         "value": show(last.data, _STEP_RESULT_LENGTH if step else ROW_LENGTH) if has_value else None,
+        "value_type": first.value_type,
         "attempts": attempts,
         "child": item.child and _link(item.child),
     }

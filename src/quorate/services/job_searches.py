@@ -1,30 +1,26 @@
 """Finds and retries the jobs of one state by a word.
 
-A queue has no index of names, so these functions read its jobs in order. Each does a part of the work, and
+A queue has no index of words, so these functions read its jobs in order. Each does a part of the work, and
 returns where to continue.
 """
 
-import time
+import asyncio
+import contextlib
 from typing import Final, NamedTuple
 
 import msgspec
 
 from quorate.base.common import queue_messages as messages
 from quorate.base.common.celery_messages import decode_celery_message
-from quorate.services import Queue, stored_jobs
+from quorate.services.queues.lookup import stored_jobs
+from quorate.services.queues.queue import Queue
+from quorate.services.task_records import Call
 
 # Jobs in one log entry. More would delay other clients.
 _RETRY_COUNT: Final = 200
 
 
-class _Named(msgspec.Struct):
-    """Enough fields of a `Call` to recognize one."""
-
-    path: str
-    enqueued_at: float
-
-
-_decode_named: Final = msgspec.json.Decoder(_Named).decode
+_decode_call: Final = msgspec.json.Decoder(Call).decode
 
 
 class RetryPosition(NamedTuple):
@@ -36,34 +32,34 @@ class RetryPosition(NamedTuple):
 
 
 def _searched_text(data: bytes) -> str:
-    """Return the name and the id of a task of Celery, or else the whole payload."""
-    try:
+    """Return the name, the id and the arguments of a task, or else the whole payload."""
+    with contextlib.suppress(ValueError, RecursionError):
+        call = _decode_call(data)
+        return f"{call.path} {call.id} {msgspec.json.encode([call.args, call.kwargs]).decode()}"
+    with contextlib.suppress(ValueError, RecursionError):
         message = decode_celery_message(data)
-    except msgspec.DecodeError:
-        return data.decode(errors="replace")
-    return f"{message.task} {message.id}"
+        return f"{message.task} {message.id} {message.arguments}"
+    return data.decode(errors="replace")
 
 
 async def _matching(queue: Queue, jobs: list[messages.Found], word: str) -> list[messages.Found]:
-    """Return the tasks with a word in their path, and the other jobs with it in their payload."""
+    """Return the jobs that have a word in their payload or in their last error, in any case."""
     if not word:
         return jobs
     found = []
     for job in jobs:
         data = await queue.payloads.load(job.payload, f"the payload of job {job.id}")
-        try:
-            text = _decode_named(data).path
-        except msgspec.DecodeError:
-            text = _searched_text(data)
-        if word.casefold() in text.casefold():
+        if word.casefold() in f"{_searched_text(data)}\0{job.error.decode(errors='replace')}".casefold():
             found.append(job)
     return found
 
 
 async def find_jobs(
-    queue: Queue, state: str, *, word: str, cursor: str | None, count: int, until: float
+    queue: Queue, state: str, *, word: str, cursor: str | None, count: int, limit_s: float
 ) -> tuple[list[messages.Found], str | None]:
-    """Return up to `count` jobs, and the cursor after them. `until` is a time of `time.monotonic`."""
+    """Return up to `count` jobs, and the cursor after them. After `limit_s`, there may be fewer."""
+    now = asyncio.get_running_loop().time
+    until = now() + limit_s
     found: list[messages.Found] = []
     read_count = count
     while True:
@@ -75,9 +71,10 @@ async def find_jobs(
         found += matching
         cursor = following
         size_bytes = sum(messages.size_of(job.payload) for job in found)
-        if cursor is None or len(found) == count or size_bytes >= messages.BATCH_BYTES_MAX or time.monotonic() >= until:
+        if cursor is None or len(found) == count or size_bytes >= messages.BATCH_BYTES_MAX or now() >= until:
             return found, cursor
         read_count = messages.BATCH_COUNT_MAX
+        await asyncio.sleep(0)  # this may be the event loop of a node
 
 
 async def retry_some(queue: Queue, word: str, position: RetryPosition) -> tuple[int, RetryPosition]:

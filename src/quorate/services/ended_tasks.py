@@ -1,4 +1,4 @@
-"""The index of the tasks that have left their queue: by state and name, and then newest first.
+"""The index of Django's tasks that have left their queue: by state and name, and then newest first.
 
 An entry is an empty key, which is written and expires with the task's `Progress`. A list merges the entries of the
 names that match. So its cost follows the number of names in the project, and not the number of tasks.
@@ -7,7 +7,7 @@ names that match. So its cost follows the number of names in the project, and no
 from typing import Final, Literal, NamedTuple, TypeAlias
 
 from quorate.base.common import queue_messages
-from quorate.services import Queue
+from quorate.services.queues.queue import Queue
 
 EndState: TypeAlias = Literal["successful", "cancelled"]
 
