@@ -207,6 +207,9 @@ def _check_errors(errors: _Errors, what: str) -> tuple[type[Exception], ...]:
 class Workflow(WorkflowBase, Generic[T, P]):
     """A function that continues after its process has stopped."""
 
+    fail_on: tuple[type[Exception], ...]
+    pause_on: tuple[type[Exception], ...] | None
+
     def __init__(
         self,
         function: Callable[P, Awaitable[T]],
@@ -350,21 +353,6 @@ class SentStep(Child):
         self._queue_name = name.partition("{")[0]
 
 
-class WorkflowOptions(TypedDict, total=False):
-    """The options of `workflow`."""
-
-    name: str | None
-    keep: Span
-    fail_on: _Errors
-    pause_on: _Errors | None
-    timeout: Span | None
-    observers: Sequence[Observer]
-    shared: bool
-    version: int
-    continues: Sequence[int]
-    attributes: Callable[..., Attributes]
-
-
 class _WorkflowDecorator(Protocol):
     def __call__(self, function: Callable[P, Awaitable[T]], /) -> Workflow[T, P]: ...
 
@@ -372,11 +360,38 @@ class _WorkflowDecorator(Protocol):
 @overload
 def workflow(function: Callable[P, Awaitable[T]], /) -> Workflow[T, P]: ...
 @overload
-def workflow(**options: Unpack[WorkflowOptions]) -> _WorkflowDecorator: ...
-def workflow(function: Any = None, /, **options: Any) -> Any:
+def workflow(
+    *,
+    name: str | None = None,
+    keep: Span = "7d",
+    fail_on: _Errors = (),
+    pause_on: _Errors | None = None,
+    timeout: Span | None = None,
+    observers: Sequence[Observer] = (),
+    shared: bool = False,
+    version: int = 1,
+    continues: Sequence[int] = (),
+    attributes: Callable[..., Attributes] | None = None,
+) -> _WorkflowDecorator: ...
+def workflow(
+    function: Any = None,
+    /,
+    *,
+    name: str | None = None,
+    keep: Span = "7d",
+    fail_on: _Errors = (),
+    pause_on: _Errors | None = None,
+    timeout: Span | None = None,
+    observers: Sequence[Observer] = (),
+    shared: bool = False,
+    version: int = 1,
+    continues: Sequence[int] = (),
+    attributes: Callable[..., Attributes] | None = None,
+) -> Any:
     """Make an `async def` a workflow. Its code is replayed, so clocks, random numbers and I/O belong in steps.
 
-    Options:
+    Args:
+        function: The code.
         name: Its name in the cluster; by default the name of the function.
         keep: How long a run is kept after it has ended. Then its id can be used again.
         fail_on: The errors that the workflow raises on purpose. Like `Undo` and `Failed`, they fail and undo the run.
@@ -389,7 +404,20 @@ def workflow(function: Any = None, /, **options: Any) -> Any:
         continues: The earlier versions whose runs this code can continue.
         attributes: A function with the same parameters. It returns a dict by which `workflow_runs` finds the run.
     """
-    return functools.partial(Workflow, **options) if function is None else Workflow(function, **options)
+    declare = functools.partial(
+        Workflow,
+        name=name,
+        keep=keep,
+        fail_on=fail_on,
+        pause_on=pause_on,
+        timeout=timeout,
+        observers=observers,
+        shared=shared,
+        version=version,
+        continues=continues,
+        attributes=attributes,
+    )
+    return declare if function is None else declare(function)
 
 
 def sleep(span: Span, *, name: str = "sleep") -> Operation[None]:
