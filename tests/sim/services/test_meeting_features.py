@@ -316,3 +316,24 @@ def test_a_grandchild_starts_no_step_after_a_cancel_or_timeout_that_no_worker_ha
         return [info.status async for info in db.workflow_runs(payment)]
 
     assert (fleet.run(main), LOG) == (["cancelled"], [])
+
+
+def test_runs_that_have_taken_a_patch_find_the_new_worker_beside_idle_old_ones(fleet):
+    old, new = billing(lambda: False), billing(lambda: patched("advance"))
+
+    async def work(db):
+        db.workflow_worker(old)
+
+    async def main(db):
+        db.workflow_worker(new)
+        runs = [await db.start(new) for _ in range(4)]
+        await asyncio.sleep(2)
+        fleet.start(work, 2)
+        await asyncio.sleep(2)
+        ends = []
+        for run in runs:
+            await run.signal("approved")
+            ends.append(await end_of(run))
+        return ends
+
+    assert (fleet.run(main), LOG) == ([("succeeded", None)] * 4, ["bill"] * 4)

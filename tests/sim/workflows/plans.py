@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 
 FAULTS = ("kill", "two kills", "postgresql", "cluster", "old worker", "full worker")
 PAIRS = [*itertools.combinations(FAULTS, 1), *itertools.combinations(FAULTS, 2)]
-FEATURES = ("cancel", "fan-out", "slow fan-out", "child", "signal", "timeout", "patch", "error")
+FEATURES = ("cancel", "fan-out", "slow fan-out", "child", "signal", "timeout", "patch", "error", "limits")
 _FIRST_KINDS = {"fan-out": ["fan"], "slow fan-out": ["fan"], "child": ["child"], "signal": ["wait"], "patch": ["patch"]}
 # A step fails; the workflow raises Undo; it has a KeyError; it has a NameError.
 ERRORS = ("failure", "undo", "typo", "unknown name")
@@ -42,6 +42,8 @@ class Scenario:
     # They follow each other from this time on. A full worker is full all the time.
     faults: tuple[str, ...]
     fault_at: float
+    # Whether the steps have limits, which release 0.6.0 lacks.
+    has_limits: bool
 
 
 def walk(actions, child=None):
@@ -61,7 +63,7 @@ def scenario_of(seed):
     faults, feature = PAIRS[seed % len(PAIRS)], FEATURES[seed // len(PAIRS) % len(FEATURES)]
     fault_at = rng.uniform(1.5, 4)
     plans = [_Writer(rng, f"run{number}", feature).plan(fault_at) for number in range(RUN_COUNT)]
-    return Scenario(plans, tuple(rng.sample(faults, len(faults))), fault_at)
+    return Scenario(plans, tuple(rng.sample(faults, len(faults))), fault_at, has_limits=feature == "limits")
 
 
 class _Writer:
@@ -83,7 +85,7 @@ class _Writer:
         if self.has("error", 0.2):  # only one, so that the model knows which error ends the run
             place = rng.choice(self.sequences)
             place.insert(rng.randint(1, len(place)), Action(rng.choice(ERRORS), next(self.names)))
-        is_cancelled = self.has("cancel", 0.85 if self.feature == "slow fan-out" else 0.25)
+        is_cancelled = self.has("cancel", {"slow fan-out": 0.85, "limits": 0.5}.get(self.feature, 0.25))
         cancel_at = rng.choice([fault_at + rng.uniform(1, 3), fault_at + rng.uniform(11, 15), rng.uniform(0, 18)])
         signal_times = {one.name: rng.uniform(1, 10) for one, _ in walk(actions) if one.kind == "wait"}
         return Plan(self.run_id, actions, self.has("timeout", 0.15), cancel_at if is_cancelled else None, signal_times)

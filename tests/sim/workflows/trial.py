@@ -1,6 +1,6 @@
 """Runs the workflows of a seed under its faults, beside a real PostgreSQL, and asks the model.
 
-`python -m tests.sim.workflows.trial SEED…` prints the broken rules. It uses only calls that release 0.6.0 has too.
+`python -m tests.sim.workflows.trial SEED…` prints the broken rules. Seeds below 168 also run on release 0.6.0.
 """
 
 import asyncio
@@ -15,6 +15,7 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from quorate.kernel.errors import QuorateError, Refused
+from quorate.services import Limit
 from quorate.services.workflows import Undo, current_step, parallel, patched, signal, sleep, step, workflow
 from quorate.sim import World
 from quorate.sqlalchemy import connection_of, exactly_once, ticket_tables, use_tickets
@@ -72,9 +73,12 @@ class Code:
             await self.perform(actions)
 
         options = {"attempts": 20, "delays": [1]}
+        undo_steps = step(take_back, **options), step(once(refund), **options)
+        if trial.scenario.has_limits:
+            options |= {"group": lambda name, *_: name.partition("-")[0], "group_limit": Limit(concurrency=2)}
         self.plain, self.failure = step(call, **options), step(fail)
-        self.undoable = step(call, name="undoable", undo=step(take_back, **options), **options)
-        self.rows = step(once(charge), undo=step(once(refund), **options), **options)
+        self.undoable = step(call, name="undoable", undo=undo_steps[0], **options)
+        self.rows = step(once(charge), undo=undo_steps[1], **options)
         self.flow, self.part = workflow(name="flow")(run), workflow(name="part")(run)
         self.timed = workflow(name="timed", timeout=TIMEOUT_S)(run)
 
@@ -129,7 +133,8 @@ class Trial:
 
     async def work(self, db):
         code, places = Code(self, db), 2 if "full worker" in self.scenario.faults else 100
-        db.workflow_worker(code.flow, code.timed, code.part, lease=LEASE_S, concurrency=places)
+        steps = (code.plain, code.undoable, code.rows) * self.scenario.has_limits
+        db.workflow_worker(code.flow, code.timed, code.part, *steps, lease=LEASE_S, concurrency=places)
 
     async def main(self, db):
         await self.postgres.ready()
@@ -223,9 +228,10 @@ class Trial:
 
     async def all_runs(self, db):
         """Yield the name of the first action of each run, and its state."""
-        async for info in db.workflow_runs():
-            ([actions], _) = await db.workflow_run(info.address.workflow, info.address.id).arguments()
-            yield actions[0]["name"], info
+        for name in ("flow", "timed", "part"):
+            async for info in db.workflow_runs(name):
+                ([actions], _) = await db.workflow_run(name, info.address.id).arguments()
+                yield actions[0]["name"], info
 
     async def collect(self, db, runs):
         succeeded = {first async for first, info in self.all_runs(db) if info.parent and info.status == "succeeded"}

@@ -48,6 +48,8 @@ _GATHER_S_MIN: Final = 0.01
 _GATHER_S_MAX: Final = 0.05
 # A job that was taken but has had no place for this time is left to other workers.
 _NEXT_S_MAX: Final = 0.25
+# After a declined job, a worker takes none for this time. Being idle, it would get the same one again.
+_DECLINED_REST_S: Final = 1.0
 _UNOBSERVED: Final = contextlib.nullcontext()
 
 running_job: Final[contextvars.ContextVar[asyncio.Task[Any] | None]] = contextvars.ContextVar("job", default=None)
@@ -56,6 +58,10 @@ running_job: Final[contextvars.ContextVar[asyncio.Task[Any] | None]] = contextva
 
 class Drop(Exception):
     """Raised by a handler to make its job a dead letter without further attempts."""
+
+
+class Declined(Exception):
+    """Raised by the handler of a service to offer its job to the other workers, without using an attempt."""
 
 
 class Worker(Stoppable):
@@ -186,6 +192,7 @@ class _Shift:
         self.on_stepped: Callable[[], None] | None = None
         self._is_interrupted = self._is_over = self._is_resting = self._is_recorded = False
         self.due_ms: int | None = None
+        self._declined_rest: asyncio.TimerHandle | None = None
         # Asking for the running loop is a system call, which is too slow for each job.
         self._loop = asyncio.get_running_loop()
 
@@ -285,6 +292,8 @@ class _Shift:
 
     def _count_free(self, place_count: int) -> int:
         """Return how many jobs the next step asks for."""
+        if self._declined_rest is not None:
+            return 0
         free_count = place_count - len(self._tasks) + len(self._ending) + len(self._acknowledgements.waiting)
         if self._worker.threads.overseer is not None:
             free_count = min(free_count, self._worker.threads.overseer.left_count)
@@ -446,6 +455,10 @@ class _Shift:
             self._outcomes.append(outcome)
         self._worker.wake.set()
 
+    def _end_rest(self) -> None:
+        self._declined_rest = None
+        self._worker.wake.set()
+
     def _report_late(self, outcome: messages.Outcome) -> None:
         self._outcomes.append(outcome)
         self._worker.wake.set()
@@ -455,6 +468,10 @@ class _Shift:
         has_hung = job and job._calls and job._calls.hang
         if (self._is_interrupted and not has_hung) or (job and (job.is_cancelled or job._is_excused)):
             outcome.verdict = "conflict"  # uses no attempt; the queue returns the job, or removes a cancelled one
+            return
+        if isinstance(error, Declined):
+            outcome.verdict = "conflict"
+            self._declined_rest = self._declined_rest or self._loop.call_later(_DECLINED_REST_S, self._end_rest)
             return
         if job and isinstance(error, Postponed):
             outcome.verdict = "conflict"  # the queue ignores it if the job was replaced

@@ -37,7 +37,7 @@ def as_workflows(definitions: Iterable[Any]) -> list[Any]:
 
     The workers of a workflow also run the steps with limits that its code names, unless these name other workers.
     """
-    workflows, steps = [], list[Step[..., Any]]()
+    workflows, steps, found = [], list[Step[..., Any]](), list[Step[..., Any]]()
     for one in definitions:
         if isinstance(one, Step) and one._home is not None:
             steps += [one, *([one.undo] if one.undo and one.undo._home and one.undo.workers == one.workers else ())]
@@ -45,9 +45,10 @@ def as_workflows(definitions: Iterable[Any]) -> list[Any]:
         workflows.append(one)
         if isinstance(one, Workflow):
             named = [value for value in values_named_by(one.function) if type(value) is Step]
-            steps += [step for own in named for step in (own, own.undo) if step and step._home and not step.workers]
+            found += [step for own in named for step in (own, own.undo) if step and step._home and not step.workers]
     by_home: dict[str, dict[str, Step[..., Any]]] = {}
-    for step in steps:
+    given = {step._home for step in steps}
+    for step in steps + [step for step in found if step._home not in given]:
         if by_home.setdefault(step._home or "", {}).setdefault(step.name, step).function != step.function:
             raise UsageError(f"two steps of the workers {step.workers or 'with limits'!r} have the name {step.name!r}")
     return workflows + [_workflow_of(home, known) for home, known in by_home.items()]

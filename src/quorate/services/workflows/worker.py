@@ -1,8 +1,9 @@
 """Takes the jobs of some workflows."""
 
 import asyncio
+from collections import deque
 from collections.abc import Sequence
-from typing import Any, Final
+from typing import Any, Final, NoReturn
 
 import msgspec
 
@@ -10,6 +11,7 @@ from quorate.base.common.queue_messages import BLOB_GRACE_MS
 from quorate.client import Database, Transaction
 from quorate.kernel.errors import QuorateError, UsageError
 from quorate.services.queues.job import Job
+from quorate.services.queues.worker import Declined
 from quorate.services.telemetry import observe
 from quorate.services.tickets.evidence import LostCommit
 from quorate.services.values import Span
@@ -45,6 +47,7 @@ _FOREIGN_RUN: Final = (
 )
 # During a rolling deployment another worker may fit the history, so the job is returned this often before a pause.
 _RETURN_COUNT_MAX: Final = 8
+_DECLINED_COUNT_MAX: Final = 10_000
 
 
 class WorkflowWorker:
@@ -92,6 +95,7 @@ class _Runner:
         self._workflow = workflow
         self._live = live
         self._sweep_at = self._collect_at = 0.0
+        self._declined: deque[tuple[int, int]] = deque(maxlen=_DECLINED_COUNT_MAX)
         self._warnings = ChildWarnings(db, workflow.name)
         self.worker = self._queue.worker(concurrency=concurrency, lease=lease)(self._handle)
         self.worker.on_refusal, self.worker._is_overseen = "retry", False
@@ -169,10 +173,17 @@ class _Runner:
             return None
         return records.unpause_for_cancellation(tx, info)
 
+    async def _leave(self, job: Job[Message], reason: str) -> NoReturn:
+        """Offer a job to the other workers. If it comes back, fail its attempt, so that it waits for new workers."""
+        if (job.id, job.attempt) not in self._declined and (await self._queue.counts()).workers > 1:
+            self._declined.append((job.id, job.attempt))
+            raise Declined(reason)
+        raise Paused(reason)
+
     async def _refuse_foreign(self, job: Job[Message], run_id: str) -> None:
         """Leave a run to the workers of its database for some attempts, and then pause it."""
         if job.attempt <= _RETURN_COUNT_MAX:
-            raise Paused(f"leaving run {run_id!r} to a worker that has its database")
+            await self._leave(job, f"leaving run {run_id!r} to a worker that has its database")
         info = await self._records.info(run_id, job.tx)
         if info is not None and info.status == "running":
             error = Error(LostCommit.__name__, _FOREIGN_RUN)
@@ -195,7 +206,7 @@ class _Runner:
                 return  # the worker of that attempt finds the cancellation
             may_fit_others = interpreter.defect and interpreter.defect.type != OTHER_ARGUMENTS
             if may_fit_others and not interpreter.is_defect_new and job.attempt <= _RETURN_COUNT_MAX:
-                raise Paused(f"leaving run {run_id!r} to a worker with other code: {interpreter.defect}")
+                await self._leave(job, f"leaving run {run_id!r} to a worker with other code: {interpreter.defect}")
             activation = Activation(records, job, info, run, is_stopping=lambda: not self.worker.concurrency)
             if new is not None:
                 activation.on_status = new.on_status
