@@ -379,7 +379,7 @@ groups:
           summary: Jobs have used all their attempts.
           runbook: docs/operations/runbook.md#quoratedeadletters
       - alert: QuorateWorkUndone
-        expr: max by (job) (quorate_overdue_streams + quorate_undelivered_tickets + quorate_unknown_tasks) > 0
+        expr: max by (job) (quorate_overdue_streams + quorate_undelivered_tickets) > 0 or max by (job) (quorate_unknown_tasks) > 0
         for: 5m
         labels: {severity: ticket}
         annotations:
