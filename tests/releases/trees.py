@@ -20,7 +20,7 @@ PREVIOUS, PREVIOUS_VERSION = SEVENTH, "0.6.0"
 def source_tree(commit):
     """Return a directory with the source of a commit. All tests share it, so that it is compiled only once."""
     if (tree := ROOT / ".cache" / "releases" / commit).exists():
-        return tree
+        return _with_entry_points(tree)
     command = [program("git", package="git"), "archive", commit, "src"]
     archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     if archive.returncode:
@@ -31,6 +31,14 @@ def source_tree(commit):
         run_python(Path(scratch), "-c", "import quorate.cli, quorate.server")  # otherwise three nodes do it at once
         with suppress(OSError):  # another worker was faster
             Path(scratch).rename(tree)
+    return _with_entry_points(tree)
+
+
+def _with_entry_points(tree):
+    """Kombu loads the entry point of the installed release, also in a process that runs an earlier one."""
+    plugin = tree / "src" / "quorate" / "api" / "kombu_plugin.py"
+    if plugin.parent.is_dir() and not plugin.exists():
+        plugin.write_text('SERIALIZER = (None, None, "application/x-quorate-unused")\n')
     return tree
 
 
