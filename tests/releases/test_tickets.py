@@ -1,5 +1,6 @@
 """Format 1 of tickets, receipts and labels stays readable."""
 
+import re
 from pathlib import Path
 
 import msgspec
@@ -40,7 +41,8 @@ def test_the_last_release_reads_a_ticket_with_a_destination():
     code = f"from quorate.services.tickets.calls import *\nfor data in {list(map(calls.encode_call, ADDRESSED))}:\n"
     output = run_python(source_tree(FIFTH), "-c", f"{code}    print(decode_call(data))").decode()
 
-    assert output.splitlines() == [repr(call).replace(", destination=None, project=''", "") for call in CALLS]
+    newer = re.compile(", (is_cancel=False|destination=None|project='')")
+    assert output.splitlines() == [newer.sub("", repr(call)) for call in CALLS]
 
 
 @pytest.mark.real
