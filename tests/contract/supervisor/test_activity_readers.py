@@ -248,6 +248,15 @@ def test_a_missing_index_is_named_until_it_exists_and_is_then_unused(site):
     assert [(index.name, index.unused_s) for index in found.unused_indexes] == [("public.orders_number_idx", 60)]
 
 
+def test_a_partial_index_does_not_hide_the_hint_for_a_statement_that_cannot_use_it(site):
+    site.sql.execute(f"{ORDERS}; CREATE INDEX ON orders (number) WHERE note = 'open'")
+    site.tables()
+    for number in range(5):
+        site.sql.execute("SELECT id FROM orders WHERE number = %s", [number])
+
+    assert [hint.columns for hint in site.tables().missing_indexes] == [["number"]]
+
+
 def test_an_unused_index_comes_with_a_note_unless_every_standby_has_answered(site):
     site.sql.execute(f"{ORDERS}; CREATE INDEX ON orders (number)")
     silent = dataclasses.replace(site.login, address=free_address())

@@ -39,7 +39,7 @@ class ScannedTable(msgspec.Struct, frozen=True, kw_only=True):
     names: list[str]
     # Each with its form in SQL.
     columns: dict[str, str]
-    # The keys of each index. An expression is empty.
+    # The keys of each index. An expression is empty. A partial index is left out: what can use it does not scan.
     indexes: list[list[str]]
     # The columns that those expressions use.
     in_expressions: list[str]

@@ -73,11 +73,12 @@ SELECT json_build_object('tables', (SELECT coalesce(json_agg(json_build_object(
   'columns', (SELECT coalesce(json_object_agg(attname, quote_ident(attname)), '{{{{}}}}') FROM pg_attribute
     WHERE is_scanned AND attrelid = n.oid AND attnum > 0 AND NOT attisdropped),
   'in_expressions', ARRAY(SELECT attname FROM pg_index JOIN pg_attribute ON attrelid = indrelid
-    WHERE is_scanned AND indrelid = n.oid AND indisvalid AND strpos(indexprs::text, ':varattno ' || attnum || ' ') > 0),
+    WHERE is_scanned AND indrelid = n.oid AND indisvalid AND indpred IS NULL
+      AND strpos(indexprs::text, ':varattno ' || attnum || ' ') > 0),
   'indexes', ARRAY(SELECT (
     SELECT json_agg(coalesce(attname, '') ORDER BY place) FROM unnest(indkey) WITH ORDINALITY AS key (number, place)
       LEFT JOIN pg_attribute ON attrelid = indrelid AND attnum = number WHERE place <= indnkeyatts
-  ) FROM pg_index WHERE is_scanned AND indrelid = n.oid AND indisvalid)
+  ) FROM pg_index WHERE is_scanned AND indrelid = n.oid AND indisvalid AND indpred IS NULL)
 )), '[]') FROM notable n, page), 'unused', (SELECT coalesce(json_object_agg(indexrelid, json_build_object(
   'database', current_database(), 'name', indexrelid::regclass::text, 'table', indrelid::regclass::text,
   'size_bytes', relpages * bytes, 'unused_s', least({{primary_s}}, abs(round(extract(epoch FROM
