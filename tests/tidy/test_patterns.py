@@ -24,6 +24,8 @@ METHODS = {"match", "fullmatch", "search", "findall", "finditer", "split", "sub"
 # Patterns that are built while the program runs, with the reason why they are linear.
 BUILT = {
     "quorate.races.templates": "anchored literals around gaps of one word each, or around a single wider gap",
+    "quorate.django.cache": "the result of `fnmatch.translate`, whose gaps are atomic groups",
+    "quorate.postgresql.wal_catalogs": "a literal between gaps of fixed lengths",
     "quorate.node.store.glob": "tested below",
     "quorate.sql.typed.wire.copy_formats": "possessive classes of escaped bytes, applied only where they match; fuzzed",
     "quorate.node.doors.resp.parser": "one byte and four digits",

@@ -19,6 +19,7 @@ IMPORTED_BY_MODULE = (
     *(
         "client.identity",
         "client.lock_cycles",
+        "client.long_work",
         "client.standby_check",
         "client.store_time",
         "client.transaction",

@@ -276,7 +276,7 @@ def replace_member(
     if new is not None and not redis:
         raise typer.BadParameter("give the id, the peer address and the Redis address of the new node, or none of them")
     if {old, new} & {member[b"node"] for member in access.ask(b"MEMBERS")} == {new}:
-        echo(f"node {new} is a member already, and node {old} is none")
+        echo(f"node {new} is a member already, and node {old} is not")
         return
     if not allow_slot_loss:
         _require_slots_without(access, old)

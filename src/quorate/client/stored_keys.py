@@ -55,4 +55,4 @@ def stored_bounds(project: Any, first: bytes, last: bytes) -> tuple[bytes, bytes
     """Return the bounds of a scan in the store, and the length of the prefix that its results have there."""
     if not (prefix := prefix_for(project, first)):
         return first, last, 0
-    return prefix + first, prefix + last if last else prefix_end(prefix), len(prefix)
+    return prefix + first, prefix + last if last else prefix_end(prefix) or b"", len(prefix)

@@ -57,9 +57,13 @@ _RESERVED: Final = re.compile(
     r"|default_transaction_read_only|data_sync_retry|zero_damaged_pages|ignore_checksum_failure|ignore_invalid_pages"
 )
 _WITHOUT_EFFECT: Final = {
-    r"log_(directory|filename|file_mode|truncate_on_rotation)": "a server has one log; see `quorate postgresql logs`",
-    r"ssl_(?!ciphers$|m(in|ax)_protocol_version$).*": "clients negotiate TLS with the port, which does not follow it",
-    r"unix_socket_.*|bonjour.*|krb_.*|gss_.*|oauth_.*|log_hostname|reserved_connections": (
+    re.compile(
+        r"log_(directory|filename|file_mode|truncate_on_rotation)"
+    ): "a server has one log; see `quorate postgresql logs`",
+    re.compile(
+        r"ssl_(?!ciphers$|m(in|ax)_protocol_version$).*"
+    ): "clients negotiate TLS with the port, which does not follow it",
+    re.compile(r"unix_socket_.*|bonjour.*|krb_.*|gss_.*|oauth_.*|log_hostname|reserved_connections"): (
         "it would have no effect, because the port takes all clients"
     ),
 }
@@ -95,7 +99,7 @@ def why_refused(name: str, value: str) -> str:
     if name in _FIXED or ("." not in name and _RESERVED.fullmatch(name)):
         return "Quorate sets this itself, because its guarantees depend on it"
     for pattern, reason in _WITHOUT_EFFECT.items():
-        if "." not in name and re.fullmatch(pattern, name):
+        if "." not in name and pattern.fullmatch(name):
             return reason
     if (allowed := _ALLOWED_VALUES.get(name)) and value.replace(" ", "").lower() not in map(str.lower, allowed):
         return f"must be one of {', '.join(map(repr, allowed))}, got {value!r}"

@@ -47,7 +47,7 @@ from quorate.node.store.lua.calls import SHARD_MARK
 from quorate.node.store.state import eviction_settings as maxmemory
 from quorate.node.store.state import log_time, page_audit
 from quorate.node.store.state.machine import DEFECT, RAISE_FORMAT, KeyValueStore
-from quorate.node.store.state.ordered_keys import Cursors, keys_in_order
+from quorate.node.store.state.ordered_keys import keys_in_order
 
 assert _commands.__name__, "importing the package registers the commands"
 
@@ -76,7 +76,6 @@ __all__ = [
     "CommandError",
     "CommandSpec",
     "Coordinate",
-    "Cursors",
     "FirstRelease",
     "Glob",
     "Hold",

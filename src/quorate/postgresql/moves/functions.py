@@ -36,7 +36,7 @@ _EVENT_TRIGGERS: Final = """SELECT evtname, prosrc FROM pg_event_trigger JOIN pg
 WHERE evtenabled IN ('O', 'A') AND evtevent <> 'login' ORDER BY 1"""
 _TABLE_NAMES: Final = """SELECT relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
 WHERE relkind IN ('r', 'p') AND {}"""
-_COMMENT_OR_TEXT: Final = re.compile(r"(?s)--[^\n]*|/\*.*?\*/|'[^']*'")
+_COMMENT_OR_TEXT: Final = re.compile(r"(?s)--[^\n]*|/\*.*?(?:\*/|\Z)|'[^']*'?")
 _NAME: Final = re.compile(
     r"(?i)(?P<table>\b(?:from|join|into|update)\s+)?"
     r'(?P<schema>(?:\w+|"[^"]+")\.)?(?:(?P<bare>\w+)|"(?P<quoted>[^"]+)")(?P<call>\s*\()?'

@@ -192,7 +192,7 @@ class Stream:
             self.set_synchronous(is_synchronous=False)
 
     def set_synchronous(self, *, is_synchronous: bool) -> None:
-        """Say whether its commits wait for the follower's standbys, from its next transaction on."""
+        """Set whether its commits wait for the follower's standbys, from its next transaction on."""
         value = "on" if is_synchronous else "off"
         self.subscriber.link.run(f"ALTER SUBSCRIPTION {self.name} SET (synchronous_commit = {value})")
 

@@ -44,7 +44,7 @@ class TableLock:
     def statements(self) -> list[str]:
         """Return those that precede the lock.
 
-        The first lock stops nobody. Its wait is long enough to displace autovacuum, which gives way after a second.
+        The first lock stops no reader or writer. Its wait is long enough to displace autovacuum, which gives way after a second.
         """
         tables = ", ".join(f"ONLY {table}" for table in self._tables)
         return [
@@ -84,7 +84,7 @@ class TableLock:
 
     def refusal(self, what: str, waited_s: float) -> Refused:
         """Return the error of a command that gives up."""
-        holders = listed(sorted(self._holders().values())) or "nobody"
+        holders = listed(sorted(self._holders().values())) or "no session"
         return Refused(
             f"other transactions in {self._link.place.title} have kept {what} locked for {waited_s:,.0f} s; now "
             f"{holders} holds a lock. Repeat the command when they have ended. If transactions of more than "
