@@ -12,10 +12,11 @@ from typer.testing import CliRunner
 
 from quorate.cli import app
 from quorate.cli.deploy import plan, wheel
-from quorate.cli.deploy.hosts import Found
+from quorate.cli.deploy.hosts import Found, Host
 from quorate.cli.deploy.nodes import read_nodes
 from quorate.kernel.errors import UsageError
 from quorate.lab.processes.programs import program
+from quorate.node.backups import open_objects
 from quorate.node.process.provisioning import predecessors_of, write_next_node
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -132,6 +133,31 @@ def test_a_node_may_write_to_its_test_directory(directory, tmp_path):
     files = read_nodes(path.parent, build=b"")[0].files
 
     assert b"ReadWritePaths=/mnt/scratch\n" in files["/etc/systemd/system/quorate-node@.service.d/paths.conf"]
+
+
+@pytest.mark.parametrize("has_backups", [False, True])
+def test_empty_hosts_found_no_cluster_beside_its_backups(tmp_path, monkeypatch, has_backups):
+    """The hosts are pretended, except for the program that looks into the repository."""
+
+    def run(host, action, _inputs, _files=None):
+        actions.append(action)
+        if action == "count_backups":
+            module = ["-m", "quorate.cli.deploy.backup_count", directory / f"node-{host.wanted.node}.toml"]
+            return subprocess.check_output([sys.executable, *module], text=True)
+        if action == "start":
+            raise UsageError("it would start now")
+        return f"{FRESH}has backups\nhas program\nmachine {host.wanted.host}"
+
+    directory, repository, actions = tmp_path / "cluster", tmp_path / "repository", []
+    (repository / "backups").mkdir(parents=True)
+    if has_backups:
+        open_objects(str(repository)).create("backups/00000001", b"")
+    CliRunner().invoke(app, ["init", str(directory), "--hosts", "a,b,c", "--backups", str(repository)])
+    monkeypatch.setattr(Host, "_run", run)
+
+    error = CliRunner().invoke(app, ["deploy", str(directory)]).exception
+
+    assert ("--for-restore" in str(error), "start" in actions) == (has_backups, not has_backups)
 
 
 def test_the_directory_knows_which_node_a_new_one_replaces(directory, tmp_path):

@@ -20,7 +20,7 @@ from quorate.base.runtime import shared_files
 from quorate.cli.access import KNOCK_TIMEOUT_S, Access, access_of_directory
 from quorate.cli.arguments import AllowSlotLoss
 from quorate.cli.deploy import plan, wheel
-from quorate.cli.deploy.hosts import Host
+from quorate.cli.deploy.hosts import Found, Host
 from quorate.cli.deploy.nodes import Wanted, read_nodes
 from quorate.cli.deployment import LOGIN_STEP
 from quorate.cli.output import echo
@@ -70,7 +70,8 @@ def deploy(
     wheel_files = wheel.wheel_files()
     nodes = read_nodes(directory, build=wheel.record_of(wheel_files))
     hosts = [Host(wanted, _words_of(ssh)) for wanted in nodes]
-    changes = dict(zip(hosts, _check(hosts, postgresql_version, may_overwrite=overwrite), strict=True))
+    found = _examine(hosts, postgresql_version)
+    changes = dict(zip(hosts, _plan(nodes, found, postgresql_version, may_overwrite=overwrite), strict=True))
     for host, own in changes.items():
         echo(
             f"{host.wanted.host}:" + "".join(f"\n  {line}" for line in own.lines(host.wanted) or ["nothing to change"])
@@ -88,6 +89,8 @@ def deploy(
         typer.confirm("Go on?", default=True, abort=True)
     try:
         _install({host: changes[host] for host in changed}, wheel_files)
+        if nodes[0].config.backups.repository and not any(own.has("data") for own in found):
+            _require_no_backups(hosts[0], directory)
         _start(changes, access, timeout, allows_downtime=allow_downtime, allows_slot_loss=allow_slot_loss)
         _replace_members(directory, nodes, access, timeout, allows_slot_loss=allow_slot_loss)
         _wait(nodes, access, timeout)
@@ -107,10 +110,9 @@ def _words_of(ssh: str) -> list[str]:
         raise UsageError(f"--ssh is not valid: {cause}, got {ssh!r}") from cause
 
 
-def _check(hosts: list[Host], given_version: int | None, *, may_overwrite: bool) -> list[plan.Changes]:
-    """Return the changes of each host. The hosts are asked in turn, because ssh may ask the user about each."""
-    nodes = [host.wanted for host in hosts]
-    names, found, problems = [wanted.host for wanted in nodes], [], []
+def _examine(hosts: list[Host], given_version: int | None) -> list[Found]:
+    """The hosts are asked in turn, because ssh may ask the user about each."""
+    names, found, problems = [host.wanted.host for host in hosts], [], []
     for host in hosts:
         echo(f"checking {host.wanted.host}")
         try:
@@ -119,9 +121,21 @@ def _check(hosts: list[Host], given_version: int | None, *, may_overwrite: bool)
             )
         except (Refused, Unreachable) as cause:
             problems.append(str(cause))
-    versions = plan.postgresql_versions(found, given_version)
-    if problems := problems or list(plan.objections(nodes, found, versions, may_overwrite=may_overwrite)):
+    _refuse_for(problems)
+    return found
+
+
+def _refuse_for(problems: list[str]) -> None:
+    if problems:
         raise Refused("\n  ".join(["nothing was changed, because:", *problems]))
+
+
+def _plan(
+    nodes: list[Wanted], found: list[Found], given_version: int | None, *, may_overwrite: bool
+) -> list[plan.Changes]:
+    """Return the changes of each host."""
+    versions = plan.postgresql_versions(found, given_version)
+    _refuse_for(list(plan.objections(nodes, found, versions, may_overwrite=may_overwrite)))
     if len(systems := sorted({own.text("system") for own in found})) > 1:
         echo(f"note: the hosts run {' and '.join(systems)}; an index with a collation of ICU works on only one of them")
     return [plan.changes_of(wanted, own, versions) for wanted, own in zip(nodes, found, strict=True)]
@@ -168,6 +182,16 @@ def _install(changes: dict[Host, plan.Changes], wheel_files: dict[str, bytes]) -
         host.prepare(own.packages, [*own.new_paths, *own.replaced_paths], installer if own.installs_program else {})
 
     _on_all(list(changes), prepare, "installed")
+
+
+def _require_no_backups(host: Host, directory: Path) -> None:
+    """Hosts without data would found an empty cluster, and applications would use it."""
+    if count := host.count_backups():
+        raise Refused(
+            f"no host has data, but {host.wanted.config.backups.repository} has {count:,} backups, so no node was "
+            f"started. To restore them, run `quorate init {shlex.quote(str(directory))} --for-restore`, and the steps "
+            "that it prints. For a new cluster, give the nodes another repository"
+        )
 
 
 def _start(

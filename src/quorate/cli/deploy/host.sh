@@ -1,5 +1,5 @@
 #!/bin/sh
-# The part of `quorate deploy` that runs on a host, as root. The first argument is one of the three functions below.
+# The part of `quorate deploy` that runs on a host, as root. The first argument is examine, prepare, count_backups or start.
 # The file `variables` beside this one has its inputs. Each function can be interrupted and run again.
 set -eu
 here=$(dirname "$0")
@@ -134,6 +134,12 @@ prepare() {
       chmod 700 "$directory"
     fi
   done
+}
+
+# Prints `backups N`, with the rights and the variables that the node will have.
+count_backups() {
+  if [ -e /etc/quorate/s3-env ]; then set -a; . /etc/quorate/s3-env; set +a; fi
+  runuser -u quorate -- "$program/bin/python" -P -m quorate.cli.deploy.backup_count "/etc/quorate/node-$node.toml"
 }
 
 # Starts the node, or restarts it.

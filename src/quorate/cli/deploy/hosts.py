@@ -105,6 +105,10 @@ class Host:
         inputs = {"packages": " ".join(packages), "changed": " ".join(paths), "checksums": checksums}
         self._run("prepare", inputs, {**files, **installer})
 
+    def count_backups(self) -> int:
+        """Return how many backups the repository has. The host must be prepared."""
+        return int(Found.parse(self._run("count_backups", {})).text("backups") or 0)
+
     def start(self) -> None:
         """Start or restart the node, and return when its ports are open."""
         self._run("start", {"run_id": self.wanted.run_id})

@@ -44,7 +44,7 @@ class TableLock:
     def statements(self) -> list[str]:
         """Return those that precede the lock.
 
-        The first lock stops no reader or writer. Its wait is long enough to displace autovacuum, which gives way after a second.
+        The first lock stops no reader or writer. Its wait displaces autovacuum, which gives way after a second.
         """
         tables = ", ".join(f"ONLY {table}" for table in self._tables)
         return [
