@@ -201,7 +201,11 @@ class Node:
             case ["DONE", _, *reported]:
                 self._note(dict(zip(reported[::2], reported[1::2], strict=True)))
             case ["SPANS", _, spans]:
-                assert "[[" not in str(spans), f"the status has a gap: {spans}"
+                # No WAL is lost here. But while the bucket is down, no moments are taken.
+                plan = self._server.plan
+                for start_us, end_us in json.loads(spans)["gaps"]:
+                    is_outage = 660 < (end_us - start_us) / 1e6 < 1.25 * plan.outage_s + 2 * plan.log_every_s
+                    assert is_outage, f"the status has a wrong gap: {spans}"
             case other:
                 raise AssertionError(other)
         return b"OK"
