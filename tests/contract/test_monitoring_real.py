@@ -96,6 +96,7 @@ CASES = {
     "PostgresqlSlotForgotten": ("quorate_postgresql_slots_forgotten{}", "1x60", "0x60", {}),
     "PostgresqlDegraded": ("quorate_postgresql_problems{}", "1x60", "0x50 1x10", {}),
     "DeadLetters": ('quorate_queue_jobs{state="failed",}', "1x60", "0x60", {}),
+    "WorkUndone": ("quorate_overdue_streams{}", "1x60", "0x60", {"quorate_undelivered_tickets{}": "0x60"}),
     "Restarted": ("quorate_start_time_seconds{}", "1x50 2x10", "1x30 2x30", {}),
 }
 for alert, kind in {"SlowRequests": "request", "SlowDisk": "sync"}.items():
