@@ -9,14 +9,19 @@ from quorate.cli.access import Access, for_new_database
 from quorate.cli.output import echo
 from quorate.cli.postgresql_access import ask_info, authority_of, check_names, print_settings, superuser_session
 from quorate.cli.postgresql_live_import import LiveOptions, import_live
+from quorate.cli.postgresql_move import newest_clients
 from quorate.kernel.errors import Refused, UsageError
 from quorate.postgresql.imports.clients import Clients, Place, choose_clients, installed_clients
 from quorate.postgresql.imports.copy import Import
 from quorate.postgresql.imports.source import Facts, read_facts, source_at
 from quorate.postgresql.imports.staging import Staging
+from quorate.postgresql.moves.functions import of_search_paths
+from quorate.postgresql.moves.link import Link
+from quorate.postgresql.moves.obstacles import SOURCE_VERSION_MIN, Obstacle, remedies_of
+from quorate.postgresql.moves.record import Scope
 from quorate.postgresql.moves.table_locks import PAUSE_S_MAX
 
-_CHECK: Final = "With --live: rehearse, and print the obstacles and their remedies."
+_CHECK: Final = "Only rehearse, and print the obstacles and their remedies."
 _REDIRECT: Final = "With --live: make one URL lead to the side that takes the writes."
 _ONE_WAY: Final = "With --live: accept that there is no way back."
 _WAY_BACK: Final = 'With --live: how the source reaches the cluster, as in "host=a,b,c port=5432".'
@@ -51,8 +56,8 @@ def import_(
     pause_limit: Annotated[float, typer.Option(help=_PAUSE_LIMIT, min=0.1)] = PAUSE_S_MAX,
 ) -> None:
     """Copy a database from another PostgreSQL, compare the copy, and print the settings for an application."""
-    if not live and any((check, redirect, one_way, way_back, wal_limit, without_rows)):
-        raise UsageError("--check, --redirect, --one-way, --way-back, --wal-limit and --without-rows need --live")
+    if not live and any((redirect, one_way, way_back, wal_limit, without_rows)):
+        raise UsageError("--redirect, --one-way, --way-back, --wal-limit and --without-rows need --live")
     source = source_at(url)
     status, info = ask_info(access)
     with superuser_session(access, info, "postgres") as session:
@@ -77,6 +82,9 @@ def import_(
         may_bypass_row_security=bypass_row_security,
         may_have_stale_search=stale_search,
     )
+    if check and not live:
+        _check(source, importer)
+        return
     if not live:
         print_settings(info, name, owner, importer.run(status["cluster_id"]), authority)
         return
@@ -90,6 +98,21 @@ def import_(
         empty_tables=tuple(without_rows or ()),
     )
     import_live(access, info, source, facts, importer, staging, options)
+
+
+def _check(source: Place, importer: Import) -> None:
+    """Raise Refused after the obstacles of a plain import."""
+    importer.introduce()
+    with Link(newest_clients(), source) as link:
+        found = [*of_search_paths(link, Scope(*importer.exclusions))] if link.version >= SOURCE_VERSION_MIN else []
+    found += map(Obstacle, importer.rehearse())
+    for obstacle in found:
+        echo(f"obstacle: {obstacle.text}", err=True)
+    for line in remedies_of(found):
+        echo(line)
+    if found:
+        raise Refused("nothing was changed. Remove the obstacles above, and repeat the command")
+    echo("no obstacles", err=True)
 
 
 def _examine(source: Place, version: int) -> tuple[Facts, Clients]:

@@ -235,6 +235,21 @@ def test_a_generated_column_with_another_lower_case_is_named_and_fails_no_import
         assert sql.execute("""SELECT letters FROM streets WHERE "Key" = lower('ΟΔΟΣ')""").fetchall() == [(4,)]
 
 
+def test_a_check_names_what_would_fail_the_import_and_leaves_nothing(rig, primary, provider):
+    tables = """CREATE FUNCTION least_id() RETURNS int IMMUTABLE RETURN 1; CREATE TABLE notes AS SELECT 1 AS id;
+        CREATE FUNCTION is_id(int) RETURNS bool IMMUTABLE LANGUAGE plpgsql AS 'BEGIN RETURN $1 >= least_id(); END';
+        ALTER TABLE notes ADD CHECK (is_id(id))"""
+    url, names = new_source(provider, "checked", tables), names_in(primary)
+
+    printed = rig.cli(f"quorate postgresql import --check '{url}'", status=1)
+    with psycopg.connect(url) as sql:
+        sql.execute(re.search("(?m)^ALTER FUNCTION .*", printed)[0])
+
+    assert "no obstacles" in rig.cli(f"quorate postgresql import --check '{url}'")
+    assert names_in(primary) == names
+    assert "equal to the source" in rig.cli(f"quorate postgresql import '{url}'")
+
+
 def test_a_prepared_transaction_of_the_source_fails_the_import(rig, provider):
     url = new_source(provider, "prepared", "CREATE TABLE notes (n int)")
     with psycopg.connect(url, autocommit=True) as sql:

@@ -136,10 +136,8 @@ class LiveImport:
             self.report(f"obstacle: {obstacle.text}")
         for obstacle in of_way_back:
             self.report(f"obstacle to the way back: {obstacle.text}")
-        if statements := [statement for obstacle in (*found, *of_way_back) for statement in obstacle.statements]:
-            self.print_sql("-- The remedies that are SQL. Read them, and run them in the source.")
-            for statement in statements:
-                self.print_sql(f"{statement};")
+        for line in obstacles.remedies_of([*found, *of_way_back]):
+            self.print_sql(line)
         if found or of_way_back:
             one_way = "; with --one-way, the move goes on without a way back" if of_way_back else ""
             raise Refused(f"nothing was changed. Remove the obstacles above, and repeat the command{one_way}")

@@ -85,7 +85,7 @@ def of_search_paths(source: Link, scope: Scope) -> Iterator[Obstacle]:
     if names := sorted(name for name, needed in needs.items() if needed):
         yield Obstacle(
             f"checks, indexes or generated columns call {listed(names)}, which use names without their schemas. A "
-            "stream has no search path. Give each function its own, with ALTER FUNCTION … SET search_path",
+            "copy has no search path. Give each function its own, with ALTER FUNCTION … SET search_path",
             [
                 f"ALTER FUNCTION {name} SET search_path = {', '.join(map(quoted_name, sorted(needs[name])))}"
                 for name in names

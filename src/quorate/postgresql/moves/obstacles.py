@@ -56,6 +56,12 @@ class Obstacle(NamedTuple):
     statements: Sequence[str] = ()
 
 
+def remedies_of(found: Sequence[Obstacle]) -> list[str]:
+    """Return the lines of a file of SQL; none if no obstacle has a statement."""
+    lines = [f"{statement};" for obstacle in found for statement in obstacle.statements]
+    return lines and ["-- The remedies that are SQL. Read them, and run them in the source.", *lines]
+
+
 def _names(link: Link, scope: Scope, condition: str) -> list[Relation]:
     return [Relation(*row) for row in link.rows(_RELATIONS.format(f"{in_scope(scope)} AND {condition} ORDER BY 1, 2"))]
 
