@@ -35,7 +35,7 @@ plain.enqueue("task")
 def record():
     with quorate.sync.open(":memory:") as db:
         inner = originals.OriginalRecord(db._inner, "shop")
-        inner.judge = lambda *systems: [db._loop.run(inner.is_copy(system)) for system in systems]
+        inner.judge = lambda *texts: [db._loop.run(inner.is_copy(originals.Server(*text.split()))) for text in texts]
         inner.stop_original = lambda: db.delete(inner._in_use)
         inner.run = db._loop.run
         yield inner
@@ -52,8 +52,13 @@ def test_a_copy_that_has_run_beside_its_original_does_not_take_the_place_of_an_u
     assert record.judge(b"1", b"2", b"2") == [False, True, True]
     record.stop_original()
     assert record.judge(b"2", b"3") == [True, False]
-    record.run(record.adopt(b"2"))
+    record.run(record.adopt(originals.Server(b"2")))
     assert record.judge(b"2", b"1", b"3") == [False, True, True]
+
+
+def test_the_side_of_a_move_that_takes_the_writes_is_the_original_at_once(record):
+    assert record.judge(b"1 move", b"2 move", b"1 move", b"2 move") == [False] * 4
+    assert record.judge(b"3", b"4 other") == [True, True]
 
 
 @contextlib.contextmanager

@@ -132,20 +132,20 @@ async def read_binding(
     actual = TicketHome(await cluster_id_of(db), source.name, tables.database or stored.database)
     source_id = stored_id if stored.cluster else _derived_id(stored_id, actual.database, tables.schema)
     found = SourceBinding(source_id, stored, actual, tables.is_writable, tables.schema, stored_id)
-    system = await _system_of(source, link, db, found)
-    if not system or (system == source.original_system and not renews):
+    server = await _server_of(source, link, db, found)
+    if not server.system or (server.system == source.original_system and not renews):
         return found
-    is_copy = await _record_of(source, db, found).is_copy(system)
-    source.original_system = b"" if is_copy else system
+    is_copy = await _record_of(source, db, found).is_copy(server)
+    source.original_system = b"" if is_copy else server.system
     return found._replace(is_restored_dump=is_copy)
 
 
-async def _system_of(source: TicketSource, link: SourceLink, db: Database, found: SourceBinding) -> bytes:
-    """Return the identifier of a server that could be mistaken for another one; otherwise b"". No simulated one is."""
+async def _server_of(source: TicketSource, link: SourceLink, db: Database, found: SourceBinding) -> originals.Server:
+    """Return an empty one unless the server could be mistaken for another one. No simulated one can."""
     is_bound = found.is_writable and found.stored == found.actual and found.schema == source.schema
     if not (is_bound and source.is_postgresql) or hooks.redirect(project_of(db).cluster):
-        return b""
-    return await originals.read_system(link)
+        return originals.Server()
+    return await originals.read_server(link)
 
 
 def _record_of(source: TicketSource, db: Database, found: SourceBinding) -> originals.OriginalRecord:
@@ -159,7 +159,7 @@ async def bind(
     """Like `read_binding`, but first store the home of a database that has none, or that is adopted."""
     found = await read_binding(source, link, db, schema, renews=True)
     if found is not None and found.is_restored_dump and adopts:
-        await _record_of(source, db, found).adopt(await originals.read_system(link))
+        await _record_of(source, db, found).adopt(await originals.read_server(link))
         found = found._replace(is_restored_dump=False)
     if found is None or not found.is_writable or found.stored == found.actual:
         return found
