@@ -294,6 +294,7 @@ def _restore_locally(run: _Restore, point: "backups.Point", directory: Path, por
     with backups.local_configs(point.backup.cluster, directory.resolve(), port, postgresql=programs) as nodes:
         run(nodes)
     echo(f"these files are for loopback, and the password of clients is in {directory / 'password'}")
+    echo("use it from a shell that has not read production's `env`, with --at and that password")
     echo(f"start the cluster: quorate up --nodes {len(nodes)} --dir {directory}")
 
 

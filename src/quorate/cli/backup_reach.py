@@ -31,7 +31,8 @@ def with_postgresql(timeline: "backups.Timeline", wanted: "backups.Point") -> "b
         reach.require_no_loss(timeline, wanted, point)
         reach.require_no_gap(timeline, wanted, point)
     except (Corrupt, UsageError) as cause:
-        raise type(cause)(f"{cause}. {advice_for(reach.option_for(point))}") from cause
+        advice = advice_for(reach.option_for(point)) if point.moment else "--without-postgresql restores the rest"
+        raise type(cause)(f"{cause}. {advice}") from cause
     return point
 
 

@@ -67,13 +67,25 @@ def latest_whole(timeline: Timeline, promised_us: int = 0) -> Point:
 
 def require_no_loss(timeline: Timeline, wanted: Point, point: Point) -> None:
     """Raise Corrupt if a point is earlier than it would be with all objects. `wanted` is that point without moment."""
-    if (moment := point.moment) is None or not wanted.before_us:
+    if not wanted.before_us:
+        return
+    if (moment := point.moment) is None:
+        _require_no_lost_postgresql(timeline, wanted)
         return
     if (name := _later_name(timeline, wanted, moment)) and not _is_new(timeline, wanted, name):
         raise _loss(moment.time_us, f"the repository has a moment of {to_date(name.time_us)}")
     for report in _reports_after(timeline, point):
         if report.lsn > moment.lsn and report.told_us < wanted.before_us:
             raise _loss(moment.time_us, f"the status has called {to_date(report.restorable_us)} restorable")
+
+
+def _require_no_lost_postgresql(timeline: Timeline, wanted: Point) -> None:
+    """The backup of a point may be from before PostgreSQL only because the later one is missing."""
+    filed = folders.filed(timeline.repository.objects, folders.MOMENTS, wanted.backup.number + 1)
+    names = [name for entry in filed if (name := MomentName.parse(*entry, CONTINUOUS))]
+    numbers = timeline.repository.numbers() if names else []  # afterwards: a backup is added before its moments
+    if lost := [name for name in names if name.time_us < wanted.before_us and name.backup not in numbers]:
+        raise Corrupt(f"objects are missing: backup {lost[0].backup} has had PostgreSQL, and is lost")
 
 
 def _loss(reached_us: int, evidence: str) -> Corrupt:

@@ -176,13 +176,15 @@ class Timeline:
 
     def before(self, time_us: int, entry: tuple[str, int] = ("", 0)) -> Point:
         """Return the state before a time. Raise UsageError if the log does not cover it."""
+        nearest = ""
         for backup in self._starts_for(time_us):
             own = [image for image in backup.logged if image.part == entry[0]]
             if backup.cluster.time_us <= time_us and all(image.position < entry[1] for image in own):
                 if self.end_of(backup) >= time_us and all(self.reach(one).position + 1 >= entry[1] for one in own):
                     return self._with_cut(Point(backup, time_us, entry))
+                nearest = f": the nearest earlier time is {to_date(self.end_of(backup))}" if not entry[0] else ""
                 break
-        raise UsageError(f"the archived log does not cover {to_date(time_us)}; {_HINT}")
+        raise UsageError(f"the archived log does not cover {to_date(time_us)}{nearest}; {_HINT}")
 
     def _starts_for(self, time_us: int) -> Iterator[Backup]:
         """Yield the backups before a time, newest first, without those that a clock which was behind has put there.
@@ -384,6 +386,7 @@ class Timeline:
                 spans.add(self.archive, backup)
             if self._segments and next_us and end_us < next_us:
                 yield f"  gap: no log from {to_date(end_us)} to {to_date(next_us)}"
+                spans.end_at(end_us)
         if restorable := spans.result():
             yield from restorable.describe(spans.last_us)
         yield from warnings

@@ -138,6 +138,31 @@ def test_a_gap_is_listed_and_refused_with_the_nearest_times(site, is_upgrade):
     assert [reached(site.repository.objects, at + 1).time_us for at in (start_us, end_us)] == [start_us, end_us]
 
 
+def test_a_gap_in_the_log_is_one_for_postgresql_too(site):
+    start_us = site.last.time_us
+    site.index, site.time_us = site.index + 5, site.time_us + 60 * SECOND_US
+    end_us = site.back_up().postgresql.moment.time_us
+    timeline = Timeline(site.repository)
+
+    assert f"PostgreSQL: gap from {to_date(start_us)} to {to_date(end_us)}" in timeline.describe()
+    with pytest.raises(UsageError, match=f"the nearest earlier time is {to_date(start_us + 1)}"):
+        timeline.before(start_us + 30 * SECOND_US)
+
+
+def test_the_loss_of_the_first_backup_with_postgresql_gives_no_restore_without_rows():
+    site = Site(Repository(Memory())).fill("NN")
+    first = site.repository.backup(1)
+    for number in (1, 2):
+        site.repository.objects.delete(f"backups/{number}")
+    cluster = msgspec.structs.replace(first.cluster, postgresql_id=0)
+    site.repository.add(msgspec.structs.replace(first, cluster=cluster, postgresql=None))
+    timeline = Timeline(site.repository)
+
+    with pytest.raises(Corrupt, match="backup 2 has had PostgreSQL, and is lost"):
+        with_postgresql(timeline, timeline.latest())
+    assert [*reach.problems_of_latest(timeline)] != []
+
+
 def test_the_spans_of_the_status_follow_new_backups_and_prunes(site):
     spans = Spans()
 

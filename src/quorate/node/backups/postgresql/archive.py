@@ -244,6 +244,8 @@ class Spans:
         # The time of the last moment.
         self.last_us = 0
         self._previous: Backup | None = None
+        # Where the log after that backup breaks off; None if it goes on.
+        self._log_end_us: int | None = None
         # By backup: the time of its moment, and the gaps up to the next backup.
         self._found: dict[int, tuple[int, list[Gap]]] = {}
 
@@ -251,10 +253,19 @@ class Spans:
         """Add a backup with PostgreSQL, or look at the later moments of the last one again."""
         assert backup.postgresql is not None, "it has moments"
         if (previous := self._previous) is not None and previous.number != backup.number:
-            self._found[previous.number] = self._found[previous.number][0], archive.gaps(previous, backup)
+            gaps, next_us = archive.gaps(previous, backup), backup.postgresql.moment.time_us
+            if (end_us := self._log_end_us) is not None and end_us < next_us:
+                start_us = min([self.last_us, end_us, *(gap.start_us for gap in gaps if gap.end_us > end_us)])
+                gaps = [*(gap for gap in gaps if gap.end_us <= end_us), Gap(start_us, next_us)]
+            self._found[previous.number], self._log_end_us = (self._found[previous.number][0], gaps), None
         self._found[backup.number] = backup.postgresql.moment.time_us, archive.gaps(backup, None)
         self._previous, names = backup, archive.names(backup)
         self.last_us = names[-1].time_us if names else backup.postgresql.moment.time_us
+
+    def end_at(self, log_end_us: int) -> None:
+        """Note that the log has a gap before the next backup. No moment is restored without its log."""
+        if self._previous is not None and self._log_end_us is None:
+            self._log_end_us = log_end_us
 
     def keep_only(self, numbers: list[int]) -> list[int]:
         """Forget the pruned backups. Return the numbers to add: that of the last known backup, and the newer ones."""
