@@ -1,15 +1,18 @@
 """Work that meets the fence of a move is neither lost nor counted as a failure."""
 
 import threading
+import time
 
 import psycopg
 import pytest
 from sqlalchemy.orm import sessionmaker
 
+import quorate.sync
+from quorate import workflows
 from quorate.postgresql.moves.record import Phase, Record, Scope
 from quorate.postgresql.moves.side import record_statements
-from quorate.sqlalchemy import connection_of, exactly_once
-from tests.contract.tickets.test_alchemy_tickets import column, note, opened, url  # noqa: F401
+from quorate.sqlalchemy import connection_of, exactly_once, use_tickets
+from tests.contract.tickets.test_alchemy_tickets import column, engine_for, note, opened, url  # noqa: F401
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -75,3 +78,35 @@ def test_the_side_that_follows_does_not_cancel_a_job_whose_ticket_it_lacks(fence
         queue.worker()(lambda _job: None)
         wait_until(lambda: any(line.startswith("work waits") and "read-only" in line for line in caplog.messages))
         assert queue.job(job_id).state in ("ready", "delayed", "running")
+
+
+def test_a_worker_that_stops_does_not_wait_for_a_side_that_follows(fenced, caplog, request):
+    engine = engine_for(fenced)
+    request.addfinalizer(engine.dispose)
+    with quorate.sync.open(":memory:") as db:
+        use_tickets(engine, db)
+        sessions, has_begun = sessionmaker(engine), threading.Event()
+
+        @workflows.step
+        @exactly_once(sessions)
+        def record():
+            if not has_begun.is_set():
+                enter(fenced, Phase.FOLLOWS)
+                has_begun.set()
+            with sessions.begin() as session:
+                session.execute(note("once"))
+
+        @workflows.workflow
+        async def order():
+            await record()
+
+        worker, run = db.workflow_worker(order), db.start(order)
+        wait_until(lambda: any(line.startswith("work waits") for line in caplog.messages))
+        began_s = time.monotonic()
+        worker.stop(grace=60)
+        assert time.monotonic() - began_s < 30
+
+        enter(fenced, Phase.WRITES)
+        db.workflow_worker(order)
+        run.result(timeout=60)
+    assert column(fenced) == ["once"]

@@ -64,10 +64,15 @@ async def _maybe_read_receipt(gate: SourceGate, duty: Duty) -> bool:
 
 
 class RunEvidence:
-    """The rows of one run. Its methods wait through outages of the cluster and of PostgreSQL."""
+    """The rows of one run. Its methods wait through outages of the cluster and of PostgreSQL.
 
-    def __init__(self, db: Database, gates: TicketGates, progress: bytes) -> None:
+    Args:
+        before_wait: Is called before each wait for PostgreSQL, and may raise to end it.
+    """
+
+    def __init__(self, db: Database, gates: TicketGates, progress: bytes, before_wait: Callable[[], None]) -> None:
         self._db = db
+        self._before_wait = before_wait
         self.gates = gates
         self._progress = progress
         self._found: _Found | None = None
@@ -78,6 +83,8 @@ class RunEvidence:
             try:
                 return await request()
             except (SourceError, *OUTAGES) as error:
+                if isinstance(error, SourceError):
+                    self._before_wait()
                 await asyncio.sleep(self.gates.note_problem(error))
 
     async def is_foreign(self) -> bool:

@@ -84,7 +84,7 @@ class Activation:
         self._is_outdated = False
         # Why the store takes no more events, or must not.
         self._overflow: TooLarge | LostCommit | None = None
-        self._receipts = StepReceipts(records, info, run.interpreter, job.held, self._halt)
+        self._receipts = StepReceipts(records, info, run.interpreter, job.held, self._halt, is_stopping=is_stopping)
         self._tick_at = asyncio.get_running_loop().time() + _INBOX_S
         self._progress = records.key(info.address.id, "progress")
         self._history = records.key(info.address.id, "history")

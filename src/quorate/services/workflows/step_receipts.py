@@ -8,7 +8,8 @@ the step could write them twice: its signal may be a repeat of one that a step a
 
 import asyncio
 from collections.abc import Callable
-from contextlib import AbstractAsyncContextManager, nullcontext
+from contextlib import AbstractAsyncContextManager, nullcontext, suppress
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -18,6 +19,7 @@ from quorate.client import Database, Held, Transaction
 from quorate.kernel.errors import BadPayload
 from quorate.services.argument_digests import hash_texts
 from quorate.services.handler_calls import has_django_block
+from quorate.services.queues.worker import Declined
 from quorate.services.tickets import duties
 from quorate.services.tickets.calls import RunOwner
 from quorate.services.tickets.evidence import LostCommit, RunEvidence, read_fields
@@ -50,29 +52,44 @@ async def forget_rows(db: Database, info: RunInfo) -> None:
             await db.execute("HDEL", key, *fields)
 
 
+def _leave_at_stop(is_stopping: Callable[[], bool]) -> None:
+    """A stop has no time limit, and the database of this worker may never return, as after a move."""
+    if is_stopping():
+        raise Declined("its worker stops, and PostgreSQL does not serve it")
+
+
 async def _is_excused(evidence: RunEvidence, records: Records, duty: duties.Duty, failure: Event) -> bool:
     """Return whether PostgreSQL has caused a failure. If so, wait until the step may begin again."""
     wait_s = await evidence.gates.excuse(parts_prefix(records.queue.key), duty.key, duty, failure.error)
     if wait_s is None:
         return False
     await asyncio.sleep(wait_s)
-    await evidence.patiently(lambda: evidence.gates.require_recovered(duty.key))
+    with suppress(Declined):
+        await evidence.patiently(lambda: evidence.gates.require_recovered(duty.key))
     return True
 
 
-async def is_foreign(records: Records, run_id: str) -> bool:
+async def is_foreign(records: Records, run_id: str, is_stopping: Callable[[], bool]) -> bool:
     """Return whether a run belongs to a database that this worker lacks, although it has one of its own."""
     gates = gates_of(records.db)
     if gates is None or not gates.has_postgresql:
         return False
-    return await RunEvidence(records.db, gates, records.key(run_id, "progress")).is_foreign()
+    progress = records.key(run_id, "progress")
+    return await RunEvidence(records.db, gates, progress, partial(_leave_at_stop, is_stopping)).is_foreign()
 
 
 class StepReceipts:
     """Runs the attempts of one activation. Without a database in PostgreSQL it adds nothing to them."""
 
     def __init__(
-        self, records: Records, info: RunInfo, interpreter: Interpreter, held: Held, pause: Callable[[LostCommit], None]
+        self,
+        records: Records,
+        info: RunInfo,
+        interpreter: Interpreter,
+        held: Held,
+        pause: Callable[[LostCommit], None],
+        *,
+        is_stopping: Callable[[], bool],
     ) -> None:
         self._db = db = records.db
         self._info = info
@@ -83,7 +100,8 @@ class StepReceipts:
         origin, _ = self._origin_of("")
         self._origin_records = records if origin == info.address else Records(db, origin.workflow)
         if (gates := gates_of(db)) and gates.has_postgresql:
-            self._evidence = RunEvidence(db, gates, self._origin_records.key(origin.id, "progress"))
+            progress = self._origin_records.key(origin.id, "progress")
+            self._evidence = RunEvidence(db, gates, progress, partial(_leave_at_stop, is_stopping))
 
     def _origin_of(self, path: str) -> tuple[Address, str]:
         """Return the run and the path of a step. One that was sent to these workers belongs to its sender."""
@@ -155,6 +173,8 @@ class StepReceipts:
             duty.evidence = await evidence.check(is_before_step=True)
         except LostCommit as loss:
             self._pause(loss)
+            return not_counted
+        except Declined:
             return not_counted
         if call.undoes and not call.undoes.has_succeeded and self.may_have_committed(call.undoes):
             try:

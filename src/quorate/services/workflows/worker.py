@@ -103,6 +103,9 @@ class _Runner:
         self.offered: eager.EagerRun | None = None
         eager.runners_of(db)[workflow.name + lane] = self
 
+    def _is_stopping(self) -> bool:
+        return not self.worker.concurrency
+
     async def _handle(self, job: Job[Message]) -> None:
         message, db = job.payload, self._records.db
         if asyncio.get_running_loop().time() >= self._sweep_at:
@@ -160,7 +163,7 @@ class _Runner:
             error = Error("Crashes", f"{_CRASH_COUNT_MAX} workers in a row stopped or failed while they ran it")
             records.save(job.tx, msgspec.structs.replace(info, status="paused", error=error), info)
             return
-        if not self._workflow._is_shared and await is_foreign(records, run_id):
+        if not self._workflow._is_shared and await is_foreign(records, run_id, self._is_stopping):
             await self._refuse_foreign(job, run_id)
             return
         await self._continue(job, info, version)
@@ -207,7 +210,7 @@ class _Runner:
             may_fit_others = interpreter.defect and interpreter.defect.type != OTHER_ARGUMENTS
             if may_fit_others and not interpreter.is_defect_new and job.attempt <= _RETURN_COUNT_MAX:
                 await self._leave(job, f"leaving run {run_id!r} to a worker with other code: {interpreter.defect}")
-            activation = Activation(records, job, info, run, is_stopping=lambda: not self.worker.concurrency)
+            activation = Activation(records, job, info, run, is_stopping=self._is_stopping)
             if new is not None:
                 activation.on_status = new.on_status
             job._interrupt = activation.interrupt
