@@ -8,9 +8,9 @@ import pytest
 from sqlalchemy.orm import sessionmaker
 
 import quorate.sync
-from quorate import workflows
 from quorate.postgresql.moves.record import Phase, Record, Scope
 from quorate.postgresql.moves.side import record_statements
+from quorate.services import workflows
 from quorate.sqlalchemy import connection_of, exactly_once, use_tickets
 from tests.contract.tickets.test_alchemy_tickets import column, engine_for, note, opened, url  # noqa: F401
 from tests.waiting import wait_until
