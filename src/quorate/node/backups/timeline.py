@@ -386,7 +386,7 @@ class Timeline:
                 spans.add(self.archive, backup)
             if self._segments and next_us and end_us < next_us:
                 yield f"  gap: no log from {to_date(end_us)} to {to_date(next_us)}"
-                spans.end_at(end_us)
+                spans.end_at(backup.number, end_us)
         if restorable := spans.result():
             yield from restorable.describe(spans.last_us)
         yield from warnings

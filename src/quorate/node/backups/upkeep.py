@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
+from itertools import pairwise
 from typing import Final
 
 import msgspec
@@ -22,6 +23,7 @@ from quorate.node.backups.waiting import in_thread
 
 _GAP_COUNT_MAX: Final = 10
 _RETRY_S: Final = 600
+_NEXT_ROUNDS_S: Final = 30
 
 
 class Pruner:
@@ -72,14 +74,33 @@ class SpanReporter:
                 self.is_wanted.clear()
                 try:
                     archive = Archive(repository)
-                    for number in spans.keep_only(await in_thread(repository.numbers)):
+                    for number in (numbers := spans.keep_only(await in_thread(repository.numbers))):
                         await in_thread(spans.read, archive, number)
                     del archive  # it keeps a listing
                     if (found := spans.result()) is not None:
                         await source.on_any(partial(_tell, source, _newest_of(found)))
+                        await _tell_log_gaps(repository, source, spans, numbers)
                 except (QuorateError, OSError):  # the archiver meets and reports the same, or the node is older
                     await asyncio.sleep(_RETRY_S)
                     self.is_wanted.set()
+
+
+async def _tell_log_gaps(repository: Repository, source: Source, spans: Spans, numbers: list[int]) -> None:
+    """Only the log after a backup shows whether the log before it has broken off, or was merely not archived yet."""
+    if len(numbers) > 1:
+        await asyncio.sleep(_NEXT_ROUNDS_S)
+        before = spans.result()
+        await in_thread(note_log_gaps, repository, spans, numbers)
+        if (found := spans.result()) is not None and found != before:
+            await source.on_any(partial(_tell, source, _newest_of(found)))
+
+
+def note_log_gaps(repository: Repository, spans: Spans, numbers: list[int]) -> None:
+    """Look at the log between some successive backups."""
+    timeline = Timeline(repository)
+    for previous, backup in pairwise(map(repository.backup, numbers)):
+        if (end_us := timeline.end_of(previous)) < backup.cluster.time_us < timeline.end_of(backup):
+            spans.end_at(previous.number, end_us)
 
 
 def _newest_of(spans: RestorableSpans) -> RestorableSpans:

@@ -14,7 +14,7 @@ from quorate.node.backups.postgresql.archive import Archive, Spans
 from quorate.node.backups.postgresql.formats import MomentName, System, WalPiece
 from quorate.node.backups.pruning import remove_before
 from quorate.node.backups.repository import Segment, to_date
-from quorate.node.backups.upkeep import find_loss
+from quorate.node.backups.upkeep import find_loss, note_log_gaps
 from quorate.node.process.lineage import ancestor_of, successor_location
 from quorate.node.replication import STAMP
 from quorate.node.server import SYSTEM_DB
@@ -142,9 +142,14 @@ def test_a_gap_in_the_log_is_one_for_postgresql_too(site):
     start_us = site.last.time_us
     site.index, site.time_us = site.index + 5, site.time_us + 60 * SECOND_US
     end_us = site.back_up().postgresql.moment.time_us
-    timeline = Timeline(site.repository)
+    site.round()
+    timeline, spans = Timeline(site.repository), Spans()
+    for number in (numbers := site.repository.numbers()):
+        spans.read(timeline.archive, number)
+    note_log_gaps(site.repository, spans, numbers)
 
-    assert f"PostgreSQL: gap from {to_date(start_us)} to {to_date(end_us)}" in timeline.describe()
+    assert spans.result().gaps == [(start_us + 1, end_us)]
+    assert f"PostgreSQL: gap from {to_date(start_us + 1)} to {to_date(end_us)}" in timeline.describe()
     with pytest.raises(UsageError, match=f"the nearest earlier time is {to_date(start_us + 1)}"):
         timeline.before(start_us + 30 * SECOND_US)
 

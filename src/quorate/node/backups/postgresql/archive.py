@@ -3,7 +3,7 @@
 import math
 from collections.abc import Iterable
 from contextlib import suppress
-from itertools import pairwise
+from itertools import pairwise, zip_longest
 from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
@@ -159,9 +159,11 @@ class Archive:
             found = [*self._owned(base), *self._listed(base - 1, backup.number + 1)]
             chain = _chain(found, moment, first_lsn, moment.lsn)
             if (lsn := _end_of(chain, first_lsn)) < moment.lsn:
+                times = [name.time_us for name in self.names(backup) if name.lsn <= lsn]
+                option = f"--before {to_date(times[-1] + 1)}" if times else "an earlier --before or --backup"
                 raise Corrupt(
                     f"the WAL of backup {backup.number} is missing from the repository at {lsn_text(lsn)}. Create a "
-                    "backup, or restore with --before or --backup"
+                    f"backup, or restore with {option}"
                 )
             self._chain = question, chain
         return self._chain[1]
@@ -244,8 +246,8 @@ class Spans:
         # The time of the last moment.
         self.last_us = 0
         self._previous: Backup | None = None
-        # Where the log after that backup breaks off; None if it goes on.
-        self._log_end_us: int | None = None
+        # By backup: where the log after it breaks off.
+        self._log_ends: dict[int, int] = {}
         # By backup: the time of its moment, and the gaps up to the next backup.
         self._found: dict[int, tuple[int, list[Gap]]] = {}
 
@@ -253,25 +255,21 @@ class Spans:
         """Add a backup with PostgreSQL, or look at the later moments of the last one again."""
         assert backup.postgresql is not None, "it has moments"
         if (previous := self._previous) is not None and previous.number != backup.number:
-            gaps, next_us = archive.gaps(previous, backup), backup.postgresql.moment.time_us
-            if (end_us := self._log_end_us) is not None and end_us < next_us:
-                start_us = min([self.last_us, end_us, *(gap.start_us for gap in gaps if gap.end_us > end_us)])
-                gaps = [*(gap for gap in gaps if gap.end_us <= end_us), Gap(start_us, next_us)]
-            self._found[previous.number], self._log_end_us = (self._found[previous.number][0], gaps), None
+            self._found[previous.number] = self._found[previous.number][0], archive.gaps(previous, backup)
         self._found[backup.number] = backup.postgresql.moment.time_us, archive.gaps(backup, None)
         self._previous, names = backup, archive.names(backup)
         self.last_us = names[-1].time_us if names else backup.postgresql.moment.time_us
 
-    def end_at(self, log_end_us: int) -> None:
-        """Note that the log has a gap before the next backup. No moment is restored without its log."""
-        if self._previous is not None and self._log_end_us is None:
-            self._log_end_us = log_end_us
+    def end_at(self, number: int, log_end_us: int) -> None:
+        """Note that the log after a backup breaks off before the next one. No moment is restored without its log."""
+        self._log_ends[number] = log_end_us
 
     def keep_only(self, numbers: list[int]) -> list[int]:
         """Forget the pruned backups. Return the numbers to add: that of the last known backup, and the newer ones."""
         if self._previous is not None and self._previous.number not in numbers:
             self._previous, self._found = None, {}
         self._found = {number: found for number, found in self._found.items() if number in numbers}
+        self._log_ends = {number: end_us for number, end_us in self._log_ends.items() if number in numbers}
         return numbers[numbers.index(self._previous.number) if self._previous else 0 :]
 
     def read(self, archive: Archive, number: int) -> None:
@@ -282,5 +280,11 @@ class Spans:
 
     def result(self) -> RestorableSpans | None:
         """Return None if no backup has PostgreSQL."""
-        found = list(self._found.values())
-        return RestorableSpans(found[0][0], [gap for _time_us, gaps in found for gap in gaps]) if found else None
+        found, all_gaps = list(self._found.items()), []
+        for (number, (_time_us, gaps)), following in zip_longest(found, found[1:]):
+            if following is None or (end_us := self._log_ends.get(number, math.inf)) >= following[1][0]:
+                all_gaps += gaps
+            else:
+                start_us = min([end_us, *(gap.start_us for gap in gaps if gap.end_us > end_us)])
+                all_gaps += [*(gap for gap in gaps if gap.end_us <= end_us), Gap(int(start_us), following[1][0])]
+        return RestorableSpans(found[0][1][0], all_gaps) if found else None
