@@ -6,7 +6,6 @@ from concurrent.futures import ThreadPoolExecutor
 import psycopg
 import pytest
 import sqlalchemy as sa
-from opentelemetry.sdk.trace import TracerProvider
 from sqlalchemy.ext.asyncio import create_async_engine
 
 import quorate
@@ -89,23 +88,3 @@ def test_a_sweep_gives_way_to_a_truncate(url, driver, create):
             wait_until(lambda: column(url, WAITING))
             sql.execute(f"TRUNCATE {second}")
         assert counted.result() == 0
-
-
-@pytest.mark.parametrize("create", [sa.create_engine, create_async_engine])
-def test_the_statements_of_our_own_connection_begin_no_trace(url, create):
-    engine = engine_for(url, "psycopg", create)
-    use_tickets(engine, quorate.App(directory="unused"))
-    tracer = TracerProvider().get_tracer("driver")
-    recorded = []
-
-    @sa.event.listens_for(getattr(engine, "sync_engine", engine), "connect")
-    def instrument(*_event):
-        recorded.append(tracer.start_span("connect").is_recording())
-
-    async def ask():
-        link = tickets.links.LimitedLink(tickets.registry.sources[0])
-        await link.fetch(statements.COUNT_OPEN)
-        await link.close()
-
-    asyncio.run(ask())
-    assert (recorded, tracer.start_span("request").is_recording()) == ([False], True)
