@@ -112,7 +112,8 @@ def take_a_base_each_time(patch):
 
 
 def list_everything(patch):
-    plant(patch, folders.filed, 'filed_name(max(first, 0), "")', '""')
+    start = 'filed_name(max(first, 0), "")'
+    plant(patch, folders.filed, f"objects.scan(folder, {start})", f'filter({start}.__lt__, objects.scan(folder, ""))')
 
 
 def prune_wal_with_its_backup(patch):
