@@ -3,7 +3,7 @@
 import math
 from collections.abc import Iterable
 from contextlib import suppress
-from itertools import pairwise, zip_longest
+from itertools import pairwise
 from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
@@ -280,11 +280,15 @@ class Spans:
 
     def result(self) -> RestorableSpans | None:
         """Return None if no backup has PostgreSQL."""
-        found, all_gaps = list(self._found.items()), []
-        for (number, (_time_us, gaps)), following in zip_longest(found, found[1:]):
-            if following is None or (end_us := self._log_ends.get(number, math.inf)) >= following[1][0]:
-                all_gaps += gaps
-            else:
-                start_us = min([end_us, *(gap.start_us for gap in gaps if gap.end_us > end_us)])
-                all_gaps += [*(gap for gap in gaps if gap.end_us <= end_us), Gap(int(start_us), following[1][0])]
-        return RestorableSpans(found[0][1][0], all_gaps) if found else None
+        times = [time_us for time_us, _gaps in self._found.values()]
+        all_gaps: list[Gap] = []
+        for (number, (_time_us, gaps)), next_us in zip(self._found.items(), [*times[1:], 0], strict=False):
+            end_us = self._log_ends.get(number, next_us)
+            all_gaps += _with_gap(gaps, Gap(end_us, next_us)) if end_us < next_us else gaps
+        return RestorableSpans(times[0], all_gaps) if times else None
+
+
+def _with_gap(gaps: list[Gap], last: Gap) -> list[Gap]:
+    """Add a gap that ends after all others, and join those that it touches."""
+    start_us = min([last.start_us, *(gap.start_us for gap in gaps if gap.end_us > last.start_us)])
+    return [*(gap for gap in gaps if gap.end_us <= last.start_us), Gap(start_us, last.end_us)]
