@@ -285,7 +285,7 @@ class Spans:
         for (number, (_time_us, gaps)), next_us in zip(self._found.items(), [*times[1:], 0], strict=False):
             end_us = self._log_ends.get(number, next_us)
             all_gaps += _with_gap(gaps, Gap(end_us, next_us)) if end_us < next_us else gaps
-        return RestorableSpans(times[0], all_gaps) if times else None
+        return RestorableSpans(times[0], [*all_gaps]) if times else None
 
 
 def _with_gap(gaps: list[Gap], last: Gap) -> list[Gap]:
