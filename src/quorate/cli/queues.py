@@ -55,7 +55,7 @@ async def _show_counts(db: "Client") -> None:
     table = Table("queue", *Counts._fields, box=None)
     for name in await db.queue_names():
         try:
-            title = name + " (paused)" * await db.queue(name).is_paused()
+            title = f"{name} (paused)" if await db.queue(name).is_paused() else name
             table.add_row(title, *(f"{count:,}" for count in await db.queue(name).counts()))
         except Refused as error:  # it is damaged or being deleted
             echo(f"{name}: {error}", err=True)

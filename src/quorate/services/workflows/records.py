@@ -344,7 +344,8 @@ class Records:
             options: dict[str, Any] = {"group": info.group, "key": info.address.token, "again": True}
             self.lane(LIMITED_LANE).put_in(tx, message, delay=delay_s, turn=message.id, **options)
         else:
-            self.queue_of(info).put_in(tx, message, delay=delay_s, turn=message.id, priority=URGENT * is_cancelling)
+            priority = URGENT if is_cancelling else 0
+            self.queue_of(info).put_in(tx, message, delay=delay_s, turn=message.id, priority=priority)
 
     def post(self, tx: Transaction, info: RunInfo, event: Event) -> None:
         """Put an input into the inbox. The transaction must have read that the run has not ended."""

@@ -79,7 +79,8 @@ class WorkflowWorker:
 
 def _lanes_of(workflow: AnyWorkflow) -> list[str]:
     has_limits = isinstance(workflow, StepsWorkflow) and bool(workflow.limits)
-    return [*map(lane_of, (*workflow.continues, workflow.version)), *[LIMITED_LANE] * has_limits]
+    lanes = [lane_of(version) for version in (*workflow.continues, workflow.version)]
+    return [*lanes, LIMITED_LANE] if has_limits else lanes
 
 
 class _Runner:
