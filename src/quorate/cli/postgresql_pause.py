@@ -6,7 +6,7 @@ import typer
 
 from quorate.cli.access import Access, for_admin
 from quorate.cli.output import echo
-from quorate.kernel import SECOND, parse_span
+from quorate.kernel import parse_span
 from quorate.kernel.errors import UsageError
 
 _FOR: Final = "End the pause by itself after this time, such as 2h. Default: only `resume` ends it."
@@ -15,7 +15,7 @@ _FOR: Final = "End the pause by itself after this time, such as 2h. Default: onl
 @for_admin
 def pause(access: Access, duration: Annotated[str, typer.Option("--for", help=_FOR)] = "") -> None:
     """Keep PostgreSQL serving, but promote, restart and repair nothing."""
-    duration_s = parse_span(duration, "--for") // SECOND if duration else 0
+    duration_s = int(parse_span(duration, "--for")) if duration else 0
     if duration and duration_s < 1:
         raise UsageError(f"--for must be at least 1 s, got {duration!r}")
     access.ask(b"POSTGRESQL", b"PAUSE", b"%d" % duration_s)
