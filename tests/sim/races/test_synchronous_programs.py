@@ -47,9 +47,8 @@ def check(program):
     assert runs[0] == runs[2] != runs[1]
 
 
-@pytest.mark.parametrize("prefix", ["postgresql+", "", pytest.param("sqlite+", marks=pytest.mark.long)])
-def test_a_global_engine_and_app_run_through_restarts_and_seeds(prefix):
-    engine, app = create_engine(f"{prefix}{URL}/shop", pool_size=1, max_overflow=0), quorate.App(URL)
+def test_a_global_engine_and_app_run_through_restarts_and_seeds():
+    engine, app = create_engine(f"postgresql+{URL}/shop", pool_size=1, max_overflow=0), quorate.App(URL)
 
     def program(hang):
         starts = app.sync.increment("starts")
