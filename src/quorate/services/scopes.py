@@ -29,7 +29,7 @@ from quorate.base.common.queue_messages import split_lane
 from quorate.base.common.slots import place_of, slot_of
 from quorate.client import Database
 from quorate.kernel.errors import Denied
-from quorate.kernel.processes import hooks
+from quorate.kernel.processes import hooks, per_process
 
 _SEPARATOR: Final = "::"
 _OF_A_PROJECT: Final = re.compile(rf"[\w.-]+{_SEPARATOR}")
@@ -171,6 +171,7 @@ class Project:
         return None if self._ownership is None else self._ownership.scope_of(self.name)
 
 
+per_process(Project, _ownership=lambda _first: None)
 NO_PROJECT: Final = Project()
 
 
