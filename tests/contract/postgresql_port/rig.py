@@ -160,11 +160,15 @@ class Pair:
     @contextlib.contextmanager
     def frozen_standby(self):
         """Keep all WAL from the standby, as a partition does."""
-        os.kill(self._sender, signal.SIGSTOP)
-        try:
-            yield
-        finally:
-            os.kill(self._sender, signal.SIGCONT)
+        deadline = time.monotonic() + PATIENCE_S
+        while time.monotonic() < deadline:
+            with frozen(psutil.Process(self._sender)):
+                # Elsewhere it may hold the lock with which it wakes commits, and no commit could then begin its wait.
+                if self.wait_event_of(self._sender) == "WalSenderMain":
+                    yield
+                    return
+            time.sleep(0.01)
+        pytest.fail("the WAL sender is never idle")
 
 
 class Port:
