@@ -13,11 +13,12 @@ from quorate.cli.backup_options import open_timeline
 from quorate.cli.backup_reach import with_postgresql
 from quorate.kernel.errors import Corrupt, UsageError
 from quorate.node import backups
-from quorate.node.backups import Repository, reach
+from quorate.node.backups import Repository, Timeline, reach
 from quorate.node.backups.histories import _Below
 from quorate.node.backups.postgresql.archive import Archive
 from quorate.node.backups.postgresql.formats import WalPiece
 from quorate.node.backups.pruning import remove_before
+from quorate.node.backups.repository import to_date
 from quorate.node.backups.upkeep import find_loss
 from quorate.node.process import lineage
 from quorate.postgresql.positions import History, Position
@@ -116,6 +117,18 @@ def outcome_of(work):
         return None
 
 
+def is_listed(time_us):
+    lines = outcome_of(lambda: list(open_timeline("site", "").describe())) or []
+    spans = [line.split()[3::2] for line in lines if line.startswith("PostgreSQL: restorable")]
+    return any(start <= to_date(time_us) <= end for start, end in spans)
+
+
+def is_wal_lost(site, before_us):
+    timeline = Timeline(Repository(site.repository.objects))
+    point = outcome_of(lambda: timeline.with_postgresql(timeline.before(before_us)))
+    return point is not None and not outcome_of(lambda: timeline.archive.pieces(point.backup, point.moment))
+
+
 def findings_in(site, location, wanted, harm, changes):
     """`wanted` has the moment for each time, which is None in a gap."""
 
@@ -146,6 +159,10 @@ def findings_in(site, location, wanted, harm, changes):
     verdicts = {"the test": test} | ({} if is_traceless else {"verify": verify})
     if not harm.startswith("truncate"):  # the status learns of that from the test
         verdicts["the status"] = lambda: not find_loss(Repository(site.repository.objects), site.last.time_us)
+    if not harm.startswith("truncate"):  # a listing does not show that
+        for before_us, result in results.items():
+            if result is None and before_us and is_listed(before_us) and is_wal_lost(site, before_us):
+                yield "the list has a time whose WAL is lost"
     is_promise_kept = results[None] is not None and results[None][0] == site.last
     for name, verdict in verdicts.items():
         is_green = bool(outcome_of(verdict))
@@ -194,6 +211,10 @@ def hide_the_gaps(patch):
     patch.setattr(Archive, "gaps", lambda *_: [])
 
 
+def list_moments_without_their_wal(patch):
+    patch.setattr(Archive, "last_whole", Archive.last_moment)
+
+
 def share_one_place(patch):
     patch.setattr(lineage, "successor_location", lambda location, _time_s: f"{location}/{lineage.SHARED_PLACE}")
 
@@ -202,6 +223,7 @@ BUGS = {
     list_no_log_without_one_mark_and_trust_the_result: ["a restore ends early: remove site/pruned"],
     ignore_the_promise_of_the_status: ["the test is falsely green"],
     hide_the_gaps: ["the list hides a gap", "a restore into a gap succeeds"],
+    list_moments_without_their_wal: ["the list has a time whose WAL is lost"],
     share_one_place: ["a restore has foreign rows: nothing"],
 }
 

@@ -40,7 +40,7 @@ from quorate.cli.backup_options import (
 from quorate.cli.backup_owner import detach, owner
 from quorate.cli.backup_postgresql import open_
 from quorate.cli.backup_promotion import promote, release_jobs
-from quorate.cli.backup_reach import heading, with_postgresql
+from quorate.cli.backup_reach import heading, point_before, with_postgresql
 from quorate.cli.backup_table import restore_table
 from quorate.cli.backup_undo import undo
 from quorate.cli.output import echo
@@ -272,7 +272,7 @@ def _wanted_point(
     timeline: "backups.Timeline", before_us: int | None, before_index: int | None, group: int, number: int | None
 ) -> "backups.Point":
     if before_us is not None:
-        return timeline.before(before_us)
+        return point_before(timeline, before_us)
     if before_index is not None:
         return timeline.before_index(group, before_index)
     return timeline.latest() if number is None else timeline.of_backup(number)

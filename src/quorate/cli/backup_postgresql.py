@@ -19,7 +19,7 @@ from quorate.cli.backup_options import (
     open_timeline,
     parse_time,
 )
-from quorate.cli.backup_reach import advice_for, heading
+from quorate.cli.backup_reach import advice_for, heading, require_wal
 from quorate.cli.output import echo
 from quorate.kernel.errors import Corrupt, UsageError
 
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from quorate.node.backups.postgresql.formats import Moment
     from quorate.node.backups.postgresql.founding import PrivateCopy
     from quorate.node.backups.repository import Backup, Repository
-    from quorate.node.backups.timeline import Timeline
+    from quorate.node.backups.timeline import Point, Timeline
 
 # By then, a cluster with the usual `log_every` has archived a commit.
 _LAG_US_MAX: Final = 25_000_000
@@ -73,6 +73,7 @@ def past_copy(
     if moment.commit_us < wanted_us:
         _require_end_of_archive(timeline, backup, moment, before_us)
         before_us = None
+    require_wal(timeline, backup, moment, _option_for)
     echo(heading(backup, wanted_us, before_us or moment.time_us), err=True)
     if base is not None:
         backup = archive.with_base_of(backup, base)
@@ -86,6 +87,13 @@ def past_copy(
             )
         state = f"as of {to_date(moment.time_us)}" if before_us is None else f"before {to_date(before_us)}"
         yield copy, f"PostgreSQL {moment.system.version} {state}"
+
+
+def _option_for(point: "Point") -> str:
+    from quorate.node.backups.repository import to_date
+
+    assert point.moment is not None, "it has WAL"
+    return f"--before {to_date(point.moment.commit_us)}"
 
 
 def _require_end_of_archive(timeline: "Timeline", backup: "Backup", moment: "Moment", before_us: int | None) -> None:

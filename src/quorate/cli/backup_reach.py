@@ -3,13 +3,14 @@
 import math
 import shlex
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from quorate.kernel.errors import Corrupt, UsageError
 
 if TYPE_CHECKING:
     from quorate.node import backups
+    from quorate.node.backups.postgresql.formats import Moment
     from quorate.node.backups.repository import Backup
 
 _TIME_OPTIONS: Final = ("--before", "--before-index", "--backup")
@@ -33,7 +34,34 @@ def with_postgresql(timeline: "backups.Timeline", wanted: "backups.Point") -> "b
     except (Corrupt, UsageError) as cause:
         advice = advice_for(reach.option_for(point)) if point.moment else "--without-postgresql restores the rest"
         raise type(cause)(f"{cause}. {advice}") from cause
+    if point.moment is not None:
+        require_wal(timeline, point.backup, point.moment, reach.option_for)
     return point
+
+
+def point_before(timeline: "backups.Timeline", time_us: int) -> "backups.Point":
+    """Return the state before a time. Raise UsageError if the log does not cover it."""
+    from quorate.node.backups.repository import to_date
+    from quorate.node.backups.timeline import NotCovered
+
+    try:
+        return timeline.before(time_us)
+    except NotCovered as cause:
+        raise UsageError(f"{cause}. {advice_for(f'--before {to_date(cause.earlier_us)}')}") from cause
+
+
+def require_wal(
+    timeline: "backups.Timeline", backup: "Backup", moment: "Moment", option_for: Callable[["backups.Point"], str]
+) -> None:
+    """Raise Corrupt if a piece is missing between the base of a backup and a moment."""
+    from quorate.node.backups import reach
+
+    try:
+        timeline.archive.pieces(backup, moment)
+    except Corrupt as cause:
+        earlier = reach.last_with_wal(timeline, backup)
+        advice = advice_for(option_for(earlier)) if earlier else "No earlier time has its WAL"
+        raise Corrupt(f"{cause}. {advice}") from cause
 
 
 def heading(backup: "Backup", wanted_us: float, reached_us: int) -> str:

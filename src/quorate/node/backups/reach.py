@@ -21,7 +21,7 @@ from quorate.node.backups.objects import Unreadable
 from quorate.node.backups.pacing import CLOCK_ERROR_US_MAX
 from quorate.node.backups.postgresql.archive import MOMENT_AGE_US_MAX
 from quorate.node.backups.postgresql.formats import Moment, MomentName
-from quorate.node.backups.repository import CONTINUOUS, to_date
+from quorate.node.backups.repository import CONTINUOUS, Backup, to_date
 from quorate.node.backups.timeline import Point, Timeline, commands_in
 from quorate.node.server import SYSTEM_DB
 
@@ -52,6 +52,17 @@ def option_for(point: Point) -> str:
     """Return the option of `backup restore` that asks for the moment of a point."""
     assert point.moment is not None, "other points end exactly at their time"
     return f"--before {to_date(point.moment.time_us + 1)}" if point.before_us else f"--backup {point.backup.number}"
+
+
+def last_with_wal(timeline: Timeline, backup: Backup) -> Point | None:
+    """Return the last moment that has all its WAL, among those of a backup and of the earlier ones."""
+    for number in reversed([number for number in timeline.repository.numbers() if number <= backup.number]):
+        with suppress(Corrupt, Unreadable, UsageError):
+            earlier = timeline.repository.backup(number)
+            if earlier.postgresql and (moment := timeline.archive.last_whole(earlier)):
+                is_own = moment == earlier.postgresql.moment
+                return Point(earlier, 0 if is_own else moment.time_us + 1, moment=moment)
+    return None
 
 
 def latest_whole(timeline: Timeline, promised_us: int = 0) -> Point:

@@ -23,8 +23,9 @@ from quorate.node.backups.chains import require_one_history
 from quorate.node.backups.folders import missing_blocks
 from quorate.node.backups.objects import Unreadable
 from quorate.node.backups.pacing import CLOCK_ERROR_US_MAX, QUIET_S_MAX
-from quorate.node.backups.postgresql.archive import Archive, Spans
+from quorate.node.backups.postgresql.archive import Archive
 from quorate.node.backups.postgresql.formats import Moment
+from quorate.node.backups.postgresql.spans import Spans
 from quorate.node.backups.postgresql.threads import in_threads
 from quorate.node.backups.pruning import Needs
 from quorate.node.backups.range_backup import Row
@@ -49,6 +50,16 @@ from quorate.protocols.transactions import RESERVED
 _REPLAY_BYTES: Final = 32 << 20
 _CHUNK_BYTES: Final = 1 << 20
 _HINT: Final = "nothing was written. `quorate backup list` shows what can be restored"
+
+
+class NotCovered(UsageError):
+    """A time is after the end of the log that follows a backup. `later_us` is that of the next backup, or 0."""
+
+    def __init__(self, time_us: int, earlier_us: int, later_us: int) -> None:
+        later = f", and the nearest later one {to_date(later_us)}" if later_us else ""
+        nearest = f"the nearest earlier time is {to_date(earlier_us)}{later}"
+        super().__init__(f"the archived log does not cover {to_date(time_us)}: {nearest}")
+        self.earlier_us = earlier_us
 
 
 @dataclass(slots=True)
@@ -176,15 +187,16 @@ class Timeline:
 
     def before(self, time_us: int, entry: tuple[str, int] = ("", 0)) -> Point:
         """Return the state before a time. Raise UsageError if the log does not cover it."""
-        nearest = ""
         for backup in self._starts_for(time_us):
             own = [image for image in backup.logged if image.part == entry[0]]
             if backup.cluster.time_us <= time_us and all(image.position < entry[1] for image in own):
                 if self.end_of(backup) >= time_us and all(self.reach(one).position + 1 >= entry[1] for one in own):
                     return self._with_cut(Point(backup, time_us, entry))
-                nearest = f": the nearest earlier time is {to_date(self.end_of(backup))}" if not entry[0] else ""
-                break
-        raise UsageError(f"the archived log does not cover {to_date(time_us)}{nearest}; {_HINT}")
+                if entry[0]:
+                    break
+                later = [date for date in self._dates_below(math.inf) if date > time_us]
+                raise NotCovered(time_us, self.end_of(backup), min(later, default=0))
+        raise UsageError(f"the archived log does not cover {to_date(time_us)}; {_HINT}")
 
     def _starts_for(self, time_us: int) -> Iterator[Backup]:
         """Yield the backups before a time, newest first, without those that a clock which was behind has put there.
@@ -200,7 +212,7 @@ class Timeline:
             if is_near or not any(last_us < date <= time_us for date in self._dates_below(backup.number)):
                 yield backup
 
-    def _dates_below(self, limit: int) -> Iterator[int]:
+    def _dates_below(self, limit: float) -> Iterator[int]:
         for number in self.repository.numbers():
             if number < limit:
                 with suppress(Corrupt, Unreadable, UsageError):
@@ -387,8 +399,7 @@ class Timeline:
             if self._segments and next_us and end_us < next_us:
                 yield f"  gap: no log from {to_date(end_us)} to {to_date(next_us)}"
                 spans.end_at(backup.number, end_us)
-        if restorable := spans.result():
-            yield from restorable.describe(spans.last_us)
+        yield from spans.describe()
         yield from warnings
         tested_us = self.repository.highest("tested")
         yield f"last successful restore test: {to_date(tested_us) if tested_us else 'never'}"

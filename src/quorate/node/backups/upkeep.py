@@ -14,7 +14,8 @@ from quorate.base.env import Address
 from quorate.kernel.errors import Corrupt, QuorateError
 from quorate.node.backups.expiry import remove_expired
 from quorate.node.backups.objects import Unreadable
-from quorate.node.backups.postgresql.archive import Archive, Spans
+from quorate.node.backups.postgresql.archive import Archive
+from quorate.node.backups.postgresql.spans import Spans
 from quorate.node.backups.reach import problems_of_latest
 from quorate.node.backups.repository import Repository
 from quorate.node.backups.source import Source

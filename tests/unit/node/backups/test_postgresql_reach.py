@@ -1,5 +1,6 @@
 """A restore reaches the time that it was asked for, or fails. No server runs here."""
 
+import asyncio
 import json
 
 import msgspec
@@ -7,11 +8,13 @@ import pytest
 
 from quorate.cli.backup_options import location_for, open_timeline
 from quorate.cli.backup_postgresql import _require_end_of_archive
-from quorate.cli.backup_reach import command_with, heading, with_postgresql
+from quorate.cli.backup_reach import command_with, heading, point_before, with_postgresql
 from quorate.kernel.errors import Corrupt, UsageError
 from quorate.node.backups import Repository, Timeline, folders, open_objects, reach
-from quorate.node.backups.postgresql.archive import Archive, Spans
+from quorate.node.backups.postgresql.archive import Archive
+from quorate.node.backups.postgresql.continuation import Continuation
 from quorate.node.backups.postgresql.formats import MomentName, System, WalPiece
+from quorate.node.backups.postgresql.spans import Spans
 from quorate.node.backups.pruning import remove_before
 from quorate.node.backups.repository import Segment, to_date
 from quorate.node.backups.upkeep import find_loss, note_log_gaps
@@ -150,8 +153,72 @@ def test_a_gap_in_the_log_is_one_for_postgresql_too(site):
 
     assert spans.result().gaps == [(start_us + 1, end_us)]
     assert f"PostgreSQL: gap from {to_date(start_us + 1)} to {to_date(end_us)}" in timeline.describe()
-    with pytest.raises(UsageError, match=f"the nearest earlier time is {to_date(start_us + 1)}"):
-        timeline.before(start_us + 30 * SECOND_US)
+    earlier, later = to_date(start_us + 1), to_date(end_us)
+    with pytest.raises(UsageError, match=f"is {earlier}, and the nearest later one {later}(?s:.*) --before {earlier}$"):
+        point_before(timeline, start_us + 30 * SECOND_US)
+    assert reached(site.repository.objects, start_us + 1).time_us == start_us
+
+
+def lose_wal_before(site, moment):
+    (name,) = [str(piece) for piece in Archive(site.repository).pieces_from(1) if piece.end_lsn == moment.lsn]
+    site.repository.objects.delete(name)
+
+
+def listed(site):
+    return [line for line in Timeline(site.repository).describe() if line.startswith("PostgreSQL")]
+
+
+def test_a_lost_piece_of_wal_ends_the_span_until_a_new_base_and_a_restore_prints_the_command(site):
+    first_us, (whole, lost, *_) = site.repository.backup(1).postgresql.moment.time_us, site.moments
+    lose_wal_before(site, lost)
+    span = f"PostgreSQL: restorable from {to_date(first_us)} to {to_date(whole.time_us)}"
+
+    assert listed(site) == [span, "PostgreSQL: gap up to now, because WAL is missing; create a backup"]
+    with pytest.raises(Corrupt, match=f"is missing(?s:.*)\n  quorate .*--before {to_date(whole.time_us + 1)}$"):
+        with_postgresql(timeline := Timeline(site.repository), timeline.latest())
+    assert reached(site.repository.objects, whole.time_us + 1) == whole
+
+    again = to_date(site.back_up(is_new=True).postgresql.moment.time_us)
+    assert listed(site) == [
+        span,
+        f"PostgreSQL: gap from {to_date(whole.time_us)} to {again}",
+        f"PostgreSQL: restorable from {again} to {again}",
+    ]
+
+
+def test_a_first_base_without_its_wal_begins_no_span(site):
+    lose_wal_before(site, site.repository.backup(1).postgresql.moment)
+    with pytest.raises(Corrupt, match="No earlier time has its WAL"):
+        reached(site.repository.objects)
+
+    again = to_date(site.back_up(is_new=True).postgresql.moment.time_us)
+    assert listed(site) == [f"PostgreSQL: restorable from {again} to {again}"]
+
+
+class Primary:
+    def __init__(self, system):
+        self.system = system
+
+    def read_spans(self, spans):
+        return ((span, bytes(span.end_lsn - span.start_lsn)) for span in spans)
+
+
+def test_a_base_of_another_process_that_overtakes_the_archive_leaves_no_gap(site):
+    async def continue_after_it():
+        former, stored_lsn = Continuation(site.repository, site.newest), site.lsn
+        await former.load()
+        former.is_running = True
+        site.interrupt()
+        continuation = Continuation(site.repository, site.newest, former)
+        assert continuation.stored_lsn == stored_lsn
+        continuation.add(moment_at(site.lsn + 10, time_us=site.time_us + 1, index=site.index))
+        await continuation.store_next(Primary(site.system))
+        assert continuation.stored_lsn == site.lsn + 10
+
+    asyncio.run(continue_after_it())
+
+    assert len(listed(site)) == 1
+    assert Archive(site.repository).with_base_of(site.newest, 1).base_number == 1
 
 
 def test_the_loss_of_the_first_backup_with_postgresql_gives_no_restore_without_rows():
@@ -174,8 +241,7 @@ def test_the_spans_of_the_status_follow_new_backups_and_prunes(site):
     def update():
         for number in spans.keep_only(site.repository.numbers()):
             spans.read(Archive(site.repository), number)
-        listed = [line for line in Timeline(site.repository).describe() if line.startswith("PostgreSQL")]
-        assert list(spans.result().describe(site.last.time_us)) == listed
+        assert list(spans.result().describe(site.last.time_us)) == listed(site)
         return spans.result().gaps
 
     assert update() == []

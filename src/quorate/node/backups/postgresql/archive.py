@@ -8,7 +8,6 @@ from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
-from quorate.base.common.backup_spans import RestorableSpans
 from quorate.kernel.errors import Corrupt, UsageError
 from quorate.node.backups.folders import MOMENTS, WAL, filed, flat, flat_of
 from quorate.node.backups.objects import Unreadable
@@ -66,6 +65,8 @@ class Archive:
         self._moments: tuple[int, list[MomentName]] | None = None
         self._chain: tuple[tuple[int, int, Moment], list[Needed]] | None = None
         self._highest_timeline = 0
+        # By base: the last backup that `last_whole` has looked at, and the end of the WAL that it has found.
+        self._whole: dict[int, tuple[int, int]] = {}
 
     def names(self, backup: Backup) -> list[MomentName]:
         """Return the later moments of a backup, in order."""
@@ -159,14 +160,23 @@ class Archive:
             found = [*self._owned(base), *self._listed(base - 1, backup.number + 1)]
             chain = _chain(found, moment, first_lsn, moment.lsn)
             if (lsn := _end_of(chain, first_lsn)) < moment.lsn:
-                times = [name.time_us for name in self.names(backup) if name.lsn <= lsn]
-                option = f"--before {to_date(times[-1] + 1)}" if times else "an earlier --before or --backup"
-                raise Corrupt(
-                    f"the WAL of backup {backup.number} is missing from the repository at {lsn_text(lsn)}. Create a "
-                    f"backup, or restore with {option}"
-                )
+                raise Corrupt(f"the WAL of backup {backup.number} is missing from the repository at {lsn_text(lsn)}")
             self._chain = question, chain
         return self._chain[1]
+
+    def last_whole(self, backup: Backup) -> Moment | None:
+        """Return the last moment of a backup that has all WAL since the base."""
+        assert backup.postgresql is not None, "it has moments"
+        first, last = backup.postgresql.moment, self.last_moment(backup)
+        number, lsn = self._whole.get(backup.base_number, (backup.base_number, backup.postgresql.first_lsn))
+        found = [*self._owned(number), *self._listed(number - 1, backup.number + 1)]
+        lsn = _end_of(_chain(found, last, lsn, last.lsn), lsn)
+        self._whole[backup.base_number] = backup.number, lsn
+        if last.lsn <= lsn:
+            return last
+        if names := [name for name in self.names(backup) if name.lsn <= lsn]:
+            return self.read(names[-1])
+        return first if first.lsn <= lsn else None
 
     def with_base_of(self, backup: Backup, number: int) -> Backup:
         """Return a backup with the base of an earlier one, in case its own is damaged. Raise UsageError or Corrupt."""
@@ -237,58 +247,3 @@ class Archive:
             following = backup
         when = "" if before_us is None else f" as of {to_date(before_us)}"
         raise UsageError(f"no backup has PostgreSQL{when}; see `quorate backup list`")
-
-
-class Spans:
-    """The times to which PostgreSQL can be restored, collected from the backups in their order."""
-
-    def __init__(self) -> None:
-        # The time of the last moment.
-        self.last_us = 0
-        self._previous: Backup | None = None
-        # By backup: where the log after it breaks off.
-        self._log_ends: dict[int, int] = {}
-        # By backup: the time of its moment, and the gaps up to the next backup.
-        self._found: dict[int, tuple[int, list[Gap]]] = {}
-
-    def add(self, archive: Archive, backup: Backup) -> None:
-        """Add a backup with PostgreSQL, or look at the later moments of the last one again."""
-        assert backup.postgresql is not None, "it has moments"
-        if (previous := self._previous) is not None and previous.number != backup.number:
-            self._found[previous.number] = self._found[previous.number][0], archive.gaps(previous, backup)
-        self._found[backup.number] = backup.postgresql.moment.time_us, archive.gaps(backup, None)
-        self._previous, names = backup, archive.names(backup)
-        self.last_us = names[-1].time_us if names else backup.postgresql.moment.time_us
-
-    def end_at(self, number: int, log_end_us: int) -> None:
-        """Note that the log after a backup breaks off before the next one. No moment is restored without its log."""
-        self._log_ends[number] = log_end_us
-
-    def keep_only(self, numbers: list[int]) -> list[int]:
-        """Forget the pruned backups. Return the numbers to add: that of the last known backup, and the newer ones."""
-        if self._previous is not None and self._previous.number not in numbers:
-            self._previous, self._found = None, {}
-        self._found = {number: found for number, found in self._found.items() if number in numbers}
-        self._log_ends = {number: end_us for number, end_us in self._log_ends.items() if number in numbers}
-        return numbers[numbers.index(self._previous.number) if self._previous else 0 :]
-
-    def read(self, archive: Archive, number: int) -> None:
-        """Add a backup by its number, if it has PostgreSQL."""
-        with suppress(Corrupt, UsageError):  # `backup verify` and the restore test report it
-            if (backup := archive.repository.backup(number)).postgresql is not None:
-                self.add(archive, backup)
-
-    def result(self) -> RestorableSpans | None:
-        """Return None if no backup has PostgreSQL."""
-        times = [time_us for time_us, _gaps in self._found.values()]
-        all_gaps: list[Gap] = []
-        for (number, (_time_us, gaps)), next_us in zip(self._found.items(), [*times[1:], 0], strict=False):
-            end_us = self._log_ends.get(number, next_us)
-            all_gaps += _with_gap(gaps, Gap(end_us, next_us)) if end_us < next_us else gaps
-        return RestorableSpans(times[0], [*all_gaps]) if times else None
-
-
-def _with_gap(gaps: list[Gap], last: Gap) -> list[Gap]:
-    """Add a gap that ends after all others, and join those that it touches."""
-    start_us = min([last.start_us, *(gap.start_us for gap in gaps if gap.end_us > last.start_us)])
-    return [*(gap for gap in gaps if gap.end_us <= last.start_us), Gap(start_us, last.end_us)]

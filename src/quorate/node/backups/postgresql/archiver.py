@@ -166,7 +166,7 @@ class PostgresqlArchiver:
         if backup is None or backup.postgresql is None or backup.postgresql.moment.system.id != system_id:
             self._continuation = None
         elif former is None or not former.continues(backup):
-            self._continuation = Continuation(repository, backup)
+            self._continuation = Continuation(repository, backup, former)
             for moment in former.waiting if former else ():
                 self._continuation.add(moment)
         if former is not None and former is not self._continuation:

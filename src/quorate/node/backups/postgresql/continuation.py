@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import deque
+from contextlib import suppress
 from typing import Final
 
 from quorate.kernel.errors import Corrupt, HistoryCollected, Unreachable
@@ -17,9 +18,13 @@ _WAITING_COUNT_MAX: Final = 1_000
 
 
 class Continuation:
-    """The archive after one backup. It learns from the repository where that ends, so any node can take it over."""
+    """The archive after one backup. It learns from the repository where that ends, so any node can take it over.
 
-    def __init__(self, repository: Repository, backup: Backup) -> None:
+    `former` is the archive that has run until now. If another process has added the backup, the WAL of that one may
+    begin beyond the end of `former`. It is then completed first, so that the two leave no gap.
+    """
+
+    def __init__(self, repository: Repository, backup: Backup, former: "Continuation | None" = None) -> None:
         assert backup.postgresql is not None, "it has moments"
         self.backup = backup
         self._first = backup.postgresql.moment
@@ -36,10 +41,14 @@ class Continuation:
         self._writer: WalWriter | None = None
         self._writing = asyncio.Lock()
         self._confirmed_lsn = 0
+        is_continued = former is not None and former.is_running and self._first.follows(former.last)
+        self._former = former if former and is_continued and former.stored_lsn < backup.postgresql.first_lsn else None
 
     @property
     def stored_lsn(self) -> int:
         """The servers may remove the WAL before this position. A failover cannot undo it."""
+        if self._former is not None:
+            return self._former.stored_lsn
         return max(self.last.lsn, min(self._writer.lsn, self._confirmed_lsn) if self._writer else 0)
 
     @property
@@ -83,6 +92,10 @@ class Continuation:
     async def store_wal(self, primary: Primary, moment: Moment, *, after: Moment | None = None) -> None:
         """Store the WAL up to a moment, which must follow the backup or another moment."""
         earlier = after or self._first
+        if self._former is not None:
+            with suppress(HistoryCollected):  # the spans then show the gap
+                await self._former.store_wal(primary, self._first)
+            self._former = None
         async with self._writing:
             try:
                 if not moment.follows(earlier):
