@@ -19,17 +19,21 @@ from msgspec.structs import replace
 from quorate.base.runtime import free_address, make_certificates
 from quorate.kernel.errors import ForeignData, Refused, Stopped
 from quorate.postgresql.channel import Setup
+from quorate.postgresql.health import limits
+from quorate.postgresql.health.needs import NEEDS_RESTART, Needs
 from quorate.postgresql.positions import History, parse_lsn
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import Entry, Readiness, Record
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Login, Session, SqlFailed, password_of
-from quorate.postgresql.supervisor import analysis, instance, lease_renewal, watch
+from quorate.postgresql.supervisor import analysis, lease_renewal, watch
 from quorate.postgresql.supervisor.clock import AwakeClock
+from quorate.postgresql.supervisor.fence import Fence
 from quorate.postgresql.supervisor.home import Home, Note
 from quorate.postgresql.supervisor.instance import Instance
-from quorate.postgresql.supervisor.inventory import NEEDS_RESTART, Inventory
+from quorate.postgresql.supervisor.inventory import Inventory
 from quorate.postgresql.supervisor.primary import Primary
 from quorate.postgresql.supervisor.repair import create
+from quorate.postgresql.supervisor.subscriptions import admit_subscriptions, make_subscriptions_synchronous
 from quorate.postgresql.supervisor.tuning import follow_settings
 from quorate.postgresql.supervisor.wal_files import read_history, segment_name
 from quorate.postgresql.versions import find_versions
@@ -65,7 +69,7 @@ class Member:
 
     def position(self, *, is_only_member=False):
         """Return the one with which it would vote."""
-        return self.instance.fence(stops_server=True, is_only_member=is_only_member).position
+        return Fence(self.instance).apply(stops_server=True, is_only_member=is_only_member).position
 
     def start(self, **settings):
         self.instance.setup = replace(self.instance.setup, cluster_settings=settings)
@@ -78,8 +82,18 @@ class Member:
         self.primary = Primary(self.instance, self.record)
         self.primary.promote(position, members, is_wanted=is_wanted, beat=lambda: None)
 
-    def look(self, *, is_space_tight=False):
-        self.primary.look(self.record, [], is_space_tight=is_space_tight)
+    def look(self, standbys=(), *, is_space_tight=False):
+        """Do the chores of a primary, and raise the first error."""
+        primary = self.primary
+        primary.own_roles.undo_changes()
+        primary.maybe_begin_checkpoint()
+        if self.record.is_serving:
+            admit_subscriptions(self.instance)
+        primary.keep_slots(self.record, standbys, is_space_tight=is_space_tight)
+        primary.follow_standbys(self.record, standbys, is_space_tight=is_space_tight)
+        primary.beat()
+        make_subscriptions_synchronous(self.instance.sql)
+        primary.analyze(self.record)
 
     def rows(self, statements, role=OWN_ROLE):
         with Session(Login(self.instance.login.address, role, password_of(role, SECRET)), WAIT_S) as session:
@@ -120,7 +134,7 @@ def member(first_copy):
 
 def test_a_standby_aims_at_the_next_timeline_before_it_gets_a_source(member, monkeypatch):
     """Otherwise it would receive its last segment twice, once on each timeline."""
-    monkeypatch.setattr(instance, "_NEW_TIMELINE_S", WAIT_S)
+    monkeypatch.setattr(limits, "NEW_TIMELINE_S", WAIT_S)
     member.instance.stop(WAIT_S)
     fork = member.position()
     member.start()
@@ -135,8 +149,8 @@ def test_a_standby_aims_at_the_next_timeline_before_it_gets_a_source(member, mon
 def refusal_of(member, **settings):
     member.instance.setup = replace(member.instance.setup, cluster_settings=settings)
     follow_settings(member.instance)
-    assert member.instance.tuned.cluster == settings
-    return member.instance.tuned.refusal
+    assert member.instance.settings.tuned.cluster == settings
+    return member.instance.settings.tuned.refusal
 
 
 @pytest.mark.parametrize("name", ["session_preload_libraries", "local_preload_libraries"])
@@ -181,7 +195,9 @@ def test_a_watch_can_ask_for_more_than_a_jumbo_frame(member):
 def test_a_server_tells_which_epoch_its_supervisor_follows(member):
     assert member.rows(lease_renewal._EPOCH_OF_STANDBY) == [["0"]]
 
-    member.instance.source(replace(member.record, epoch=12, primary=2, nodes={2: Entry("", "127.0.0.2:1")}), "name")
+    member.instance.logins.source(
+        replace(member.record, epoch=12, primary=2, nodes={2: Entry("", "127.0.0.2:1")}), "name"
+    )
 
     assert member.rows(lease_renewal._EPOCH_OF_STANDBY) == [["12"]]
 
@@ -189,13 +205,14 @@ def test_a_server_tells_which_epoch_its_supervisor_follows(member):
 def test_a_clone_into_a_deleted_folder_has_the_certificate_of_the_authority(tmp_path):
     make_certificates(tmp_path, ["postgresql"])
     files = {"certificate": "postgresql.pem", "key": "postgresql.key", "authority": "ca.pem"}
-    server = Member(tmp_path, None).instance
-    server.setup = replace(server.setup, **{key: str(tmp_path / name) for key, name in files.items()})
-    server.install_certificates()
+    plain = Member(tmp_path, None).instance
+    setup = replace(plain.setup, **{key: str(tmp_path / name) for key, name in files.items()})
+    server = Instance(setup, plain.home, SECRET, CLOCK)
+    server.logins.install_certificates()
     shutil.rmtree(server.home.path)
-    server.fence(stops_server=True, is_only_member=False)
+    Fence(server).apply(stops_server=True, is_only_member=False)
 
-    source = server.source(Record(secret=SECRET, primary=2, nodes={2: Entry("", "127.0.0.2:1")}), "name")
+    source = server.logins.source(Record(secret=SECRET, primary=2, nodes={2: Entry("", "127.0.0.2:1")}), "name")
 
     assert Path(re.search("sslrootcert='(.*?)'", source)[1]).read_text() == (tmp_path / "ca.pem").read_text()
 
@@ -273,19 +290,19 @@ def test_a_former_primary_that_was_promoted_by_hand_has_no_vote(member):
     member.start()
     wait_until(lambda: member.instance.readiness() is Readiness.READY)
 
-    member.instance.configure(synchronous_standby_names="")
+    member.instance.settings.change(synchronous_standby_names="")
     assert member.rows("SELECT pg_promote()") == [["t"]]
 
     assert member.position() is None
 
 
 def test_a_clone_has_a_vote_before_its_first_start_unless_that_is_by_hand(member):
-    source = member.instance.source(
+    source = member.instance.logins.source(
         replace(member.record, primary=1, nodes={1: Entry(port="", server=member.instance.setup.server)}), "clone"
     )
     member.home.make_new_data()
     member.programs.run("pg_basebackup", "-D", member.home.new_data, "-d", source, "--checkpoint=fast", "--no-sync")
-    system_id = member.instance.fence(stops_server=True, is_only_member=False).system_id
+    system_id = Fence(member.instance).apply(stops_server=True, is_only_member=False).system_id
     member.home.install(Note(secret=SECRET, is_standby=True))
     assert member.position() is not None
     member.home.save_note(Note(secret=SECRET, served_system_id=system_id, is_standby=True))  # as after a crash
@@ -538,7 +555,7 @@ CREATE TABLE public.slow AS SELECT 1 AS n; CREATE INDEX ON public.slow (public.s
 
 
 def test_a_new_primary_counts_the_dead_rows_again_and_lets_a_migration_pass(member, monkeypatch):
-    monkeypatch.setattr(analysis, "_DELAY_S", 0.0)
+    monkeypatch.setattr(limits, "ANALYSIS_DELAY_S", 0.0)
     monkeypatch.setattr(analysis, "_REST_FACTOR", 0)
     for name, options in (("carts", ""), ("manual", "WITH (autovacuum_enabled = off)")):
         member.rows(f"CREATE TABLE public.{name} {options} AS SELECT generate_series(1, 1000) AS n")
@@ -556,6 +573,19 @@ def test_a_new_primary_counts_the_dead_rows_again_and_lets_a_migration_pass(memb
     assert wait_until(lambda: member.rows(counts) == [["carts", "150"], ["manual", "0"]])
 
 
+def test_a_session_that_ignores_a_stop_delays_it_only_for_its_own_limit(member):
+    with Session(
+        Login(member.instance.login.address, OPERATOR_ROLE, password_of(OPERATOR_ROLE, SECRET)), WAIT_S
+    ) as sql:
+        send([psutil.Process(int(sql.value("SELECT pg_backend_pid()")))], signal.SIGSTOP)
+        began_s = time.monotonic()
+
+        member.instance.stop(3 * WAIT_S, sessions_s_max=0.1)
+
+    assert time.monotonic() - began_s < WAIT_S
+    assert not member.instance.processes.of_kind("")
+
+
 @pytest.mark.parametrize("makes_progress", [True, False])
 def test_a_stop_is_clean_for_as_long_as_its_checkpoint_makes_progress(member, makes_progress):
     member.instance.setup = replace(member.instance.setup, settings=SETTINGS | {"shared_buffers": "256MB"})
@@ -564,7 +594,7 @@ def test_a_stop_is_clean_for_as_long_as_its_checkpoint_makes_progress(member, ma
     member.rows(
         "CREATE TABLE public.pages WITH (fillfactor = 10) AS SELECT repeat('x', 500), generate_series(1, 25000)"
     )
-    [checkpointer] = map(psutil.Process, member.instance._processes("checkpointer"))
+    [checkpointer] = map(psutil.Process, member.instance.processes.of_kind("checkpointer"))
     send([checkpointer], signal.SIGSTOP)
 
     (stop := threading.Thread(target=member.instance.stop, args=[1.5])).start()
@@ -584,24 +614,6 @@ def test_a_stop_is_clean_for_as_long_as_its_checkpoint_makes_progress(member, ma
     assert (state == "shut down") is makes_progress
 
 
-class EndOfPass(Exception):
-    pass
-
-
-class OnePass(Inventory):
-    """A supervisor has one inventory, whose thread ends with its process. This thread ends after its first pass."""
-
-    def __init__(self, login, programs):
-        super().__init__(login, str(programs), self, lambda: 7)
-
-    def set(self):
-        raise EndOfPass
-
-    def _run(self):
-        with contextlib.suppress(EndOfPass):
-            super()._run()
-
-
 def test_an_updated_package_is_reported_and_asks_for_a_restart_once_a_library_does_not_fit(member):
     folder = member.home.path.with_name("programs")
     folder.mkdir()
@@ -615,14 +627,11 @@ def test_an_updated_package_is_reported_and_asks_for_a_restart_once_a_library_do
     )
 
     def findings(programs):
-        inventory = OnePass(member.instance.login, programs)
-        inventory.request()
-        wait_until(lambda: inventory.is_current)
-        return inventory.findings.installed_release, inventory.findings.lacks, inventory.findings.broken_run
+        found = Inventory(member.instance.login, str(programs)).take(Needs(0))
+        return found.installed_release, found.lacks, found.needs_restart
 
-    assert findings(member.programs.directory) == ("", (), 0)
-    assert findings(folder) == (f"{member.home.version()}.99", (), 0)
+    assert findings(member.programs.directory) == ("", (), False)
+    assert findings(folder) == (f"{member.home.version()}.99", (), False)
     library.unlink()
     library.write_text("for another server")
-    assert findings(folder)[1:] == ((f"{NEEDS_RESTART} {library}",), 7)
-    wait_until(lambda: all(thread.name != "inventory" for thread in threading.enumerate()), "the end of the threads")
+    assert findings(folder)[1:] == ((f"{NEEDS_RESTART} {library}",), True)

@@ -10,11 +10,13 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.kernel.errors import Stopped
+from quorate.postgresql.health import limits
+from quorate.postgresql.health.replay import Condition, Replay
 from quorate.postgresql.record import Entry
 from quorate.postgresql.session import Session, SqlFailed
 from quorate.postgresql.supervisor import repair, standby
 from quorate.postgresql.supervisor.instance import Instance
-from quorate.postgresql.supervisor.standby import Condition, Standby
+from quorate.postgresql.supervisor.standby import Standby
 from quorate.postgresql.supervisor.wal_files import read_history
 from tests.contract.supervisor.rig import WAIT_S, wait_until
 from tests.contract.supervisor.test_one_server import CLOCK, SECRET, Member, first_copy, member  # noqa: F401
@@ -38,7 +40,7 @@ def history_of(primary):
 
 
 def keep_slots(primary, *nodes):
-    primary.primary.look(primary.record, nodes, is_space_tight=False)
+    primary.look(nodes)
 
 
 def repairer(copy, primary):
@@ -59,6 +61,7 @@ def second(member):
             repairer(second, member).clone(reserve_bytes=0, may_resume=False, on_installed=lambda: None)
             second.start()
             second.standby = Standby(second.instance, record_of(member), history_of(member))
+            second.replay = Replay(CLOCK.now_s)
             wait_until(lambda: condition_of(second, member) is Condition.STREAMING)
             yield second
         finally:
@@ -67,13 +70,14 @@ def second(member):
 
 def condition_of(follower, primary):
     keep_slots(primary, follower.instance.setup.node)
-    return follower.standby.look(is_primary_up=True)
+    follower.replay.note(CLOCK.now_s, follower.standby.look(), is_primary_up=True)
+    return follower.replay.condition
 
 
 @pytest.fixture
 def rewind(member, second, monkeypatch):
     """Fail over to node 2. The result rewinds node 1, and calls its argument when `pg_rewind` has ended."""
-    monkeypatch.setattr(repair, "_STALL_S", SHORT_S)
+    monkeypatch.setattr(limits, "REPAIR_STALL_S", SHORT_S)
     second.instance.stop(WAIT_S)
     member.rows("CREATE TABLE public.only_here AS SELECT 1")
     end = member.position()
@@ -122,7 +126,7 @@ def test_a_rewind_ends_soon_if_the_primary_has_removed_its_wal(second, rewind, m
         second.rows("CHECKPOINT")
         keep_slots(second, 1)
 
-    monkeypatch.setattr(repair, "_STOP_IDLE_S", 10 * WAIT_S)
+    monkeypatch.setattr(limits, "LONG_IDLE_S", 10 * WAIT_S)
 
     assert not rewind(remove_wal)
 
@@ -147,7 +151,7 @@ def test_a_standby_counts_as_broken_only_if_its_statements_keep_failing(member, 
     wait_until(lambda: condition_of(second, member) is Condition.STREAMING)
     with contextlib.closing(conditions_while_failing()) as conditions:
         wait_until(lambda: next(conditions) is Condition.BROKEN)
-    assert second.standby.error == "division by zero"
+        assert second.standby.look().error == "division by zero"
 
 
 def test_the_wal_of_an_absent_standby_is_removed_as_soon_as_the_disk_is_tight(member):
@@ -159,7 +163,7 @@ def test_the_wal_of_an_absent_standby_is_removed_as_soon_as_the_disk_is_tight(me
     assert int(member.rows(wal_bytes)[0][0]) >= 128 << 20
 
     def has_room():
-        member.primary.look(member.record, [2], is_space_tight=True)
+        member.look([2], is_space_tight=True)
         return int(member.rows(wal_bytes)[0][0]) <= 64 << 20
 
     wait_until(has_room)

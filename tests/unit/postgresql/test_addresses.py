@@ -9,9 +9,14 @@ import pytest
 
 from quorate.base.env import Address
 from quorate.postgresql import addresses
+from quorate.postgresql.health.facts import View
+from quorate.postgresql.health.machine import Health
+from quorate.postgresql.health.suspicion import Seems
 from quorate.postgresql.record import Record
 from quorate.postgresql.session import Login
+from quorate.postgresql.supervisor.monitor import Monitor
 from quorate.postgresql.supervisor.watch import Watch
+from tests.unit.postgresql.test_health import SEEN, new_health
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -113,6 +118,30 @@ class Clock:
         return self.now_s - moment_s
 
 
+class Member:
+    """Node 1, with its watch of the primary."""
+
+    def __init__(self, login, own_server):
+        self.clock, self.is_linked, self.watch = Clock(), True, None
+        self._monitor = Monitor(new_health(suspect_after_s=0.1), self.clock)
+        options = {"own_server": own_server, "on_history": threading.Event(), "is_linked": lambda: self.is_linked}
+        self._begin = lambda record: Watch(record, login, self._monitor, node=1, suspect_after_s=0.1, **options)
+
+    def follow(self, record):
+        self._monitor.note(View(record))
+        self.watch = self.watch or self._begin(record)
+
+    @property
+    def suspicion(self):
+        return self._monitor.health.suspicion
+
+    def state(self):
+        return self.suspicion.state(self.clock.now_s)
+
+    def suspects_primary(self):
+        return self._monitor.ask(Health.signs, SEEN).suspects_primary
+
+
 @pytest.mark.parametrize("trouble", ["no name", "slow name server", "no descriptor"])
 def test_an_own_trouble_counts_against_the_primary_only_if_its_node_is_lost_too(names, place, monkeypatch, trouble):
     def fail(*_args):
@@ -124,19 +153,18 @@ def test_an_own_trouble_counts_against_the_primary_only_if_its_node_is_lost_too(
         names.may_answer.clear()
     else:
         monkeypatch.setattr(socket, "create_connection", fail)
-    clock, links = Clock(), [True]
-    options = {"own_server": place, "on_history": threading.Event(), "is_linked": lambda: links[0]}
-    watch = Watch(Record(secret=""), Login(place, "", ""), clock, node=1, suspect_after_s=0.1, **options)
+    member = Member(Login(place, "", ""), place)
     try:
-        clock.now_s = 100
-        wait_until(lambda: watch.own_trouble and not watch.suspicion(), timeout_s=10)
+        member.follow(Record(secret="", primary=2))
+        member.clock.now_s = 100
+        wait_until(lambda: member.suspicion.own_trouble and member.state() is Seems.WORKING, timeout_s=10)
 
-        links[0] = False
+        member.is_linked = False
 
         def is_suspected():
-            clock.now_s += 1
-            return watch.suspicion() == "does not answer"
+            member.clock.now_s += 1
+            return member.state() is Seems.SILENT
 
         assert wait_until(is_suspected)
     finally:
-        watch.close()
+        member.watch.close()

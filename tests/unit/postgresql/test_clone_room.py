@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import pytest
 
 from quorate.kernel.errors import Refused, Stopped
+from quorate.postgresql.health.room import reserve_bytes
 from quorate.postgresql.supervisor import repair
 from quorate.postgresql.supervisor.home import Home
-from quorate.postgresql.supervisor.space import reserve_bytes
 
 MIB = 1 << 20
 DISK_BYTES = 100_000 * MIB
@@ -23,7 +23,11 @@ class Site:
         self.clock = clock = SimpleNamespace(now_s=0.0, since=lambda moment_s: clock.now_s - moment_s)
         self.disk, self.attempt_count = SimpleNamespace(total=DISK_BYTES, free=0), 0
         self.instance = SimpleNamespace(
-            home=Home(path), clock=clock, setup=SimpleNamespace(node=2), kill=lambda: None, source=lambda *_: ""
+            home=Home(path),
+            clock=clock,
+            setup=SimpleNamespace(node=2),
+            kill=lambda: None,
+            logins=SimpleNamespace(source=lambda *_: ""),
         )
         monkeypatch.setattr("shutil.disk_usage", lambda _path: self.disk)
         monkeypatch.setattr(repair, "WalSpool", lambda *_: nullcontext())

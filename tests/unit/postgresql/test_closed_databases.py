@@ -3,6 +3,7 @@
 import threading
 
 from quorate.base.env import Address
+from quorate.postgresql.health.needs import Needs
 from quorate.postgresql.session import Login, Session, SqlFailed
 from quorate.postgresql.supervisor import inventory
 
@@ -23,13 +24,12 @@ def test_a_closed_database_stays_closed_while_it_cannot_be_examined(monkeypatch)
 
     monkeypatch.setattr(Session, "rows", rows)
     monkeypatch.setattr(inventory, "find_versions", lambda _configured: {})
-    monkeypatch.setattr(inventory.Inventory, "_run", lambda _self: None)
-    passes = inventory.Inventory(Login(Address("127.0.0.1", 1), "", ""), "", threading.Event(), lambda: 1)
+    passes, needs = inventory.Inventory(Login(Address("127.0.0.1", 1), "", ""), ""), Needs(0)
 
     def closed_after(**changes):
         uses.update(changes)
-        passes.findings = passes._examine(0)
-        return list(passes.findings.closed)
+        needs.finish(0, passes.take(needs))
+        return list(needs.findings.closed)
 
     assert closed_after() == ["words"]
     assert closed_after(words=None, shop=None) == ["words"]
@@ -52,8 +52,7 @@ def test_a_new_primary_examines_its_databases_on_all_cores(monkeypatch):
     monkeypatch.setattr(Session, "rows", rows)
     monkeypatch.setattr(inventory.os, "cpu_count", lambda: 4)
     monkeypatch.setattr(inventory, "find_versions", lambda _configured: {})
-    monkeypatch.setattr(inventory.Inventory, "_run", lambda _self: None)
-    passes = inventory.Inventory(Login(Address("127.0.0.1", 1), "", ""), "", threading.Event(), lambda: 1)
-    passes.request()
+    passes, needs = inventory.Inventory(Login(Address("127.0.0.1", 1), "", ""), ""), Needs(0)
+    needs.request()
 
-    assert list(passes._examine(1).closed) == [f"tenant_{oid}" for oid in range(8)]
+    assert list(passes.take(needs).closed) == [f"tenant_{oid}" for oid in range(8)]

@@ -6,10 +6,10 @@ from types import SimpleNamespace
 import pytest
 
 from quorate.postgresql.election import REPLAY_PATIENCE_S
+from quorate.postgresql.health.lags import Sender
 from quorate.postgresql.positions import lsn_text
 from quorate.postgresql.record import Record
 from quorate.postgresql.supervisor import instance, supervisor
-from quorate.postgresql.supervisor.lags import Sender
 from quorate.postgresql.supervisor.node_link import Seen
 from quorate.postgresql.supervisor.primary import Primary
 from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES
@@ -27,18 +27,23 @@ class Handover(supervisor.Supervisor):
         self._clock, self._link = self, SimpleNamespace(seen=Seen(RECORD))
         self._router = SimpleNamespace(port=self)
         self._instance = SimpleNamespace(
-            setup=SimpleNamespace(node=1), clock=self, sql=self, operator_sql=None, home=None, work_count=0
+            setup=SimpleNamespace(node=1),
+            clock=self,
+            sql=self,
+            operator_sql=None,
+            home=None,
+            processes=SimpleNamespace(work_count=0),
         )
         self._instance.wait_until = partial(instance.Instance.wait_until, self._instance)
         self._primary = Primary(self._instance, RECORD)
-        self._do_routine(RECORD, None)
+        self._do_chores(RECORD, None)
         monkeypatch.setattr(instance, "time", self)
         monkeypatch.setattr(supervisor, "shorten_stop", lambda *_: self._write(burst_bytes))
         self._hand_over(RECORD, None)
 
     def _write(self, size_bytes):
         self.end_lsn += size_bytes
-        self._do_routine(RECORD, None)
+        self._do_chores(RECORD, None)
 
     def since(self, moment_s):
         return self.now_s - moment_s
@@ -61,7 +66,7 @@ class Handover(supervisor.Supervisor):
     def _is_epoch(self, _epoch):
         return True
 
-    def _do_routine(self, _record, _signs):
+    def _do_chores(self, _record, _signs):
         senders = [Sender(node, node, self.standby_lsn, self.standby_lsn) for node in (2, 3)]
         self._primary.lags.note(self.now_s, self.end_lsn, senders)
 

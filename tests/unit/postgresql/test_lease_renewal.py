@@ -32,8 +32,9 @@ class Standbys:
         monkeypatch.setattr(Session, "value", lambda session, question: self._ask(session.login, question))
         instance = SimpleNamespace(
             setup=SimpleNamespace(node=1),
-            passfile=lambda _epoch: Path("passfile"),
-            login_at=lambda record, node: (record.epoch, node),
+            logins=SimpleNamespace(
+                passfile=lambda _epoch: Path("passfile"), at=lambda record, node: (record.epoch, node)
+            ),
         )
         self.renewal = lease_renewal.LeaseRenewal(
             instance, self._record, self.leases.append, self.deposed_epochs.append

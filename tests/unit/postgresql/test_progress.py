@@ -4,8 +4,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from quorate.postgresql.health.lags import Lags, Sender
 from quorate.postgresql.supervisor import checkpoints, progress
-from quorate.postgresql.supervisor.lags import Lags, Sender
 
 MIB = 1 << 20
 

@@ -5,10 +5,11 @@ from itertools import combinations
 import pytest
 from msgspec.structs import replace
 
+from quorate.postgresql.health.needs import NEEDS_RESTART
+from quorate.postgresql.health.turns import may_be_cloned, may_restart_for_programs
 from quorate.postgresql.record import Entry, Record
 from quorate.postgresql.scram import is_stored_form, stored_password
-from quorate.postgresql.supervisor.inventory import NEEDS_RESTART, _has_library
-from quorate.postgresql.supervisor.turns import may_be_cloned, may_restart_for_programs
+from quorate.postgresql.supervisor.inventory import _has_library
 
 
 def serving(member_count, damaged):

@@ -9,10 +9,10 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.base.env import Address
+from quorate.postgresql.health.suspicion import Seems
 from quorate.postgresql.record import Entry, Record
 from quorate.postgresql.session import Login, Session, SqlFailed
-from quorate.postgresql.supervisor.watch import Watch, Watches
-from tests.unit.postgresql.test_addresses import Clock
+from tests.unit.postgresql.test_addresses import Member
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -25,7 +25,8 @@ DISTRUSTED, REFUSED = ssl.SSLCertVerificationError("certificate has expired"), C
 @pytest.fixture
 def member(monkeypatch):
     """A member whose sessions fail with the errors that `causes` has for their servers."""
-    member = SimpleNamespace(causes={PRIMARY: REFUSED}, clock=Clock(), is_linked=True, question_count=0)
+    member = Member(Login(PRIMARY, "", ""), OWN)
+    member.causes, member.question_count = {PRIMARY: REFUSED}, 0
 
     def rows(session, _statement):
         member.question_count += session.login.address == PRIMARY
@@ -33,14 +34,10 @@ def member(monkeypatch):
             raise SqlFailed(str(cause)) from cause
         return [["7", "1", "0/1", ""]]
 
-    def begin(record):
-        options = {"own_server": OWN, "on_history": threading.Event(), "is_linked": lambda: member.is_linked}
-        return Watch(record, Login(PRIMARY, "", ""), member.clock, node=1, suspect_after_s=0.1, **options)
-
     monkeypatch.setattr(Session, "rows", rows)
-    member.watches, threads = Watches(begin), {*threading.enumerate()}
+    threads = {*threading.enumerate()}
     yield member
-    member.watches.current.close()
+    member.watch.close()
     for thread in {*threading.enumerate()} - threads:
         if thread.name == "watch":
             thread.join()
@@ -50,18 +47,18 @@ def is_suspected_after_a_while(member):
     member.clock.now_s += 100
     goal = member.question_count + 3  # one of its two threads has then finished a question
     wait_until(lambda: member.question_count >= goal)
-    return member.watches.suspects_primary()
+    return member.suspects_primary()
 
 
 def test_a_certificate_that_the_own_server_shares_counts_only_if_the_primarys_node_is_lost_too(member):
     """All certificates may expire together, and an election would only end the sessions that still work."""
     member.causes = {PRIMARY: DISTRUSTED, OWN: DISTRUSTED}
-    member.watches.follow(RECORD, is_cut_off=False)
+    member.follow(RECORD)
 
     member.clock.now_s += 100
-    wait_until(lambda: member.watches.current.own_trouble and not member.watches.suspects_primary(), timeout_s=10)
+    wait_until(lambda: member.suspicion.own_trouble and not member.suspects_primary(), timeout_s=10)
 
-    assert "certificate has expired" in member.watches.current.own_trouble
+    assert "certificate has expired" in member.suspicion.own_trouble
     member.is_linked = False
     is_suspected_after_a_while(member)  # a question from before may still be in progress
     assert is_suspected_after_a_while(member)
@@ -70,43 +67,10 @@ def test_a_certificate_that_the_own_server_shares_counts_only_if_the_primarys_no
 @pytest.mark.parametrize("own_cause", [None, REFUSED], ids=["own server works", "own server is down"])
 def test_a_certificate_that_only_the_primary_has_counts_against_it(member, own_cause):
     member.causes = {PRIMARY: DISTRUSTED, OWN: own_cause}
-    member.watches.follow(RECORD, is_cut_off=False)
+    member.follow(RECORD)
 
     assert is_suspected_after_a_while(member)
-    assert not member.watches.current.own_trouble
-
-
-def test_the_silence_while_a_member_was_cut_off_does_not_count_but_a_later_one_does(member):
-    member.watches.follow(RECORD, is_cut_off=True)
-    assert not is_suspected_after_a_while(member)
-
-    member.watches.follow(RECORD, is_cut_off=False)
-    assert not member.watches.suspects_primary()
-
-    assert is_suspected_after_a_while(member)
-    member.watches.follow(RECORD, is_cut_off=False)
-    assert member.watches.suspects_primary()
-
-
-def test_a_watch_begins_again_when_the_authority_changes(member):
-    """Otherwise the new certificate of the primary would cause a failover."""
-    former, renewed = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
-    member.watches.follow(RECORD, is_cut_off=False, tls=former)
-    first = member.watches.current
-
-    member.watches.follow(RECORD, is_cut_off=False, tls=former)
-    assert member.watches.current is first
-    member.watches.follow(RECORD, is_cut_off=False, tls=renewed)
-    assert member.watches.current is not first
-
-
-def test_the_silence_of_one_primary_does_not_count_against_the_next(member):
-    member.watches.follow(RECORD, is_cut_off=False)
-    assert is_suspected_after_a_while(member)
-
-    member.watches.follow(replace(RECORD.next_epoch(), primary=2), is_cut_off=False)
-
-    assert not member.watches.suspects_primary()
+    assert not member.suspicion.own_trouble
 
 
 THIRD = Address("127.0.0.3", 7280)
@@ -128,11 +92,11 @@ def firewall(member, monkeypatch):
             raise SqlFailed("refused", state)
         elif firewall.stops(session.login.address, statement):
             raise SqlFailed("timed out") from TimeoutError()
-        return [["", ""]] if "HISTORY" in statement else [["7", "1", f"0/{next(positions)}", ""]]
+        return [["", ""]] if "HISTORY" in statement else [["7", "1", f"0/{next(positions):X}", ""]]
 
     monkeypatch.setattr(Session, "rows", rows)
-    member.watches.follow(OF_THREE, is_cut_off=False)
-    wait_until(lambda: member.watches.current.history)
+    member.follow(OF_THREE)
+    wait_until(lambda: member.suspicion.history)
     return firewall
 
 
@@ -140,20 +104,20 @@ def test_a_firewall_between_all_servers_causes_no_failover_unless_the_primary_ca
     """The election would end the streams that still work."""
     firewall.stops = lambda _address, _statement: True
 
-    wait_until(lambda: member.watches.current.suspicion() == "accepts no connection" and firewall.round_count > 2)
+    wait_until(lambda: member.state() is Seems.CLOSED and firewall.round_count > 2)
 
-    assert not member.watches.suspects_primary()
-    member.watches.follow(replace(OF_THREE, suspects=(2,)), is_cut_off=False)
-    assert member.watches.suspects_primary()
+    assert not member.suspects_primary()
+    member.follow(replace(OF_THREE, suspects=(2,)))
+    assert member.suspects_primary()
 
 
 @pytest.mark.parametrize("lost", [("IDENTIFY_SYSTEM", "SHOW all"), ("SHOW all",)], ids=["all packets", "large packets"])
 def test_a_primary_is_suspected_if_only_its_new_connections_fail(member, firewall, lost):
     firewall.stops = lambda address, statement: address == PRIMARY and statement in lost
 
-    wait_until(member.watches.suspects_primary)
+    wait_until(member.suspects_primary)
 
-    assert member.watches.current.suspicion() == "accepts no connection"
+    assert member.state() is Seems.CLOSED
 
 
 NO_RIGHT, CROWDED = "42501", "53300"
@@ -162,15 +126,15 @@ NO_RIGHT, CROWDED = "42501", "53300"
 def test_a_primary_is_suspected_if_it_alone_refuses_logins(member, firewall):
     firewall.refusals = {PRIMARY: NO_RIGHT}
 
-    wait_until(member.watches.suspects_primary)
+    wait_until(member.suspects_primary)
 
-    assert member.watches.current.suspicion() == "accepts no connection"
+    assert member.state() is Seems.CLOSED
 
 
 @pytest.mark.parametrize("refusals", [{PRIMARY: CROWDED}, {PRIMARY: NO_RIGHT, OWN: NO_RIGHT}], ids=["crowded", "all"])
 def test_a_refusal_that_an_election_would_not_end_counts_as_an_answer(member, firewall, refusals):
     firewall.refusals, began_s = refusals, member.clock.now_s
 
-    wait_until(lambda: member.watches.current._accepted_s > began_s + 0.2, timeout_s=10)
+    wait_until(lambda: member.suspicion._accepted_s > began_s + 0.2, timeout_s=10)
 
-    assert not member.watches.suspects_primary()
+    assert not member.suspects_primary()

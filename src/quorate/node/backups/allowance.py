@@ -9,7 +9,7 @@ from typing import Final
 
 from quorate.base.system.operating_system import available_memory_bytes, core_count
 from quorate.kernel.errors import UsageError
-from quorate.postgresql.supervisor.space import margin_bytes, reserve_bytes
+from quorate.postgresql.health.room import margin_bytes, reserve_bytes
 
 # A gentle restore runs freely for a moment, to learn what the link, disk and cores allow. Then it takes a third.
 _PROBE_S: Final = 3.0

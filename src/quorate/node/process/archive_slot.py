@@ -14,9 +14,9 @@ from quorate.base.env import Address, parse_address
 from quorate.kernel import seconds
 from quorate.kernel.errors import Corrupt
 from quorate.node.server import BackupDuty, Node
+from quorate.postgresql.health.room import Space, space_level
 from quorate.postgresql.positions import lsn_text
 from quorate.postgresql.session import ARCHIVE_SLOT, OWN_ROLE, Login, Session, SqlFailed, password_of
-from quorate.postgresql.supervisor.space import Space, space_level
 
 _INTERVAL: Final = seconds(2)
 _TIMEOUT_S: Final = 10.0

@@ -8,13 +8,12 @@ It connects through the node's own port, like a command. So it acts only on what
 
 import contextlib
 import logging
-import threading
 import time
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
 from quorate.kernel.errors import QuorateError, Refused
+from quorate.postgresql.health import limits
 from quorate.postgresql.moves import derived, health
 from quorate.postgresql.moves.cluster import Cluster
 from quorate.postgresql.moves.move import Move, is_same_move, open_source
@@ -26,10 +25,6 @@ from quorate.postgresql.session import Login, Session, SqlFailed
 
 log = logging.getLogger("quorate.postgresql")
 
-_INTERVAL_S: Final = 3.0
-# A look at 10,000 tables costs the source some tenths of a second, and some seconds after a migration.
-_REST_FACTOR: Final = 5
-_REST_S_MAX: Final = 6.0
 _SEQUENCES_S: Final = 30.0
 _LAG_S_MAX: Final = 60.0
 _LOCK_S: Final = 0.01
@@ -59,49 +54,34 @@ class _Memory:
 
 
 class MoveWatch:
-    """Works in a thread of its own.
+    """What a supervisor remembers of the moves. `login` is its own at its server."""
 
-    Args:
-        login: that of the supervisor at its own server.
-        cluster: returns the node's own port; None unless the node is the primary.
-        is_space_tight: returns whether the node's disk is nearly full.
-    """
-
-    def __init__(self, login: Login, cluster: Callable[[], Cluster | None], is_space_tight: Callable[[], bool]) -> None:
-        self.problems: tuple[str, ...] = ()
-        self.notes: tuple[str, ...] = ()
-        self._login, self._cluster, self._is_space_tight = login, cluster, is_space_tight
+    def __init__(self, login: Login) -> None:
+        self._login = login
+        self._epoch = 0
         self._memories: dict[str, _Memory] = {}
-        threading.Thread(target=self._run, name="moves", daemon=True).start()
 
-    def _run(self) -> None:
-        rest_s = _INTERVAL_S
-        while True:
-            time.sleep(rest_s)
-            began_s = time.monotonic()
-            try:
-                self._look_at_all()
-            except SqlFailed:  # the server is stopping, so the last findings stay
-                pass
-            except Exception:
-                log.exception("the watch of moves has failed")  # it must go on guarding the sources
-            memories = self._memories.items()
-            self.problems = tuple(
-                f"the move of {name}: {text}" for name, memory in memories for text in memory.problems
-            )
-            self.notes = tuple(memory.note for _name, memory in memories if memory.note)
-            rest_s = min(_REST_S_MAX, max(_INTERVAL_S, _REST_FACTOR * (time.monotonic() - began_s)))
+    def look(self, cluster: Cluster, epoch: int, *, is_space_tight: bool) -> tuple[tuple[str, ...], tuple[str, ...]]:
+        """Tend all moves through the node's own port. Return their problems and their notes."""
+        if epoch != self._epoch:
+            self._epoch, self._memories = epoch, {}
+        try:
+            self._look_at_all(cluster, is_space_tight=is_space_tight)
+        except SqlFailed:  # the server is stopping, so the last findings stay
+            pass
+        except Exception:
+            log.exception("the watch of moves has failed")  # it must go on guarding the sources
+        memories = self._memories.items()
+        problems = tuple(f"the move of {name}: {text}" for name, memory in memories for text in memory.problems)
+        return problems, tuple(memory.note for _name, memory in memories if memory.note)
 
-    def _look_at_all(self) -> None:
-        if (cluster := self._cluster()) is None:
-            self._memories = {}
-            return
-        with Session(self._login, _INTERVAL_S) as session:
+    def _look_at_all(self, cluster: Cluster, *, is_space_tight: bool) -> None:
+        with Session(self._login, limits.STATEMENT_S) as session:
             self._memories = {name: self._memories.get(name) or _Memory() for (name,) in session.rows(_MOVES)}
         for database, memory in self._memories.items():
             former = memory.problems
             try:
-                memory.problems = _look(cluster, database, memory, is_space_tight=self._is_space_tight())
+                memory.problems = _look(cluster, database, memory, is_space_tight=is_space_tight)
             except QuorateError as cause:
                 if time.monotonic() - memory.worked_at_s > _GRACE_S:
                     memory.problems = [f"it cannot be watched: {cause}"]

@@ -13,14 +13,12 @@ from collections import deque
 from dataclasses import replace
 from typing import Final
 
+from quorate.postgresql.health import limits
 from quorate.postgresql.session import Login, Session, SqlFailed, quoted_text
 
 log = logging.getLogger("quorate.postgresql")
 
-# The first seconds belong to the clients that connect again.
-_DELAY_S: Final = 10.0
-# A session makes DROP DATABASE wait, so each is short. The rest after it is this many times as long.
-_SESSION_S: Final = 0.5
+# The rest after each session is this many times as long.
 _REST_FACTOR: Final = 4
 _ATTEMPT_COUNT_MAX: Final = 3
 _DATABASES: Final = """SELECT datname FROM pg_database
@@ -73,7 +71,7 @@ class Analysis:
         while not self._is_closed.is_set():
             with contextlib.suppress(SqlFailed):
                 since = since or self._rows("postgres", "SELECT extract(epoch FROM now())")[0][0]
-                if self._is_closed.wait(_DELAY_S):
+                if self._is_closed.wait(limits.ANALYSIS_DELAY_S):
                     return
                 for (database,) in self._rows("postgres", _DATABASES):
                     if database not in done:
@@ -82,7 +80,7 @@ class Analysis:
                 if not self._is_closed.is_set():
                     log.info("the tables are analyzed, so autovacuum knows their dead rows again")
                 return
-            self._is_closed.wait(_DELAY_S)
+            self._is_closed.wait(limits.ANALYSIS_DELAY_S)
 
     def _rows(self, database: str, query: str) -> list[list[str]]:
         with Session(replace(self._login, database=database), None) as self._session:
@@ -95,7 +93,7 @@ class Analysis:
             left = deque((table, 1) for (table,) in rows)
             while left and not self._is_closed.is_set():
                 began_s = time.monotonic()
-                self._analyze_some(database, left, began_s + _SESSION_S)
+                self._analyze_some(database, left, began_s + limits.ANALYSIS_SESSION_S)
                 self._is_closed.wait(_REST_FACTOR * (time.monotonic() - began_s))
         except SqlFailed as error:
             if error.is_passing:

@@ -6,12 +6,10 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.kernel.errors import TimedOut
+from quorate.postgresql.health import limits
 from quorate.postgresql.session import Session, SqlFailed
 from quorate.postgresql.supervisor.instance import Instance
 
-_POLL_S: Final = 0.05
-# After a checkpoint that takes longer, enough pages have changed again for another one.
-_SHORT_S: Final = 1.0
 _ROUND_COUNT_MAX: Final = 4
 
 
@@ -41,8 +39,8 @@ class Checkpoint:
 
 def complete_checkpoint(instance: Instance, idle_s_max: float, is_wanted: Callable[[], bool] = lambda: True) -> None:
     """Wait for one while it makes progress and `is_wanted` returns True. Raise TimedOut if it was not completed."""
-    progress, checkpoint = instance.progress("checkpointer"), Checkpoint(instance)
-    while not checkpoint.has_ended(_POLL_S) and progress.idle_s() < idle_s_max and is_wanted():
+    progress, checkpoint = instance.processes.progress("checkpointer"), Checkpoint(instance)
+    while not checkpoint.has_ended(limits.TICK_S) and progress.idle_s() < idle_s_max and is_wanted():
         pass
     if not checkpoint.is_complete:
         checkpoint.abandon()
@@ -55,5 +53,5 @@ def shorten_stop(instance: Instance, idle_s_max: float, is_wanted: Callable[[], 
         for _ in range(_ROUND_COUNT_MAX):
             began_s = instance.clock.now_s
             complete_checkpoint(instance, idle_s_max, is_wanted)
-            if instance.clock.since(began_s) < _SHORT_S:
+            if instance.clock.since(began_s) < limits.BEAT_S:
                 return

@@ -4,8 +4,9 @@ import threading
 import time
 from typing import Final
 
+from quorate.postgresql.health import limits
+
 _TICK_S: Final = 0.02
-_STEP_S_MAX: Final = 0.25
 
 
 class AwakeClock:
@@ -24,5 +25,5 @@ class AwakeClock:
         while True:
             time.sleep(_TICK_S)
             now_s = time.monotonic()
-            self.now_s += min(now_s - last_s, _STEP_S_MAX)
+            self.now_s += min(now_s - last_s, limits.PAUSE_STEP_S_MAX)
             last_s = now_s

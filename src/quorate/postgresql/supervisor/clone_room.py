@@ -3,11 +3,11 @@
 from typing import Final
 
 from quorate.kernel.errors import Refused
-from quorate.postgresql.supervisor.space import margin_bytes
+from quorate.postgresql.health import limits
+from quorate.postgresql.health.room import margin_bytes
 
 # The WAL of an attempt depends on the load, so a later one may fit. It waits this many times as long as the last took.
 _PAUSE_FACTOR: Final = 5
-_PAUSE_S_MIN: Final = 60.0
 
 
 def floor_bytes(disk_bytes: int, reserve_bytes: int) -> int:
@@ -35,4 +35,4 @@ class CloneRoom:
 
     def note_full_disk(self, *, filled_bytes: int, took_s: float, now_s: float) -> None:
         """Handle an attempt that has failed on a full disk, after it had written this much."""
-        self._filled_bytes, self._retry_s = filled_bytes, now_s + max(_PAUSE_S_MIN, _PAUSE_FACTOR * took_s)
+        self._filled_bytes, self._retry_s = filled_bytes, now_s + max(limits.CLONE_PAUSE_S_MIN, _PAUSE_FACTOR * took_s)

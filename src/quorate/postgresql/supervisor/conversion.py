@@ -20,6 +20,7 @@ from typing import Final
 from quorate.base.system.operating_system import command_lines, core_count
 from quorate.kernel.errors import Stopped, UsageError
 from quorate.postgresql.collations import PARTITION_CHECK, RANGE_PARTITIONS
+from quorate.postgresql.health import limits
 from quorate.postgresql.moves.stream import INWARD
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.server import Server, run_while
@@ -28,7 +29,6 @@ from quorate.postgresql.settings import UNUSED_SETTINGS_FILE, settings_text
 from quorate.postgresql.supervisor.inventory import LIBRARIES_OF_LOGINS
 from quorate.postgresql.supervisor.repair import initdb_options
 
-_POLL_S: Final = 0.2
 _OWN_SESSION_COUNT: Final = 30
 # Each job may use `maintenance_work_mem`, which is 5 % of the memory.
 _JOB_COUNT_MAX: Final = 8
@@ -218,7 +218,7 @@ class Converter:
             while not server.is_ready():
                 if not self._is_wanted():
                     raise Stopped("the conversion was interrupted")
-                time.sleep(_POLL_S)
+                time.sleep(limits.ASK_S)
             yield
             server.stop()
         finally:

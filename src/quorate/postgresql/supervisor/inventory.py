@@ -15,34 +15,23 @@ fit the running server, which then needs a restart.
 
 import os
 import re
-import threading
-import time
-from collections.abc import Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
 from typing import Final, NamedTuple
 
 from quorate.kernel.errors import UsageError
 from quorate.postgresql.collations import OUTDATED, VERSIONED
+from quorate.postgresql.health import limits
+from quorate.postgresql.health.facts import Findings, InventoryFailed
+from quorate.postgresql.health.needs import NEEDS_RESTART, Needs
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import listed
 from quorate.postgresql.session import Login, Session, SqlFailed, quoted_text
 from quorate.postgresql.supervisor.subscriptions import IS_WEAK, WEAK_COMMIT
 from quorate.postgresql.versions import find_versions
 
-_INTERVAL_S: Final = 5.0
-# A connection of a superuser makes `DROP DATABASE … WITH (FORCE)` fail, so a primary looks less often.
-_PRIMARY_INTERVAL_S: Final = 30.0
-_RETRY_S: Final = 0.2
-# It rests this many times as long as a pass has taken, which matters with hundreds of databases.
-_REST_FACTOR: Final = 20
-_TIMEOUT_S: Final = 10.0
 _BYPASS_COUNT_MAX: Final = 10
 _THREAD_COUNT_MAX: Final = 16
-# Besides three passes: a standby first has to replay the change.
-_SETTLING_S: Final = 10.0
-NEEDS_RESTART: Final = "a restart for its updated library"
-"""How a node names that among the things that it lacks."""
 
 _SPARE_CONNECTIONS: Final = "SELECT current_setting('max_connections')::int / 5"
 _DATABASES: Final = "SELECT oid, datname, datallowconn AND datconnlimit <> -2 FROM pg_database ORDER BY 2"
@@ -82,21 +71,6 @@ _CLOSED_FOR_VERSION: Final = (
 )
 
 
-class Findings(NamedTuple):
-    """The result of a pass."""
-
-    lacks: tuple[str, ...] = ()
-    # For each database that the port must not serve, the message for its clients.
-    closed: Mapping[str, str] = {}
-    bypasses: tuple[str, ...] = ()
-    # The release that a restart would run; empty if that is the running one.
-    installed_release: str = ""
-    # The run of the server that cannot load its updated libraries; 0 if there is none.
-    broken_run: int = 0
-    # The last value of `Inventory.request` before the pass began.
-    request_count: int = 0
-
-
 class _Use(NamedTuple):
     kind: str
     name: str
@@ -119,94 +93,44 @@ class _Baseline(NamedTuple):
 
 
 class Inventory:
-    """Works in a thread of its own.
+    """Makes one pass at a time. `configured` is the folder of the programs; empty to search for them."""
 
-    Args:
-        configured: the folder of the programs; empty to search for them.
-        on_change: is set after each pass.
-        run: returns a number that each start of the server raises.
-    """
-
-    def __init__(self, login: Login, configured: str, on_change: threading.Event, run: Callable[[], int]) -> None:
+    def __init__(self, login: Login, configured: str) -> None:
         self.versions: dict[int, Programs] = find_versions(configured)
-        self.findings = Findings()
-        # Whether a pass has found that new sessions fail until the server is restarted. The supervisor resets it.
-        self.has_lost_shared_memory = False
-        # Why the running server has refused the last two passes; empty if it has not. A single error may be a cancel.
-        self.refusal = ""
-        self._login, self._configured, self._on_change = login, configured, on_change
-        self._run_of_server = run
-        self._request_count = 0
-        self._pass_s = 0.0
-        self._is_requested = threading.Event()
-        self._is_standby = True
+        self._login, self._configured = login, configured
         self._baseline: _Baseline | None = None
-        threading.Thread(target=self._run, name="inventory", daemon=True).start()
 
-    def request(self) -> None:
-        """Begin a pass now, because the server has become the primary or has another copy."""
-        self._request_count += 1
-        self.hasten()
+    def take(self, needs: Needs) -> Findings | InventoryFailed:
+        """Make a pass, given what the former ones have found."""
+        if needs.is_current or not self.versions:  # otherwise clients wait, and the programs are running
+            self.versions = find_versions(self._configured)
+        try:
+            return self._examine(needs)
+        except SqlFailed as error:
+            return InventoryFailed("" if error.is_passing else str(error), _is_about_shared_memory(error))
 
-    def hasten(self) -> None:
-        """Begin a pass now."""
-        self._is_requested.set()
-
-    @property
-    def settling_s(self) -> float:
-        """The time in which all nodes will have seen the same databases."""
-        return _SETTLING_S + 3 * self._pass_s
-
-    @property
-    def is_current(self) -> bool:
-        """Whether the findings are from after the last request."""
-        return self.findings.request_count == self._request_count
-
-    def _run(self) -> None:
-        rest_s, was_refused = _INTERVAL_S, False
-        while True:
-            if not self._is_requested.wait(rest_s) and rest_s >= _INTERVAL_S:
-                self.versions = find_versions(self._configured)
-            self._is_requested.clear()
-            began_s = time.monotonic()
-            try:
-                self.findings = self._examine(self._request_count)
-            except SqlFailed as error:  # the server is down or starting, so the last findings stay
-                if _is_about_shared_memory(error):
-                    self.has_lost_shared_memory = True
-                self.refusal = str(error) if was_refused and not error.is_passing else ""
-                was_refused = not error.is_passing
-                rest_s = _INTERVAL_S if self.is_current else _RETRY_S
-                continue
-            self.refusal, was_refused = "", False
-            interval_s = _INTERVAL_S if self._is_standby or self.findings.lacks else _PRIMARY_INTERVAL_S
-            self._pass_s = time.monotonic() - began_s
-            rest_s = max(interval_s, _REST_FACTOR * self._pass_s)
-            self._on_change.set()
-
-    def _examine(self, request_count: int) -> Findings:
-        run = self._run_of_server()
-        with Session(self._login, _TIMEOUT_S) as session:
+    def _examine(self, needs: Needs) -> Findings:
+        request_count = needs.request_count
+        with Session(self._login, limits.EXAMINATION_S) as session:
             [[is_standby, library_folder, library_path, release]] = session.rows(_MACHINE)
             available = {name for (name,) in session.rows("SELECT name FROM pg_available_extensions")}
             bypasses = [f"{owner} has {setting}" for owner, setting in session.rows(_WEAK_COMMITS)]
             of_logins = [name for (name,) in session.rows(LIBRARIES_OF_LOGINS)]
             databases = session.rows(_DATABASES)
             # Clients wait for a requested pass, so it can have their connections and cores. Others take one of each.
-            spare_count = 1 if self.is_current else int(session.rows(_SPARE_CONNECTIONS)[0][0])
-        self._is_standby = is_standby == "t"
+            spare_count = 1 if needs.is_current else int(session.rows(_SPARE_CONNECTIONS)[0][0])
         missing = [name for name in of_logins if not _has_library(name, library_folder, library_path)]
         lacks = [f"the library {name} of session_preload_libraries" for name in missing]
         unlogged, closed, libraries = [], {}, {_LIBRARY_OF_THE_RECEIVER}
         uses = self._uses_by_oid(databases, max(1, min(spare_count, os.cpu_count() or 1, _THREAD_COUNT_MAX)))
         for oid, database, _is_open in databases:
-            if uses[oid] is None and database in self.findings.closed:
-                closed[database] = self.findings.closed[database]
+            if uses[oid] is None and database in needs.findings.closed:
+                closed[database] = needs.findings.closed[database]
             for use in uses[oid] or ():
                 kind, name, _refresh = use
                 if kind == "unlogged":
                     unlogged.append(f"{database}.{name}")
-                elif kind == "other version" and not self._maybe_record_version(oid, database, use):
+                elif kind == "other version" and not self._maybe_record_version(oid, database, use, needs):
                     lacks.append(f"{OUTDATED} {name} that the database {database} uses")
                     closed[database] = _CLOSED_FOR_VERSION.format(database=database, collation=name)
                 elif kind == "locale":
@@ -222,14 +146,14 @@ class Inventory:
             bypasses.append(f"a crash or another primary empties the unlogged tables {listed(unlogged)}")
         installed = self._other_release(release)
         broken = self._first_unloadable(libraries) if installed else ""
-        self._baseline = None if self._is_standby else _Baseline(request_count, uses)
+        self._baseline = None if is_standby == "t" else _Baseline(request_count, uses)
         return Findings(
             lacks=(f"{NEEDS_RESTART} {broken}", *lacks) if broken else tuple(lacks),
             closed=closed,
             bypasses=tuple(bypasses[:_BYPASS_COUNT_MAX]),
             installed_release=installed,
-            broken_run=run if broken else 0,
-            request_count=request_count,
+            needs_restart=bool(broken),
+            is_standby=is_standby == "t",
         )
 
     def _other_release(self, running: str) -> str:
@@ -244,7 +168,7 @@ class Inventory:
         return "" if installed == running else installed
 
     def _first_unloadable(self, libraries: set[str]) -> str:
-        with Session(self._login, _TIMEOUT_S) as session:
+        with Session(self._login, limits.EXAMINATION_S) as session:
             for library in sorted(libraries):
                 try:
                     session.rows(f"LOAD {quoted_text(library)}")
@@ -264,23 +188,23 @@ class Inventory:
     def _uses_of(self, database: str) -> list[_Use] | None:
         """Return None if it is gone, locked, damaged or too slow, which must not keep the others from being served."""
         try:
-            with Session(replace(self._login, database=database), _TIMEOUT_S) as session:
+            with Session(replace(self._login, database=database), limits.EXAMINATION_S) as session:
                 return [*map(_Use._make, session.rows(_USES))]
         except SqlFailed as error:
             if isinstance(error.__cause__, TimeoutError):  # this raises if the whole server is silent
-                with Session(self._login, _TIMEOUT_S) as session:
+                with Session(self._login, limits.EXAMINATION_S) as session:
                     session.rows("SELECT")
             elif error.is_passing or _is_about_shared_memory(error):
                 raise
             return [_Use("locale", str(error))] if is_about_locale(str(error)) else None
 
-    def _maybe_record_version(self, oid: str, database: str, collation: _Use) -> bool:
+    def _maybe_record_version(self, oid: str, database: str, collation: _Use, needs: Needs) -> bool:
         """Return whether the collation is newly in use, and now has the version of this primary."""
         baseline = self._baseline  # each promotion requests a pass, so another count means another run of the server
-        if baseline is None or baseline.request_count != self._request_count or not baseline.is_new(oid, collation):
+        if baseline is None or baseline.request_count != needs.request_count or not baseline.is_new(oid, collation):
             return False
         try:
-            with Session(replace(self._login, database=database), _TIMEOUT_S) as session:
+            with Session(replace(self._login, database=database), limits.EXAMINATION_S) as session:
                 session.rows(collation.refresh)
         except SqlFailed as error:
             if error.is_passing:

@@ -14,6 +14,7 @@ from typing import Final
 
 from quorate.base.system.operating_system import LEASE_CLOCK_ID
 from quorate.postgresql.channel import LEASE_S, Lease
+from quorate.postgresql.health import limits
 from quorate.postgresql.lease import Progress, lease_start
 from quorate.postgresql.record import Record
 from quorate.postgresql.session import Session, SqlFailed, quoted_text
@@ -21,9 +22,6 @@ from quorate.postgresql.steps import Leading
 from quorate.postgresql.supervisor.instance import Instance
 
 _INTERVAL_S: Final = LEASE_S / 4
-# A later answer gives no lease, and a new connection finds a healed network sooner than TCP's next attempt.
-_TIMEOUT_S: Final = 3.0
-_RETRY_S: Final = 1.0
 # Before a member votes, its fence deletes the file with the epoch's password, and ends the receiver. The file is also
 # asked for, because a receiver that was killed keeps its row for as long as the postmaster is frozen.
 _QUESTION: Final = """SELECT written_lsn || ' ' || flushed_lsn FROM pg_stat_wal_receiver
@@ -82,16 +80,16 @@ class LeaseRenewal:
             # After a restore or an adoption, a member may not have registered yet.
             if (record := self._last_record()) is not None and record.epoch == epoch and node in record.nodes:
                 self._keep_asking(node, record)
-            time.sleep(_RETRY_S)
+            time.sleep(limits.RETRY_S)
 
     def _keep_asking(self, node: int, record: Record) -> None:
         """Return when the standby does not answer. Its commits still renew the lease, if they are quick."""
         question = _QUESTION.format(
             name=quoted_text(f" application_name={record.standby_name(node)} "),
-            passfile=quoted_text(self._instance.passfile(record.epoch).name),
+            passfile=quoted_text(self._instance.logins.passfile(record.epoch).name),
         )
         progress = Progress()
-        with Session(self._instance.login_at(record, node=node), _TIMEOUT_S) as session:
+        with Session(self._instance.logins.at(record, node=node), limits.STATEMENT_S) as session:
             while self._is_asker_of(node):
                 asked_at = time.clock_gettime(LEASE_CLOCK_ID)
                 try:

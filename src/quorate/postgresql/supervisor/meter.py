@@ -6,14 +6,13 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+from quorate.postgresql.health import limits
 from quorate.postgresql.positions import History, Position
 from quorate.postgresql.record import Record
 from quorate.postgresql.session import Session, SqlFailed
 from quorate.postgresql.supervisor.home import SLOT_PREFIX
 from quorate.postgresql.supervisor.instance import Instance
 
-_INTERVAL_S: Final = 1.0
-_TIMEOUT_S: Final = 3.0
 # The result has the fields of `PostgresqlLoad` in `base/common/backend.py`. Any user may see it, so it has no names
 # and no text of statements. Reading `pg_locks` briefly stops all locking, so that happens only if a session waits.
 _LOAD: Final = """WITH sessions AS (
@@ -93,14 +92,14 @@ class Meter:
             if (record := self._measurable_record()) is not None:
                 self._measure_epoch(record)
             self._measured = (0, "")
-            time.sleep(_INTERVAL_S)
+            time.sleep(limits.MEASURE_S)
 
     def _measure_epoch(self, first: Record) -> None:
-        with Session(self._instance.login_at(first), _TIMEOUT_S) as session:
+        with Session(self._instance.logins.at(first), limits.STATEMENT_S) as session:
             while (record := self._measurable_record()) is not None and record.epoch == first.epoch:
                 names = ", ".join(f"({node}, '{record.standby_name(node)}')" for node in record.nodes)
                 try:
                     self._measured = (record.epoch, session.value(_LOAD.format(names=names, slot_prefix=SLOT_PREFIX)))
                 except SqlFailed:  # the watch reports a primary that does not answer
                     return
-                time.sleep(_INTERVAL_S)
+                time.sleep(limits.MEASURE_S)

@@ -25,9 +25,9 @@ from quorate.postgresql.channel import (
     framed,
     read_message,
 )
+from quorate.postgresql.health import limits
 from quorate.postgresql.record import Record, decode_record, encode_record, is_majority
 
-_READ_TIMEOUT_S: Final = 10.0
 # While the node is busy, further messages are dropped. Each of them is sent again, or is only a report.
 _OUTBOX_COUNT_MAX: Final = 1_000
 
@@ -94,7 +94,7 @@ class NodeLink(logging.Handler):
         while True:
             self.send(ReadWal(token := next(self._tokens), node, name, len(content)))
             try:
-                while (answer := self._wal_bytes.get(timeout=_READ_TIMEOUT_S)).token != token:
+                while (answer := self._wal_bytes.get(timeout=limits.WAL_PIECE_S)).token != token:
                     pass
             except queue.Empty:
                 raise Unreachable(f"node {node} does not answer") from None

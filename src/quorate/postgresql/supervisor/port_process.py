@@ -14,12 +14,10 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from typing import Final
 
 from quorate.base.system.operating_system import processor_s
 from quorate.postgresql.channel import (
     DRAIN_S,
-    LEASE_S,
     BeginDrain,
     Crashed,
     Drained,
@@ -39,17 +37,10 @@ from quorate.postgresql.channel import (
     framed,
     read_message,
 )
+from quorate.postgresql.health import limits
 from quorate.postgresql.supervisor.clock import AwakeClock
 
 log = logging.getLogger("quorate.postgresql")
-
-_WORK_S_MAX: Final = 60.0
-_SILENCE_S_MAX: Final = 5.0
-_RESTART_PAUSE_S: Final = 1.0
-# The port itself waits until the lease of a frozen relay has run out.
-_CLOSE_S_MAX: Final = 1.0 + LEASE_S
-_POLL_S: Final = 0.05
-_DRAIN_REPORT_S: Final = 1.5
 
 
 class PortProcess:
@@ -136,7 +127,7 @@ class PortProcess:
         """Return when no session of the routes before an empty one can get a further reply."""
         began_s = self._clock.now_s
         while (report := self.report) is None or report.route != Route():
-            if self._clock.since(began_s) > _CLOSE_S_MAX:
+            if self._clock.since(began_s) > limits.PORT_CLOSE_S:
                 self._kill()
                 return
             time.sleep(0.002)
@@ -147,10 +138,10 @@ class PortProcess:
             self._is_drained.clear()
             process, began_s = self._process, self._clock.now_s
             self._send(order)
-        while not self._is_drained.wait(_POLL_S):
+        while not self._is_drained.wait(limits.TICK_S):
             if self.report is None or self._process is not process:
                 return True
-            if self._clock.since(began_s) > (self._setup.drain_s or DRAIN_S) + _DRAIN_REPORT_S:
+            if self._clock.since(began_s) > (self._setup.drain_s or DRAIN_S) + limits.DRAIN_REPORT_S:
                 return False
         return self._drained is not None and not self._drained.is_abandoned
 
@@ -168,11 +159,11 @@ class PortProcess:
 
     def look(self) -> None:
         """Replace a port that hangs. One that works gets longer, because many handshakes at once take seconds."""
-        if (silence_s := self._clock.since(self._heard_s)) < _SILENCE_S_MAX / 2:
+        if (silence_s := self._clock.since(self._heard_s)) < limits.PORT_SILENCE_S / 2:
             return
         earlier_s, self._processor_s = self._processor_s, processor_s(self._process.pid)
         is_working = self.report is None or self._processor_s > earlier_s
-        if silence_s > (_WORK_S_MAX if is_working else _SILENCE_S_MAX):
+        if silence_s > (limits.LONG_IDLE_S if is_working else limits.PORT_SILENCE_S):
             self._kill()
 
     def _kill(self) -> None:
@@ -225,7 +216,7 @@ class PortProcess:
             self._kill()
             log.warning("the port has ended with status %d, and is started again", self._process.wait())
             if self.report is None:
-                time.sleep(_RESTART_PAUSE_S)
+                time.sleep(limits.RETRY_S)
             with self._lock:
                 self._heard_s, self.report = self._clock.now_s, None
                 self._process, self._connection = self._start()

@@ -11,6 +11,8 @@ from msgspec.structs import replace
 
 from quorate.kernel.errors import Corrupt, Refused, Stopped, TimedOut
 from quorate.postgresql.damage_report import DAMAGE_SLOT
+from quorate.postgresql.health import limits
+from quorate.postgresql.health.lags import Lags, Sender
 from quorate.postgresql.positions import Position, parse_lsn
 from quorate.postgresql.record import Readiness, Record, is_majority
 from quorate.postgresql.session import OWN_ROLE, Session, SqlFailed, quoted_text
@@ -18,31 +20,17 @@ from quorate.postgresql.supervisor.analysis import Analysis
 from quorate.postgresql.supervisor.checkpoints import Checkpoint, complete_checkpoint
 from quorate.postgresql.supervisor.home import SLOT_PREFIX
 from quorate.postgresql.supervisor.instance import Instance
-from quorate.postgresql.supervisor.lags import Lags, Sender
 from quorate.postgresql.supervisor.open_segments import OpenSegments
 from quorate.postgresql.supervisor.own_roles import OwnRoles, is_lockout
 from quorate.postgresql.supervisor.readers import AbandonedHorizons
 from quorate.postgresql.supervisor.slots import Slots
-from quorate.postgresql.supervisor.subscriptions import (
-    admit_subscriptions,
-    bar_subscriptions,
-    make_subscriptions_synchronous,
-)
+from quorate.postgresql.supervisor.subscriptions import bar_subscriptions
 from quorate.postgresql.supervisor.unlogged_sequences import BlankSequences
 from quorate.postgresql.supervisor.unlogged_tables import rebuild_gist_indexes
 from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES, read_history
 
 log = logging.getLogger("quorate.postgresql")
 
-_POLL_S: Final = 0.01
-_BEAT_S: Final = 1.0
-_CONFIRM_S: Final = 0.25
-_RELOAD_S: Final = 5.0
-# Half a segment reaches two standbys in this time at 30 Mbit/s.
-_SEGMENT_S: Final = 5.0
-_CHECKPOINT_IDLE_S: Final = 60.0
-# The first checkpoint must not delay the first commits.
-_CHECKPOINT_DELAY_S: Final = 2.0
 _END_OF_WAL: Final = "SELECT pg_current_wal_flush_lsn()"
 # A commit is flushed only if it has a transaction id and has written WAL. This one needs no table and no lock.
 _LOCAL_COMMIT: Final = "SET synchronous_commit = local; SELECT pg_logical_emit_message(true, 'quorate', '')"
@@ -69,7 +57,6 @@ class Primary:
         self.claimed_s = instance.clock.now_s
         self.lags = Lags()
         self.slots = Slots(instance, record.epoch)
-        self.is_read_only = False
         self.own_roles = OwnRoles(instance.sql, instance.operator_sql, record.secret)
         # The end of the commit that `confirm` waits for.
         self._marker = ""
@@ -108,10 +95,10 @@ class Primary:
         instance, home, epoch = self._instance, self._instance.home, self._record.epoch
         assert instance.server is not None, "it has claimed with a running server"
         self.slots.former_epoch = position.timeline
-        instance.hold_wal(is_needed=True)
+        instance.settings.hold_wal(is_needed=True)
         if len(members) > 1:
             bar_subscriptions(instance)
-        instance.configure(synchronous_standby_names=self._standby_list(members))
+        instance.settings.change(synchronous_standby_names=self._standby_list(members))
         self._may_skip_standbys = len(members) == 1
         # A server that starts beside the empty history files would take one of them for its target, and fail.
         self._wait_for_work(self._has_begun_recovery, "startup", is_wanted, beat)
@@ -155,15 +142,19 @@ class Primary:
         is_wanted: Callable[[], bool],
         beat: Callable[[], None],
     ) -> None:
-        instance, looked_s, progress = self._instance, self._instance.clock.now_s, self._instance.progress(process)
+        instance, looked_s, progress = (
+            self._instance,
+            self._instance.clock.now_s,
+            self._instance.processes.progress(process),
+        )
         while instance.is_running and is_wanted():
             if is_so():
                 return
-            if instance.clock.since(looked_s) > _BEAT_S:
+            if instance.clock.since(looked_s) > limits.BEAT_S:
                 looked_s = instance.clock.now_s
                 if progress.has_advanced():
                     beat()
-            time.sleep(_POLL_S if instance.clock.since(self.claimed_s) < _BEAT_S else 10 * _POLL_S)
+            time.sleep(limits.POLL_S if instance.clock.since(self.claimed_s) < limits.BEAT_S else limits.TICK_S)
         raise Stopped("the promotion was not completed")
 
     def _has_begun_recovery(self) -> bool:
@@ -195,24 +186,24 @@ class Primary:
         """Return when every commit waits for a majority of other members."""
         instance, wanted = self._instance, self._standby_list(members)
         self._marker = ""
-        instance.configure(synchronous_standby_names=wanted)
+        instance.settings.change(synchronous_standby_names=wanted)
 
         def is_loaded() -> bool:
-            with Session(instance.login, _RELOAD_S) as new:  # its backend is a copy of the postmaster
+            with Session(instance.login, limits.RELOAD_S) as new:  # its backend is a copy of the postmaster
                 return new.value("SHOW synchronous_standby_names") == wanted
 
-        if not instance.wait_until(is_loaded, _RELOAD_S):
+        if not instance.wait_until(is_loaded, limits.RELOAD_S):
             raise TimedOut("PostgreSQL has not read its settings again")
         if self._may_skip_standbys:
             # Commits skip the wait until the checkpointer has seen a list, which it does between two checkpoints.
             for _ in range(2):
-                complete_checkpoint(instance, _CHECKPOINT_IDLE_S)
+                complete_checkpoint(instance, limits.LONG_IDLE_S)
         self._may_skip_standbys = len(members) == 1
         # Each sender releases commits by its own copy of the list. The standbys connect again at once.
         senders = instance.sql.rows("SELECT pid FROM pg_stat_replication WHERE starts_with(application_name, 'node_')")
         left = f"FROM pg_stat_replication WHERE pid = ANY ('{{{','.join(pid for (pid,) in senders)}}}')"
         if not instance.wait_until(
-            lambda: not instance.sql.rows(f"SELECT pg_terminate_backend(pid) {left}"), _RELOAD_S
+            lambda: not instance.sql.rows(f"SELECT pg_terminate_backend(pid) {left}"), limits.RELOAD_S
         ):
             raise TimedOut("a WAL sender of PostgreSQL does not end")
 
@@ -227,7 +218,9 @@ class Primary:
                 if error.state != _NO_TRANSACTION_ID:
                     raise
                 self._marker = instance.sql.value(_WITHOUT_COMMIT)
-        return instance.wait_until(lambda: is_majority([self._node, *self._look_at_standbys()], members), _CONFIRM_S)
+        return instance.wait_until(
+            lambda: is_majority([self._node, *self._look_at_standbys()], members), limits.CONFIRM_S
+        )
 
     def _look_at_standbys(self) -> list[int]:
         """Note their lag, and return those that have the marker."""
@@ -244,21 +237,23 @@ class Primary:
         self.lags.note(instance.clock.now_s, end_lsn, senders)
         return holders
 
-    # -- routine --------
+    # -- chores --------
 
-    def look(self, record: Record, standbys: Collection[int], *, is_space_tight: bool) -> None:
-        """Look at the standbys, keep a slot for each, and write a commit, by which they see that this server works."""
-        self.own_roles.undo_changes()  # first, because the session does not survive an error
-        self._hasten_first_checkpoint()
-        if record.is_serving:
-            admit_subscriptions(self._instance)
+    def keep_slots(self, record: Record, standbys: Collection[int], *, is_space_tight: bool) -> None:
+        """Look at the slots of users, and keep one for each standby."""
         # Before any standby can stream, so that each copy of this timeline has the ledger of this epoch.
         self.slots.look(record, self.lags.lag_bytes, is_space_tight=is_space_tight)
         self._keep_slots(standbys, is_space_tight=is_space_tight)
+
+    def follow_standbys(self, record: Record, standbys: Collection[int], *, is_space_tight: bool) -> None:
+        """Note their lag, and keep the WAL that a rewind may need."""
         self._look_at_standbys()
         self._awaited &= {*standbys} - {*self.lags.acknowledging}
         may_be_deposed = not record.is_quorum((self._node, *self.lags.acknowledging))
-        self._instance.hold_wal(is_needed=(bool(self._awaited) or may_be_deposed) and not is_space_tight)
+        self._instance.settings.hold_wal(is_needed=(bool(self._awaited) or may_be_deposed) and not is_space_tight)
+
+    def beat(self) -> None:
+        """Write a commit, by which the standbys see that this server works, and raise the mark of its copy to that."""
         try:
             flushed_lsn = parse_lsn(self._instance.sql.value(_LOCAL_COMMIT))
         except SqlFailed as error:
@@ -268,7 +263,9 @@ class Primary:
             raise
         self._notice_deleted_wal()
         self._instance.high_water.follow_server(Position(self._record.epoch, flushed_lsn))
-        make_subscriptions_synchronous(self._instance.sql)
+
+    def analyze(self, record: Record) -> None:
+        """Begin to count the dead rows once the epoch serves, and let a migration pass that count."""
         if self._analysis is not None:
             self._analysis.yield_lock(self._instance.sql)
         elif record.is_serving:
@@ -281,7 +278,7 @@ class Primary:
         also receives the unused rest of an ended segment, but that delays no read, and is over before the drain.
 
         Args:
-            goes_on: calls `look` when that is due, and returns whether the stop is still wanted.
+            goes_on: does the chores that are due, and returns whether the stop is still wanted.
         """
         instance, standbys = self._instance, self.lags.acknowledging
         try:
@@ -295,7 +292,7 @@ class Primary:
         def has_arrived() -> bool:
             return all(self.lags.flushed_lsns.get(node, end_lsn) >= end_lsn for node in standbys)
 
-        instance.wait_until(lambda: not goes_on() or has_arrived(), _SEGMENT_S)
+        instance.wait_until(lambda: not goes_on() or has_arrived(), limits.SEGMENT_S)
         return True
 
     def close(self) -> None:
@@ -328,7 +325,7 @@ class Primary:
             log.warning("the WAL cannot be mended, so the standbys may need clones: %s", cause)
         segments.close()
 
-    def _hasten_first_checkpoint(self) -> None:
+    def maybe_begin_checkpoint(self) -> None:
         """PostgreSQL spreads the first checkpoint after a promotion over minutes, during which three things go wrong.
 
         Version 15 cannot rewind from this copy. The WAL lacks images of pages that a standby with a later restartpoint
@@ -336,7 +333,11 @@ class Primary:
         and stops with "WAL contains references to invalid pages" at a table that was truncated after the promotion.
         """
         is_free = self._checkpoint is None or self._checkpoint.has_ended()
-        if self._needs_checkpoint and is_free and self._instance.clock.since(self.claimed_s) > _CHECKPOINT_DELAY_S:
+        if (
+            self._needs_checkpoint
+            and is_free
+            and self._instance.clock.since(self.claimed_s) > limits.FIRST_CHECKPOINT_S
+        ):
             self._needs_checkpoint = False
             self._checkpoint = Checkpoint(self._instance)
 
@@ -365,5 +366,5 @@ class Primary:
     def end_sessions(self) -> None:
         """End all other sessions. The port must be closed, because this reveals commits that wait for a standby."""
         self._instance.sql.rows(f"SELECT pg_terminate_backend(pid) {_OTHERS}")
-        if not self._instance.wait_until(lambda: not self._instance.sql.rows(f"SELECT pid {_OTHERS}"), _RELOAD_S):
+        if not self._instance.wait_until(lambda: not self._instance.sql.rows(f"SELECT pid {_OTHERS}"), limits.RELOAD_S):
             raise TimedOut("a session of PostgreSQL does not end")

@@ -9,12 +9,11 @@ from collections.abc import Callable
 from typing import Final
 
 from quorate.base.system.operating_system import disk_wait_count, processor_s
+from quorate.postgresql.health import limits
 from quorate.postgresql.supervisor.clock import AwakeClock
 
-_LOOK_S: Final = 0.25
 # A process that only retries uses less than this share of a processor, within each such time.
 _POLLING_SHARE: Final = 0.02
-_WINDOW_S: Final = 5.0
 
 
 class Progress:
@@ -30,7 +29,7 @@ class Progress:
         self, find: Callable[[], list[int]], clock: AwakeClock, on_advance: Callable[[], None], *, polls: bool
     ) -> None:
         self._find, self._clock, self._on_advance = find, clock, on_advance
-        self._work_s_min = _POLLING_SHARE * _WINDOW_S if polls else 0.0
+        self._work_s_min = _POLLING_SHARE * limits.WORK_WINDOW_S if polls else 0.0
         self._looked_s = self._advanced_s = clock.now_s
         # For each process: the beginning of its window, and its processor time then.
         self._windows: dict[int, tuple[float, float]] = {}
@@ -38,7 +37,7 @@ class Progress:
 
     def idle_s(self) -> float:
         """Return the time since they last worked. It may be called often."""
-        if self._clock.since(self._looked_s) > _LOOK_S:
+        if self._clock.since(self._looked_s) > limits.ASK_S:
             self.has_advanced()
         return self._clock.since(self._advanced_s)
 
@@ -55,7 +54,7 @@ class Progress:
         used_s = processor_s(pid)
         began_s, former_s = self._windows.setdefault(pid, (self._clock.now_s, 0.0))
         has_computed = used_s - former_s > self._work_s_min
-        if has_computed or self._clock.since(began_s) > _WINDOW_S:
+        if has_computed or self._clock.since(began_s) > limits.WORK_WINDOW_S:
             self._windows[pid] = (self._clock.now_s, used_s)
         if has_computed:
             return True

@@ -10,14 +10,13 @@ import logging
 from collections.abc import Collection
 from typing import Final
 
+from quorate.postgresql.health import limits
 from quorate.postgresql.session import SqlFailed
 from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.wal_stream import WalSession
 
 log = logging.getLogger("quorate.postgresql")
 
-# A standby that only connects again keeps the rows of its running reports.
-_ABSENCE_S_MAX: Final = 60.0
 # With `track_activities = off`, only the beginning of the session is known.
 _SNAPSHOTS: Final = """SELECT pid, usename, extract(epoch FROM now() - coalesce(xact_start, backend_start))
 FROM pg_stat_activity WHERE backend_type = 'client backend' AND backend_xmin IS NOT NULL AND usename <> current_user"""
@@ -30,7 +29,7 @@ def limit_readers(instance: Instance) -> float:
     """End the sessions of a standby whose snapshots are too old. Return the age of the oldest other one, in seconds."""
     limit_s, oldest_s = instance.setup.read_transaction_s_max, 0.0
     if lag := instance.sql.value(_LAG):
-        instance.mute_feedback(is_needed=float(lag) > limit_s)
+        instance.settings.mute_feedback(is_needed=float(lag) > limit_s)
     for pid, user, age in instance.sql.rows(_SNAPSHOTS):
         if float(age) <= limit_s:
             oldest_s = max(oldest_s, float(age))
@@ -55,7 +54,7 @@ class AbandonedHorizons:
         clock = self._instance.clock
         self._found_s = {slot: self._found_s.get(slot, clock.now_s) for slot in slots}
         for slot in slots:
-            if clock.since(self._found_s[slot]) <= _ABSENCE_S_MAX:
+            if clock.since(self._found_s[slot]) <= limits.ABSENCE_S:
                 continue
             del self._found_s[slot]
             try:

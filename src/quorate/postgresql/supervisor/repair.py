@@ -14,6 +14,7 @@ from typing import Final
 
 from quorate.kernel.errors import QuorateError, Refused, Stopped, TimedOut, UsageError
 from quorate.postgresql.damage_report import maybe_report_damage
+from quorate.postgresql.health import limits
 from quorate.postgresql.positions import History, Position, parse_lsn
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import Record
@@ -32,15 +33,6 @@ log = logging.getLogger("quorate.postgresql")
 
 APP_ROLE: Final = "app"
 """The first role for applications, and its database."""
-_POLL_S: Final = 0.05
-# A recovery is given up after the first time without progress if its log says why, and otherwise after the second.
-_STALL_S: Final = 5.0
-_STOP_IDLE_S: Final = 60.0
-# A failed question would waste a rewind or a whole clone, so it is repeated for this long.
-_ASKING_S: Final = 60.0
-_SQL_TIMEOUT_S: Final = 3.0
-# The primary replaces a slot that is lost, and frees that of a dead connection, within this time.
-_SLOT_S: Final = 15.0
 # A standby replays this much WAL at once, so the primary's slot easily keeps what is written meanwhile.
 _BACKLOG_BYTES_MAX: Final = 4 * SEGMENT_BYTES
 _REPLAYED: Final = "SELECT max(replay_lsn) FROM pg_stat_replication WHERE application_name = {}"
@@ -101,17 +93,19 @@ class Repairer:
                     raise Refused(f"it has no checkpoint on timeline {end.timeline}")
                 self._keep_asking("CHECKPOINT")
             home.mark_defect("a rewind was not completed")
-            source = instance.source(self._record, self._name)
+            source = instance.logins.source(self._record, self._name)
             rewind = ["pg_rewind", "-D", str(home.data), "--source-server", source, "--no-ensure-shutdown"]
             run_while(self._programs, rewind, self._is_wanted)
             goal_lsn = parse_lsn(self._keep_asking("SELECT pg_current_wal_flush_lsn()"))
             home.write_histories(history)
             instance.start(self._programs)
             stream_from(instance, self._record, self._name)
-            with Session(instance.login_at(self._record), _SQL_TIMEOUT_S) as primary:
+            with Session(instance.logins.at(self._record), limits.STATEMENT_S) as primary:
                 # The primary also knows it while this server accepts no session.
                 streamed = partial(_lsn_of, primary, _REPLAYED.format(quoted_text(self._name)))
-                if not self._has_replayed(goal_lsn, lambda: self._own_replayed_lsn() or streamed(), instance.lacks_wal):
+                if not self._has_replayed(
+                    goal_lsn, lambda: self._own_replayed_lsn() or streamed(), instance.log.lacks_wal
+                ):
                     raise TimedOut("its recovery makes no progress after the rewind")
         except QuorateError as cause:
             # The copy is still whole, and `Failures` decides whether the ends of its server call for a clone.
@@ -134,9 +128,9 @@ class Repairer:
             if attempt:
                 instance.start(self._programs)
             has_replayed = self._has_replayed(
-                end_lsn, lambda: self._own_replayed_lsn() or self._recovered_lsn(), instance.has_reached_end_of_wal
+                end_lsn, lambda: self._own_replayed_lsn() or self._recovered_lsn(), instance.log.has_reached_end_of_wal
             )
-            instance.stop(_STOP_IDLE_S, may_wait=self._is_wanted)
+            instance.stop(limits.LONG_IDLE_S, may_wait=self._is_wanted)
             if has_replayed or self._recovered_lsn() >= end_lsn:
                 return
         raise TimedOut("its recovery makes no progress")
@@ -146,7 +140,7 @@ class Repairer:
 
     def _recovered_lsn(self) -> int:
         """Return a position that the last run has certainly replayed. An earlier run may have left a higher one."""
-        if not self._instance.has_been_consistent():
+        if not self._instance.log.has_been_consistent():
             return 0
         control = self._programs.run("pg_controldata", "-D", self._instance.home.data)
         found = re.search(r"(?m)^Minimum recovery ending location: +(\S+)$", control)
@@ -160,15 +154,15 @@ class Repairer:
         """
         instance, clock = self._instance, self._instance.clock
         replayed_lsn, began_s, moved_s = 0, clock.now_s, clock.now_s
-        progress = instance.progress("startup", "walreceiver", polls=True)
+        progress = instance.processes.progress("startup", "walreceiver", polls=True)
         while replayed_lsn < lsn:
             if not instance.is_running or not self._is_wanted():
                 raise Stopped("the server has ended")
-            time.sleep(_POLL_S if clock.since(began_s) < _STALL_S else 10 * _POLL_S)
+            time.sleep(limits.TICK_S if clock.since(began_s) < limits.REPAIR_STALL_S else 10 * limits.TICK_S)
             if (found := replayed()) > replayed_lsn:
                 replayed_lsn, moved_s = found, clock.now_s
             idle_s = min(clock.since(moved_s), progress.idle_s())
-            if idle_s > _STOP_IDLE_S or (idle_s > _STALL_S and is_at_end()):
+            if idle_s > limits.LONG_IDLE_S or (idle_s > limits.REPAIR_STALL_S and is_at_end()):
                 return False
         return True
 
@@ -186,7 +180,7 @@ class Repairer:
         instance.kill()
         self._make_room(int(self._ask_primary("SELECT sum(pg_database_size(oid)) FROM pg_database")), reserve_bytes)
         slot = "" if may_resume else self._advanced_slot()
-        source = instance.source(self._record, self._name)
+        source = instance.logins.source(self._record, self._name)
         home.make_folder(home.new_wal)
         with WalSpool(self._programs, home.new_wal, source, slot) as spool:
             try:
@@ -194,7 +188,7 @@ class Repairer:
                     self._copy(source, spool, reserve_bytes)
                 home.install(Note(secret=self._record.secret, is_standby=True))
             except UsageError as cause:
-                maybe_report_damage(instance.login_at(self._record), str(cause))
+                maybe_report_damage(instance.logins.at(self._record), str(cause))
                 raise
             finally:
                 home.delete_later(home.new_data)
@@ -207,7 +201,7 @@ class Repairer:
         while home.is_deleting():
             if not self._is_wanted():
                 raise Stopped("the clone was interrupted")
-            time.sleep(_POLL_S)
+            time.sleep(limits.TICK_S)
         disk = shutil.disk_usage(home.path)
         room_bytes = disk.free - floor_bytes(disk.total, reserve_bytes) + home.size_bytes()
         home.clone_room.require(size_bytes=size_bytes, room_bytes=room_bytes, now_s=self._instance.clock.now_s)
@@ -235,9 +229,9 @@ class Repairer:
             try:
                 self._ask_primary(f"SELECT pg_replication_slot_advance('{slot}', pg_current_wal_flush_lsn())")
             except SqlFailed:
-                if clock.since(began_s) > _SLOT_S:
+                if clock.since(began_s) > limits.SLOT_S:
                     raise
-                time.sleep(10 * _POLL_S)
+                time.sleep(10 * limits.TICK_S)
             else:
                 return slot
 
@@ -254,7 +248,7 @@ class Repairer:
         def wait() -> None:
             if not goes_on():
                 raise Stopped("the clone was interrupted")
-            time.sleep(_POLL_S)
+            time.sleep(limits.TICK_S)
 
         home.make_new_data()
         while not spool.has_begun():
@@ -281,12 +275,14 @@ class Repairer:
 
         def has_caught_up() -> bool:
             spool.move_to(instance.home.wal)
-            replayed_lsn = self._own_replayed_lsn() or instance.replayed_segment_lsn()
+            replayed_lsn = self._own_replayed_lsn() or instance.processes.replayed_segment_lsn()
             return spool.end_lsn - replayed_lsn <= _BACKLOG_BYTES_MAX
 
-        progress = instance.progress("startup", polls=True)
-        while instance.is_running and self._is_wanted() and not has_caught_up() and progress.idle_s() < _STOP_IDLE_S:
-            time.sleep(5 * _POLL_S)
+        progress = instance.processes.progress("startup", polls=True)
+        while (
+            instance.is_running and self._is_wanted() and not has_caught_up() and progress.idle_s() < limits.LONG_IDLE_S
+        ):
+            time.sleep(5 * limits.TICK_S)
         spool.stop()
         spool.move_to(instance.home.wal)
 
@@ -298,13 +294,13 @@ class Repairer:
             try:
                 return self._ask_primary(statement)
             except SqlFailed as error:
-                if not error.is_passing or not self._is_wanted() or clock.since(began_s) > _ASKING_S:
+                if not error.is_passing or not self._is_wanted() or clock.since(began_s) > limits.REPAIR_SILENCE_S:
                     raise
-            time.sleep(10 * _POLL_S)
+            time.sleep(10 * limits.TICK_S)
 
     def _ask_primary(self, statement: str) -> str:
         """Return its value. The time for a checkpoint or for the size of all files grows, so there is no limit."""
-        primary, answer = Session(self._instance.login_at(self._record), None), Future[str]()
+        primary, answer = Session(self._instance.logins.at(self._record), None), Future[str]()
 
         def ask() -> None:
             with primary:
@@ -318,7 +314,7 @@ class Repairer:
             if not self._is_wanted():
                 primary.interrupt()
                 raise Stopped("the repair was interrupted")
-            thread.join(_POLL_S)
+            thread.join(limits.TICK_S)
         return answer.result()
 
 

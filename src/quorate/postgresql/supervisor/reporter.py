@@ -5,19 +5,17 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from quorate.postgresql.channel import Report
-from quorate.postgresql.moves.watch import MoveWatch
+from quorate.postgresql.health import limits
+from quorate.postgresql.health.machine import Health
 from quorate.postgresql.settings import session_count_max
-from quorate.postgresql.supervisor.failures import Failures
 from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.inventory import Inventory
 from quorate.postgresql.supervisor.meter import Meter
+from quorate.postgresql.supervisor.monitor import Monitor
 from quorate.postgresql.supervisor.node_link import NodeLink
 from quorate.postgresql.supervisor.primary import Primary
 from quorate.postgresql.supervisor.router import Router
-from quorate.postgresql.supervisor.routine import LOOK_S
-from quorate.postgresql.supervisor.space import Space, SpaceGuard
 from quorate.postgresql.supervisor.standby import Standby
-from quorate.postgresql.supervisor.watch import Watch
 from quorate.postgresql.versions import why_missing
 
 
@@ -29,37 +27,35 @@ class Reporter:
     instance: Instance
     router: Router
     inventory: Inventory
-    failures: Failures
-    space: SpaceGuard
+    monitor: Monitor
     meter: Meter
-    moves: MoveWatch
-    # Returns what the main thread does, in words, and what belongs to its role and its epoch.
-    state: Callable[[], tuple[str, Primary | None, Standby | None, Watch | None]]
+    # Returns what the main thread does, in words, and what belongs to its role.
+    state: Callable[[], tuple[str, Primary | None, Standby | None]]
 
     def run(self) -> None:
         """Never return. This thread also replaces a port that hangs, and keeps the addresses current."""
-        work_count = 0
+        work_count, health = 0, self.monitor.health
         while True:
-            if self.link.is_stopping or not self.failures.problem:  # a server that keeps failing makes no progress
-                work_count = self.instance.work_count
+            if self.link.is_stopping or not health.failures.problem:  # a server that keeps failing makes no progress
+                work_count = self.instance.processes.work_count
             self.router.port.look()
             self.router.update_hosts()
-            port, (activity, primary, standby, watch) = self.router.port.report, self.state()
+            port, (activity, primary, standby) = self.router.port.report, self.state()
             report = Report(
                 activity=activity,
                 is_listening=port is not None,
                 session_count=port.session_count if port else 0,
                 lag_bytes=dict(primary.lags.lag_bytes) if primary else {},
-                problems=list(self._problems(watch)),
+                problems=list(self._problems()),
                 notes=list(self._notes()),
-                bypasses=[*self.inventory.findings.bypasses, *primary.own_roles.notes] if primary else [],
-                move_problems=self.moves.problems,
-                move_notes=self.moves.notes,
+                bypasses=[*health.needs.findings.bypasses, *primary.own_roles.notes] if primary else [],
+                move_problems=health.moves.problems,
+                move_notes=health.moves.notes,
                 slots=primary.slots.reports if primary else (),
-                tuned=self.instance.tuned,
+                tuned=self.instance.settings.tuned,
                 release=self.instance.release,
                 session_count_max=session_count_max(self.instance.setup),
-                free_bytes=self.space.free_bytes,
+                free_bytes=health.room.free_bytes,
                 work_count=work_count,
                 load=self.meter.load,
                 port_refusal=port.refusal if port else "",
@@ -71,28 +67,19 @@ class Reporter:
                 port_processor_s=port.processor_s if port else 0.0,
             )
             self.link.send(report)
-            time.sleep(LOOK_S)
+            time.sleep(limits.LOOK_S)
 
     def _notes(self) -> Iterator[str]:
         """An updated package does no harm. Libraries that do not fit are a problem; see `NEEDS_RESTART`."""
-        if release := self.inventory.findings.installed_release:
+        if release := self.monitor.health.needs.findings.installed_release:
             yield f"{release} is installed, but {self.instance.release} still runs; run `quorate rollout restart`"
 
-    def _problems(self, watch: Watch | None) -> Iterator[str]:
+    def _problems(self) -> Iterator[str]:
         """Yield what the record does not show."""
         record, port, versions = self.link.seen.record, self.router.port.report, self.inventory.versions
         if record is not None and not (record.version in versions if record.version else versions):
             yield why_missing(self.link.setup.programs, record.version)
-        if self.failures.problem:
-            yield self.failures.problem
-        if self.inventory.refusal:
-            yield f"new sessions of its server fail: {self.inventory.refusal}"
-        if self.space.level is Space.FULL:
-            yield "the disk is nearly full, so PostgreSQL is stopped; it starts again when there is room"
-        if watch is not None and (suspicion := watch.suspicion()):
-            yield f"seen from here, the primary {suspicion}"
-        if watch is not None and watch.own_trouble:
-            yield f"this node cannot watch the primary: {watch.own_trouble}"
+        yield from self.monitor.ask(Health.problems)
         if port is None:
             yield f"the port does not listen on {self.link.setup.listen}"
         elif port.problem:

@@ -62,7 +62,7 @@ class Router:
         hosts = [instance.login.address.host]
         if (record := seen.record) is not None:
             hosts += [
-                instance.login_at(record, node=node).address.host for node in record.nodes if node not in seen.removed
+                instance.logins.at(record, node=node).address.host for node in record.nodes if node not in seen.removed
             ]
         self.port.set_hosts(KnownHosts({host: sorted(known_addresses(host)) for host in hosts}))
 

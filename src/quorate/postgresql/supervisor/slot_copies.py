@@ -38,7 +38,7 @@ class SlotCopies:
         self._may_have_leftovers = True
         # Whether the primary keeps dead rows for the copies. They need that from the first message of the stream on.
         self.has_feedback = self._can_copy and bool(instance.home.logical_slots())
-        instance.configure_streams(_FEEDBACK if self.has_feedback else {})
+        instance.settings.change_streams(_FEEDBACK if self.has_feedback else {})
 
     def look(self, *, is_space_tight: bool) -> None:
         """Call this only while the server streams, so that a primary that is elected again still has its slots."""
@@ -56,4 +56,4 @@ class SlotCopies:
             settings["sync_replication_slots"] = "on"
         if self.has_feedback and is_space_tight:  # a copy cannot be dropped, but the next restartpoint invalidates it
             settings["max_slot_wal_keep_size"] = f"{least_mb}MB"
-        self._instance.configure_streams(settings)
+        self._instance.settings.change_streams(settings)

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple, TypeAlias
 
 from msgspec.structs import replace
 
+from quorate.postgresql.health import limits
 from quorate.postgresql.moves.stream import OUTWARD
 from quorate.postgresql.slot_ledger import Ledger, LedgerEntry
 
@@ -21,9 +22,6 @@ _UNPROTECTED: Final = "a primary of an earlier release has served meanwhile, whi
 _INVALID: Final = "PostgreSQL has removed the WAL or the rows that it needs, usually at max_slot_wal_keep_size"
 # Consumers with random names could otherwise make the ledger grow with each failover.
 _LOST_COUNT_MAX: Final = 64
-# A new copy becomes lasting only when the consumer has confirmed a later snapshot, which takes it a few rounds.
-_NUDGING_S: Final = 60.0
-_IDLE_S_MAX: Final = 3_600.0
 
 
 class Slot(NamedTuple):
@@ -110,7 +108,7 @@ def risk_of(slot: Slot, version: int, standbys: Mapping[int, Copies | None]) -> 
 
 def is_forgotten(slot: Slot, *, idle_s: float) -> bool:
     """Return whether a slot keeps WAL that its consumer does not take, while there is still time to save it."""
-    return slot.held_bytes > 0 and (idle_s > _IDLE_S_MAX or slot.held_bytes > slot.spare_bytes)
+    return slot.held_bytes > 0 and (idle_s > limits.SLOT_IDLE_S_MAX or slot.held_bytes > slot.spare_bytes)
 
 
 class Nudges:
@@ -133,4 +131,4 @@ class Nudges:
             if not (name in is_active and copies.get(name))
         ]
         self._found_s = {difference: self._found_s.get(difference, now_s) for difference in differences}
-        return {node for (node, _, _), found_s in self._found_s.items() if now_s - found_s < _NUDGING_S}
+        return {node for (node, _, _), found_s in self._found_s.items() if now_s - found_s < limits.NUDGING_S}

@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import Final, NamedTuple
 
 from quorate.postgresql.channel import SlotReport
+from quorate.postgresql.health import limits
 from quorate.postgresql.record import Record
 from quorate.postgresql.session import Login, Session, SqlFailed, quoted_name, quoted_text
 from quorate.postgresql.slot_ledger import Ledger, hold_name, maybe_replace_ledger, read_ledger
@@ -31,11 +32,6 @@ from quorate.postgresql.supervisor.slot_rules import (
 
 log = logging.getLogger("quorate.postgresql")
 
-_SURVEY_INTERVAL_S: Final = 0.5
-_SURVEY_TIMEOUT_S: Final = 2.0
-_REST_S: Final = 1.0
-# The standbys suspect a primary whose looks pause for long.
-_CHANGE_TIMEOUT_S: Final = 0.5
 # Before version 17, there is no column `failover`. A logical slot has no position while it is being created. A
 # subscriber makes a slot for the first copy of each table, and replaces it or fails if it is gone.
 _SLOTS: Final = """SELECT slot_name, database, to_jsonb(slots) ->> 'failover', active, wal_status,
@@ -87,7 +83,7 @@ class Slots:
             self._survey = _Survey(instance)
         copies: Mapping[int, Copies] = {}
         if self._survey is not None:
-            logins = {node: instance.login_at(record, node=node) for node in standbys if node in streaming}
+            logins = {node: instance.logins.at(record, node=node) for node in standbys if node in streaming}
             self._survey.question = _Question(slots, logins)
             copies = {node: found for node, found in self._survey.copies.items() if node in logins}
         self.reports = self._describe(ledger, slots, {node: copies.get(node) for node in standbys})
@@ -121,10 +117,10 @@ class Slots:
         due = [slot for slot in slots if slot.database and not (slot.has_failover or slot.is_active)]
         self._unmarked_s = {slot.name: self._unmarked_s.get(slot.name, now_s) for slot in due}
         for slot in due:
-            if self._instance.clock.since(self._unmarked_s[slot.name]) > _REST_S:
+            if self._instance.clock.since(self._unmarked_s[slot.name]) > limits.RETRY_S:
                 login = replace(self._instance.login, database=slot.database, is_replication=True, is_logical=True)
                 self._unmarked_s[slot.name] = now_s
-                with contextlib.suppress(SqlFailed), Session(login, _CHANGE_TIMEOUT_S) as session:
+                with contextlib.suppress(SqlFailed), Session(login, limits.BRIEF_S) as session:
                     session.rows(f"ALTER_REPLICATION_SLOT {quoted_name(slot.name)} (FAILOVER)")
                 return  # one for each look, which must stay short
 
@@ -198,13 +194,13 @@ class _Survey:
         # Of the standbys that have answered in the last round.
         self.copies: Mapping[int, Copies] = {}
         self.is_over = threading.Event()
-        self._clock, self._own = instance.clock, Session(instance.login, _SURVEY_TIMEOUT_S)
+        self._clock, self._own = instance.clock, Session(instance.login, limits.SURVEY_S)
         self._sessions: dict[int, Session] = {}
         self._nudges = Nudges()
         threading.Thread(target=self._run, name="slots", daemon=True).start()
 
     def _run(self) -> None:
-        while not self.is_over.wait(_SURVEY_INTERVAL_S):
+        while not self.is_over.wait(limits.LOOK_S):
             slots, standbys = self.question
             self.copies = self._ask(standbys)
             for node in self._nudges.due(slots, self.copies, self._clock.now_s):
@@ -219,7 +215,7 @@ class _Survey:
             self._sessions.pop(node).close()
         copies: dict[int, Copies] = {}
         for node, login in standbys.items():
-            session = self._sessions.setdefault(node, Session(login, _SURVEY_TIMEOUT_S))
+            session = self._sessions.setdefault(node, Session(login, limits.SURVEY_S))
             session.login = login  # its certificates may have been renewed
             with contextlib.suppress(SqlFailed):
                 copies[node] = {name: is_lasting == "t" for name, is_lasting in session.rows(_COPIES)}

@@ -17,6 +17,7 @@ import logging
 from dataclasses import replace
 from typing import Final
 
+from quorate.postgresql.health import limits
 from quorate.postgresql.moves.stream import INWARD
 from quorate.postgresql.session import Session, SqlFailed, quoted_name
 from quorate.postgresql.supervisor.instance import Instance
@@ -34,7 +35,6 @@ WHERE {IS_WEAK} AND datallowconn AND datconnlimit <> -2"""
 # The supervisor waits for no lock and no standby. If a failover loses this commit, the next primary repeats it.
 _CHANGE: Final = """SET synchronous_commit = local; SET lock_timeout = '100ms';
 ALTER SUBSCRIPTION {} SET (synchronous_commit = on)"""
-_TIMEOUT_S: Final = 1.0
 # PostgreSQL's own values; ours are short for the sake of the standbys. With those, a worker that keeps failing would
 # log in twenty times a second. And a worker would never pass a large transaction of which its publisher sends nothing,
 # because a publisher is then silent for up to 30 s.
@@ -45,24 +45,27 @@ _BARRING_FOLDER: Final = "subscriptions-wait-for-a-majority"
 
 def bar_subscriptions(instance: Instance) -> None:
     """Before a promotion, keep their workers from starting."""
-    folder, setup = instance.home.path / _BARRING_FOLDER, instance.loaded
+    folder, setup = instance.home.path / _BARRING_FOLDER, instance.settings.loaded
     if not (library := folder / "libpqwalreceiver").exists():
         instance.home.make_folder(folder)
         instance.home.write(library, "")
     usual = (setup.cluster_settings | setup.settings).get("dynamic_library_path") or "$libdir"
     if ":" not in str(folder):  # the setting has no escape for its separator
-        instance.configure_streams({"dynamic_library_path": f"{folder}:{usual}"})
+        instance.settings.change_streams({"dynamic_library_path": f"{folder}:{usual}"})
 
 
 def admit_subscriptions(instance: Instance) -> None:
     """Allow their workers to start, once a majority has the WAL from before the promotion."""
-    given = instance.loaded.cluster_settings | instance.loaded.settings
-    instance.configure_streams({name: value for name, value in _WORKER_TIMES.items() if name not in given})
+    given = instance.settings.loaded.cluster_settings | instance.settings.loaded.settings
+    instance.settings.change_streams({name: value for name, value in _WORKER_TIMES.items() if name not in given})
 
 
 def make_subscriptions_synchronous(sql: Session) -> None:
     """Change those that can be changed now. `quorate status` names the others."""
     for database, name in sql.rows(_WEAK_SUBSCRIPTIONS):
-        with contextlib.suppress(SqlFailed), Session(replace(sql.login, database=database), _TIMEOUT_S) as session:
+        with (
+            contextlib.suppress(SqlFailed),
+            Session(replace(sql.login, database=database), limits.SUBSCRIPTION_S) as session,
+        ):
             session.rows(_CHANGE.format(quoted_name(name)))
             log.warning("the subscription %s of %s now has synchronous_commit=on, which failovers need", name, database)

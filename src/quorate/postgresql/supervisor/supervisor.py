@@ -1,11 +1,13 @@
 """The loop of the supervisor: it observes, asks the election for a step, and takes that step.
 
-Only the main thread changes the server and its files, one step at a time. Other threads observe, and keep the route
-of the port current, so the port still leads to a new primary while this node's disk hangs.
+Only the main thread changes the server's files and settings, one step or chore at a time. Other threads report facts to
+`Health`, do its chores that cannot wait for a long step, and keep the route of the port current. So the port still
+leads to a new primary while this node's disk hangs.
 """
 
 import contextlib
 import logging
+import math
 import os
 import secrets
 import socket
@@ -16,108 +18,104 @@ import traceback
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
-from typing import Final
 
 from msgspec.structs import replace
 
 from quorate.base.system.allocator import return_large_buffers
 from quorate.kernel.errors import QuorateError, Stopped
 from quorate.postgresql import steps
-from quorate.postgresql.channel import LEASE_S, BeginDrain, Follow, Waiting
+from quorate.postgresql.channel import BeginDrain, Follow, Waiting
 from quorate.postgresql.election import REPLAY_PATIENCE_S, Election
+from quorate.postgresql.health import facts, limits
+from quorate.postgresql.health.machine import Health
+from quorate.postgresql.health.room import Space
+from quorate.postgresql.health.turns import may_be_cloned
 from quorate.postgresql.imports.clients import Clients
 from quorate.postgresql.moves.cluster import Cluster, local_cluster
-from quorate.postgresql.moves.watch import MoveWatch
 from quorate.postgresql.programs import Programs
-from quorate.postgresql.record import Entry, Readiness, Record, listed
+from quorate.postgresql.record import Entry, Readiness, Record
 from quorate.postgresql.session import OPERATOR_ROLE, password_of
 from quorate.postgresql.statement_library import TRACKING
 from quorate.postgresql.steps import Fault, Fenced, Following, Leading, Role, Signs, Step, Unfenced
 from quorate.postgresql.supervisor.checkpoints import shorten_stop
+from quorate.postgresql.supervisor.chores import Chores, look_at_disk
 from quorate.postgresql.supervisor.clock import AwakeClock
-from quorate.postgresql.supervisor.failures import Failures
+from quorate.postgresql.supervisor.fence import Fence
 from quorate.postgresql.supervisor.home import Home
 from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.inventory import Inventory
-from quorate.postgresql.supervisor.lags import LAG_BYTES_MAX
 from quorate.postgresql.supervisor.meter import Meter
+from quorate.postgresql.supervisor.monitor import Monitor
 from quorate.postgresql.supervisor.node_link import NodeLink, Seen
 from quorate.postgresql.supervisor.primary import Primary
 from quorate.postgresql.supervisor.repair import Repairer, create
 from quorate.postgresql.supervisor.reporter import Reporter
 from quorate.postgresql.supervisor.router import Router
-from quorate.postgresql.supervisor.routine import Routine
-from quorate.postgresql.supervisor.space import Space, SpaceGuard
 from quorate.postgresql.supervisor.standby import Standby
 from quorate.postgresql.supervisor.tuning import follow_settings
-from quorate.postgresql.supervisor.turns import may_be_cloned, may_restart_for_programs
 from quorate.postgresql.supervisor.upgrader import Upgrader
 from quorate.postgresql.supervisor.wal_fetch import fetch_wal, history_of_donor
-from quorate.postgresql.supervisor.watch import Watch, Watches
+from quorate.postgresql.supervisor.watch import Watch
 
 log = logging.getLogger("quorate.postgresql")
 
-_TICK_S: Final = 0.05
-_PUT_S: Final = 0.5
-# The old primary's clock may run 10 % slower than ours.
-_LEASE_WAIT_S: Final = LEASE_S / 0.9 + 0.05
-# A checkpoint before a handover, and a stop, are given up after these times without progress.
-_CHECKPOINT_IDLE_S: Final = 10.0
-_STOP_IDLE_S: Final = 4.0
-_BEAT_S: Final = 2.0
-_REPAIR_SILENCE_S: Final = 60.0
-# A node that stops spends this long on its vote, which makes the failover quick.
-_LAST_VOTE_S: Final = 1.0
-
 
 class Supervisor:
-    """Runs the server and the port of a node, for the record that has a secret."""
+    """Runs the server and the port of a node, for as long as the record has the secret of the first one."""
 
-    def __init__(self, link: NodeLink, secret: str) -> None:
-        self._link, self._secret = link, secret
+    def __init__(self, link: NodeLink, first: Record) -> None:
+        self._link, self._secret = link, first.secret
         self._setup = setup = link.setup
         self._clock = clock = AwakeClock()
         self._election = Election(setup.node)
         self._home = Home(Path(setup.home))
-        self._instance = Instance(setup, self._home, secret, clock)
-        self._instance.install_certificates()
-        self._inventory = Inventory(
-            self._instance.login, setup.programs, link.has_news, lambda: self._instance.start_count
+        self._instance = Instance(setup, self._home, first.secret, clock)
+        self._instance.logins.install_certificates()
+        self._fence = Fence(self._instance)
+        self._inventory = Inventory(self._instance.login, setup.programs)
+        self._health = Health(
+            clock.now_s,
+            first,
+            look_at_disk(self._home.path),
+            node=setup.node,
+            suspect_after_s=setup.suspect_after_s,
+            free_bytes_min=setup.free_bytes_min,
         )
-        self._failures = Failures(clock)
+        self._monitor = Monitor(self._health, clock)
         self._meter = Meter(self._instance, lambda: link.seen.record)
         self._router = Router(link, self._instance)
+        self._upgrader = Upgrader(self._instance, self._health.room, link.has_news)
+        self._chores = Chores(
+            self._monitor,
+            self._instance,
+            router=self._router,
+            meter=self._meter,
+            inventory=self._inventory,
+            own_port=self._own_port,
+            on_findings=link.has_news,
+        )
 
         self._role: Role = Unfenced()
         # What belongs to the roles `Leading` and `Following`.
         self._primary: Primary | None = None
         self._standby: Standby | None = None
-        self._watches = Watches(self._begin_watch)
+        self._watch: Watch | None = None
         self._is_handover_abandoned = False
         self._activity = "starting"
-
-        self._space = SpaceGuard(self._home.path.parent, setup.free_bytes_min, self._instance.quit)
-        self._upgrader = Upgrader(self._instance, self._space, link.has_news)
-        self._routine = Routine(self._instance, self._router, self._meter, self._space, self._failures)
-        # When the shape of the record, and what its nodes lack, have last changed.
-        self._changed_s = self._lacks_changed_s = clock.now_s
-        self._last_shape: object = None
-        self._last_lacks: list[str] = []
 
     def run(self) -> None:
         """Return when the node stops, or the record has been replaced by that of another cluster."""
         self._link.on_view = self._router.update
         self._router.update()
+        self._chores.start_lanes()
         reporter = Reporter(
             link=self._link,
             instance=self._instance,
             router=self._router,
             inventory=self._inventory,
-            failures=self._failures,
-            space=self._space,
+            monitor=self._monitor,
             meter=self._meter,
-            moves=MoveWatch(self._instance.login, self._own_port, lambda: self._space.level >= Space.TIGHT),
-            state=lambda: (self._activity, self._primary, self._standby, self._watches.current),
+            state=lambda: (self._activity, self._primary, self._standby),
         )
         threading.Thread(target=reporter.run, name="report", daemon=True).start()
         while not self._link.is_stopping and self._take_next_step():
@@ -139,7 +137,7 @@ class Supervisor:
             self._stop_in_order()
             self._instance.high_water.follow_files(self._home.examine())
         began_s = self._clock.now_s
-        while was_primary and self._clock.since(began_s) < _LAST_VOTE_S and self._take_next_step():
+        while was_primary and self._clock.since(began_s) < limits.LAST_VOTE_S and self._take_next_step():
             record = self._link.seen.record
             if record is not None and record.primary != self._setup.node and self._setup.node in record.votes:
                 break
@@ -153,20 +151,19 @@ class Supervisor:
             self._notice_settings(record)
             self._upgrader.look(record)
             self._notice_end_of_server()
-            self._notice_lacks(record)
             self._offer_standby()
             signs = self._observe(record, seen)
             # After the signs: if they let the primary serve, then these findings are at least as new.
-            self._router.close_databases(dict(self._inventory.findings.closed))
+            self._router.close_databases(dict(self._health.needs.findings.closed))
             self._router.refuse_slots(self._primary.slots.reports if self._primary else ())
             self._take(self._election.next_step(self._role, record, signs), record, seen.version, signs)
         except (QuorateError, OSError) as cause:
             # A primary keeps its role, because a slow statement is no reason for a failover. Any other step that
             # fails has left the role `Unfenced`.
-            self._failures.note_failed_step(cause)
+            self._monitor.note(facts.StepFailed(str(cause)))
             if isinstance(self._role, Unfenced) and not isinstance(cause, Stopped):
                 self._upgrader.note_failure(record, str(cause))
-            time.sleep(_TICK_S)
+            time.sleep(limits.TICK_S)
         return True
 
     # -- observations --------
@@ -176,11 +173,6 @@ class Supervisor:
             self._instance.setup = replace(self._setup, cluster_settings=wanted)
             self._router.update_setup()
 
-    def _notice_lacks(self, record: Record) -> None:
-        if (lacks := [entry.lacks for entry in record.nodes.values() if entry.lacks]) != self._last_lacks:
-            self._last_lacks, self._lacks_changed_s = lacks, self._clock.now_s
-            self._inventory.hasten()
-
     def _notice_end_of_server(self) -> None:
         instance = self._instance
         if instance.was_started and not instance.is_running and not instance.has_lost_files():
@@ -188,18 +180,14 @@ class Supervisor:
             self._router.port.note_crash()
             reason, may_be_in_copy = instance.why_ended()
             self._upgrader.note_failure(self._link.seen.record, f"the server has ended: {reason}")
-            self._failures.note_end_of_server(reason, may_be_in_copy=may_be_in_copy and self._space.level < Space.SHORT)
+            self._monitor.note(facts.ServerEnded(reason, may_be_in_copy))
 
     def _fault(self) -> Fault | None:
         if not self._instance.was_started:
             return None
         if self._instance.has_lost_files():
             return Fault.LOST_FILES
-        if self._instance.is_stopping:
-            return Fault.SHUTTING_DOWN
-        if self._inventory.has_lost_shared_memory:
-            return Fault.LOST_SHARED_MEMORY
-        return self._standby.fault if self._standby else None
+        return Fault.SHUTTING_DOWN if self._instance.is_stopping else None
 
     def _version(self, record: Record) -> int:
         """Return that of the cluster, or before its founding that of this node's copy, or 0."""
@@ -208,75 +196,58 @@ class Supervisor:
     def _programs(self, record: Record) -> Programs | None:
         return self._inventory.versions.get(self._version(record))
 
-    def _entry(self, record: Record) -> Entry:
-        setup, versions = self._setup, self._inventory.versions
-        lacks = self._inventory.findings.lacks
-        if self._version(record) and self._programs(record) is None:
-            lacks = (f"PostgreSQL {self._version(record)}", *lacks)
-        return Entry(
+    def _observe(self, record: Record, seen: Seen) -> Signs:
+        instance, setup, primary = self._instance, self._setup, self._primary
+        run = instance.start_count if instance.was_started else 0
+        self._monitor.note(
+            facts.View(record, seen.is_cut_off, instance.logins.certificate_count, run, self._meter.lag_bytes)
+        )
+        self._follow_suspicion(record)
+        self._is_handover_abandoned &= record.preferred != 0
+        has_programs = self._programs(record) is not None or not self._version(record)
+        entry = Entry(
             port=self._link.public(setup.listen),
             server=self._link.public(setup.server),
             has_tls=bool(setup.certificate),
-            versions=tuple(sorted(versions)),
-            lacks=listed(lacks),
-            is_short_of_space=self._routine.is_short_of_space,
-            has_damaged_pages=self._failures.has_damaged_pages,
+            versions=tuple(sorted(self._inventory.versions)),
+            lacks="" if has_programs else f"PostgreSQL {self._version(record)}",
         )
-
-    def _observe(self, record: Record, seen: Seen) -> Signs:
-        self._watches.follow(record, is_cut_off=seen.is_cut_off, tls=self._instance.tls)
-        clock, watch, primary = self._clock, self._watches.current, self._primary
-        if (shape := (record.epoch, [*record.votes], [*record.nodes], record.preferred)) != self._last_shape:
-            self._last_shape, self._changed_s = shape, clock.now_s
-        self._is_handover_abandoned &= record.preferred != 0
-        has_programs = self._programs(record) is not None or not self._version(record)
-        is_able = has_programs and self._space.level < Space.FULL and not self._link.is_stopping
-        return Signs(
-            entry=self._entry(record),
+        read = Signs(
+            entry=entry,
             voters=seen.voters,
             removed=seen.removed,
             readiness=self._readiness(),
-            may_start=is_able and self._failures.may_try_again(),
-            needs_clone=self._failures.needs_clone() or self._is_turn_of_damaged_copy(record),
+            may_start=has_programs and not self._link.is_stopping,
             fault=self._fault(),
-            awaits_restart=self._awaits_restart(record),
-            waited_s=clock.since(self._changed_s),
-            history=watch.history if watch and not watch.suspicion() else None,
-            suspects_primary=self._watches.suspects_primary(),
-            sightings=self._instance.high_water.sightings(record.system_id),
+            awaits_restart=instance.settings.tuned is not None and bool(instance.settings.tuned.awaiting_restart),
+            sightings=instance.high_water.sightings(record.system_id),
             streaming=primary.streaming if primary else (),
             current=primary.lags.current if primary else (),
             is_handover_abandoned=self._is_handover_abandoned,
-            has_lease_ended=primary is not None and clock.since(primary.claimed_s) > _LEASE_WAIT_S,
-            is_examined=self._inventory.is_current,
-            are_lacks_settled=clock.since(self._lacks_changed_s) > self._inventory.settling_s,
+            has_lease_ended=primary is not None and self._clock.since(primary.claimed_s) > limits.LEASE_WAIT_S,
             is_pause_over=record.is_pause_over(time.time()),
             conversion=self._upgrader.conversion,
             other_system_ids=self._upgrader.other_system_ids(record) if isinstance(self._role, Fenced) else (),
             upgrade_failure=self._upgrader.failure,
         )
+        return self._monitor.ask(Health.signs, read)
+
+    def _follow_suspicion(self, record: Record) -> None:
+        suspicion = self._health.suspicion
+        if self._watch is not None and (suspicion is None or suspicion.number != self._watch.number):
+            self._watch.close()
+            self._watch = None
+        if self._watch is not None:
+            self._watch.record = record
+        elif suspicion is not None:
+            self._watch = self._begin_watch(record)
 
     def _readiness(self) -> Readiness:
         """A standby with much to replay is promoted as slowly as a server after a crash."""
         readiness = self._instance.readiness()
-        if isinstance(self._role, Fenced) and self._instance.unreplayed_bytes > LAG_BYTES_MAX:
+        if isinstance(self._role, Fenced) and self._fence.unreplayed_bytes > limits.LAG_BYTES_MAX:
             return min(readiness, Readiness.RECOVERING)
         return readiness
-
-    def _awaits_restart(self, record: Record) -> bool:
-        instance = self._instance
-        is_broken = instance.was_started and self._inventory.findings.broken_run == instance.start_count
-        if is_broken and may_restart_for_programs(self._setup.node, record, self._current_standbys()):
-            return True
-        return instance.tuned is not None and bool(instance.tuned.awaiting_restart)
-
-    def _current_standbys(self) -> list[int]:
-        return [node for node, lag_bytes in (self._meter.lag_bytes or {}).items() if lag_bytes <= LAG_BYTES_MAX]
-
-    def _is_turn_of_damaged_copy(self, record: Record) -> bool:
-        if not self._failures.has_damaged_pages or self._meter.lag_bytes is None:
-            return False
-        return may_be_cloned(self._setup.node, record, self._current_standbys())
 
     def _should_interrupt_clone(self) -> bool:
         """Return whether a damaged copy that is still there should replicate again."""
@@ -288,8 +259,8 @@ class Supervisor:
     def _begin_watch(self, record: Record) -> Watch:
         return Watch(
             record,
-            self._instance.login_at(record, is_replication=True),
-            self._clock,
+            self._instance.logins.at(record, is_replication=True),
+            self._monitor,
             node=self._setup.node,
             own_server=self._instance.login.address,
             suspect_after_s=self._setup.suspect_after_s,
@@ -304,13 +275,14 @@ class Supervisor:
             record is not None
             and record.epoch == epoch
             and not self._link.is_stopping
-            and self._space.level < Space.FULL
+            and self._health.room.level < Space.FULL
         )
 
     # -- steps --------
 
     def _become(self, role: Role) -> None:
         self._role = role
+        self._monitor.note(facts.Became(role))
         if not isinstance(role, Leading) and self._primary is not None:
             self._primary.close()
             self._primary = None
@@ -322,26 +294,26 @@ class Supervisor:
 
     def _offer_standby(self) -> None:
         """Without an extension or a collation, or with damaged pages, its readers would get errors or wrong rows."""
-        role, is_unfit = self._role, self._inventory.findings.lacks or self._failures.has_damaged_pages
+        role, is_unfit = self._role, self._health.needs.findings.lacks or self._health.failures.has_damaged_pages
         self._router.port.set_follow(Follow(role.epoch if isinstance(role, Following) and not is_unfit else 0))
 
     def _take(self, step: Step, record: Record, version: int, signs: Signs) -> None:
         match step:
             case steps.Wait():
-                self._do_routine(record, signs)
+                self._do_chores(record, signs)
                 if isinstance(self._role, Leading | Following):
                     follow_settings(self._instance)
-                self._link.has_news.wait(_TICK_S)
+                self._link.has_news.wait(limits.TICK_S)
             case steps.Change():
-                if self._primary is not None and self._primary.is_read_only:  # that must end before it serves again
-                    self._do_routine_if_possible(record, signs)
+                if self._health.is_read_only:  # that must end before it serves again
+                    self._do_chores(record, signs)
                 self._change(step, version)
             case steps.Fence(stops_server):
                 self._become(Unfenced())
                 is_only_member = record.all_members == (self._setup.node,)
-                copy = self._instance.fence(stops_server=stops_server, is_only_member=is_only_member)
+                copy = self._fence.apply(stops_server=stops_server, is_only_member=is_only_member)
                 self._become(Fenced(copy, secrets.token_hex(8)))
-            case steps.Start() if not self._instance.is_as_fenced():  # the start would erase what a fence must see
+            case steps.Start() if not self._fence.is_untouched():  # the start would erase what a fence must see
                 self._become(Unfenced())
             case steps.Start():
                 self._instance.start(self._inventory.versions[self._version(record)])
@@ -359,8 +331,10 @@ class Supervisor:
                 self._become(Leading(record.epoch, members))
             case steps.Confirm():
                 assert self._primary is not None and isinstance(self._role, Leading), "the role is Leading"
-                self._do_routine(record, signs)
-                is_told = not record.next_members or self._instance.wait_until(self._router.port.has_roll, _TICK_S)
+                self._do_chores(record, signs)
+                is_told = not record.next_members or self._instance.wait_until(
+                    self._router.port.has_roll, limits.TICK_S
+                )
                 self._become(replace(self._role, is_confirmed=is_told and self._primary.confirm(self._role.members)))
             case steps.HandOver():
                 self._hand_over(record, signs)
@@ -384,8 +358,8 @@ class Supervisor:
     def _change(self, step: steps.Change, version: int) -> None:
         self._link.put(step.record, version)
         began_s = self._clock.now_s
-        while self._link.seen.version == version and self._clock.since(began_s) < _PUT_S:
-            self._link.has_news.wait(_TICK_S)
+        while self._link.seen.version == version and self._clock.since(began_s) < limits.BRIEF_S:
+            self._link.has_news.wait(limits.TICK_S)
             self._link.has_news.clear()
         if self._link.seen.record == step.record:
             log.info("epoch %d: %s", step.record.epoch, step.reason)
@@ -414,8 +388,7 @@ class Supervisor:
                 raise
         self._become(Leading(record.epoch, step.members))
         self._primary = primary
-        self._inventory.request()
-        self._routine.look_as_primary(primary, record, signs)
+        self._do_chores(record, signs)
 
     def _restart(self, step: steps.Restart, signs: Signs) -> None:
         log.warning("PostgreSQL is restarted, because %s", step.reason)
@@ -430,7 +403,6 @@ class Supervisor:
                 elif self._setup.read_listen:
                     self._router.port.drain(BeginDrain(has_only_readers=True))
             self._stop_in_order()
-        self._inventory.has_lost_shared_memory = False
 
     def _hand_over(self, record: Record, signs: Signs) -> None:
         """Stop after a checkpoint. If the successor has fallen behind meanwhile, the election decides again."""
@@ -438,18 +410,18 @@ class Supervisor:
         assert primary is not None, "the role is Leading"
         log.info("handing over to node %d", record.preferred)
         may_end_sessions = self._link.seen.abandoning_epoch != record.epoch
-        beat_s, work_count = self._clock.now_s, instance.work_count
+        beat_s, work_count = self._clock.now_s, instance.processes.work_count
 
         def goes_on() -> bool:
             nonlocal beat_s, work_count
-            if self._clock.since(beat_s) > _BEAT_S and work_count != instance.work_count:
-                beat_s, work_count = self._clock.now_s, instance.work_count
+            if self._clock.since(beat_s) > limits.BEAT_S and work_count != instance.processes.work_count:
+                beat_s, work_count = self._clock.now_s, instance.processes.work_count
                 self._beat(record.epoch)
-            self._do_routine_if_possible(record, signs)
+            self._do_chores(record, signs)
             newest = self._link.seen.record
             return self._is_epoch(record.epoch) and newest is not None and newest.preferred == record.preferred
 
-        shorten_stop(instance, _CHECKPOINT_IDLE_S, goes_on)
+        shorten_stop(instance, limits.HANDOVER_IDLE_S, goes_on)
         primary.maybe_end_segment(goes_on)
         # A checkpoint causes a burst of WAL, and may have used up the election's patience.
         instance.wait_until(lambda: not goes_on() or record.preferred in primary.lags.current, REPLAY_PATIENCE_S)
@@ -469,22 +441,26 @@ class Supervisor:
         signs = self._observe(record, self._link.seen)
 
         def goes_on() -> bool:
-            self._do_routine_if_possible(record, signs)
+            self._do_chores(record, signs)
             newest = self._link.seen.record
             return newest is not None and newest.epoch == role.epoch and self._may_delay_vote()
 
-        shorten_stop(self._instance, _STOP_IDLE_S, goes_on)
+        shorten_stop(self._instance, limits.STOP_IDLE_S, goes_on)
         if self._primary is not None:
             self._primary.maybe_end_segment(goes_on)
 
     def _stop_in_order(self) -> None:
         slow_senders = self._primary.lags.slow_senders if self._primary else ()
-        stop = partial(self._instance.stop, _STOP_IDLE_S, may_wait=self._may_delay_vote, slow_senders=slow_senders)
+        has_successor = self._primary is not None and bool(self._primary.lags.current)
+        stop = partial(
+            self._instance.stop, limits.STOP_IDLE_S, may_wait=self._may_delay_vote, slow_senders=slow_senders
+        )
         # First the port: a shutdown reveals the commits that wait for a standby.
         self._become(Unfenced())
         if self._instance.may_be_primary:
             with self._router.closed():
-                stop(waits_for_exit=False)  # the next step ends the epoch
+                # The next step ends the epoch.
+                stop(waits_for_exit=False, sessions_s_max=limits.SESSION_END_S if has_successor else math.inf)
         else:
             stop()
 
@@ -495,19 +471,18 @@ class Supervisor:
             return True
         if not record.primary:
             return record.is_quorum(record.votes)
-        watch = self._watches.current
-        return watch is None or watch.epoch != record.epoch or not self._has_primary_failed(watch)
+        return not self._has_primary_failed()
 
     def _repair(self, step: steps.Repair, record: Record) -> None:
         assert isinstance(self._role, Fenced), "the election has read its copy"
-        copy, watch = self._role.copy, self._watches.current
+        copy = self._role.copy
         is_whole = copy is not None and copy.position is not None and copy.system_id == record.system_id
-        could_replicate = is_whole and not step.may_rewind and not self._failures.needs_clone()
+        could_replicate = is_whole and not step.may_rewind and not self._monitor.ask(Health.needs_clone)
 
         def is_wanted() -> bool:
             if could_replicate and self._should_interrupt_clone():
                 return False
-            return self._is_epoch(record.epoch) and not (watch and self._has_primary_failed(watch))
+            return self._is_epoch(record.epoch) and not self._has_primary_failed()
 
         repairer = Repairer(self._instance, self._inventory.versions[record.version], record, is_wanted)
         if step.may_rewind and copy is not None and copy.position is not None:
@@ -515,55 +490,49 @@ class Supervisor:
                 if repairer.maybe_rewind(step.history, copy.position):
                     return
         with self._long_step(f"cloning from node {record.primary}"):
-            reserve_bytes = self._space.reserve_bytes()
             repairer.clone(
-                reserve_bytes=reserve_bytes, may_resume=could_replicate, on_installed=self._failures.note_clone
+                reserve_bytes=self._health.room.reserve_bytes,
+                may_resume=could_replicate,
+                on_installed=partial(self._monitor.note, facts.CopyReplaced()),
             )
 
-    def _has_primary_failed(self, watch: Watch) -> bool:
-        """A repair may have taken hours, so it outlasts a silence, unless an election waits for this node."""
+    def _has_primary_failed(self) -> bool:
         record = self._link.seen.record
-        if record is None or not watch.suspicion():
-            return False
-        return watch.silence_s() > _REPAIR_SILENCE_S or record.is_quorum((*record.suspects, self._setup.node))
+        return record is not None and self._monitor.ask(Health.has_primary_failed, record)
 
     def _fetch_wal(self, step: steps.FetchWal) -> None:
         role = self._role
         assert isinstance(role, Fenced) and role.copy is not None and role.copy.position is not None, "it has voted"
         # In a copy that still looks like a primary's, the WAL of another timeline would count as written by hand.
-        if not self._failures.may_try_again() or self._home.was_writer():
-            time.sleep(_TICK_S)
+        if not self._monitor.ask(Health.may_try_again) or self._home.was_writer():
+            time.sleep(limits.TICK_S)
             return
         read = partial(self._link.read_wal, step.donor)
         history = history_of_donor(read, role.copy.position, step.position)
         with self._long_step(f"fetching the newest WAL from node {step.donor}, whose server does not run"):
-            self._instance.stop(_STOP_IDLE_S, may_wait=self._may_delay_vote)
+            self._instance.stop(limits.STOP_IDLE_S, may_wait=self._may_delay_vote)
             fetch_wal(self._home, read, history, role.copy.position, step.position)
 
     def _convert(self, record: Record, signs: Signs) -> None:
         assert self._primary is not None, "the role is Leading"
-        self._do_routine(record, signs)
-        if not record.is_serving:
+        self._do_chores(record, signs)
+        if record.is_serving:
+            self._upgrader.convert(record, self._inventory.versions)
+        elif self._health.is_read_only:
             with self._router.closed():
                 self._primary.end_sessions()
-        self._upgrader.convert(record, self._inventory.versions)
-        time.sleep(_TICK_S)
+            self._upgrader.convert(record, self._inventory.versions)
+        time.sleep(limits.TICK_S)
 
     def _exchange(self, record: Record) -> None:
         assert isinstance(self._role, Fenced), "the election has read its copy"
         copy = self._role.copy
         with self._long_step(f"changing to a copy of PostgreSQL {record.version}"):
             self._upgrader.exchange(copy.system_id if copy else 0, record)
-        self._failures.note_clone()
-        self._inventory.request()
+        self._monitor.note(facts.CopyReplaced())
 
-    def _do_routine(self, record: Record, signs: Signs) -> None:
-        self._routine.run(self._primary or self._standby, record, signs)
-
-    def _do_routine_if_possible(self, record: Record, signs: Signs) -> None:
-        """A checkpoint may make the statements of the routine slow, which is no reason to give it up."""
-        with contextlib.suppress(QuorateError, OSError):
-            self._do_routine(record, signs)
+    def _do_chores(self, record: Record, signs: Signs) -> None:
+        self._chores.run(self._primary or self._standby, record, signs)
 
 
 def _wait_for_record(link: NodeLink) -> Record | None:
@@ -573,7 +542,7 @@ def _wait_for_record(link: NodeLink) -> Record | None:
         link.send(Waiting())
         if seen.version >= 0:
             link.put(Record(secret=secrets.token_hex(16), settings={TRACKING: "on"}), seen.version)
-        link.has_news.wait(_PUT_S)
+        link.has_news.wait(limits.BRIEF_S)
         link.has_news.clear()
     return seen.record
 
@@ -593,4 +562,4 @@ def main() -> None:
     log.addHandler(link)
     log.setLevel(logging.INFO)
     if (record := _wait_for_record(link)) is not None:
-        Supervisor(link, record.secret).run()
+        Supervisor(link, record).run()

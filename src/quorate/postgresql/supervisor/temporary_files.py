@@ -14,9 +14,9 @@ from collections import Counter
 from pathlib import Path
 from typing import Final
 
+from quorate.postgresql.health.room import margin_bytes
 from quorate.postgresql.supervisor.home import Home
 from quorate.postgresql.supervisor.instance import Instance
-from quorate.postgresql.supervisor.space import margin_bytes
 
 log = logging.getLogger("quorate.postgresql")
 

@@ -18,6 +18,8 @@ from typing import Final
 import msgspec
 
 from quorate.kernel.errors import QuorateError, UsageError
+from quorate.postgresql.health import limits
+from quorate.postgresql.health.room import Room, Space
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import Record, Stage, Upgrade
 from quorate.postgresql.session import ARCHIVE_SLOT, Session
@@ -26,15 +28,10 @@ from quorate.postgresql.steps import Conversion
 from quorate.postgresql.supervisor.conversion import Converter, remove_folder
 from quorate.postgresql.supervisor.home import Home, Note, sync_directory, system_id_in
 from quorate.postgresql.supervisor.instance import Instance
-from quorate.postgresql.supervisor.space import Space, SpaceGuard
 
 log = logging.getLogger("quorate.postgresql")
 
 _NOTE: Final = "copy.json"
-# The archive takes a moment every 10 s by default. One that has failed must not prolong the outage much.
-_ARCHIVE_S_MAX: Final = 60.0
-_ARCHIVE_LOOK_S: Final = 0.2
-_SQL_TIMEOUT_S: Final = 5.0
 _IS_BEHIND: Final = f"SELECT FROM pg_replication_slots WHERE slot_name = '{ARCHIVE_SLOT}' AND restart_lsn < '{{}}'"
 
 
@@ -78,9 +75,9 @@ class KeptCopies:
 class Upgrader:
     """The main thread calls it. A second thread converts or deletes, so the primary stays alive meanwhile."""
 
-    def __init__(self, instance: Instance, space: SpaceGuard, on_result: threading.Event) -> None:
+    def __init__(self, instance: Instance, room: Room, on_result: threading.Event) -> None:
         self.conversion: Conversion | None = None
-        self._instance, self._space, self._on_result = instance, space, on_result
+        self._instance, self._room, self._on_result = instance, room, on_result
         self._folder = instance.home.path / "upgrade"
         self._kept = KeptCopies(instance.home)
         self._thread = threading.Thread()
@@ -136,11 +133,11 @@ class Upgrader:
             return
 
         def is_wanted() -> bool:
-            return self._wanted_attempt == upgrade.attempt and self._space.level < Space.TIGHT
+            return self._wanted_attempt == upgrade.attempt and self._room.level < Space.TIGHT
 
         settings = changeable_settings(instance.setup, disk_bytes=shutil.disk_usage(instance.home.path).total)
         converter = Converter(self._folder, versions[record.version], versions[upgrade.version], settings, is_wanted)
-        arguments = (converter, instance.source(record, "upgrade"), upgrade)
+        arguments = (converter, instance.logins.source(record, "upgrade"), upgrade)
         log.info("converting a copy to PostgreSQL %d", upgrade.version)
         self._thread = threading.Thread(target=self._run, args=arguments, name="conversion", daemon=True)
         self._thread.start()
@@ -149,7 +146,7 @@ class Upgrader:
         clock, attempt = self._instance.clock, upgrade.attempt
         began_s = clock.now_s
         try:
-            with Session(self._instance.login, _SQL_TIMEOUT_S) as session:
+            with Session(self._instance.login, limits.RELOAD_S) as session:
                 last_lsn = session.value("SELECT pg_current_wal_insert_lsn()")
             converter.run(source, upgrade.version)
             duration_s = clock.since(began_s)
@@ -157,18 +154,18 @@ class Upgrader:
                 self._wait_for_archive(last_lsn, attempt, began_s)
             self.conversion = Conversion(attempt, system_id_in(converter.result), duration_s=duration_s)
         except (QuorateError, OSError) as cause:
-            failure = "the disk has no room for a second copy" if self._space.level >= Space.TIGHT else str(cause)
+            failure = "the disk has no room for a second copy" if self._room.level >= Space.TIGHT else str(cause)
             self.conversion = Conversion(attempt, failure=failure)
         self._on_result.set()
 
     def _wait_for_archive(self, lsn: str, attempt: str, began_s: float) -> None:
         """A restore is the only way back, so the backups must have the last commits of the old version."""
-        with Session(self._instance.login, _SQL_TIMEOUT_S) as session:
+        with Session(self._instance.login, limits.RELOAD_S) as session:
             while self._wanted_attempt == attempt and session.rows(_IS_BEHIND.format(lsn)):
-                if self._instance.clock.since(began_s) > _ARCHIVE_S_MAX:
+                if self._instance.clock.since(began_s) > limits.LONG_IDLE_S:
                     log.warning("the backups may lack the last commits of the old version; the upgrade goes on")
                     return
-                time.sleep(_ARCHIVE_LOOK_S)
+                time.sleep(limits.ASK_S)
 
     def exchange(self, own_system_id: int, record: Record) -> None:
         """Put the node's copy aside, and take the one that the record names if this node has that."""

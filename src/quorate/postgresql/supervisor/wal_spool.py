@@ -14,15 +14,14 @@ from pathlib import Path
 from typing import Final, Self
 
 from quorate.kernel.errors import Stopped, UsageError
+from quorate.postgresql.health import limits
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.server import run_while
 from quorate.postgresql.supervisor.home import sync_directory
 from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES, segment_start
 
-_RETRY_S: Final = 1.0
 # It gives up after this many attempts in a row that have ended sooner than this.
 _FAILURE_COUNT_MAX: Final = 60
-_WORKING_S: Final = 30.0
 _WHOLE_FILE: Final = re.compile(r"[0-9A-F]{24}|[0-9A-F]{8}\.history")
 
 
@@ -86,7 +85,7 @@ class WalSpool:
                     run_while(self._programs, self._command, lambda: not self._is_over.is_set())
             except (UsageError, OSError) as cause:
                 error = str(cause)
-            failure_count = 0 if time.monotonic() - began_s > _WORKING_S else failure_count + 1
+            failure_count = 0 if time.monotonic() - began_s > limits.SPOOL_WORKING_S else failure_count + 1
             if "has already been removed" in error or failure_count >= _FAILURE_COUNT_MAX:
                 self._failure = error
-            self._is_over.wait(_RETRY_S)
+            self._is_over.wait(limits.RETRY_S)

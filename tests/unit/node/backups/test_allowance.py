@@ -12,7 +12,7 @@ from quorate.node import backups
 from quorate.node.backups.allowance import Allowance, NoRoom
 from quorate.node.backups.pruning import remove_before
 from quorate.node.backups.rehearsal import Unrestored, last_records
-from quorate.postgresql.supervisor.space import Space, space_level
+from quorate.postgresql.health.room import Space, space_level
 
 GIB = 1 << 30
 

@@ -6,8 +6,8 @@ A node that clones acknowledges nothing, perhaps for hours. So it goes on until 
 
 from collections.abc import Callable, Collection
 
+from quorate.postgresql.health.needs import NEEDS_RESTART
 from quorate.postgresql.record import Entry, Record
-from quorate.postgresql.supervisor.inventory import NEEDS_RESTART
 
 
 def may_be_cloned(node: int, record: Record, streaming: Collection[int]) -> bool:

@@ -1,15 +1,10 @@
-"""What a primary knows about its standbys: which keep up, and which could take over at once. It does no I/O."""
+"""What a primary knows about its standbys: which keep up, and which could take over at once."""
 
 from collections import deque
 from collections.abc import Iterable
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-LAG_BYTES_MAX: Final = 64 << 20
-"""A standby that is further behind would hold up commits if it became a member, and would be slow to take over."""
-# A standby still counts as streaming while it connects again.
-_ABSENCE_S_MAX: Final = 2.0
-# A standby with a slow disk needs long also for few bytes. So it must have all WAL that is older than this.
-_DELAY_S_MAX: Final = 2.0
+from quorate.postgresql.health import limits
 
 
 class Sender(NamedTuple):
@@ -42,18 +37,18 @@ class Lags:
         """Handle a look."""
         ends, senders = self._ends, sorted(senders, key=lambda sender: -sender.replayed_lsn)
         ends.append((now_s, end_lsn))
-        while len(ends) > 1 and now_s - ends[1][0] >= _DELAY_S_MAX:
+        while len(ends) > 1 and now_s - ends[1][0] >= limits.LAG_S_MAX:
             ends.popleft()
-        due_lsn = end_lsn - LAG_BYTES_MAX
-        if now_s - ends[0][0] >= _DELAY_S_MAX:
+        due_lsn = end_lsn - limits.LAG_BYTES_MAX
+        if now_s - ends[0][0] >= limits.LAG_S_MAX:
             due_lsn = max(due_lsn, ends[0][1])
         self.lag_bytes = {sender.node: max(0, end_lsn - sender.flushed_lsn) for sender in senders}
         self.flushed_lsns = {sender.node: sender.flushed_lsn for sender in senders}
-        self._seen_s |= {node: now_s for node, lag_bytes in self.lag_bytes.items() if lag_bytes <= LAG_BYTES_MAX}
+        self._seen_s |= {node: now_s for node, lag_bytes in self.lag_bytes.items() if lag_bytes <= limits.LAG_BYTES_MAX}
         self.current = tuple(sender.node for sender in senders if sender.replayed_lsn >= due_lsn)
         self.acknowledging = tuple(sender.node for sender in senders if sender.flushed_lsn >= due_lsn)
         self.slow_senders = tuple(sender.pid for sender in senders if sender.flushed_lsn < due_lsn)
 
     def streaming(self, now_s: float) -> tuple[int, ...]:
         """Return the standbys that keep up with receiving."""
-        return tuple(node for node, seen_s in sorted(self._seen_s.items()) if now_s - seen_s < _ABSENCE_S_MAX)
+        return tuple(node for node, seen_s in sorted(self._seen_s.items()) if now_s - seen_s < limits.LAG_S_MAX)
