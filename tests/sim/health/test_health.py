@@ -25,6 +25,13 @@ def test_a_trouble_that_an_election_would_not_end_causes_none(kind):
     assert findings_of([Incident(kind, "all", span_s=2 if kind == "full lock table" else 40)]) == []
 
 
+def test_one_refusal_after_slow_chores_restarts_no_standby():
+    assert (
+        findings_of([Incident("locked catalog", "standbys", 0.8), Incident("full lock table", "standbys", 5.7, 1.8)])
+        == []
+    )
+
+
 BOUNDS_S = dict.fromkeys(["off", "paused", "cut", "crash", "frozen server", "short disk", "full disk"], 5)
 BOUNDS_S |= dict.fromkeys(["frozen postmaster", "hung disk", "wrong MTU", "firewall", "refused logins"], 15)
 
@@ -61,7 +68,7 @@ BUGS = {
         [Incident("broken ledger", "primary")],
     ),
     "a moment with a full lock table restarts both standbys": (
-        (Replay._after_failure, "limits.STANDBY_IDLE_S if", "0 if"),
+        (Replay._after_failure, "> limits.STANDBY_IDLE_S", ">= 0"),
         [Incident("full lock table", "standbys", span_s=1)],
     ),
     "a long recovery is interrupted": (

@@ -135,7 +135,7 @@ def test_beside_a_frozen_server_a_round_waits_for_one_timeout_and_all_chores_get
         (facts.Replayed(5, is_streaming=True, segment=facts.Segment.MISSING), 0.5, Fault.STUCK),
         (facts.Replayed(5, is_streaming=True, segment=facts.Segment.BLANK), 4, Fault.STUCK),
         (facts.StandbyFailed(""), 15.5, Fault.STUCK),
-        (facts.StandbyFailed("division by zero"), 3.5, Fault.REFUSES_SESSIONS),
+        (facts.StandbyFailed("division by zero"), 4, Fault.REFUSES_SESSIONS),
     ],
 )
 def test_a_standby_is_restarted_only_when_its_limit_has_passed(standby, look, span_s, fault):

@@ -29,6 +29,8 @@ class Replay:
         # The last answer; None if the last look has failed.
         self.last: Replayed | None = None
         self._answered_s = self._moved_s = now_s
+        # The first of the errors in a row. Slow chores may have delayed the looks before it.
+        self._refused_s = math.inf
         self._lsn = 0
 
     @property
@@ -44,15 +46,16 @@ class Replay:
         has_moved = look.lsn != self._lsn
         if has_moved or not is_primary_up:
             self._moved_s = now_s
-        self.last, self._lsn, self._answered_s = look, look.lsn, now_s
+        self.last, self._lsn, self._answered_s, self._refused_s = look, look.lsn, now_s, math.inf
         self.condition = _condition(look, has_moved=has_moved, still_s=now_s - self._moved_s)
 
     def _after_failure(self, now_s: float, error: str, *, is_primary_up: bool) -> Condition:
         if not error:
             return Condition.STUCK if now_s - self._answered_s > limits.STANDBY_STUCK_S else Condition.WAITING
         # A single error may be a cancel, or a lock table that a report has filled for a moment.
-        limit_s = limits.STANDBY_IDLE_S if is_primary_up else math.inf
-        return Condition.BROKEN if now_s - self._answered_s > limit_s else Condition.WAITING
+        self._refused_s = min(self._refused_s, now_s)
+        is_lasting = now_s - self._refused_s > limits.STANDBY_IDLE_S
+        return Condition.BROKEN if is_lasting and is_primary_up else Condition.WAITING
 
 
 def _condition(look: Replayed, *, has_moved: bool, still_s: float) -> Condition:
