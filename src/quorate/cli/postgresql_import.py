@@ -59,7 +59,7 @@ def import_(
     if not live and any((redirect, one_way, way_back, wal_limit, without_rows)):
         raise UsageError("--redirect, --one-way, --way-back, --wal-limit and --without-rows need --live")
     source = source_at(url)
-    status, info = ask_info(access)
+    _status, info = ask_info(access)
     with superuser_session(access, info, "postgres") as session:
         superuser = session.login
     facts, clients = _examine(source, info.version)
@@ -86,7 +86,7 @@ def import_(
         _check(source, importer)
         return
     if not live:
-        print_settings(info, name, owner, importer.run(status["cluster_id"]), authority)
+        print_settings(info, name, owner, importer.run(), authority)
         return
     options = LiveOptions(
         only_checks=check,

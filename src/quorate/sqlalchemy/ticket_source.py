@@ -131,6 +131,7 @@ class EngineSource(tickets.TicketSource):
         self._engine = engine
         if self.is_postgresql:
             self.detour_s = detour_s(parameters_of(engine))
+            self.address = tickets.address_in(parameters_of(engine))
             watch_handlers(engine)
             watch_transactions(engine)
 

@@ -75,7 +75,7 @@ def _has_imported(judge, database, clients, copy):
             facts = replace(facts, database=replace(facts.database, datcollate=database.locale))
         staging = Staging(copy.own_login(), "", database=name, owner=name)
         try:
-            password = Import(clients, place, facts, staging, judge.printed[name].append, **consents).run("")
+            password = Import(clients, place, facts, staging, judge.printed[name].append, **consents).run()
         except Refused as refusal:
             staging.close()
             asked = [word for option, word in _CONSENTS.items() if option in str(refusal) and word not in consents]

@@ -142,7 +142,7 @@ def test_a_source_that_changes_after_its_dump_fails_the_import(rig, primary, pro
 
     clients, source, staging = installed_clients()[-1], source_at(url), staging_for(rig, name)
     with pytest.raises(Refused, match=message):
-        Import(clients, source, read_facts(clients, source), staging, report).run("")
+        Import(clients, source, read_facts(clients, source), staging, report).run()
 
     assert not {name, staging.name} & names_in(primary, "SELECT datname FROM pg_database")
 
@@ -228,7 +228,7 @@ def test_a_generated_column_with_another_lower_case_is_named_and_fails_no_import
     # It has the lower case of C.UTF-8, but few machines have it installed.
     facts = replace(facts, database=replace(facts.database, datcollate="en_US.UTF-8"))
 
-    Import(clients, source, facts, staging_for(rig, "town"), lines.append).run("")
+    Import(clients, source, facts, staging_for(rig, "town"), lines.append).run()
 
     assert "note: the generated columns public.streets.Key are computed again" in "\n".join(lines)
     with primary.superuser("town") as sql:

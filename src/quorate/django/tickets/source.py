@@ -61,7 +61,10 @@ class DjangoSource(tickets.TicketSource):
             f"run `manage.py migrate --database {alias}`; with django-tenants, list quorate.django in SHARED_APPS"
         )
         self.is_mirror = bool(connections.settings[alias].get("TEST", {}).get("MIRROR"))
-        self.detour_s = detour_s(parameters_of(connections.settings[alias])) if is_postgresql else 0.0
+        if is_postgresql:
+            parameters = parameters_of(connections.settings[alias])
+            self.detour_s = detour_s(parameters)
+            self.address = tickets.address_in(parameters)
         self.declared_name = connections.settings[alias]["NAME"]
         # The NAME for which the rest holds. The test runner changes it.
         self._probed_name = self.declared_name

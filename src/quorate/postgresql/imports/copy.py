@@ -36,8 +36,8 @@ _OF_EXTENSIONS: Final = """SELECT format('GRANT ALL ON TABLE %s TO %I', unnest(e
 FROM pg_extension UNION ALL SELECT format('GRANT USAGE ON FOREIGN DATA WRAPPER %I TO %I', fdwname, {owner})
 FROM pg_foreign_data_wrapper WHERE fdwname = 'postgres_fdw'"""
 _PREPARED: Final = "SELECT gid FROM pg_catalog.pg_prepared_xacts WHERE database = current_database() ORDER BY 1"
-_TICKETS: Final = r"""SELECT format('SELECT count(*), (SELECT min(cluster) FROM %1$I.quorate_binding), '
-  '(SELECT min(database) FROM %1$I.quorate_binding) FROM %1$I.quorate_tickets WHERE state IN (''new'', ''offered'')',
+_TICKETS: Final = r"""SELECT format('SELECT count(*), (SELECT min(cluster) FROM %1$I.quorate_binding) '
+  'FROM %1$I.quorate_tickets WHERE state IN (''new'', ''offered'')',
   schemaname) FROM pg_tables WHERE tablename = 'quorate_binding'
 \gexec
 """
@@ -72,7 +72,7 @@ class Import:
         self._may_have_stale_search = may_have_stale_search
         self._copied_bytes, self._reported_s = 0, 0.0
 
-    def run(self, cluster_id: str) -> str:
+    def run(self) -> str:
         """Return the result of `Staging.publish`. After an error, the cluster has no such database."""
         facts, staging = self._facts, self._staging
         self.introduce()
@@ -87,7 +87,7 @@ class Import:
             self._compare()
             self._report("collecting statistics")
             self._clients.query(staging.place(as_owner=True), "SET client_min_messages = error; ANALYZE")
-            self._report_tickets(cluster_id)
+            self._report_tickets()
             return staging.publish()
         finally:
             staging.close()
@@ -298,16 +298,14 @@ class Import:
                 "those in the source. The usual cause is another lower case of a few letters, such as a final sigma"
             )
 
-    def _report_tickets(self, cluster_id: str) -> None:
+    def _report_tickets(self) -> None:
         lines = self._clients.query(self._staging.place(as_owner=False), _TICKETS).splitlines()
-        rows = [line.split("|", 2) for line in lines]
+        rows = [line.split("|", 1) for line in lines]
         if rows:
-            self._report(f"open tickets: {sum(int(count) for count, _cluster, _database in rows):,}")
-        if any(
-            cluster and [cluster, database] != [cluster_id, self._staging.database] for _, cluster, database in rows
-        ):
+            self._report(f"open tickets: {sum(int(count) for count, _cluster in rows):,}")
+        if any(cluster for _count, cluster in rows):
             self._note(
-                "the tickets belong to another cluster or name, so no task runs until you adopt them with "
+                "the tickets belong to the source, so no task runs until you adopt them with "
                 "`manage.py quorate_tickets --adopt` or `quorate cluster tickets MODULE --adopt`"
             )
 

@@ -265,7 +265,7 @@ def _open_alone(side: Side, report: Report, skipped_count: int) -> None:
     if side.record.redirects:
         side.end_sessions(before=side.link.value("SELECT statement_timestamp()"))
     if side.link.rows(TICKET_SCHEMAS):
-        report("note: if tasks now use another cluster or database name, adopt their tickets with --adopt")
+        report("note: if a worker now refuses the tickets of this database, adopt them with --adopt")
     try:
         derived.refresh_views(side, like=side)
     except QuorateError as cause:

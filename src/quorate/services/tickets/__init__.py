@@ -53,6 +53,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     )
     from quorate.services.tickets.jobs import ShiftTickets
     from quorate.services.tickets.links import ThreadLink, in_read_committed
+    from quorate.services.tickets.originals import address_in
     from quorate.services.tickets.sources import (
         KeyClaim,
         Outbox,
@@ -85,6 +86,7 @@ __all__ = [
     "ThreadLink",
     "TicketHold",
     "TicketSource",
+    "address_in",
     "bind",
     "calls",
     "collected_tickets",

@@ -40,7 +40,7 @@ class SourceBinding(NamedTuple):
     schema: str
     # It differs from `source_id` until the first use.
     stored_id: str
-    # Whether another server has its original, which is in use.
+    # Whether another server has its original.
     is_restored_dump: bool = False
 
     @property
@@ -52,7 +52,8 @@ class SourceBinding(NamedTuple):
     @property
     def report_key(self) -> bytes:
         """The key in the cluster that names its oldest waiting ticket."""
-        return REPORT_PREFIX + f"{self.actual.database}/{self.stored_id}".encode()
+        key = REPORT_PREFIX + f"{self.actual.database}/{self.stored_id}".encode()
+        return key + b"/copy" if self.is_restored_dump else key
 
     @property
     def undelivered_key(self) -> bytes:
@@ -133,19 +134,21 @@ async def read_binding(
     source_id = stored_id if stored.cluster else _derived_id(stored_id, actual.database, tables.schema)
     found = SourceBinding(source_id, stored, actual, tables.is_writable, tables.schema, stored_id)
     server = await _server_of(source, link, db, found)
-    if not server.system or (server.system == source.original_system and not renews):
+    if server is None or (server.system == source.original_system and not renews):
         return found
     is_copy = await _record_of(source, db, found).is_copy(server)
-    source.original_system = b"" if is_copy else server.system
+    source.original_system = "" if is_copy else server.system
     return found._replace(is_restored_dump=is_copy)
 
 
-async def _server_of(source: TicketSource, link: SourceLink, db: Database, found: SourceBinding) -> originals.Server:
-    """Return an empty one unless the server could be mistaken for another one. No simulated one can."""
+async def _server_of(
+    source: TicketSource, link: SourceLink, db: Database, found: SourceBinding
+) -> originals.Server | None:
+    """Return None unless the server could be mistaken for another one. No simulated one can."""
     is_bound = found.is_writable and found.stored == found.actual and found.schema == source.schema
     if not (is_bound and source.is_postgresql) or hooks.redirect(project_of(db).cluster):
-        return originals.Server()
-    return await originals.read_server(link)
+        return None
+    return await originals.read_server(link, found.schema, source.address)
 
 
 def _record_of(source: TicketSource, db: Database, found: SourceBinding) -> originals.OriginalRecord:
@@ -157,10 +160,22 @@ async def bind(
     source: TicketSource, link: SourceLink, db: Database, *, adopts: bool = False, schema: str | None = None
 ) -> SourceBinding | None:
     """Like `read_binding`, but first store the home of a database that has none, or that is adopted."""
+    found = await _bind_home(source, link, db, schema, adopts=adopts)
+    if (
+        found is not None
+        and found.is_restored_dump
+        and adopts
+        and (server := await _server_of(source, link, db, found))
+    ):
+        await _record_of(source, db, found).adopt(server)
+        return found._replace(is_restored_dump=False)
+    return found
+
+
+async def _bind_home(
+    source: TicketSource, link: SourceLink, db: Database, schema: str | None, *, adopts: bool
+) -> SourceBinding | None:
     found = await read_binding(source, link, db, schema, renews=True)
-    if found is not None and found.is_restored_dump and adopts:
-        await _record_of(source, db, found).adopt(await originals.read_server(link))
-        found = found._replace(is_restored_dump=False)
     if found is None or not found.is_writable or found.stored == found.actual:
         return found
     tables = SchemaLink(link, found.schema)

@@ -48,6 +48,8 @@ _EXIT_S: Final = 1.0
 _POLL_S: Final = 0.005
 _POLL_COUNT_MAX: Final = 2_000
 _REPORT_KEEP_S: Final = 86_400
+# Nothing removes the report of a copy whose processes have stopped, or have got their own name.
+_COPY_REPORT_KEEP_S: Final = 60
 # A worker looks at the bindings of this many other schemas in a second, on average, and sweeps one of them.
 _SCHEMAS_PER_S: Final = 10
 
@@ -275,8 +277,7 @@ class TicketRelay:
         has_more = False
         if binding is not None and self._is_bound:
             has_more = await self._offer_due(binding)
-        # A restored dump has the key of its original's report.
-        if binding is not None and not binding.is_restored_dump and self._loop.time() >= self._prune_at:
+        if binding is not None and self._loop.time() >= self._prune_at:
             await self._report(binding)
             if self._is_bound and await self._prune(binding):
                 return True
@@ -355,7 +356,8 @@ class TicketRelay:
                 ticket_id, age_s = rows[0]
                 made_ms = self.db.executor.env.clock.wall_ns() // 1_000_000 - round(age_s * 1000)
                 report = TicketReport(ticket_id, made_ms, is_refused=not self._is_bound)
-                await self.db.put(key, msgspec.json.encode(report), ttl=_REPORT_KEEP_S)
+                keep_s = _COPY_REPORT_KEEP_S if binding.is_restored_dump else _REPORT_KEEP_S
+                await self.db.put(key, msgspec.json.encode(report), ttl=keep_s)
             elif await self.db.get(key) is not None:
                 await self.db.delete(key)
 

@@ -86,6 +86,8 @@ class TicketSource(abc.ABC):
     is_mirror = False
     # How long a new connection may wait for a lost machine before its driver tries the next host.
     detour_s = 0.0
+    # Of its server, by `originals.address_in`.
+    address = ""
 
     def __init__(self) -> None:
         # By the number of forks: another thread may have held the lock of the parent.
@@ -96,7 +98,7 @@ class TicketSource(abc.ABC):
         # When a connection of our own has last found the server gone, by `time.monotonic`.
         self.failed_at = -math.inf
         # The system identifier that the cluster has last confirmed as the original; see `originals.py`.
-        self.original_system = b""
+        self.original_system = ""
 
     @abc.abstractmethod
     def cluster(self) -> tuple[Database, asyncio.AbstractEventLoop]:

@@ -195,12 +195,11 @@ _IS_UNDELIVERED: Final = f"state = 'failed' AND due_at > {_NOW} + interval '1 ye
 COUNT_UNDELIVERED: Final = f"SELECT count(*) FROM (SELECT 1 FROM quorate_tickets WHERE {_IS_UNDELIVERED} LIMIT 10000) t"
 DISCARD_UNDELIVERED: Final = f"""UPDATE quorate_tickets SET state = 'ended', due_at = {_NOW} WHERE {_IS_UNDELIVERED}
     RETURNING id"""
-# With the id of a move, from the names of its streams. A restored dump has neither a slot nor an enabled subscription.
-READ_SYSTEM: Final = """SELECT CAST(system_identifier AS text), (SELECT max(right(name, 12)) FROM (
-    SELECT CAST(slot_name AS text) FROM pg_replication_slots WHERE database = current_database()
-    UNION ALL SELECT CAST(subname AS text) FROM pg_subscription WHERE subenabled
-        AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())
-) AS streams (name) WHERE name ~ '^quorate_(move|back)_') FROM pg_control_system()"""
+# The fields of a `Server`, with the whole record of a move.
+READ_SYSTEM: Final = """SELECT CAST(system_identifier AS text),
+    CAST(current_setting('server_version_num') AS integer) / 10000, concat(tableoid, '/', xmin),
+    (SELECT obj_description(oid, 'pg_namespace') FROM pg_namespace WHERE nspname = 'quorate_move')
+    FROM quorate_binding, pg_control_system()"""
 READ_OLDEST: Final = f"SELECT id, {_AGE} FROM quorate_tickets WHERE state = 'new' ORDER BY number LIMIT 1"
 _DUE_RECEIPTS: Final = f"""ANY (ARRAY(SELECT key FROM quorate_receipts WHERE due_at <= {_NOW}
     ORDER BY due_at LIMIT {PAGE_COUNT} FOR UPDATE SKIP LOCKED))"""
