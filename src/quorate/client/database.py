@@ -251,7 +251,7 @@ class Database:
 
     def keyspace(self, name: str) -> Keyspace:
         """Return a keyspace by its name. If the cluster does not declare it, the first call on it fails."""
-        keyspace = Keyspace(self.executor, name)
+        keyspace = Keyspace(self.executor, name, self)
         keyspace._origins = self._keyspace_origins.setdefault(name, keyspace._origins)
         return keyspace
 
@@ -306,7 +306,8 @@ class Database:
         if self._project is None or given.startswith(b"quorate:"):
             return given
         prefix: str = self._project.prefix_for(given.decode(errors="replace"))
-        return prefix.encode() + given
+        of_tests: bytes = self._project.prefix_of_keys() if prefix else b""
+        return (of_tests or prefix.encode()) + given
 
     def transaction(self, *, while_held: Held | None = None) -> Transaction:
         """Return a transaction. Leaving its block applies all writes, or none if a key that it read has changed.

@@ -8,6 +8,7 @@ from quorate.client.executor import Executor
 from quorate.client.items import Siblings
 from quorate.client.origins import Origins
 from quorate.client.session_tokens import TOKENS_MAX, Guarantees, SessionMarks
+from quorate.client.stored_keys import WRITTEN_KEYS, stored_key
 from quorate.client.values import Key, Value, to_bytes, to_names
 from quorate.kernel import TimeSpan, parse_span
 from quorate.kernel.errors import OperationError, Overloaded, UsageError
@@ -53,8 +54,9 @@ class Keyspace:
         await carts.increment("visits")
     """
 
-    def __init__(self, executor: Executor, name: str) -> None:
+    def __init__(self, executor: Executor, name: str, db: object = None) -> None:
         self.name = name
+        self._db = db
         self._executor = executor
         self._origins = Origins()
         self._described: Described | None = None
@@ -67,14 +69,14 @@ class Keyspace:
 
         The value is bytes, or has the type `kind`.
         """
-        name, read = to_bytes(key), self._origins.reader(kind)
+        name, read = self._stored(key), self._origins.reader(kind)
         return read(name, await self._ask([b"GET", name], level))
 
     @signatures.get_many
     async def get_many(self, keys: Iterable[Key], kind: Any = None, *, level: Level = "") -> list[Any]:
         """Return the values of several keys, which are read one after another; see `get`."""
         read = self._origins.reader(kind)
-        return [read(name, await self._ask([b"GET", name], level)) for name in to_names(keys)]
+        return [read(name, await self._ask([b"GET", name], level)) for name in map(self._stored, to_names(keys))]
 
     async def put(self, key: Key, value: Value, *, level: Level = "", token: bytes = b"") -> None:
         """Set a key.
@@ -85,17 +87,17 @@ class Keyspace:
             level: Number of copies that must have it on disk; empty for the declared level.
             token: Token of the values to replace. With siblings, all other values are kept.
         """
-        await self._do([b"SET", to_bytes(key), self._origins.encode(to_bytes(key), value)], level, token)
+        await self._do([b"SET", self._stored(key), self._origins.encode(self._stored(key), value)], level, token)
 
     async def delete(self, key: Key, *, level: Level = "", token: bytes = b"") -> bool:
         """Delete a key of any type; return whether the nearest copy had it."""
-        self._origins.forget(to_bytes(key))
-        return bool(await self._do([b"DEL", to_bytes(key)], level, token))
+        self._origins.forget(self._stored(key))
+        return bool(await self._do([b"DEL", self._stored(key)], level, token))
 
     @signatures.siblings
     async def siblings(self, key: Key, kind: Any = None, *, level: Level = "") -> Siblings[Any]:
         """Return all concurrent values of a key; see `get`."""
-        name, read = to_bytes(key), self._origins.reader(kind)
+        name, read = self._stored(key), self._origins.reader(kind)
         token, values = await self._ask([b"QUORATE.SIBLINGS", name], level)
         return Siblings([read(name, value) for value in values], token)
 
@@ -103,9 +105,9 @@ class Keyspace:
         """Replace the values that a token covers with one value, or delete them; return how many values remain."""
         args = [
             b"QUORATE.RESOLVE",
-            to_bytes(key),
+            self._stored(key),
             token,
-            *([self._origins.encode(to_bytes(key), value)] if value is not None else []),
+            *([self._origins.encode(self._stored(key), value)] if value is not None else []),
         ]
         return int(await self._do(args, level, token))
 
@@ -113,21 +115,21 @@ class Keyspace:
 
     async def increment(self, key: Key, by: int = 1, *, level: Level = "") -> int:
         """Add to a counter; return the sum on the node that answers."""
-        return int(await self._do([b"INCRBY", to_bytes(key), str(by).encode()], level))
+        return int(await self._do([b"INCRBY", self._stored(key), str(by).encode()], level))
 
     # -- sets --------
 
     async def add(self, key: Key, *members: Key, level: Level = "") -> int:
         """Add members to a set; return how many were new on the nearest copy."""
-        return int(await self._do([b"SADD", to_bytes(key), *map(to_bytes, members)], level))
+        return int(await self._do([b"SADD", self._stored(key), *map(to_bytes, members)], level))
 
     async def remove(self, key: Key, *members: Key, level: Level = "") -> int:
         """Remove members from a set. Members that are added concurrently stay."""
-        return int(await self._do([b"SREM", to_bytes(key), *map(to_bytes, members)], level))
+        return int(await self._do([b"SREM", self._stored(key), *map(to_bytes, members)], level))
 
     async def members(self, key: Key, *, level: Level = "") -> list[bytes]:
         """Return the members of a set, sorted."""
-        return sorted(await self._ask([b"SMEMBERS", to_bytes(key)], level))
+        return sorted(await self._ask([b"SMEMBERS", self._stored(key)], level))
 
     # -- hashes --------
 
@@ -136,15 +138,15 @@ class Keyspace:
         args = [to_bytes(part) for pair in fields.items() for part in pair]
         if not args:
             raise UsageError("set_fields() needs at least one field")
-        await self._do([b"HSET", to_bytes(key), *args], level)
+        await self._do([b"HSET", self._stored(key), *args], level)
 
     async def remove_fields(self, key: Key, *fields: Key, level: Level = "") -> int:
         """Remove fields from a hash; return how many the nearest copy had."""
-        return int(await self._do([b"HDEL", to_bytes(key), *map(to_bytes, fields)], level))
+        return int(await self._do([b"HDEL", self._stored(key), *map(to_bytes, fields)], level))
 
     async def fields(self, key: Key, *, level: Level = "") -> dict[bytes, bytes]:
         """Return all fields of a hash."""
-        return dict(await self._ask([b"HGETALL", to_bytes(key)], level))
+        return dict(await self._ask([b"HGETALL", self._stored(key)], level))
 
     # -- sessions --------
 
@@ -175,7 +177,7 @@ class Keyspace:
             writes_follow_reads=writes_follow_reads,
             causal=causal,
         )
-        return KeyspaceSession(self._executor, self.name, guarantees, resume)
+        return KeyspaceSession(self._executor, self.name, guarantees, resume, self._db)
 
     # -- requests --------
 
@@ -195,6 +197,14 @@ class Keyspace:
             )
         return self._described
 
+    def _stored(self, key: Key) -> bytes:
+        return stored_key(getattr(self._db, "_project", None), key)
+
+    async def _note_key_of_tests(self, key: bytes) -> None:
+        """List it for its removal. A leaderless keyspace could find it only by reading all real keys."""
+        if prefix := self._stored(b""):
+            await self._executor.write([b"SADD", prefix + WRITTEN_KEYS + self.name.encode(), key])
+
     async def _ask(self, args: list[bytes], level: Level = "") -> Any:
         """Send a read."""
         described = await self.describe()
@@ -206,6 +216,7 @@ class Keyspace:
     async def _do(self, args: list[bytes], level: Level = "", token: bytes = b"") -> Any:
         """Send a write. The token covers the values that it replaces."""
         described = await self.describe()
+        await self._note_key_of_tests(args[1])
         if described.is_leaderless:
             options = [b"CONTEXT", token] if token else []
             return await self._executor.send(self._wrapped(b"QUORATE.DO", args, level, options), is_write=True)
@@ -227,8 +238,10 @@ class KeyspaceSession(Keyspace):
     A read raises Stale (a definite error) if no reachable copy is recent enough for the session.
     """
 
-    def __init__(self, executor: Executor, name: str, guarantees: Guarantees, resume: bytes = b"") -> None:
-        super().__init__(executor, name)
+    def __init__(
+        self, executor: Executor, name: str, guarantees: Guarantees, resume: bytes = b"", db: object = None
+    ) -> None:
+        super().__init__(executor, name, db)
         self._guarantees = guarantees
         self._resume = resume
         self._marks: SessionMarks | None = None
@@ -277,6 +290,7 @@ class KeyspaceSession(Keyspace):
                 "a causal session can write only strings: counters, sets and hashes cannot store dependencies"
             )
         self._check_room(marks, key)
+        await self._note_key_of_tests(key)
         after = (token,) if token else marks.for_write(key)
         if len(after) > 1:
             after = (await self._cover(marks, key, after),)

@@ -1,6 +1,7 @@
 """Keeps the plain keys of a project's tests apart from its real ones: they are stored below a prefix.
 
-Services choose their own names for tests, so their keys stay as they are.
+So are the keys in keyspaces, and those of settings, flags, rate limits, cached results and wide rows. The other
+services choose their own names for tests, so their keys stay as they are.
 """
 
 import re
@@ -12,10 +13,12 @@ from quorate.client.values import Key, to_bytes
 from quorate.kernel.errors import UsageError
 
 # Perhaps after the name of a keyspace.
-_OF_A_SERVICE: Final = re.compile(rb"(?:[\w-]+:)?(?:quorate:|django:\{)")
+_OF_A_SERVICE: Final = re.compile(rb"(?:[\w-]+:)?(?:quorate:(?!(?:cache|config|flags|rate|rows):)|django:\{)")
 # These reach keys that they do not name, or name keys in their options or replies.
 _UNBOUNDED: Final = frozenset(b"DBSIZE FLUSHALL FLUSHDB KEYS LMPOP RANDOMKEY SCAN XREAD XREADGROUP ZMPOP".split())
 _WITH_OPTIONS: Final = (b"SORT", b"GEORADIUS")
+WRITTEN_KEYS: Final = b"quorate-written-in:"
+"""Between the prefix and the name of a keyspace: the set of the keys that tests have written through `Keyspace`."""
 _KEY_OPTIONS: Final = frozenset([b"BY", b"GET", b"STORE", b"STOREDIST"])
 
 
@@ -31,6 +34,11 @@ def stored_key(project: Any, key: Key) -> bytes:
     """Return the name in the store."""
     name = to_bytes(key)
     return name if project is None else prefix_for(project, name) + name
+
+
+def given_key(project: Any, stored: bytes) -> bytes:
+    """Return the name that a program uses for a key of the store."""
+    return stored if project is None else stored.removeprefix(project.prefix_of_keys())
 
 
 def stored_command(project: Any, args: list[bytes]) -> list[bytes]:

@@ -1,11 +1,12 @@
-"""Removes the queues, schedules, runs, streams, idempotency keys and plain keys of tests; see `services/scopes.py`."""
+"""Removes the queues, schedules, runs, streams, idempotency keys and keys of tests; see `services/scopes.py`."""
 
 import contextlib
 
 from quorate.api import SyncDatabase
 from quorate.base.common import queue_messages
+from quorate.client import WRITTEN_KEYS
 from quorate.kernel.errors import Denied
-from quorate.services import Client
+from quorate.services import Client, scopes
 
 
 def remove_work(db: SyncDatabase, name: str) -> None:
@@ -19,8 +20,22 @@ async def remove_work_async(db: Client, name: str) -> None:
         with contextlib.suppress(Denied):  # then the tests have not left any
             async for item in db.scan(prefix):
                 await db.queue(queue_messages.name_of(item.key)).delete()
+    await _remove_from_keyspaces(db, scopes.prefix_of_tests(name))
     for prefix in _prefixes_of_other_keys(name):
         await remove_keys(db, prefix)
+
+
+async def _remove_from_keyspaces(db: Client, prefix: bytes) -> None:
+    with contextlib.suppress(Denied):
+        for described in await db.executor.admin([b"KEYSPACES"]):
+            name = described[b"name"]
+            with contextlib.suppress(Denied):
+                for key in await db.execute("SMEMBERS", prefix + WRITTEN_KEYS + name):
+                    await db.keyspace(name.decode()).delete(key)
+                if described[b"by"] == b"ranges":
+                    ranges = db.ranges(name.decode())
+                    async for key, _value in ranges.scan(prefix):
+                        await ranges.delete(key)
 
 
 async def remove_keys(db: Client, prefix: bytes) -> None:

@@ -128,7 +128,7 @@ class Project:
     def prefix_of_keys(self) -> bytes:
         """Return what precedes a plain key. Only tests have their own."""
         scope = self.scope_of_tests()
-        return b"" if scope is None else (scope.name + _SEPARATOR).encode()
+        return b"" if scope is None else prefix_of_tests(scope.name)
 
     def stored_bucket(self, bucket: str) -> str:
         """Return the name in the keys of a bucket. Only tests have their own; that of their uploads already is."""
@@ -173,6 +173,11 @@ class Project:
 
 per_process(Project, _ownership=lambda _first: None)
 NO_PROJECT: Final = Project()
+
+
+def prefix_of_tests(name: str) -> bytes:
+    """Return what precedes the keys of some tests. Its hash tag puts them into the Raft group of their queues."""
+    return f"{name}{_SEPARATOR}{{{name}}}".encode()
 
 
 def project_of(db: object) -> Project:

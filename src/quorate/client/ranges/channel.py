@@ -30,6 +30,7 @@ from quorate.client.executor import Executor
 from quorate.client.keyspace import to_ttl_ms
 from quorate.client.origins import Origins
 from quorate.client.ranges.bundles import Bundler
+from quorate.client.stored_keys import given_key, prefix_for, stored_key
 from quorate.client.values import Key, check_limit, to_bytes, to_names
 from quorate.kernel import TimeSpan, seconds
 from quorate.kernel.errors import IndefiniteError, QuorateError, TimedOut, TooLarge, Unreachable, UsageError, WrongType
@@ -43,8 +44,9 @@ _TIME_VALID_FOR: Final = seconds(5)
 class Channel:
     """The connection of one client to one keyspace."""
 
-    def __init__(self, executor: Executor, name: str) -> None:
+    def __init__(self, executor: Executor, name: str, db: object = None) -> None:
         self.executor = executor
+        self._db = db
         self.name = name
         # The default level of the keyspace; empty before `prepare`.
         self.isolation = ""
@@ -55,6 +57,30 @@ class Channel:
         self.indexer = Indexer(self.ask, self.new_id)
         # The latest time in any response, so that later reads include it; and the last one, with its arrival.
         self.seen = self.time = self._heard_at = 0
+
+    @property
+    def _project(self) -> Any:
+        return getattr(self._db, "_project", None)
+
+    def to_key(self, key: Key) -> bytes:
+        """Return the stored name of a key. Raise UsageError or TooLarge."""
+        return _checked(stored_key(self._project, key))
+
+    def to_keys(self, keys: Iterable[Key]) -> list[bytes]:
+        """Return the stored names of several keys; see `to_key`."""
+        return [self.to_key(key) for key in to_names(keys)]
+
+    def to_span(self, prefix: Key, start: Key, end: Key | None) -> Span:
+        """Return the stored span of the keys that have a prefix and are between two bounds. It may be empty."""
+        first = _checked(prefix)
+        last = min(prefix_end(first) or END, END if end is None else _to_bound(end), RESERVED)
+        first = max(first, _to_bound(start))
+        added = prefix_for(self._project, first)
+        return added + first, added + last
+
+    def from_key(self, stored: bytes) -> bytes:
+        """Return the name that the program uses for a stored key."""
+        return given_key(self._project, stored)
 
     async def ask(self, request: Request) -> Any:
         """Return the response to a request. Only a commit raises IndefiniteError."""
@@ -139,17 +165,11 @@ class Channel:
             scan = replace(scan, at=page.at, start=page.resume[0], resume_after=page.resume[1])
 
 
-def to_key(key: Key) -> bytes:
-    """Return a key as bytes. Raise UsageError or TooLarge."""
+def _checked(key: Key) -> bytes:
     data = _to_bound(key)
     if data >= RESERVED:
         raise UsageError(f"keys that begin with {len(RESERVED)} bytes 0xff are reserved for indexes")
     return data
-
-
-def to_keys(keys: Iterable[Key]) -> list[bytes]:
-    """Return several keys as bytes; see `to_key`."""
-    return [to_key(key) for key in to_names(keys)]
 
 
 def _to_bound(key: Key) -> bytes:
@@ -157,12 +177,6 @@ def _to_bound(key: Key) -> bytes:
     if len(data) > KEY_BYTES_MAX:
         raise TooLarge(f"a key may have at most {KEY_BYTES_MAX} bytes, got {len(data):,}")
     return data
-
-
-def to_span(prefix: Key, start: Key, end: Key | None) -> Span:
-    """Return the span of the keys that have a prefix and are between two bounds. It may be empty."""
-    first = to_key(prefix)
-    return max(first, _to_bound(start)), min(prefix_end(first) or END, END if end is None else _to_bound(end), RESERVED)
 
 
 def page_size(limit: int | None) -> int:

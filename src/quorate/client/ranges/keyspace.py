@@ -13,7 +13,7 @@ from quorate.base.common.range_values import Plain
 from quorate.client import signatures
 from quorate.client.executor import Executor
 from quorate.client.locks import Held
-from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, page_size, to_key, to_keys, to_span, to_value
+from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, page_size, to_value
 from quorate.client.ranges.feed import Committed, earliest
 from quorate.client.ranges.pages import STORED_SPANS, check_pages, value_at
 from quorate.client.ranges.transaction import Isolation, Owner, RangeTransaction
@@ -79,7 +79,7 @@ class RangeKeyspace:
     def __init__(self, executor: Executor, name: str, db: Owner | None = None) -> None:
         self.name = name
         self.db: Any = db  # for its user, the whole `Database`
-        self._channel = Channel(executor, name)
+        self._channel = Channel(executor, name, db)
 
     @signatures.get
     async def get(self, key: Key, kind: Any = None, *, as_of: Moment | None = None, staleness: TimeSpan = 0.0) -> Any:
@@ -98,7 +98,7 @@ class RangeKeyspace:
         self, keys: Iterable[Key], kind: Any = None, *, as_of: Moment | None = None, staleness: TimeSpan = 0.0
     ) -> list[Any]:
         """Return the values of several keys from one snapshot; see `get`."""
-        names, at, read = to_keys(keys), to_time(as_of), self._channel.origins.reader(kind)
+        names, at, read = self._channel.to_keys(keys), to_time(as_of), self._channel.origins.reader(kind)
         staleness_us = int(_checked_span(staleness, "staleness") * SECOND_US)
         if at and staleness_us:
             raise UsageError("give as_of or staleness, not both")
@@ -112,14 +112,14 @@ class RangeKeyspace:
         """Set a key; return the commit time. It expires after `ttl`; without `ttl`, never."""
         if ttl is not None:
             await self._channel.prepare()
-        name, origins = to_key(key), self._channel.origins
+        name, origins = self._channel.to_key(key), self._channel.origins
         await origins.refresh(name, value, self.get)
         return await self._write(name, self._channel.to_stored(origins.encode(name, value), ttl))
 
     async def delete(self, key: Key) -> int:
         """Remove a key, if it exists; return the commit time."""
-        self._channel.origins.forget(to_key(key))
-        return await self._write(to_key(key), None)
+        self._channel.origins.forget(self._channel.to_key(key))
+        return await self._write(self._channel.to_key(key), None)
 
     async def _write(self, key: bytes, stored: bytes | None) -> int:
         async def body(tx: RangeTransaction) -> RangeTransaction:
@@ -145,9 +145,11 @@ class RangeKeyspace:
     ) -> AsyncIterator[tuple[bytes, Any]]:
         """Yield keys and values in order, all as of one time (default: `now`); `end` is not included."""
         read, yielded_count = self._channel.origins.reader(kind), 0
-        async for page in self._channel.pages(Scan(*to_span(prefix, start, end), to_time(as_of), page_size(limit))):
+        async for page in self._channel.pages(
+            Scan(*self._channel.to_span(prefix, start, end), to_time(as_of), page_size(limit))
+        ):
             for key, _time, value in page.rows:
-                yield key, read(key, to_value(key, value or b""))
+                yield self._channel.from_key(key), read(key, to_value(key, value or b""))
                 yielded_count += 1
                 if yielded_count == limit:
                     return
@@ -156,12 +158,19 @@ class RangeKeyspace:
         self, prefix: Key = b"", *, start: Key = b"", end: Key | None = None, as_of: Moment | None = None
     ) -> AsyncIterator[list[tuple[bytes, bytes]]]:
         """Yield the rows of a `scan` in lists of up to about 1 MiB, which is faster."""
-        async for page in self._channel.pages(Scan(*to_span(prefix, start, end), to_time(as_of), PAGE_ROW_COUNT)):
-            yield [(key, to_value(key, value)) for key, _time, value in page.rows if value]
+        async for page in self._channel.pages(
+            Scan(*self._channel.to_span(prefix, start, end), to_time(as_of), PAGE_ROW_COUNT)
+        ):
+            yield [(self._channel.from_key(key), to_value(key, value)) for key, _time, value in page.rows if value]
 
     async def partitions(self, prefix: Key = b"", *, as_of: Moment | None = None) -> list[dict[str, Any]]:
         """Return the arguments of one `scan` per range, all at one snapshot. Any process may run and repeat them."""
-        (first, last), at = to_span(prefix, b"", None), to_time(as_of) or await self.now()
+        if self._channel.to_key(b""):
+            raise UsageError(
+                "tests have their own keys, which the clients of other processes do not see. For partitions() and "
+                "map_reduce(), use a client of quorate.connect()"
+            )
+        (first, last), at = self._channel.to_span(prefix, b"", None), to_time(as_of) or await self.now()
         spans = [(max(first, one.start), min(last, one.end or last)) for one in await self.ranges()]
         return [{"start": start, "end": end, "as_of": at} for start, end in spans if start < end]
 
@@ -200,8 +209,10 @@ class RangeKeyspace:
         self, since: Moment, until: Moment, prefix: Key = b"", *, start: Key = b"", end: Key | None = None
     ) -> AsyncIterator[Version]:
         """Yield all writes with since < time <= until, ordered by key and then by time. No more can appear later."""
-        async for key, time, stored in self.stored_rows(to_time(since), until, to_span(prefix, start, end)):
-            yield Version(key, time, await value_at(self._channel, key, time, stored))
+        async for key, time, stored in self.stored_rows(
+            to_time(since), until, self._channel.to_span(prefix, start, end)
+        ):
+            yield Version(self._channel.from_key(key), time, await value_at(self._channel, key, time, stored))
 
     async def stored_rows(self, since: int | None, until: Moment, span: Span | None = None) -> AsyncIterator[Row]:
         """Like `changes`, or `scan` if `since` is None, but values include their type and expiry, for backups.
@@ -228,9 +239,12 @@ class RangeKeyspace:
         reached, pause = to_time(since), _checked_span(poll, "poll")
         while True:
             now = max(reached, await self.now())
-            commits, reached = await earliest(self.stored_rows(reached, now, to_span(prefix, b"", None)), now)
+            commits, reached = await earliest(
+                self.stored_rows(reached, now, self._channel.to_span(prefix, b"", None)), now
+            )
             for time, writes in commits or [(reached, {})]:
-                yield Committed(time, {key: await value_at(self._channel, key, time, writes[key]) for key in writes})
+                values = {key: await value_at(self._channel, key, time, writes[key]) for key in writes}
+                yield Committed(time, {self._channel.from_key(key): value for key, value in values.items()})
             if reached == now:
                 await asyncio.sleep(pause)
 

@@ -10,7 +10,7 @@ from quorate.base.common.range_messages import CATALOG, STRING, Describe, Get, R
 from quorate.base.common.range_values import term_of
 from quorate.client import signatures
 from quorate.client.origins import Origins
-from quorate.client.ranges.channel import Channel, page_size, to_span, to_value
+from quorate.client.ranges.channel import Channel, page_size, to_value
 from quorate.client.values import Key, ValueReader
 from quorate.kernel.errors import Refused, TooLarge, UsageError
 
@@ -58,8 +58,8 @@ class RangeReads:
 
         At the serializable levels, the commit fails if a key was added, changed or removed in the part that was read.
         """
-        pages = self._pages(to_span(prefix, start, end), page_size(limit), self._writes)
-        return _rows_of(pages, limit, self._origins.reader(kind))
+        pages = self._pages(self._channel.to_span(prefix, start, end), page_size(limit), self._writes)
+        return _rows_of(self._channel, pages, limit, self._origins.reader(kind))
 
     async def _pages(
         self,
@@ -88,7 +88,7 @@ class RangeReads:
     async def reverse_page(self, start: Key, end: Key, limit: int) -> Page:
         """Return the last rows of a `scan`, the last one first."""
         self._require_open()
-        (first, reached), row_count = to_span(b"", start, end), page_size(limit)
+        (first, reached), row_count = self._channel.to_span(b"", start, end), page_size(limit)
         at = 0 if self.isolation == "read-committed" else await self._fix_time()
         rows: Page = []
         while first < reached and len(rows) < limit:
@@ -99,7 +99,7 @@ class RangeReads:
             found = {key: value for key, _time, value in page.rows}
             found |= {key: value for key, value in self._writes.items() if reached <= key < last}
             rows += [(key, value) for key, value in sorted(found.items(), reverse=True) if value]
-        return [(key, to_value(key, stored)) for key, stored in rows[:limit]]
+        return [(self._channel.from_key(key), to_value(key, stored)) for key, stored in rows[:limit]]
 
     @signatures.find
     async def find(
@@ -119,7 +119,7 @@ class RangeReads:
         prefix has changed.
         """
         self._require_open()
-        terms, span, row_count = to_terms(value, low, high), to_span(prefix, b"", None), page_size(limit)
+        terms, span, row_count = to_terms(value, low, high), self._channel.to_span(prefix, b"", None), page_size(limit)
         field, is_global = await self._channel.find_index(index)
         if is_global:
             pages = self._indexed_pages(field, terms, span, row_count)
@@ -128,7 +128,7 @@ class RangeReads:
             pages = self._pages(span, row_count, own, where=(field, terms[0]))
         else:
             raise UsageError(f'the local index {index} finds only equal values; low and high need kind = "global"')
-        return [row async for row in _rows_of(pages, limit, self._origins.reader(kind))]
+        return [row async for row in _rows_of(self._channel, pages, limit, self._origins.reader(kind))]
 
     async def _indexed_pages(
         self, field: str, terms: tuple[bytes, bytes], span: Span, row_count: int
@@ -163,13 +163,13 @@ class RangeReads:
 
 
 async def _rows_of(
-    pages: AsyncIterator[Page], limit: int | None, read: ValueReader
+    channel: Channel, pages: AsyncIterator[Page], limit: int | None, read: ValueReader
 ) -> AsyncIterator[tuple[bytes, Any]]:
     """Yield the keys and values of pages, up to a limit."""
     yielded_count = 0
     async for page in pages:
         for key, stored in page:
-            yield key, read(key, to_value(key, stored))
+            yield channel.from_key(key), read(key, to_value(key, stored))
             yielded_count += 1
             if yielded_count == limit:
                 return

@@ -30,7 +30,7 @@ from quorate.client import signatures
 from quorate.client.keyspace import to_ttl_ms
 from quorate.client.locks import Held, check_held
 from quorate.client.origins import Origins
-from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, to_key, to_keys, to_value
+from quorate.client.ranges.channel import PAGE_ROW_COUNT, Channel, to_value
 from quorate.client.ranges.reads import RangeReads
 from quorate.client.values import Key, Value
 from quorate.kernel import TimeSpan, seconds
@@ -194,7 +194,7 @@ class RangeTransaction(RangeReads):
     async def get_many(self, keys: Iterable[Key], kind: Any = None, *, lock: bool = False) -> list[Any]:
         """Return the values of several keys with one request; see `get`."""
         self._require_open()
-        names, read = to_keys(keys), self._origins.reader(kind)
+        names, read = self._channel.to_keys(keys), self._origins.reader(kind)
         found = {name: self._writes[name] for name in names if name in self._writes}
         if missing := set(names).difference(found):
             if lock:
@@ -206,22 +206,23 @@ class RangeTransaction(RangeReads):
         """Set a key when the transaction commits. It expires `ttl` after this call; without `ttl`, never."""
         self._require_open()
         is_early = ttl is not None and not self._channel.isolation
-        data = self._origins.encode(to_key(key), value)
-        stored = self._writes[to_key(key)] = self._channel.to_stored(data, None if is_early else ttl)
-        self._expiring.pop(to_key(key), None)
+        name = self._channel.to_key(key)
+        data = self._origins.encode(name, value)
+        stored = self._writes[name] = self._channel.to_stored(data, None if is_early else ttl)
+        self._expiring.pop(name, None)
         if ttl is not None and is_early:
-            self._expiring[to_key(key)] = (stored, to_ttl_ms(ttl) / 1_000)
+            self._expiring[name] = (stored, to_ttl_ms(ttl) / 1_000)
 
     def put_stored(self, key: bytes, stored: bytes | None) -> None:
         """Write a value from `RangeKeyspace.stored_rows`, with its type and expiry."""
         self._require_open()
-        self._writes[key if isinstance(key, bytes) and is_page_row(key) else to_key(key)] = stored
+        self._writes[key if isinstance(key, bytes) and is_page_row(key) else self._channel.to_key(key)] = stored
 
     def delete(self, key: Key) -> None:
         """Remove a key when the transaction commits."""
         self._require_open()
-        self._writes[to_key(key)] = None
-        self._origins.forget(to_key(key))
+        self._writes[self._channel.to_key(key)] = None
+        self._origins.forget(self._channel.to_key(key))
 
     def execute(self, *args: Key | float) -> None:
         """Run any Redis command with the commit, as `Transaction.execute` does. Its keys have their prefixes."""
@@ -243,7 +244,7 @@ class RangeTransaction(RangeReads):
     def expect(self, key: Key, version: int) -> None:
         """Commit only if a key has this version, the time of its last commit (0: absent); otherwise raise Conflict."""
         self._require_open()
-        self._expected[to_key(key)] = version
+        self._expected[self._channel.to_key(key)] = version
 
     def tx_in(self, keyspace: Named | str) -> "RangeTransaction":
         """Return the part of this transaction in a keyspace in ranges; see `Transaction.tx_in`."""
@@ -303,7 +304,7 @@ class RangeTransaction(RangeReads):
 
     def forget_read(self, key: bytes) -> None:
         """Leave a key out of the comparison at the commit, because its value was only a hint."""
-        self._reads.discard(key)
+        self._reads.discard(self._channel.to_key(key))
 
     async def check_reads(self, *, ignored: Span = (b"", b"")) -> None:
         """Raise Conflict if a key that was read has changed. This works after the end, and for any number of keys.
@@ -334,13 +335,14 @@ class RangeTransaction(RangeReads):
         self._scanned_count += earlier._scanned_count
 
     def _reads_outside(self, ignored: Span) -> tuple[list[bytes], list[Span]]:
-        first, last = ignored
+        first, last = self._channel.to_span(b"", *ignored)
         points = [key for key in self._reads if not first <= key < last]
         spans = {(start, end) for start, end in self._spans if start < end and not first <= start < end <= last}
         return sorted(points), sorted(spans)
 
     def raise_conflict(self, key: bytes | None) -> NoReturn:
         """Raise a Conflict on a key, after which `run` makes another attempt."""
+        key = key and self._channel.from_key(key)
         what = "one of its keys" if key is None else repr(key)
         self.conflict = Conflict(f"the transaction did not commit, because another one changed or locked {what}")
         self.conflict_key = key
