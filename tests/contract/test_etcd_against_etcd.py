@@ -8,6 +8,7 @@ from base64 import b64encode
 from http.client import HTTPConnection, HTTPResponse
 from typing import Any
 
+import grpc
 import pytest
 
 from quorate.base.env import Address
@@ -144,6 +145,31 @@ def test_random_requests_get_the_responses_of_etcd(run_system: Any, seed: int, c
         ours, theirs = EtcdPortSystem(extra="[storage]\ncheckpoint_entry_count = 50\n"), EtcdSystem()
         async with run_system(ours), run_system(theirs):
             compare([ours.door(NodeId(1)), theirs.door(NodeId(1))], seed, count)
+
+    asyncio.run(main())
+
+
+@pytest.mark.long
+def test_a_request_far_above_the_limit_gets_an_error_and_no_reset(run_system: Any) -> None:
+    """The client reads nothing until it has sent all."""
+
+    def put(connection: HTTPConnection, value: bytes) -> tuple[int, str]:
+        connection.request("POST", "/v3/kv/put", json.dumps({"key": KEYS[0], "value": b64encode(value).decode()}))
+        response = connection.getresponse()
+        return response.status, json.load(response).get("message", "")
+
+    def ask(address: Address) -> None:
+        with contextlib.closing(HTTPConnection(*address, timeout=120)) as connection:
+            assert put(connection, bytes(20 << 20)) == (400, "etcdserver: request is too large")
+            assert put(connection, b"small") == (200, "")
+        with grpc.insecure_channel(str(address), [("grpc.enable_http_proxy", 0)]) as channel:
+            call = channel.unary_unary("/etcdserverpb.KV/Put")
+            with pytest.raises(grpc.RpcError, match="request is too large"):
+                call(bytes(20 << 20), timeout=120)
+
+    async def main() -> None:
+        async with run_system(ours := EtcdPortSystem()):
+            await asyncio.to_thread(ask, ours.door(NodeId(1)))
 
     asyncio.run(main())
 

@@ -13,6 +13,8 @@ from quorate.node.doors.http import BoundedHttp
 from quorate.node.store import etcd
 
 _BODY_BYTES_MAX: Final = REQUEST_BYTES_MAX * 4 // 3  # Base64
+# A body that is too large is still read. Most clients read no response before they have sent it, and would get a reset.
+_DISCARDED_BYTES_MAX: Final = 1 << 30
 _NAMES: Final = {
     f"POST /{version}/{prefix}{method.path}": name
     for name, method in etcd.METHODS.items()
@@ -45,7 +47,7 @@ class _Exchange(Call):
         self._session = session
         self._has_body = verb != "HEAD"
         self._has_begun = False
-        self.chunk_count = 0
+        self.chunk_count = self.body_bytes = 0
 
     def _ready_bytes(self) -> int:
         return len(self.input)
@@ -141,10 +143,17 @@ class GatewaySession:
             return
         call = self.calls[0]
         if isinstance(event, h11.Data):
-            call.input += event.data
+            call.body_bytes += len(event.data)
             call.chunk_count += event.chunk_start
-            if len(call.input) > _BODY_BYTES_MAX or call.chunk_count > _CHUNK_COUNT_MAX:
+            if call.body_bytes > _DISCARDED_BYTES_MAX or call.chunk_count > _CHUNK_COUNT_MAX:
                 raise too_large()
+            if call.body_bytes > _BODY_BYTES_MAX:
+                call.input.clear()
+            else:
+                call.input += event.data
+        elif call.body_bytes > _BODY_BYTES_MAX:
+            call.is_complete = True
+            raise too_large()
         else:
             call.input, call.is_complete = call.input.strip() or bytearray(b"{}"), True
             self.connection.begin([call])
