@@ -28,17 +28,17 @@ services:
     <<: *node
     environment: {QUORATE_CONFIG: /etc/quorate/node-1.toml}
     ports: ["127.0.0.1:6380:6380", "127.0.0.1:7180:7180"]
-    volumes: ["config:/etc/quorate:ro", "data-1:/var/lib/quorate"]
+    volumes: ["config:/etc/quorate:ro", "data-1:/var/lib/quorate", "notes:/var/cache/quorate"]
   node-2:
     <<: *node
     environment: {QUORATE_CONFIG: /etc/quorate/node-2.toml}
     ports: ["127.0.0.1:6381:6380", "127.0.0.1:7181:7180"]
-    volumes: ["config:/etc/quorate:ro", "data-2:/var/lib/quorate"]
+    volumes: ["config:/etc/quorate:ro", "data-2:/var/lib/quorate", "notes:/var/cache/quorate"]
   node-3:
     <<: *node
     environment: {QUORATE_CONFIG: /etc/quorate/node-3.toml}
     ports: ["127.0.0.1:6382:6380", "127.0.0.1:7182:7180"]
-    volumes: ["config:/etc/quorate:ro", "data-3:/var/lib/quorate"]
+    volumes: ["config:/etc/quorate:ro", "data-3:/var/lib/quorate", "notes:/var/cache/quorate"]
   cli:
     <<: *container
     profiles: [cli]
@@ -47,4 +47,4 @@ services:
     healthcheck: {disable: true}
     volumes: ["config:/etc/quorate:ro"]
 
-volumes: {config: {}, data-1: {}, data-2: {}, data-3: {}}
+volumes: {config: {}, notes: {}, data-1: {}, data-2: {}, data-3: {}}

@@ -73,6 +73,7 @@ spec:
           securityContext: {allowPrivilegeEscalation: false, readOnlyRootFilesystem: true, capabilities: {drop: [ALL]}}
           volumeMounts:
             - {name: data, mountPath: /var/lib/quorate}
+            - {name: notes, mountPath: /var/cache/quorate}
             - {name: config, mountPath: /etc/quorate, readOnly: true}
             - {name: tmp, mountPath: /tmp}
       volumes:
@@ -83,3 +84,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         resources: {requests: {storage: 20Gi}}  # a restore test needs room for a second copy of the data
+    - metadata: {name: notes}  # keeps pods that have all lost their data from founding an empty cluster
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: 1Gi}}

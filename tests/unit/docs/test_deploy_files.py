@@ -68,6 +68,19 @@ def test_each_pod_gets_the_files_address_and_ports_of_its_node(files, tmp_path):
         assert f"QUORATE_AT={','.join(config.redis.values())}\n" in files["kustomization.yaml"]
 
 
+def test_each_container_keeps_the_note_of_its_founding_apart_from_its_data(files):
+    """Its configuration is read-only, so the note would be lost with the container."""
+    place = re.search(r"ENV CACHE_DIRECTORY=(\S+)", files["Dockerfile"])[1]
+    assert re.search(f"install -d -o quorate .*{place} ", files["Dockerfile"])
+    compose = yaml.safe_load(files["compose.yaml"])
+    assert "notes" in compose["volumes"]
+    assert all(f"notes:{place}" in compose["services"][f"node-{number}"]["volumes"] for number in (1, 2, 3))
+    *_, nodes = yaml.safe_load_all(files["nodes.yaml"])
+    (container,) = nodes["spec"]["template"]["spec"]["containers"]
+    assert {"name": "notes", "mountPath": place} in container["volumeMounts"]
+    assert [claim["metadata"]["name"] for claim in nodes["spec"]["volumeClaimTemplates"]] == ["data", "notes"]
+
+
 def test_a_pod_that_waits_for_a_restore_has_no_arguments_and_no_probes(files):
     *_, nodes = yaml.safe_load_all(files["nodes.yaml"])
     (container,) = nodes["spec"]["template"]["spec"]["containers"]
