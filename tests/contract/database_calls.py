@@ -267,5 +267,8 @@ async def random_keys(db, p):
 @call
 async def flushes(db, p):
     """`execute`: `FLUSHDB`"""
-    lines = "SET @a 1", "SET @z 1", "SET x@ 1", "FLUSHDB", "DBSIZE", "GET @z"
-    assert await replies(db, p, *lines) == [b"OK"] * 4 + [0, None]
+    lines = "SET @a 1", "SET @z 1", "SET x@ 1", "FLUSHDB", "GET @z"
+    assert await replies(db, p, *lines) == [b"OK"] * 4 + [None]
+    kept = await db.execute("KEYS", "*")
+    assert [key for key in kept if not key.startswith(b"quorate:")] == [], "only the services stay"
+    assert await db.execute("DBSIZE") == len(kept)
