@@ -17,8 +17,9 @@ from quorate.postgresql.imports.source import Facts, read_facts, source_at
 from quorate.postgresql.imports.staging import Staging
 from quorate.postgresql.moves.functions import of_search_paths
 from quorate.postgresql.moves.link import Link
-from quorate.postgresql.moves.obstacles import SOURCE_VERSION_MIN, Obstacle, remedies_of
+from quorate.postgresql.moves.obstacles import SOURCE_VERSION_MIN, remedies_of
 from quorate.postgresql.moves.record import Scope
+from quorate.postgresql.moves.samples import rehearse
 from quorate.postgresql.moves.table_locks import PAUSE_S_MAX
 
 _CHECK: Final = "Only rehearse, and print the obstacles and their remedies."
@@ -83,7 +84,7 @@ def import_(
         may_have_stale_search=stale_search,
     )
     if check and not live:
-        _check(source, importer)
+        _check(source, importer, staging)
         return
     if not live:
         print_settings(info, name, owner, importer.run(), authority)
@@ -100,18 +101,20 @@ def import_(
     import_live(access, info, source, facts, importer, staging, options)
 
 
-def _check(source: Place, importer: Import) -> None:
+def _check(source: Place, importer: Import, staging: Staging) -> None:
     """Raise Refused after the obstacles of a plain import."""
     importer.introduce()
+    scope = Scope(*importer.exclusions)
     with Link(newest_clients(), source) as link:
-        found = [*of_search_paths(link, Scope(*importer.exclusions))] if link.version >= SOURCE_VERSION_MIN else []
-    found += map(Obstacle, importer.rehearse())
+        found = [*of_search_paths(link, scope)] if link.version >= SOURCE_VERSION_MIN else []
+        found += rehearse(importer, link, staging, scope, found)
     for obstacle in found:
         echo(f"obstacle: {obstacle.text}", err=True)
     for line in remedies_of(found):
         echo(line)
     if found:
         raise Refused("nothing was changed. Remove the obstacles above, and repeat the command")
+    importer.report_expected_time()
     echo("no obstacles", err=True)
 
 

@@ -20,6 +20,11 @@ CREATE FUNCTION is_digits(t text) RETURNS bool IMMUTABLE LANGUAGE sql AS $$SELEC
 CREATE FUNCTION is_iban(t text) RETURNS bool IMMUTABLE LANGUAGE plpgsql AS $$BEGIN RETURN is_digits(substr(t, 3)); END$$;
 CREATE FUNCTION is_account(t text) RETURNS bool IMMUTABLE RETURN is_iban(t);
 CREATE TABLE payouts (id serial PRIMARY KEY, iban text CHECK (is_account(iban)));
+CREATE FUNCTION is_zip(t text) RETURNS bool IMMUTABLE LANGUAGE plpgsql AS $$DECLARE is_so bool;
+  BEGIN EXECUTE 'SELECT is_digits($1)' INTO is_so USING t; RETURN is_so; END$$;
+CREATE TABLE towns (id int GENERATED ALWAYS AS IDENTITY PRIMARY KEY, zip text CHECK (is_zip(zip)), room text REFERENCES rooms (id),
+  twice int GENERATED ALWAYS AS (2 * id) STORED, since timestamptz DEFAULT now(), share float DEFAULT 0.1, note text DEFAULT E'it''s \\\\ :a');
+INSERT INTO rooms VALUES ('a'); INSERT INTO towns (zip, room) VALUES ('123', 'a'), (NULL, NULL);
 CREATE TABLE changes (id serial PRIMARY KEY);
 CREATE FUNCTION note() RETURNS event_trigger LANGUAGE plpgsql AS 'BEGIN INSERT INTO public.changes DEFAULT VALUES; END'"""
 # The copy of the table takes 4 s in the cluster, and only there.
@@ -40,8 +45,9 @@ def test_a_source_moves_and_returns_after_the_printed_remedies(site):
         sql.execute("CREATE EVENT TRIGGER note ON ddl_command_end EXECUTE FUNCTION note()")
         printed = site.import_live("--check", status=1)
         assert 'REPLICA IDENTITY USING INDEX "by_id";' in printed
+        assert "some rows of public.towns fails" in printed
         sql.execute("\n".join(re.findall("(?m)^ALTER .*;$", printed)))
-    assert "no obstacles" in site.import_live("--check")
+    assert re.search("expect about 1 min.*\nno obstacles", site.import_live("--check"))
     assert site.traces() == []
 
     site.import_live()
@@ -140,6 +146,27 @@ def test_the_application_keeps_its_settings_if_another_login_imports_and_that_pa
     site.rig.cli(site.import_command(user="master").replace(quote(PASSWORD, safe=""), "rotated"))
     site.move("back")
     site.move("abandon")
+
+
+def test_a_switch_compares_the_settings_and_the_grants_that_have_changed_since_the_import(site):
+    site.create()
+    site.import_live()
+    with site.source.superuser(site.name) as sql:
+        for setting in ("timezone = 'america/lima'", "lock_timeout = 5000"):
+            sql.execute(f"ALTER ROLE customer IN DATABASE {site.name} SET {setting}")
+        sql.execute("CREATE ROLE analyst; GRANT SELECT ON orders TO analyst")
+
+    refusal = site.move("switch", status=1)
+    assert "TimeZone is America/Lima in the source" in refusal
+    with site.rig.serving()[0].superuser(site.name) as sql:
+        sql.execute(re.search("SELECT set_config.*CURRENT;", refusal)[0])
+    printed = site.move("switch")
+
+    assert "note: for the application, lock_timeout is 5s in the source, and not set in the cluster\n" in printed
+    assert "only in the source, analyst own objects or have privileges" in printed
+    with site.new() as sql:
+        assert sql.execute("SHOW timezone").fetchone() == ("America/Lima",)
+    site.move("finish")
 
 
 def test_the_moved_tables_stay_closed_beside_an_excluded_schema(site):

@@ -21,6 +21,7 @@ from quorate.postgresql.session import SqlFailed, quoted_name, quoted_text
 
 _PROGRESS_S: Final = 5.0
 _SHOWN_COUNT_MAX: Final = 5
+_USUAL_BYTES_PER_S: Final = 30 << 20
 _WITHOUT_ROLES: Final = ("--no-owner", "--no-privileges", "--no-tablespaces", "--no-security-labels")
 # A later version has more keywords.
 _QUOTES: Final = "--quote-all-identifiers"
@@ -31,7 +32,7 @@ _LEFT_OUT: Final = re.compile(_ENTRY + r"(COMMENT - )?(EVENT TRIGGER|PUBLICATION
 _OF_A_MOVE: Final = re.compile(_ENTRY + r"TRIGGER .* quorate_fence ")
 # An operator may have frozen the source with the first. The second would get around the guarantees, and
 # the third would give every login the rights of one role.
-_SKIPPED_SETTINGS: Final = ("default_transaction_read_only", "synchronous_commit", "role")
+SKIPPED_SETTINGS: Final = ("default_transaction_read_only", "synchronous_commit", "role")
 _OF_EXTENSIONS: Final = """SELECT format('GRANT ALL ON TABLE %s TO %I', unnest(extconfig)::regclass, {owner})
 FROM pg_extension UNION ALL SELECT format('GRANT USAGE ON FOREIGN DATA WRAPPER %I TO %I', fdwname, {owner})
 FROM pg_foreign_data_wrapper WHERE fdwname = 'postgres_fdw'"""
@@ -104,6 +105,12 @@ class Import:
             f"the source is {facts.database.datname} on PostgreSQL {facts.version}, {size_text(facts.size_bytes)}"
         )
 
+    def report_expected_time(self) -> None:
+        """Report how long the copy, its indexes and the comparison will take."""
+        minute_count = max(1, round(self._facts.size_bytes / _USUAL_BYTES_PER_S / 60))
+        span = f"{minute_count} min" if minute_count < 120 else f"{minute_count / 60:.1f} h"
+        self._report(f"expect about {span}, if the link and the disks carry {size_text(_USUAL_BYTES_PER_S)} a second")
+
     def obstacles(self) -> Iterator[str]:
         """Yield each error that `run` would raise before it creates anything."""
         for check in self._checks():
@@ -112,8 +119,8 @@ class Import:
             except (Refused, UsageError) as cause:
                 yield str(cause)
 
-    def rehearse(self) -> Iterator[str]:
-        """Like `obstacles`, but also create the empty tables, which prints all notes, and remove them again."""
+    def rehearse(self, *, then: Callable[[], None]) -> Iterator[str]:
+        """Like `obstacles`, but also create the empty tables, which prints all notes. They are removed after `then`."""
         if found := [*self.obstacles()]:
             yield from found
             return
@@ -122,6 +129,7 @@ class Import:
             self._create()
             with tempfile.TemporaryDirectory(prefix="quorate-import-") as directory:
                 self._copy(Path(directory), has_rows=False)
+            then()
         except Refused as cause:
             yield str(cause)
         finally:
@@ -321,7 +329,7 @@ class Import:
                 f"If the application logs in as {other}, give --owner {other}"
             )
         for name, _, value in (setting.partition("=") for setting in (*of_server, *of_application)):
-            if name in _SKIPPED_SETTINGS:
+            if name in SKIPPED_SETTINGS:
                 self._note(f"the setting {name}={value} is not copied")
                 continue
             try:

@@ -15,9 +15,13 @@ _CONNECT_TIMEOUT_S: Final = 15
 _URL: Final = re.compile(r"(?s)postgres(?:ql)?://(?:[^@/]*@)?(?P<hosts>[^/?]*)(?P<rest>.*)")
 _KEYWORDS: Final = re.compile(r"(?s)(?:\s*+[a-z_]++\s*+=\s*+(?:'(?:\\.|[^'\\])*+'|(?!')(?:\\.|\S)*+))++\s*")
 _ADVICE: Final = "In a password, write @ as %40, / as %2F and % as %25, or give it in PGPASSWORD instead"
-# `to_json` gives the columns of `pg_database` that this version has. Of the settings of the whole server, only those
-# count that change the results of statements.
-_FACTS: Final = """SET search_path = pg_catalog;
+RESULT_SETTINGS: Final = (
+    *("TimeZone", "DateStyle", "IntervalStyle"),
+    *("search_path", "default_text_search_config", "default_transaction_isolation"),
+)
+"""Those that change the results of statements. Of the settings of the whole server, only these count."""
+# `to_json` gives the columns of `pg_database` that this version has.
+_FACTS: Final = f"""SET search_path = pg_catalog;
 SELECT json_build_object(
   'version', current_setting('server_version_num')::int / 10000,
   'database', to_json(d),
@@ -25,11 +29,10 @@ SELECT json_build_object(
   'size_bytes', pg_database_size(d.oid),
   'extensions', ARRAY(SELECT ARRAY[extname, nspname] FROM pg_extension e JOIN pg_namespace n ON n.oid = extnamespace
     ORDER BY e.oid),
-  'extension_schema_oids', (SELECT coalesce(json_object_agg(extname, extnamespace::text), '{}') FROM pg_extension),
+  'extension_schema_oids', (SELECT coalesce(json_object_agg(extname, extnamespace::text), '{{}}') FROM pg_extension),
   'extension_tables', ARRAY(SELECT ARRAY[extname::text, unnest(extconfig)::regclass::text] FROM pg_extension),
   'server_settings', ARRAY(SELECT name || '=' || reset_val FROM pg_settings
-    WHERE name IN ('TimeZone', 'DateStyle', 'IntervalStyle', 'search_path', 'default_text_search_config',
-      'default_transaction_isolation')
+    WHERE name IN ({", ".join(map(quoted_text, RESULT_SETTINGS))})
     AND source NOT IN ('client', 'user', 'database user')),
   'settings', ARRAY(SELECT ARRAY[coalesce(rolname::text, ''), unnest(setconfig)] FROM pg_db_role_setting
     LEFT JOIN pg_roles r ON r.oid = setrole WHERE setdatabase IN (0, d.oid) ORDER BY setrole, setdatabase),
@@ -41,11 +44,11 @@ SELECT json_build_object(
   'policy_tables', ARRAY(SELECT ARRAY[nspname::text, c.oid::regclass::text]
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
     WHERE relrowsecurity AND (NOT relforcerowsecurity OR EXISTS (SELECT FROM pg_policy p
-      WHERE polrelid = c.oid AND polroles <> '{0}' AND to_json(p) ->> 'polpermissive' = 'false'))
+      WHERE polrelid = c.oid AND polroles <> '{{0}}' AND to_json(p) ->> 'polpermissive' = 'false'))
     ORDER BY 1),
   'role_policy_tables', ARRAY(SELECT DISTINCT ARRAY[nspname::text, c.oid::regclass::text]
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_policy ON polrelid = c.oid
-    WHERE relrowsecurity AND relforcerowsecurity AND polroles <> '{0}' ORDER BY 1),
+    WHERE relrowsecurity AND relforcerowsecurity AND polroles <> '{{0}}' ORDER BY 1),
   'private_functions', ARRAY(SELECT ARRAY[nspname::text, p.oid::regprocedure::text]
     FROM pg_proc p JOIN pg_namespace n ON n.oid = pronamespace
     WHERE nspname <> 'pg_catalog' AND proacl IS NOT NULL AND NOT has_function_privilege('public', p.oid, 'EXECUTE')

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from quorate.kernel.errors import Refused, UsageError
 from quorate.postgresql.imports.copy import Import, listed, size_text
 from quorate.postgresql.imports.staging import Staging
-from quorate.postgresql.moves import derived, functions, indexes, obstacles, schema
+from quorate.postgresql.moves import derived, functions, indexes, obstacles, samples, schema
 from quorate.postgresql.moves.cluster import Cluster, source_login
 from quorate.postgresql.moves.connections import title_of
 from quorate.postgresql.moves.ending import remove_way_back
@@ -87,6 +87,7 @@ class LiveImport:
             if only_checks:
                 wal_bytes = source.link.value(_WAL_POSITION) - first_lsn
                 self.report(_rate_text(wal_bytes / (time.monotonic() - began_s), wal_bytes_max))
+                self.importer.report_expected_time()
                 self.report("no obstacles")
                 return
             if is_new:
@@ -129,7 +130,7 @@ class LiveImport:
             found += obstacles.of_way_in(cluster, self.login)
             of_way_back = [*obstacles.of_way_back(link, cluster, self.plan.way_back)] if self.plan.way_back else []
         if rehearses:
-            found += map(Obstacle, self.importer.rehearse())
+            found += samples.rehearse(self.importer, link, self.staging, self.scope, found)
         elif is_new:
             found += map(Obstacle, self.importer.obstacles())
         for obstacle in found:

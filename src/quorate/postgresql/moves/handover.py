@@ -16,6 +16,7 @@ from quorate.postgresql.moves.link import Link
 from quorate.postgresql.moves.move import Move
 from quorate.postgresql.moves.obstacles import HAS_LARGE_OBJECTS
 from quorate.postgresql.moves.record import Phase, Step
+from quorate.postgresql.moves.sessions import compare_sessions
 from quorate.postgresql.moves.side import Relation, Side
 
 # How long a switch waits for open transactions before it stops any other.
@@ -67,6 +68,7 @@ def _prepare(move: Move, *, skips_comparison: bool) -> tuple[str, str]:
     if not move.plan.is_copied:
         raise Refused("the copy is not complete; repeat `quorate postgresql import --live`")
     move.require_stream()
+    compare_sessions(move)
     move.extend()
     try:
         move.prepare_idle_stream()
