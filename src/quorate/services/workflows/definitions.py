@@ -40,6 +40,7 @@ from quorate.services.workflows.operations import (
     Call,
     Continued,
     Operation,
+    Pool,
     StepBase,
     Wait,
     _current,
@@ -553,15 +554,17 @@ def settle(
         return call
 
     async def run() -> list[Operation[T]]:
-        unstarted = enumerate(map(start, items))
+        unstarted, pool = enumerate(map(start, items)), Pool()
         running: dict[Operation[T], int] = {}
         ended: dict[int, Operation[T]] = {}
         failure_count = 0
         while (tolerate is None or failure_count <= tolerate) and len(ended) - failure_count != enough:
-            running |= {call: index for index, call in itertools.islice(unstarted, concurrency - len(running))}
+            for index, call in itertools.islice(unstarted, concurrency - len(running)):
+                running[call] = index
+                pool.add(call)
             if not running:
                 break
-            call = await first(*running)
+            call = await pool.next_ended()
             ended[running.pop(call)] = call
             failure_count += call.error is not None
         return [ended[index] for index in sorted(ended)]

@@ -127,7 +127,7 @@ class Interpreter:
         self._kept_count = len(history)
         self._cursor = 1
         self.history_bytes = len(history[0].data)
-        self._end_count = 0
+        self._end_count = self._wait_count = 0
         self._signals: defaultdict[str, deque[Event]] = defaultdict(deque)
         self._signal_keys: set[str] = set()
         # Of the latest signal or update that the code has got.
@@ -387,7 +387,7 @@ class Interpreter:
     def race(self, operations: Sequence[Operation[Any]]) -> None:
         """Note that the operations that have not ended have lost a race, unless another branch waits for them."""
         for operation in operations:
-            operation._has_lost = not operation._waiters
+            operation._has_lost = not (operation._waiters or operation._pool)
 
     def rejoin(self, operations: Sequence[Operation[Any]]) -> bool:
         """Note that a branch is about to wait for operations. Return whether one took a signal that it had missed."""
@@ -528,7 +528,8 @@ class Interpreter:
             if not isinstance(wait, Wait):
                 self._report("UsageError", f"{branch.name!r} awaits asyncio or I/O; move that into a @step")
                 return
-            branch.awaited = wait.operations
+            self._wait_count += 1
+            branch.awaited, branch.wait_index = wait.operations, self._wait_count
             for operation in wait.operations:
                 operation._waiters[branch] = None
 
@@ -548,10 +549,7 @@ class Interpreter:
         if not operation.is_done:
             self._end_count += 1
             operation._end_index, operation.error = self._end_count, error
-        for branch in list(operation._waiters):
-            for awaited in branch.awaited:
-                awaited._waiters.pop(branch, None)
-            self._ready.append(branch)
+        self._ready += operation._release_waiters()
 
     async def _run_workflow(self, workflow: WorkflowBase) -> msgspec.Raw:
         try:

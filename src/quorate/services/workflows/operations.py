@@ -2,6 +2,7 @@
 
 import contextvars
 import inspect
+from collections import deque
 from collections.abc import Awaitable, Callable, Generator, Sequence
 from typing import Any, Generic, Protocol, TypeVar
 
@@ -56,6 +57,8 @@ class Operation(Generic[T_co]):
     _sent: "Call[Any] | None" = None
     # Of a child: the workflow whose workers it needs, with the lane of their queue.
     _queue_name = ""
+    # Until it ends.
+    _pool: "Pool | None" = None
 
     def __init__(self, kind: Kind, name: str, result_type: Any = Any) -> None:
         self.kind: Kind = kind
@@ -92,6 +95,18 @@ class Operation(Generic[T_co]):
         result: T_co = self._value
         return result
 
+    def _release_waiters(self) -> "list[Branch[Any]]":
+        """End the waits for this operation, which has ended. Return their branches, in the order of these waits."""
+        branches = list(self._waiters)
+        if (pool := self._pool) is not None:
+            self._pool = None
+            pool.ended.append(self)
+            branches = sorted([*branches, *pool._waiters], key=lambda branch: branch.wait_index)
+        for branch in branches:
+            for awaited in branch.awaited:
+                awaited._waiters.pop(branch, None)
+        return branches
+
     def _event(self, event_type: EventType, **fields: Any) -> Event:
         return Event(event_type, self.path, self.kind, self.name, attempt=self._attempt, **fields)
 
@@ -106,6 +121,27 @@ class Wait:
         yield self
 
 
+class Pool(Operation[None]):
+    """The operations of a fan-out. Unlike with `first`, the cost of a wait for the next end does not grow with them."""
+
+    def __init__(self) -> None:
+        super().__init__("branch", "pool")
+        self.ended: deque[Operation[Any]] = deque()
+
+    def add(self, operation: Operation[Any]) -> None:
+        """Add an operation that has just started."""
+        if operation.is_done:
+            self.ended.append(operation)
+        else:
+            operation._pool = self
+
+    async def next_ended(self) -> Operation[Any]:
+        """Return each operation once, in the order in which they end."""
+        if not self.ended:
+            await Wait([self])
+        return self.ended.popleft()
+
+
 class Branch(Operation[T_co]):
     """A function that runs concurrently with others. When it ends, the operations that it started are abandoned."""
 
@@ -118,6 +154,8 @@ class Branch(Operation[T_co]):
         self.context = contextvars.copy_context()
         self.started: list[Operation[Any]] = []
         self.awaited: Sequence[Operation[Any]] = ()
+        # Its place in the order in which branches began their latest waits.
+        self.wait_index = 0
 
 
 class Update(Branch[None]):
