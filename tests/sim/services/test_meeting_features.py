@@ -145,7 +145,12 @@ def test_a_run_ends_at_its_timeout_while_its_worker_is_full(fleet):
 def test_the_times_of_a_signal_and_its_timer_decide_although_a_full_worker_gets_both_late(fleet, sent_s, expected):
     @workflow
     async def review(is_slow: bool) -> bool | None:
-        return await (plain("slow", 20) if is_slow else signal("approved", within=5))
+        if is_slow:
+            return await plain("slow", 20)
+        approval = signal("approved", within=5)
+        await sleep(2)
+        await plain("remind")  # it waits for a place
+        return await approval
 
     async def main(db):
         db.workflow_worker(review, concurrency=1)

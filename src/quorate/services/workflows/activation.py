@@ -4,20 +4,22 @@ A checkpoint is one transaction with an input, the events that follow from it, a
 runs only after the checkpoint with its `started` event, which is therefore also the record that it must be undone.
 
 An attempt that is asked to end stays pending in the interpreter until it has ended, so no undo step overtakes it.
+
+An activation without a place stores no `started` event of a step. It stores the input, and leaves the response to the
+next activation; see `places.py`.
 """
 
 import asyncio
 import contextlib
 import inspect
 from collections.abc import Callable, Coroutine
-from dataclasses import dataclass
 from itertools import islice, takewhile
 from operator import methodcaller
 from typing import Any, Final
 
 import msgspec
 
-from quorate.client import Contender, Transaction
+from quorate.client import Transaction
 from quorate.kernel.errors import Conflict, DefiniteError, TooLarge, UsageError
 from quorate.services.executor_calls import run_after_commit
 from quorate.services.queues.job import Job
@@ -25,6 +27,7 @@ from quorate.services.running import OUTAGES, is_final, work_transaction
 from quorate.services.stopping import INTERRUPT
 from quorate.services.tickets.evidence import LostCommit
 from quorate.services.workflows import signal_keys
+from quorate.services.workflows.attempts import Running
 from quorate.services.workflows.event_jobs import put_jobs
 from quorate.services.workflows.history import INTERRUPTED, NULL, STOPPED, VALUE_BYTES_MAX, Error, Event, RunInfo
 from quorate.services.workflows.history_writer import HistoryWriter
@@ -33,7 +36,7 @@ from quorate.services.workflows.live import LiveRun
 from quorate.services.workflows.observers import notify
 from quorate.services.workflows.operations import Call
 from quorate.services.workflows.pulse import Pulse, awaits_thread
-from quorate.services.workflows.records import PAGE_ROW_COUNT, Records, timer_of, to_events
+from quorate.services.workflows.records import PAGE_ROW_COUNT, NextWake, Records, timer_of, to_events
 from quorate.services.workflows.step_receipts import StepReceipts
 from quorate.services.workflows.steps import cancellation, failure
 from quorate.services.workflows.suspects import maybe_admit
@@ -48,27 +51,18 @@ _RESUMED_COUNT_MAX: Final = 1_024
 _WITHHELD: Final = "the run was cancelled or timed out before this began"
 
 
-@dataclass(slots=True)
-class _Running:
-    """An attempt of a step, with its repetitions after conflicts."""
-
-    task: asyncio.Task[Event]
-    tx: Transaction
-    contender: Contender
-    pulse: Pulse
-    # False while it waits for its turn, as after a conflict.
-    has_begun: bool = False
-    saved_progress: bytes | None = None
-    is_cancelled: bool = False
-    # The attempt has failed, and `task` now looks for its receipt.
-    is_settling: bool = False
-
-
 class Activation:
     """The work of one `Wake` job. After any exception the job is repeated, from what the store contains."""
 
     def __init__(
-        self, records: Records, job: Job[Any], info: RunInfo, run: LiveRun, *, is_stopping: Callable[[], bool]
+        self,
+        records: Records,
+        job: Job[Any],
+        info: RunInfo,
+        run: LiveRun,
+        *,
+        is_stopping: Callable[[], bool],
+        has_place: bool,
     ) -> None:
         self._records = records
         self._db = records.db
@@ -79,7 +73,8 @@ class Activation:
         self._run = run
         self._interpreter = run.interpreter
         self._is_stopping: Callable[[], bool] = lambda: is_stopping() or self._is_halted
-        self._is_interrupted = self._is_cancelled = False
+        self._is_interrupted = self._is_cancelled = self._needs_place = False
+        self._has_place = has_place
         # Whether the stored history has an event that the interpreter lacks.
         self._is_outdated = False
         # Why the store takes no more events, or must not.
@@ -91,7 +86,7 @@ class Activation:
         self._inbox = Inbox(records, info, run.interpreter)
         self._writer = HistoryWriter(records, info.address.id, job.held, run, self._inbox)
         self._signal_keys = records.signal_keys_key(info.address)
-        self._attempts: dict[Call[Any], _Running] = {}
+        self._attempts: dict[Call[Any], Running] = {}
         # What to call when the attempt of a step that had lost a worker is recorded; see `suspects`.
         self._admitted: dict[Call[Any], Callable[[], object]] = {}
         # Steps whose attempt has ended; None when it may be time for a tick. Short steps share one timer.
@@ -102,6 +97,11 @@ class Activation:
     def _is_halted(self) -> bool:
         """Whether the run pauses. Then the interpreter may be ahead of the store, and only running steps continue."""
         return self._overflow is not None or self._interpreter.defect is not None
+
+    @property
+    def _lacks_place(self) -> bool:
+        """Whether no step may run. Undo steps need no place."""
+        return not self._has_place and self._interpreter.is_cancellable
 
     def _halt(self, loss: LostCommit) -> None:
         self._overflow = loss
@@ -115,24 +115,26 @@ class Activation:
         is_current = not (self._is_outdated or self._is_stopping() or self._interpreter.continuation())
         return self._info.status == "running" and is_current
 
-    async def run(self, on_answer: Callable[[], None]) -> float | None:
+    async def run(self, on_answer: Callable[[], None]) -> NextWake | None:
         """Apply inputs until the run ends, pauses, or waits without a running step. See `HistoryWriter.on_answer`.
 
         Returns:
-            None; or if inputs are left, the seconds after which another `Wake` job must continue the run.
+            None; or if work is left, the job that must continue the run.
         """
         observers, self._writer.on_answer = self._interpreter.workflow.observers, on_answer
         is_first = self._run.saved_count == self._interpreter.history[0].attempt == 1
         notify(observers, lambda each: each.on_wake(self._info, is_first=is_first))
         try:
             if await self._maybe_cancel_early():
-                return 0
-            await self._checkpoint(self._transaction())
+                return NextWake("cancel")
+            await self._checkpoint(self._transaction(), input_count=0)
             former = [call for call in reversed(self._interpreter.running) if call not in self._attempts]
             while self._info.status == "running" or self._attempts:
+                if self._needs_place:
+                    return NextWake("step")
                 if self._overflow is None and (continuation := self._interpreter.continuation()):
                     await self._begin_again(*continuation)
-                    return 0
+                    return NextWake("step")
                 if self._attempts and asyncio.get_running_loop().time() >= self._tick_at:
                     await self._tick()
                 is_stopping = self._is_stopping()
@@ -146,9 +148,11 @@ class Activation:
                 elif self._overflow is not None:
                     await self._pause_for(self._overflow)
                 elif is_stopping:
-                    return 0
+                    return NextWake("step" if self._interpreter.is_cancellable else "input")
+                elif self._inbox.head is None:
+                    return None
                 else:
-                    return None if self._inbox.head is None else self._inbox.wait_s
+                    return NextWake("input", self._inbox.wait_s)
         except Exception:
             # The repeated job records these attempts as interrupted, and may undo them. So their threads must end.
             if tasks := self._cancel_attempts():
@@ -219,8 +223,11 @@ class Activation:
     async def _maybe_take_input(self) -> bool:
         if (taken := await self._inbox.next(has_running_steps=bool(self._attempts))) is None:
             return False
+        if taken.event.type == "retried" and self._lacks_place:
+            self._needs_place = True
+            return True
         [event] = await self._records.load([taken.event], is_patient=True)
-        if len(self._interpreter.pending) > 1 and self._is_resumption(event):
+        if len(self._interpreter.pending) > 1 and self._is_resumption(event) and not self._lacks_place:
             await self._resume_steps()
             return True
         tx, read = self._taking(taken), self._records.read_patiently
@@ -284,7 +291,8 @@ class Activation:
     async def _record_lost(self, former: list[Call[Any]]) -> None:
         """Take some steps that an earlier worker has run, and record those that have no outcome."""
         # The queue counts each worker that crashes or fails against the job. So if it has not, that one has stopped.
-        has_stopped, pending = self._job.attempt == 1, self._interpreter.pending
+        # A cancellation may have replaced that job, but then the steps are abandoned.
+        has_stopped, pending = self._job.attempt == 1 and not former[-1].is_done, self._interpreter.pending
         calls = [former.pop() for _ in former[: _RESUMED_COUNT_MAX if has_stopped else 1]]
         calls = [one for one in calls if one.is_running and one not in self._attempts and one.path in pending]
         if not calls:
@@ -351,9 +359,10 @@ class Activation:
         for call, data in new:
             self._attempts[call].saved_progress = data
 
-    async def _on_ended(self, call: Call[Any], running: _Running) -> None:
+    async def _on_ended(self, call: Call[Any], running: Running) -> None:
         """Record how an attempt has ended. Its own writes can be refused, so commit them before the code continues."""
-        event, is_stopping, is_stored = self._outcome(call, running), self._is_stopping(), False
+        event = running.outcome(call, is_interrupted=self._is_interrupted)
+        is_stopping, is_stored = self._is_stopping(), False
         if event.error == STOPPED:
             await self._hand_on(call)
             return
@@ -403,7 +412,7 @@ class Activation:
                 await self._store(self._with_progress(call, running, event), event, is_deferred=True)
         self._admitted.pop(call, lambda: None)()
 
-    def _settle(self, call: Call[Any], running: _Running, failed: Event) -> None:
+    def _settle(self, call: Call[Any], running: Running, failed: Event) -> None:
         """Replace the last failure of a step with its receipt, if it has one. PostgreSQL may be down, hence a task."""
 
         async def look() -> Event:
@@ -421,7 +430,7 @@ class Activation:
     async def _hand_on(self, first: Call[Any]) -> None:
         """Record an attempt that the stop has interrupted, and others like it. One by one, many would take too long."""
         ended = (
-            (call, running, self._outcome(call, running))
+            (call, running, running.outcome(call, is_interrupted=self._is_interrupted))
             for call, running in ({first: self._attempts[first]} | self._attempts).items()
             if running.task.done()
         )
@@ -439,7 +448,7 @@ class Activation:
         tx.execute("RPUSH", self._inbox.key, self._records.to_row(tx, self._info.address.id, event))
 
     def _with_progress(
-        self, call: Call[Any], running: _Running, event: Event, tx: Transaction | None = None
+        self, call: Call[Any], running: Running, event: Event, tx: Transaction | None = None
     ) -> Transaction:
         """Return a transaction that leaves the progress of an attempt for the next one, or removes it."""
         tx = self._transaction() if tx is None else tx
@@ -448,17 +457,6 @@ class Activation:
         elif event.type != "delayed" and (running.saved_progress or running.pulse.inherited):
             tx.execute("HDEL", self._progress, call.path)
         return tx
-
-    def _outcome(self, call: Call[Any], running: _Running) -> Event:
-        if not running.task.cancelled():
-            event = running.task.result()
-        elif running.is_cancelled or running.pulse.attempt.hang:
-            return cancellation(call, (running.pulse.stop_reason or "") + running.pulse.attempt.hang)
-        else:
-            event = failure(call, INTERRUPTED.to_exception())
-        if self._is_interrupted and event.type != "succeeded":
-            return call._event("delayed", error=STOPPED, delay_s=0.0)
-        return event
 
     async def _store(self, tx: Transaction, event: Event, *, is_deferred: bool) -> None:
         """Commit the outcome of a step. A deferred one waits in the inbox, so that it starts no further steps here."""
@@ -507,11 +505,15 @@ class Activation:
             error = Error.from_exception(overflow)
         await self._append(self._transaction(), [], msgspec.structs.replace(self._info, status="paused", error=error))
 
-    async def _checkpoint(self, tx: Transaction) -> None:
+    async def _checkpoint(self, tx: Transaction, *, input_count: int = 1) -> None:
         """Store the new events, in several transactions if they are large. Then run the steps that they start."""
         start = self._run.saved_count
+        events = self._interpreter.history[start:]
+        if self._lacks_place and any((event.kind, event.type) == ("step", "started") for event in events):
+            await self._inbox.read()
+            self._needs_place = not await self._inbox.is_cancelling()
         try:
-            await self._save(tx, self._interpreter.history[start:])
+            await self._save(tx, events[:input_count] if self._needs_place else events)
         except (TooLarge, LostCommit) as error:
             self._overflow = error
         await self._launch_from(start)
@@ -562,7 +564,7 @@ class Activation:
         else:
             await self._inbox.read()
 
-    def _launch(self, call: Call[Any], conflicted: _Running | None = None, *, is_withheld: bool = False) -> None:
+    def _launch(self, call: Call[Any], conflicted: Running | None = None, *, is_withheld: bool = False) -> None:
         """Run an attempt, or repeat one whose transaction had a conflict."""
 
         async def attempt() -> Event:
@@ -582,7 +584,7 @@ class Activation:
 
         contender = conflicted.contender if conflicted else self._db._contender()
         task = self._spawn(call, attempt())
-        running = self._attempts[call] = _Running(task, self._transaction(), contender, Pulse())
+        running = self._attempts[call] = Running(task, self._transaction(), contender, Pulse())
 
     def _spawn(self, call: Call[Any], work: Coroutine[Any, Any, Event]) -> asyncio.Task[Event]:
         task = asyncio.create_task(work, name=f"step {call.name}", context=self._run.context_for(call))

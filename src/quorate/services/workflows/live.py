@@ -82,7 +82,10 @@ class LiveRuns:
         run_id, run = info.address.id, self._runs.get(info.address)
         rows: list[bytes] | None = None
         if run is not None and run.restart_count == info.restart_count:
-            rows = [] if run.version == version else await records.rows_after(run_id, run.saved_count, run.last_row)
+            if run.version == version:
+                rows = []
+            elif run.saved_count == len(run.interpreter.history):  # otherwise it has waited for a place
+                rows = await records.rows_after(run_id, run.saved_count, run.last_row)
         events = await records.load(to_events(rows or []))
         if rows is not None and run is not None and self._runs.get(info.address) is run:  # not evicted meanwhile
             self._remove(info.address).interpreter.extend(events)
@@ -98,7 +101,7 @@ class LiveRuns:
         return run
 
     def keep(self, address: Address, run: LiveRun) -> None:
-        """Keep a run whose events are all stored. The newest one stays, even if it alone is above the limit."""
+        """Keep a run that waits. The newest one stays, even if it alone is above the limit."""
         self.discard(address)
         self._runs[address] = run
         self._size_bytes += run.size_bytes

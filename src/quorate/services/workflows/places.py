@@ -1,7 +1,8 @@
-"""A worker's places are for runs. Timers, other messages and cancellations do not wait for one.
+"""A worker's places are for runs that have a step running. Timers, signals and cancellations do not wait for one.
 
-They have a higher priority in the queue. While all places are taken, the worker looks for such jobs at its head, and
-asks for as many more.
+Their jobs have a higher priority in the queue. While all places are taken, the worker looks for such jobs at its head,
+and asks for as many more. A run that is continued without a place goes on until its next step, and then waits in the
+queue like a new one. Undo steps need no place.
 """
 
 import asyncio
@@ -29,18 +30,19 @@ class Places:
 
     @property
     def is_full(self) -> bool:
-        """Whether only a cancelled run may still be continued."""
+        """Whether a further run would get no place."""
         return self._taken_count >= self._count
 
     @contextlib.contextmanager
-    def take(self) -> Iterator[None]:
-        """Hold a place during a block."""
+    def take(self) -> Iterator[bool]:
+        """Count a run during a block. Yield whether it has a place."""
+        has_place = not self.is_full
         self._taken_count += 1
         if self.is_full and not self._is_looking:
             self._is_looking = True
             self._worker.queue.db.spawn(self._look_while_full(), f"look for timers in {self._worker.queue.name}")
         try:
-            yield
+            yield has_place
         finally:
             self._taken_count -= 1
 

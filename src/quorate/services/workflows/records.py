@@ -19,7 +19,7 @@ import contextlib
 import hashlib
 import logging
 from collections.abc import Sequence
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -70,12 +70,21 @@ HEARTBEAT_S_MAX: Final = 7 * 86_400
 CANCELLATION_ROW: Final = msgspec.json.encode(CANCELLATION)
 
 
-class Wake(msgspec.Struct, tag=True, omit_defaults=True):
+class Wake(msgspec.Struct, tag=True):
     """Continue a run."""
 
     id: str
-    # A cancellation or the time limit waits in its inbox.
-    is_cancelling: bool = False
+
+
+WakeReason: TypeAlias = Literal["step", "input", "cancel"]
+"""A step needs a place. Another input needs none. A cancellation or the time limit also overtakes a waiting step."""
+
+
+class NextWake(NamedTuple):
+    """The job that follows an activation."""
+
+    reason: WakeReason
+    delay_s: float = 0
 
 
 class Deliver(msgspec.Struct, tag=True):
@@ -337,24 +346,32 @@ class Records:
                 self.queue_of(info).cancel_in(tx, key)
             self.send(tx, info, Deliver(info.address, limit), delay_s=info.timeout_s, key=key)
 
-    def wake(self, tx: Transaction, info: RunInfo, *, is_cancelling: bool = False, delay_s: float = 0) -> None:
+    def wake(self, tx: Transaction, info: RunInfo, reason: WakeReason = "step", delay_s: float = 0) -> None:
         """Put the job that continues a run. For a step with limits, it is the permission for one attempt."""
-        message = Wake(info.address.id, is_cancelling)
-        if self.is_limited and not is_cancelling:
-            options: dict[str, Any] = {"group": info.group, "key": info.address.token, "again": True}
-            self.lane(LIMITED_LANE).put_in(tx, message, delay=delay_s, turn=message.id, **options)
+        message, queue = Wake(info.address.id), self.queue_of(info)
+        options: dict[str, Any] = {"delay": delay_s, "turn": message.id}
+        only_one: dict[str, Any] = {"key": info.address.token, "again": True}
+        if self.is_limited and reason != "cancel":
+            self.lane(LIMITED_LANE).put_in(tx, message, group=info.group, **options, **only_one)
+        elif reason == "step":
+            queue.put_in(tx, message, **options, **only_one)
         else:
-            priority = URGENT if is_cancelling else 0
-            self.queue_of(info).put_in(tx, message, delay=delay_s, turn=message.id, priority=priority)
+            if reason == "cancel":
+                # A job that waits for a place has the turn. The put first takes the key from one that is running.
+                queue.put_in(tx, message, **options, **only_one)
+                queue.cancel_in(tx, info.address.token)
+            queue.put_in(tx, message, priority=URGENT, **options)
 
     def post(self, tx: Transaction, info: RunInfo, event: Event) -> None:
         """Put an input into the inbox. The transaction must have read that the run has not ended."""
         run_id = info.address.id
         tx.execute("RPUSH", self.key(run_id, "inbox"), self.to_row(tx, run_id, event))
-        is_cancelling = event.type == "cancelled"
-        if is_cancelling and event.error is None:  # the time limit has an error
+        if event.type == "cancelled" and event.error is None:  # the time limit has an error
             tx.execute("HSET", self.key(run_id, "progress"), _CANCELLED_FIELD, 1)
-        self.wake(tx, info, is_cancelling=is_cancelling)
+        if event.type == "cancelled":
+            self.wake(tx, info, "cancel")
+        else:
+            self.wake(tx, info, "step" if (event.type, event.kind) == ("retried", "step") else "input")
 
     async def is_cancelled(self, run_id: str) -> bool:
         """Return whether a run that has not ended has got a cancellation, even if no worker has seen it."""

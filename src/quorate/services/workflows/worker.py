@@ -113,13 +113,9 @@ class _Runner:
             self._sweep_at = float("inf")
             db.spawn(self._sweep(), f"check the index of {self._workflow.name}")
         self._places.note_delivery()
-        if isinstance(message, Wake) and self._places.is_full and not message.is_cancelling:
-            # It has come in place of an urgent job.
-            if (info := await self._records.info(message.id)) is not None:
-                self._records.wake(job.tx, info)
-        elif isinstance(message, Wake):
-            with self._places.take():
-                await self._claim_or_wake(job, message.id)
+        if isinstance(message, Wake):
+            with self._places.take() as has_place:
+                await self._claim_or_wake(job, message.id, has_place=has_place)
         elif (name := message.address.workflow) == self._workflow.name:
             await self._records.receive(job.tx, message)
         else:  # possibly in another group, so not atomic with the acknowledgement
@@ -127,12 +123,12 @@ class _Runner:
             if isinstance(message, Start):
                 self._warnings.on_start(queue_name_of(message.info, name))
 
-    async def _claim_or_wake(self, job: Job[Message], run_id: str) -> None:
+    async def _claim_or_wake(self, job: Job[Message], run_id: str, *, has_place: bool) -> None:
         if (new := eager.claim(self, job, run_id)) is None:
-            await self._wake(job, run_id)
+            await self._wake(job, run_id, has_place=has_place)
             return
         try:
-            await self._continue(job, new.info, new.version, new)
+            await self._continue(job, new.info, new.version, new, has_place=has_place)
         finally:
             new.settled.set()
 
@@ -146,7 +142,7 @@ class _Runner:
             self._records.payloads.collect_soon()  # the large values of runs belong to the first queue
         self._sweep_at = asyncio.get_running_loop().time() + _SWEEP_S
 
-    async def _wake(self, job: Job[Message], run_id: str) -> None:
+    async def _wake(self, job: Job[Message], run_id: str, *, has_place: bool) -> None:
         records, has_crashed = self._records, job.attempt > _CRASH_COUNT_MAX
         # The version first: if the run changes during the other reads, the first checkpoint fails.
         [version] = await records.read(b"QUORATE.VERSIONS", records.key(run_id, "history"))
@@ -167,7 +163,7 @@ class _Runner:
         if not self._workflow._is_shared and await is_foreign(records, run_id, self._is_stopping):
             await self._refuse_foreign(job, run_id)
             return
-        await self._continue(job, info, version)
+        await self._continue(job, info, version, has_place=has_place)
 
     async def _unpause_if_cancelled(self, tx: Transaction, run_id: str) -> RunInfo | None:
         """A cancellation may come from a parent or a ticket, or arrive just before the pause."""
@@ -194,14 +190,16 @@ class _Runner:
             self._records.save(job.tx, msgspec.structs.replace(info, status="paused", error=error), info)
 
     async def _continue(
-        self, job: Job[Message], info: RunInfo, version: int, new: eager.EagerRun | None = None
+        self, job: Job[Message], info: RunInfo, version: int, new: eager.EagerRun | None = None, *, has_place: bool
     ) -> None:
         with observe("workflow.run", self._workflow.name, parent=info.traceparent, state=info.tracestate):
             known = None if new is None else [new.first_row]
             if run := await self._live.take(self._records, self._workflow, info, version=version, known=known):
-                await self._activate(job, info, run, new)
+                await self._activate(job, info, run, new, has_place=has_place)
 
-    async def _activate(self, job: Job[Message], info: RunInfo, run: LiveRun, new: eager.EagerRun | None) -> None:
+    async def _activate(
+        self, job: Job[Message], info: RunInfo, run: LiveRun, new: eager.EagerRun | None, *, has_place: bool
+    ) -> None:
         records, run_id = self._records, info.address.id
         interpreter, is_kept = run.interpreter, False
         is_outside_limits = records.is_limited and self._lane != LIMITED_LANE
@@ -211,12 +209,12 @@ class _Runner:
             may_fit_others = interpreter.defect and interpreter.defect.type != OTHER_ARGUMENTS
             if may_fit_others and not interpreter.is_defect_new and job.attempt <= _RETURN_COUNT_MAX:
                 await self._leave(job, f"leaving run {run_id!r} to a worker with other code: {interpreter.defect}")
-            activation = Activation(records, job, info, run, is_stopping=self._is_stopping)
+            activation = Activation(records, job, info, run, is_stopping=self._is_stopping, has_place=has_place)
             if new is not None:
                 activation.on_status = new.on_status
             job._interrupt = activation.interrupt
-            if (delay_s := await activation.run(self.worker._note_progress)) is not None:
-                records.wake(job.tx, info, is_cancelling=is_outside_limits, delay_s=delay_s)
+            if (wake := await activation.run(self.worker._note_progress)) is not None:
+                records.wake(job.tx, info, "cancel" if is_outside_limits else wake.reason, wake.delay_s)
             is_kept = activation.is_waiting
         finally:
             if is_kept:
