@@ -11,11 +11,13 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, mapped_column
 
 import quorate
 from quorate.services import Limit
-from quorate.services.workflows import RetryAfter, Undo, current_step, parallel, signal, step, workflow
+from quorate.services.workflows import RetryAfter, SharedLimit, Undo, current_step, parallel, signal, step, workflow
 from quorate.sqlalchemy import exactly_once, ticket_tables, use_tickets
 
 PAGE_CENTS = 3
 TURN_COUNT_MAX = 20
+# For all calls of the model together, and for those of each tenant.
+MODEL_LIMIT = SharedLimit("model", Limit(rate=20), group_limit=Limit(concurrency=4))
 
 
 class Base(DeclarativeBase):
@@ -69,13 +71,13 @@ async def relay(tokens: AsyncIterator[str]) -> str:
     return text.strip()
 
 
-@step(attempts=10, limit=Limit(rate=20), group=lambda tenant, *_: tenant, group_limit=Limit(concurrency=4))
+@step(attempts=10, limit=MODEL_LIMIT, group=lambda tenant, *_: tenant)
 async def read_page(tenant: str, document: int, number: int) -> str:
     """Ask the model for the text of a page."""
     return await relay(model.transcribe(document, number))
 
 
-@step(attempts=10, group=lambda tenant, _: tenant, group_limit=Limit(concurrency=1))
+@step(attempts=10, limit=MODEL_LIMIT, group=lambda tenant, _: tenant)
 async def think(tenant: str, messages: list[dict[str, str]]) -> str:
     """Ask the model for the next turn of the agent."""
     return await relay(model.chat(messages))

@@ -3,7 +3,7 @@
 import asyncio
 import random
 from datetime import UTC, datetime
-from itertools import accumulate
+from itertools import accumulate, pairwise
 from typing import NamedTuple
 
 import pytest
@@ -14,11 +14,13 @@ from quorate.services import Limit
 from quorate.services.workflows import (
     Failed,
     RetryAfter,
+    SharedLimit,
     current_step,
     parallel,
     step,
     workflow,
 )
+from quorate.services.workflows.sent_steps import as_workflows
 from quorate.sim import World
 from tests.searches import search
 
@@ -138,6 +140,63 @@ def test_limits_hold_while_workers_and_leaders_crash(seed):
         fleet.run(main)
     times = sorted(call.began_at for call in reader.calls if call.tenant == "a")
     assert min(later - earlier for earlier, later in zip(times, times[2:], strict=False)) > 0.9
+
+
+def test_steps_of_two_workflows_with_their_own_workers_share_the_limits(fleet):
+    model, calls = SharedLimit("model", Limit(rate=4), group_limit=Limit(concurrency=1)), []
+
+    def flow_of(name):
+        @step(name=name, limit=model, group=lambda tenant: tenant)
+        async def ask(tenant: str) -> str:
+            calls.append((fleet.world.now / 1e9, tenant))
+            await asyncio.sleep(0.5)
+            return name
+
+        @workflow(name=name)
+        async def flow() -> list[str]:
+            return await parallel(ask, "aabcdef")
+
+        return flow
+
+    flows = [flow_of("read"), flow_of("think")]
+
+    async def main(db):
+        for flow in flows:
+            db.workflow_worker(flow)
+        runs = [await db.start(flow) for flow in flows]
+        assert [await run for run in runs] == [["read"] * 7, ["think"] * 7]
+
+    fleet.run(main)
+    times, of_one = [at for at, _ in calls], [at for at, tenant in calls if tenant == "a"]
+    assert len(times) == 14
+    assert times[-1] - times[0] < 4, "no worker has had to pass a step on"
+    assert min(later - earlier for earlier, later in zip(times, times[4:], strict=False)) > 0.9
+    assert min(later - earlier for earlier, later in pairwise(of_one)) >= 0.5
+
+
+def test_a_second_worker_refuses_another_function_with_the_name_of_a_step_that_has_limits(fleet):
+    async def main(db):
+        db.workflow_worker(step(name="ask", limit=Limit(rate=1))(now))
+        with pytest.raises(UsageError, match="need different names"):
+            db.workflow_worker(step(name="ask", limit=Limit(rate=1))(main))
+
+    fleet.run(main)
+
+
+def test_shared_limits_that_cannot_hold_are_refused():
+    model = SharedLimit("now", group_limit=Limit(rate=1))
+    shared = step(name="shared", limit=model, group=str)(now)
+    for options, reason in (
+        ({}, "group and group_limit belong together"),
+        ({"group": str, "group_limit": Limit(rate=2)}, "give the group_limit to the SharedLimit"),
+        ({"group": str, "workers": "gpu"}, "need the same workers"),
+    ):
+        with pytest.raises(UsageError, match=reason):
+            step(limit=model, **options)(now)
+    with pytest.raises(UsageError, match="different limits with the same name"):
+        as_workflows([shared, step(limit=Limit(rate=5))(now)])
+    with pytest.raises(UsageError, match="needs a limit"):
+        SharedLimit("empty")
 
 
 def test_a_step_with_limits_is_undone_with_its_result(fleet):

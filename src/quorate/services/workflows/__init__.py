@@ -35,6 +35,7 @@ from quorate.services.workflows.pulse import StepCancelled
 from quorate.services.workflows.reactions import is_updating, on_update, wait_until
 from quorate.services.workflows.retry_after import RetryAfter
 from quorate.services.workflows.runs import Run
+from quorate.services.workflows.shared_limits import SharedLimit
 from quorate.services.workflows.standard_steps import new_id, now, send_signal
 from quorate.services.workflows.steps import Attempt, current_step
 from quorate.services.workflows.timeline import Timeline, TimelineItem
@@ -56,6 +57,7 @@ __all__ = [
     "Run",
     "RunInfo",
     "RunPage",
+    "SharedLimit",
     "Startable",
     "Status",
     "Step",

@@ -27,7 +27,7 @@ import msgspec
 from quorate.kernel.annotations import signature_of
 from quorate.kernel.errors import UsageError
 from quorate.services.argument_digests import digest_of
-from quorate.services.queues.queue import Limit, _to_limit
+from quorate.services.queues.queue import Limit
 from quorate.services.values import Span, check_integer, check_name, check_type, decode, to_seconds
 from quorate.services.workflows import arguments
 from quorate.services.workflows.attributes import Attributes, check_attributes, to_label
@@ -48,11 +48,11 @@ from quorate.services.workflows.operations import (
 )
 from quorate.services.workflows.records import (
     HEARTBEAT_S_MAX,
-    LIMITED_PREFIX,
     STEPS_PREFIX,
     check_workflow_name,
     lane_of,
 )
+from quorate.services.workflows.shared_limits import SharedLimit, limits_of
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -85,7 +85,7 @@ class StepOptions(TypedDict, total=False):
     heartbeat: Span
     undo: Callable[..., object]
     workers: str
-    limit: Limit
+    limit: Limit | SharedLimit
     group: Callable[..., object]
     group_limit: Limit
 
@@ -105,23 +105,20 @@ class Step(StepBase, Generic[P, T]):
         heartbeat: Span | None = None,
         undo: Callable[..., object] | None = None,
         workers: str | None = None,
-        limit: Limit | None = None,
+        limit: Limit | SharedLimit | None = None,
         group: Callable[..., object] | None = None,
         group_limit: Limit | None = None,
     ) -> None:
         super().__init__(function, name)
         self.workers = workers
-        if (group is None) != (group_limit is None) or not (group is None or callable(group)):
+        self._limits = limits = limits_of(self.name, limit, group_limit)
+        if (group is None) != (limits is None or limits.group_limit is None) or not (group is None or callable(group)):
             raise UsageError("group and group_limit belong together; group is a function of the step's arguments")
         self._group = group
-        # The options of its queue. What it does not declare is removed from there.
-        self._limits = {"limit": limit or Limit.NONE, "group_limit": group_limit or Limit.NONE}
-        for what, given in self._limits.items():
-            _to_limit(given, what)
         # The workflow whose runs stand for its calls; None if the worker of the caller runs them.
         self._home = None if workers is None else check_workflow_name(STEPS_PREFIX + check_name(workers, "workers"))
-        if limit or group_limit:
-            self._home = check_workflow_name(LIMITED_PREFIX + self.name)
+        if limits is not None:
+            self._home = limits._home
         if not isinstance(delays, list | tuple) or not delays:
             raise UsageError(f'delays must be a list of time spans, such as [1, "5m"], got {delays!r}')
         self.attempts = check_integer(attempts, "attempts", 1, _COUNT_MAX)
@@ -134,6 +131,8 @@ class Step(StepBase, Generic[P, T]):
         )
         # The variables of a workflow that a step inside it uses are arguments too.
         self._is_nested = _current.get() is not None
+        if limits is not None and not self._is_nested:
+            limits._add(self)
 
     def __call__(self, /, *args: P.args, **options: P.kwargs) -> Operation[T]:
         """Start the step. `await` returns its result, or raises Failed after the last attempt."""
@@ -191,7 +190,7 @@ def step(function: Any = None, /, **options: Any) -> Any:
         heartbeat: An attempt fails if it does not call `current_step().heartbeat()` for this long.
         undo: A function or step with the same parameters. It runs if the run fails after this step has started.
         workers: A name such as "gpu". Only workers that were given this step run it, and it gets its arguments as JSON.
-        limit: A `Limit` for its attempts in all runs and workers. It then gets its arguments as JSON too.
+        limit: A `Limit` for its attempts in all runs and workers, or a `SharedLimit`. It then gets JSON arguments too.
         group: A function with the same parameters, which returns the tenant of a call, or another name or id.
         group_limit: A `Limit` for the attempts of each group.
     """

@@ -40,7 +40,7 @@ async def reason_of(records: Records, workflow: str, info: RunInfo) -> str:
             if (await _counts_of(records.db, name)).workers:
                 continue
             if (step := name.removeprefix(LIMITED_PREFIX)) != name:
-                return f"no worker runs the step {step!r}, which has limits; {_ADVICE}"
+                return f"no worker runs the steps with the limits {step!r}; {_ADVICE}"
             if (workers := name.removeprefix(STEPS_PREFIX)) != name:
                 return f"no worker runs the steps for {workers!r}; start `quorate worker --steps {workers}`"
             return f"no worker runs the {'workflow' if name == own else 'child workflow'} {_title_of(name)}; {_ADVICE}"

@@ -51,7 +51,7 @@ _PREFIX: Final = "quorate:workflow:"
 STEPS_PREFIX: Final = "@"
 """With the name of some workers, the workflow that runs their steps; see `sent_steps.py`."""
 LIMITED_PREFIX: Final = STEPS_PREFIX + "limited."
-"""With the name of a step that has limits, the workflow that runs it."""
+"""With the name of some limits, the workflow that runs their steps."""
 LIMITED_LANE: Final = "{limited}"
 _NAME_BYTES_MAX: Final = 100
 # Events and states in one reply. Each may have 512 KiB.

@@ -59,6 +59,10 @@ class WorkflowWorker:
         names = [workflow.name + lane for workflow, lane in lanes]
         if not names or len(set(names)) < len(names):
             raise UsageError(f"a worker needs one or more workflows with different names or versions, got {names}")
+        for workflow, lane in lanes:
+            other = eager.runners_of(db).get(workflow.name + lane) if lane == LIMITED_LANE else None
+            if isinstance(workflow, StepsWorkflow) and other is not None and not other._is_stopping():
+                workflow.check_beside(other._workflow)
         live = LiveRuns()
         self._workers = [_Runner(db, workflow, lane, live, concurrency, lease) for workflow, lane in lanes]
         self._upkeep = db.spawn(self._keep(live), "keep the runs of workflows")
