@@ -173,6 +173,8 @@ def changeable_settings(setup: Setup, *, disk_bytes: int) -> dict[str, str]:
         "client_connection_check_interval": "1s",
         # All of `max_worker_processes` but their launcher. With 4, a fourth subscription would never copy its tables.
         "max_logical_replication_workers": "7",
+        # An ORM lists all columns first. With 1 kB, the statement of a session would often end before its table.
+        "track_activity_query_size": "16kB",
     }
     if not IS_MACOS:
         # After a crash, the server would otherwise open and sync each of its files, which takes minutes for many.

@@ -51,6 +51,7 @@ def test_every_section_shows_its_data_as_text_in_all_layouts(page, cluster, tmp_
     urls = [event["params"]["request"]["url"] for event in page.events if "request" in event["params"]]
     assert {url.split("/")[2] for url in urls if url != "data:,"} == {cluster.nodes[1].http}
     page.see("#alerts", "QuorateQueueUnattended")
+    assert page.run("""[...document.querySelectorAll("#alerts a[href='#/queues']")].length""") == 1
     with quorate.sync.connect(cluster.url, password="hidden", timeout=120) as db:
         for name in ("emails", "workflow.checkout", MARKUP):
             db.queue(name).delete()
@@ -92,6 +93,12 @@ def test_a_drill_needs_the_password_and_shows_its_effect(page, cluster):
     page.see("#drill-hint", "on node 2")
     page.click("[value=isolate]")
     page.see("#alerts", "cannot reach a majority")
+    page.see("#alerts", "This node serves no writes")
+    assert "pre_candidate" not in page.run("byId('alerts').textContent")
+    page.click("#alerts a[href$=QuorateNoLeader]")
+    page.see("#application pre", "quorate status")
+    assert "save the other nodes (docs/operations/restore.md)" in page.run("byId('application').textContent")
+    page.click("#views a")
     page.click("[value=move-leader]")
     page.see("#drill-error", "does not lead")
     page.click("[value=stop]")

@@ -1,6 +1,7 @@
 """An operator repairs an order and a dead letter in Chromium. Screenshots are in pytest's `--basetemp`."""
 
 import base64
+import itertools
 import json
 from contextlib import suppress
 
@@ -199,4 +200,83 @@ def test_an_operator_sees_why_a_step_has_failed_and_finds_one_job_among_many(pag
         page.see("#application h2", "paused")
         assert queue.is_paused()
         look(page, tmp_path / "search")
+    assert [event for event in page.events if event["method"] == "Runtime.exceptionThrown"] == []
+
+
+@step
+async def quote(number: int) -> int:
+    return number
+
+
+NUMBERS = itertools.count()
+
+
+@workflow
+async def unsteady() -> None:
+    await quote(next(NUMBERS))
+    await signal("go")
+
+
+@workflow
+async def long_run() -> None:
+    for number in range(150):
+        await quote(number)
+
+
+def crash(job):
+    raise Drop("first line\nsecond line " + "é" * 600)
+
+
+@pytest.mark.long
+def test_an_operator_follows_an_alert_to_a_paused_run_and_reads_long_lists_and_errors(page, tmp_path):
+    def texts(selector):
+        return page.run(f"[...document.querySelectorAll('{selector}')].map(one => one.innerText)")
+
+    with quorate.sync.connect(page.cluster.url, timeout=120) as db:
+        worker, run = db.workflow_worker(unsteady, long_run), db.start(unsteady, id="u")
+        db.start(long_run, id="long").result()
+        page.cluster.wait(lambda: len(run.steps()) == 2, "the wait")
+        worker.stop()
+        db.workflow_worker(unsteady)
+        run.signal("go")
+        page.call("Page.navigate", url=f"http://{page.cluster.nodes[1].http}/")
+        page.see("#alerts", "QuorateRunsPaused")
+        page.sign_in()
+        page.see("#workflows", "unsteady")
+        look(page, tmp_path / "alerts")
+        press(page, "Paused runs", "#alerts")
+        press(page, "u")
+        page.see("#application .alert", "OtherArguments")
+        press(page, "Resume")
+        page.see("dialog", "Use the recorded results")
+        page.click("[name=skip]")
+        press(page, "Resume", "dialog")
+        page.see("#application h2", "succeeded")
+
+        page.run("location.hash = '#/run?workflow=long_run&id=long'")
+        page.see("#application", "step 150")
+        rows = texts("[data-head=Step]")
+        while "Earlier" in texts("#application a"):
+            first = texts("[data-head=Step]")[0]
+            press(page, "Earlier")
+            page.cluster.wait(lambda first=first: texts("[data-head=Step]")[0] != first, "an earlier page")
+            rows[:0] = texts("[data-head=Step]")
+        assert [row for row in rows if "quote" in row] == [f"quote step {number}" for number in range(1, 151)]
+
+        db.queue("mail").put(1)
+        db.queue("mail").worker()(crash)
+        db.every("1h", name="report")(send)
+        page.cluster.wait(lambda: db.queue("mail").counts().failed, "a dead letter")
+        page.run("location.hash = '#/job?queue=mail&id=1'")
+        page.see("#application .alert", "é…")
+        assert texts("#application .alert")[0].startswith("Drop: first line\nsecond line")
+        page.run("location.hash = '#/job?queue=mail&id=0'")
+        page.see("#application .alert", "job 0")
+        page.run("location.hash = '#/jobs?queue=schedule.report'")
+        page.see("#application h2", "next tick")
+        assert "done" not in texts("#application h2")[0]
+
+        page.run("location.hash = '#/runbook?alert=QuorateRunsPaused'")
+        page.see("#application pre", "quorate workflows list")
+        look(page, tmp_path / "runbook")
     assert [event for event in page.events if event["method"] == "Runtime.exceptionThrown"] == []

@@ -14,6 +14,7 @@ import django
 from django.conf import settings
 from django.core.management import call_command
 from django.db import OperationalError, connection, transaction
+from django.db.models import F
 from psycopg.conninfo import conninfo_to_dict
 
 MARKUP = "<img src=x onerror=alert(1)>\x1b[2J"
@@ -58,7 +59,8 @@ def main(url):
     for _line in sys.stdin:
         connection.close()
         connection.set_autocommit(False)
-        Counter.objects.select_for_update().get(name="orders")
+        columns = {f"one_of_many_columns_{number}": F("last") for number in range(60)}
+        Counter.objects.select_for_update().annotate(**columns).get(name="orders")
         print(connection.connection.info.backend_pid, flush=True)
     os._exit(0)
 

@@ -226,6 +226,20 @@ def test_sessions_begin_with_the_one_that_blocks_and_get_a_new_id_with_each_stat
     assert later.id.rpartition("-")[0] == first.id.rpartition("-")[0]
 
 
+def test_the_statement_of_a_blocker_has_its_table_after_many_columns_and_says_if_it_is_cut(site):
+    def statement_of(column_count):
+        columns = ", ".join(f'stock.n AS "column_{number}"' for number in range(column_count))
+        return f"SELECT {columns} FROM stock FOR UPDATE"
+
+    site.sql.execute("CREATE TABLE stock (n int)")
+    site.sql.execute("BEGIN")
+    site.sql.execute(statement_of(300))
+    site.wait_in_queue("BEGIN; LOCK stock")
+    assert site.sessions()[0].statement == statement_of(300)
+    site.sql.execute(statement_of(1_000))
+    assert site.sessions()[0].statement == f"{statement_of(1_000)[:16_383]} …"
+
+
 def test_a_missing_index_is_named_until_it_exists_and_is_then_unused(site):
     site.sql.execute(ORDERS)
     site.sql.execute("SELECT count(*) FROM orders WHERE buyer > ''")

@@ -22,6 +22,12 @@ SESSION_COUNT_MAX: Final = 1_000
 # `pg_blocking_pids` briefly stops all locking, so it is called only for this many of the sessions that wait.
 _WAITER_COUNT_MAX: Final = 200
 _TEXT_BYTES_MAX: Final = 2_000
+# The first sessions are those that block or wait. Their statements are read as far as a server has them by default.
+_FIRST_COUNT: Final = 20
+_FIRST_TEXT_BYTES_MAX: Final = 16_384
+_CUT_MARK: Final = " …"
+# The server cuts a text up to this many bytes below its limit, at the end of a character.
+_CUT_BYTES_MAX: Final = 4
 _ID: Final = re.compile(r"[1-9][0-9]{0,8}-[0-9a-f]{6}-[0-9a-f]{6}(@[1-9][0-9]{0,8})?")
 
 
@@ -60,9 +66,13 @@ SELECT json_build_object('session_count', (SELECT count(*) FROM activity WHERE i
     'transaction_s', abs(round(extract(epoch FROM clock_timestamp() - xact_start), 3)),
     'state_s', abs(round(extract(epoch FROM clock_timestamp() - state_change), 3)),
     'blocked_by', coalesce(blockers, '{{}}'),
-    'statement', encode(substring(textsend(coalesce(query, '')) FOR {_TEXT_BYTES_MAX}), 'hex')
+    'statement', encode(substring(text FOR shown_bytes), 'hex')
+      || CASE WHEN length(text) > least(shown_bytes, known_bytes) THEN '{_CUT_MARK.encode().hex()}' ELSE '' END
   ) ORDER BY place), '[]'))
-FROM ranked WHERE place <= {SESSION_COUNT_MAX}"""
+FROM ranked, LATERAL (SELECT textsend(coalesce(query, '')) AS text,
+  CASE WHEN place <= {_FIRST_COUNT} THEN {_FIRST_TEXT_BYTES_MAX} ELSE {_TEXT_BYTES_MAX} END AS shown_bytes,
+  pg_size_bytes(current_setting('track_activity_query_size')) - 1 - {_CUT_BYTES_MAX} AS known_bytes) AS texts
+WHERE place <= {SESSION_COUNT_MAX}"""
 
 # One statement compares and signals. A reader's next request waits far longer than that, for the primary's answer.
 _SIGNAL: Final = f"""SELECT {{function}}(pid) FROM pg_stat_activity WHERE pg_is_in_recovery()

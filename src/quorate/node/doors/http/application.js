@@ -284,10 +284,34 @@ async function sqlView(fields, get) {
     ]), "No statement was slow in the last hour."))];
 }
 
+// -- the runbook --------
+
+// Of Markdown, it has only paragraphs, blocks of commands, code, emphasis and links. The node has no other page of the manual.
+function runbookText(markdown) {
+  const inline = (text, at) => {
+    const [, label, target] = text.match(/^\[(.+)\]\((.+)\)$/) ?? [];
+    if (at % 2 === 0) return text;
+    if (!label) return element(text[0] === "`" ? "samp" : "b", "", text.replace(/^[`*]+|[`*]+$/g, ""));
+    const name = label.replaceAll("`", "");
+    return target[0] === "#" ? link(name, "runbook", { alert: target.slice(1) }) : `${name} (${new URL(target, "file:///docs/operations/").pathname.slice(1)})`;
+  };
+  return markdown.split(/^```.*\n?/m).flatMap((part, at) => at % 2 ? payload({ text: part.trimEnd() })
+    : part.split("\n\n").filter(text => text.trim()).map(text => note(...text.split(/(\[[^\]]+\]\([^)]+\)|`[^`]+`|\*+[^*]+\*+)/).map(inline))));
+}
+
+async function runbookView({ alert = "" }) {
+  const response = await fetch("runbook.md");
+  if (!response.ok) throw new Error((await response.text()).trim());
+  const [[, , general], ...sections] = (await response.text()).split(/^## /m).map(section => section.match(/(.*)\n([^]*)/));
+  const [, name, steps] = sections.find(section => section[1].toLowerCase() === alert.toLowerCase()) ?? [];
+  return ["Runbook", name ? card(name, runbookText(steps)) : card(alert, note("This alert has no section of its own. Its text says what to do.")),
+    card("For all alerts", runbookText(general))];
+}
+
 // -- navigation --------
 
 const VIEWS = new Map(Object.entries({ runs: [runsView, "runs"], run: [runView, "runs"], queues: [queuesView, "queues"], jobs: [jobsView, "queues"], job: [jobView, "queues"], sql: [sqlView, "sql"],
-  postgresql: [postgresqlView, "postgresql"] }));
+  postgresql: [postgresqlView, "postgresql"], runbook: [runbookView, ""] }));
 
 function refusalOf({ status, message }, tab) {
   if (status !== 401) return ["This view is not available", message];

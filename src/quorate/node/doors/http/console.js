@@ -79,6 +79,18 @@ function showDrills({ drill, may_drill, node }) {
   for (const button of byId("drills").children) button.ariaPressed = button.value === drill;
 }
 
+// The pages on which the cause of an alert can be seen or repaired.
+const ALERT_PAGES = [
+  [/^Quorate(QueueUnattended|DeadLetters)$/, "Queues", "queues"], [/^QuorateQueueUnattended$/, "Runs", "runs"],
+  [/^QuorateRunsPaused$/, "Paused runs", "runs?status=paused"], [/^QuorateRunsFailed$/, "Failed runs", "runs?status=failed"], [/^QuorateSqlBlocked$/, "SQL", "sql"],
+  [/^QuoratePostgresql(Blocked|LongTransaction|Connections|Wraparound|StandbyBehind|DiskShort)$/, "PostgreSQL", "postgresql"],
+];
+
+function linksOf(alert) {
+  const pages = [...ALERT_PAGES.filter(([names]) => names.test(alert)), [null, "Runbook", `runbook?alert=${encodeURIComponent(alert)}`]];
+  return pages.flatMap(([, text, view]) => [" · ", Object.assign(element("a", "", text), { href: `#/${view}` })]);
+}
+
 function showCluster({ node, cluster, alerts, groups, ranges }) {
   byId("place").textContent = `${cluster} · node ${node.node} · ${node.design} · term ${node.term} · v${node.version}`
     + ` · backups: ${node.backups || "none"}`;
@@ -86,7 +98,9 @@ function showCluster({ node, cluster, alerts, groups, ranges }) {
   const has = severity => alerts.some(alert => alert[1] === severity);
   byId("state").replaceChildren(has("page") ? pill("failing", "page") : alerts.length ? pill("degraded", "ticket") : pill("healthy"));
   const shown = alerts.length ? alerts : [["No alerts.", "healthy", "No connected node sees a problem."]];
-  byId("alerts").replaceChildren(...shown.map(([name, severity, text]) => element("div", `alert ${severity}`, element("b", "", name), ` ${text}`)));
+  const made = shown.map(([name, severity, text]) => element("div", `alert ${severity}`, element("b", "", name), ` ${text}`, ...alerts.length ? linksOf(name) : []));
+  const old = [...byId("alerts").children];
+  if (old.length !== made.length || made.some((one, at) => !one.isEqualNode(old[at]))) byId("alerts").replaceChildren(...made); // keeps the focus
   table("keyspaces", ["Keyspace", "Consistency", "Design"], node.keyspaces.map(one => [one.name, one.consistency, one.design]), "No declared keyspaces.");
   const voters = one => one.voters.map(voter => pill(voter, voter === one.leader ? "leader" : ""));
   table("ranges", ["Name", "Voters", "Size", "Requests/s"], [

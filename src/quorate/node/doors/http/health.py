@@ -146,8 +146,9 @@ def quorum_problem(info: NodeInfo) -> str | None:
     if info.lacks_quorum:
         return f"no quorum: nodes {[peer.node for peer in info.peers if not peer.reachable]} are not reachable"
     if info.leader is None:
-        why = info.why_no_leader and f": {info.why_no_leader}"
-        return f"no leader is known (this node is {info.role} in term {info.term}){why}"
+        if info.why_no_leader:
+            return f"no leader is known to this node: {info.why_no_leader}"
+        return f"no leader is known (this node is {info.role} in term {info.term})"
     if info.role != "leader" and info.peers:
         leader = next((peer for peer in info.peers if peer.node == info.leader), None)
         if leader is not None and not leader.reachable:

@@ -1,6 +1,7 @@
 """Serves health, status, metrics, the console and the service registry, one request per connection."""
 
 import asyncio
+import functools
 import hmac
 import re
 import ssl
@@ -14,6 +15,7 @@ import msgspec
 
 from quorate.base.common.instances import InstanceList
 from quorate.base.env import Address, Env, Listener, Timer, Tracer
+from quorate.base.runtime import shared_files
 from quorate.kernel import SECOND, Duration
 from quorate.kernel.errors import Refused
 from quorate.node.doors.access import Users
@@ -57,6 +59,14 @@ _CONSOLE: Final = {
         ("/postgresql.js", "postgresql.js", "javascript"),
     )
 }
+
+
+@functools.cache
+def _runbook() -> tuple[int, str]:
+    try:
+        return 200, (shared_files() / "docs" / "operations" / "runbook.md").read_text("utf-8")
+    except OSError:
+        return 404, "this installation has no runbook; see docs/operations/runbook.md in the manual"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -165,6 +175,8 @@ class HttpServer:
             return status, _JSON, msgspec.json.encode(content) + b"\n"
         if request.path in _CONSOLE:
             return 200, *_CONSOLE[request.path]
+        if request.path == "/runbook.md":
+            return _text(*_runbook())
         if request.path in ("/metrics", "/overview"):
             return self._observe(request)
         if request.path.startswith(DRILLS_PATH):
