@@ -70,6 +70,10 @@ def test_a_login_that_lacks_a_view_is_told_which_one_it_needs(page, cluster):
     page.sign_in("default:hidden")
     page.run("location.hash = '#/'")
     page.see("#events", "Events need http_password")
+    page.click("#logout")
+    page.sign_in("admin:tests")
+    page.see("#events", "leads in term")
+    assert page.run("[byId('drills').disabled, byId('drill-hint').textContent]") == [True, "only with http_password"]
     assert "sign in" not in page.run("document.body.innerText").lower()
 
 

@@ -204,8 +204,6 @@ def test_a_new_user_finds_a_missing_index_and_a_blocking_session_from_the_page(r
         page.see("#application", "Only administrators see statements")
         page.click("#logout")
         page.sign_in(login_of(rig, "admin"))
-        page.see("#drill-hint", "only with http_password")
-        assert page.run("byId('drills').disabled")
 
         page.see("#findings", "An index seems to be missing on public.shop_order (item)")
         pid = shop.forget_transaction()
