@@ -243,6 +243,15 @@ def long_runs(steps: int = 100_000, children: int = 10_000) -> None:
 
 
 @app.command()
+def agent(rounds: int = 3) -> None:
+    """Measure how the cost of a step grows with the conversation that an agent passes to it."""
+    from benchmarks.workflows import compare_turns
+    from quorate.base.runtime import run
+
+    run(compare_turns(rounds, typer.echo))
+
+
+@app.command()
 def contention(rounds: int = 5, runs: Annotated[int, typer.Option(min=10)] = 1000) -> None:
     """Measure how the time of runs that all change one key grows with their number, on three nodes."""
     from benchmarks.workflows import compare_contention

@@ -80,6 +80,45 @@ async def compare_long_runs(step_count: int, child_count: int, report: Callable[
         )
 
 
+_MESSAGES: dict[str, Callable[[str], object]] = {
+    "texts": lambda text: text,
+    "dicts": lambda text: {"role": "user", "content": text},
+    "dicts with blocks": lambda text: {"role": "user", "content": [{"type": "text", "text": text}]},
+}
+_TURN_COUNT = 300
+_TURN_BYTES = 32_000
+_turn_times: list[float] = []
+
+
+@step
+async def _think(messages: list[object]) -> str:
+    _turn_times.append(time.process_time())
+    return f"{len(messages)} ".ljust(_TURN_BYTES, "x")
+
+
+@workflow(keep="10s")
+async def _agent(shape: str) -> None:
+    messages: list[object] = []
+    for _ in range(_TURN_COUNT):
+        messages.append(_MESSAGES[shape](await _think(messages)))
+
+
+async def compare_turns(round_count: int, report: Callable[[str], None]) -> None:
+    """Report the processor time of a step of an agent in its first 20 turns, and in the 20 after 280 (9 MB)."""
+    for shape in _MESSAGES:
+        rounds = []
+        for _ in range(round_count):
+            _turn_times.clear()
+            async with quorate.open(":memory:") as db:
+                db.workflow_worker(_agent)
+                await (await db.start(_agent, shape))
+            costs = [end - start for start, end in itertools.pairwise(_turn_times)]
+            rounds.append((statistics.median(costs[:20]), statistics.median(costs[-20:])))
+        first_s, last_s = map(statistics.median, zip(*rounds, strict=True))
+        ratio = statistics.median(last / first for first, last in rounds)
+        report(f"{shape:<18} first {1000 * first_s:.2f} ms   last {1000 * last_s:.2f} ms   ratio {ratio:.1f}")
+
+
 @step(attempts=1)
 async def _reserve(key: str) -> None:
     tx = current_step().tx

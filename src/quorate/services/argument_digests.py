@@ -14,9 +14,10 @@ import inspect
 import types
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from collections.abc import Set as AbstractSet
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from decimal import Decimal
-from typing import Any, Final, TypeAlias
+from typing import Any, Final
 
 from quorate.base.payloads import shape_of
 
@@ -25,15 +26,47 @@ _DEPTH_MAX: Final = 40
 _VALUE_MODULES: Final = ("datetime", "decimal", "fractions", "ipaddress", "pathlib", "uuid", "zoneinfo")
 _MEMORY_COUNT_MAX: Final = 10_000
 _REMEMBERED_PART_COUNT_MAX: Final = 16
-_REMEMBERED_TYPES: Final = frozenset({str, int, type(None)})
+_REMEMBERED_TYPES: Final = frozenset({str, int, bool, float, type(None)})
+_NESTING_MAX: Final = 12
+_BEGINNING_COUNT_MAX: Final = 16
 
-DigestMemory: TypeAlias = dict[tuple[object, ...], str]
-"""The digests of small records, by their contents. An agent passes all earlier messages to each step."""
+
+@dataclass(slots=True)
+class DigestMemory:
+    """What earlier calls have hashed. An agent passes all earlier messages to each step."""
+
+    # The digests of small records, by their contents.
+    records: dict[tuple[object, ...], str] = field(default_factory=dict)
+    # By their label and first part, the latest sequences with texts, each with the state of its hash.
+    beginnings: dict[tuple[object, ...], tuple[list[object], "hashlib.blake2b"]] = field(default_factory=dict)
+
+    def hash_sequence(self, label: str, parts: list[object]) -> str:
+        """Do what `hash_texts` does, but continue after an earlier sequence with which this one begins.
+
+        A part is a text of the application, or a tuple with what stands for another value.
+        """
+        known, state = self.beginnings.pop(key := (label, parts[0]), (None, None))
+        if known is None or state is None or parts[: len(known)] != known:  # the same text is not read for that
+            known, state = [], _new_hash([label])
+        for part in parts[len(known) :]:
+            state.update(_encoded(["", part[0] if isinstance(part, tuple) else repr(part)]))
+        self.beginnings[key] = parts, state
+        if len(self.beginnings) > _BEGINNING_COUNT_MAX:
+            del self.beginnings[next(iter(self.beginnings))]
+        return state.hexdigest()
+
+
+def _encoded(texts: Iterable[str]) -> bytes:
+    return "\0".join(texts).encode(errors="surrogatepass")
+
+
+def _new_hash(texts: Iterable[str]) -> "hashlib.blake2b":
+    return hashlib.blake2b(_encoded(texts), digest_size=8)
 
 
 def hash_texts(texts: Iterable[str]) -> str:
     """Return 64 bits, in hexadecimal, for texts that contain no zero character."""
-    return hashlib.blake2b("\0".join(texts).encode(errors="surrogatepass"), digest_size=8).hexdigest()
+    return _new_hash(texts).hexdigest()
 
 
 def scalar_text(value: object) -> str | None:
@@ -101,7 +134,7 @@ class _Walk:
         self._seen: dict[tuple[int, int, bool], tuple[str, object]] = {}
 
     def text(self, value: object, depth: int, *, is_copy: bool) -> str:
-        if type(value) is dict and depth > 2 and (content := self._content_of("dict", *value, *value.values())):
+        if type(value) is dict and self._memory is not None and (content := _contents(value, min(depth, _NESTING_MAX))):
             return self._remembered(content, lambda: _Walk().text(value, depth, is_copy=is_copy))
         if (text := scalar_text(value)) is not None or not depth:
             return text or ""
@@ -121,6 +154,11 @@ class _Walk:
             texts = [self.text(part, depth - 1, is_copy=is_copy) for part in parts]
             return hash_texts([label, *(sorted(texts) if label == "{}" else texts)])
 
+        if self._memory is not None and label in {"list", "tuple"} and len(parts) >= _REMEMBERED_PART_COUNT_MAX:
+            stand_ins: list[object] = [
+                part if type(part) is str else (self.text(part, depth - 1, is_copy=is_copy),) for part in parts
+            ]
+            return self._memory.hash_sequence(label, stand_ins)
         content = self._content_of("parts", label, *parts)
         return self._remembered(content, compute) if content else compute()
 
@@ -131,11 +169,25 @@ class _Walk:
 
     def _remembered(self, content: tuple[object, ...], compute: Callable[[], str]) -> str:
         assert self._memory is not None, "there is a key only with a memory"
-        if (text := self._memory.get(content)) is None:
-            if len(self._memory) >= _MEMORY_COUNT_MAX:
-                self._memory.clear()
-            text = self._memory[content] = compute()
+        if (text := self._memory.records.get(content)) is None:
+            if len(self._memory.records) >= _MEMORY_COUNT_MAX:
+                self._memory.records.clear()
+            text = self._memory.records[content] = compute()
         return text
+
+
+def _contents(value: Any, depth: int) -> tuple[object, ...] | None:
+    """Return a key for the memory, if a dict or a list is small and has only such values and plain ones."""
+    if depth <= 2 or len(value) > _REMEMBERED_PART_COUNT_MAX:
+        return None
+    parts = [dict, *value, *value.values()] if type(value) is dict else [list, *value]
+    for index, part in enumerate(parts):
+        if index and type(part) not in _REMEMBERED_TYPES:
+            # The items of a dict are pairs, which are one more level of the walk.
+            if type(part) not in {dict, list} or (inner := _contents(part, depth - 2)) is None:
+                return None
+            parts[index] = inner
+    return tuple(parts)
 
 
 def _split(value: Any, *, is_copy: bool) -> tuple[str, Iterable[object]]:

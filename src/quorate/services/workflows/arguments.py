@@ -27,14 +27,24 @@ def copied(args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[tuple[Any, ..
     """Return arguments that share nothing mutable with the given ones."""
     if _IMMUTABLE.issuperset(map(type, (*args, *kwargs.values()))):
         return args, dict(kwargs)
-    # `deepcopy` is ten times slower for the usual long argument, a list of flat dicts such as messages.
-    items = (item for value in (*args, *kwargs.values()) if type(value) is list for item in value)
-    copies = {
-        id(item): item.copy()
-        for item in items
-        if type(item) is dict and _IMMUTABLE.issuperset(map(type, (*item, *item.values())))
-    }
-    return copy.deepcopy((args, kwargs), copies)
+    copies: dict[int, Any] = {}
+    return tuple(_copy(value, copies) for value in args), {name: _copy(value, copies) for name, value in kwargs.items()}
+
+
+def _copy(value: Any, copies: dict[int, Any]) -> Any:
+    """Do what `deepcopy` does. That is several times slower for the usual long argument, a list of messages."""
+    kind = type(value)
+    if kind in _IMMUTABLE:
+        return value
+    if id(value) in copies:
+        return copies[id(value)]
+    if kind is not list and not (kind is dict and _IMMUTABLE.issuperset(map(type, value))):
+        return copy.deepcopy(value, copies)
+    made = copies[id(value)] = value.copy()
+    for place, part in enumerate(value) if kind is list else value.items():
+        if type(part) not in _IMMUTABLE:
+            made[place] = _copy(part, copies)
+    return made
 
 
 def pack(args: list[msgspec.Raw], kwargs: dict[str, msgspec.Raw]) -> object:

@@ -106,7 +106,7 @@ class Interpreter:
         # Paths differ between the histories of one run, so its old timers and keys match no new operation.
         self._path_prefix = f"{history[0].attempt}/" if history[0].attempt > 1 else ""
         self._markers = Markers()
-        self.digest_memory: DigestMemory = {}
+        self.digest_memory = DigestMemory()
         self.operations: dict[str, Operation[Any]] = {}
         # Operations that wait for an input. Steps and children stay here after they were abandoned, until they end.
         self.pending: dict[str, Operation[Any]] = {}
