@@ -81,7 +81,7 @@ class SyncServices(SyncStateServices):
     @overload
     def start(self, workflow: Startable[T, *Args], *args: *Args, id: str | None = None) -> SyncRun[T]: ...
     def start(self, workflow: Any, *args: Any, id: Any = None, **kwargs: Any) -> SyncRun[Any]:  # type: ignore[misc]  # noqa: A002
-        """Start a workflow. If it already has a run with this id, return that run and ignore the arguments."""
+        """Start a workflow. If it has a run with this id, return that run; raise KeyReused for other arguments."""
         return SyncRun(self._loop, self._loop.run(self._inner.start(workflow, *args, id=id, **kwargs)))
 
     def start_in(
@@ -95,8 +95,9 @@ class SyncServices(SyncStateServices):
         """Like `start`, when a transaction is applied. The run does not exist before that."""
         if outbox := tickets.outbox_of(tx):
             draft: Any = tickets.Outbox(outbox.source)  # only this thread may use the connection
+            draft.waiting = outbox.waiting[:]  # it compares the start with these
             run = self._loop.run(self._inner.start_in(draft, workflow, *args, id=id, **kwargs))
-            outbox.add(*draft.waiting)
+            outbox.add(draft.waiting[-1])
             return SyncRun(self._loop, run)
         if hasattr(tx, "_join"):  # its connection cannot be used from the event loop
             steps: list[Any] = []

@@ -116,6 +116,15 @@ def check_workflow_name(name: str) -> str:
     return name
 
 
+def check_same_arguments(first: RunInfo, second: RunInfo) -> None:
+    """Raise KeyReused if two starts of one run have different arguments."""
+    if names := differing_names(first.argument_digests or {}, second.argument_digests or {}):
+        raise KeyReused(
+            f"run {first.address.id!r} of {first.address.workflow!r} was started with another value of "
+            f"{', '.join(names)}; use a new id, or get that run with workflow_run()"
+        )
+
+
 def lane_of(version: int) -> str:
     """Return the lane with the jobs of the runs of a version; see `split_lane`."""
     return "" if version == 1 else f"{{v{version}}}"
@@ -286,11 +295,8 @@ class Records:
         """Create a run unless it exists. Raise KeyReused if it was started with other arguments."""
         if (info := await self.info(message.address.id, tx)) is None:
             self.begin(tx, self.create(tx, message)[0])
-        elif names := differing_names(info.argument_digests or {}, message.info.argument_digests or {}):
-            raise KeyReused(
-                f"run {info.address.id!r} of {info.address.workflow!r} was started with another value of "
-                f"{', '.join(names)}; use a new id, or get that run with workflow_run()"
-            )
+        else:
+            check_same_arguments(info, message.info)
 
     def create(self, tx: Transaction, message: Start) -> tuple[RunInfo, bytes]:
         """Store a run that does not exist; return its state and its first stored event. `begin` must follow."""

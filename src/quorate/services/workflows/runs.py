@@ -42,6 +42,7 @@ from quorate.services.workflows.missing_workers import reason_of
 from quorate.services.workflows.records import Records, Start, check_workflow_name, now_of, to_events
 from quorate.services.workflows.replay_check import ACCEPTED, OTHER_ARGUMENTS
 from quorate.services.workflows.restart import Cut, restart
+from quorate.services.workflows.reused_ids import refuse_reused_id
 from quorate.services.workflows.step_receipts import forget_rows
 
 T = TypeVar("T")
@@ -502,7 +503,10 @@ async def start_run(
         except Conflict:
             await db.run(start)
     elif outbox := outbox_of(tx):
-        outbox.add(run._ticket_for(message))
+        ticket = run._ticket_for(message)
+        if run_id is not None:
+            await refuse_reused_id(db, outbox, ticket, message.info)
+        outbox.add(ticket)
     else:
         await _add_to(tx, start)
     return run
