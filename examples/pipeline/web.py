@@ -1,6 +1,5 @@
 """The site. Each change of a row commits together with its message to the run."""
 
-import json
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Annotated, Literal
@@ -63,7 +62,7 @@ async def follow(document_id: int, last_event_id: Annotated[str | None, Header()
 
     async def events() -> AsyncIterator[str]:
         async for item in run.follow(str, after=last_event_id):
-            yield f"id: {item.id}\ndata: {json.dumps(item._asdict())}\n\n"
+            yield f"id: {item.id}\ndata: {item.to_json()}\n\n"
         yield f"event: end\ndata: {await run.status()}\n\n"
 
     return StreamingResponse(events(), media_type="text/event-stream")

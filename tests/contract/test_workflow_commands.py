@@ -5,7 +5,7 @@ import json
 import pytest
 
 import quorate.sync
-from quorate.services.workflows import Failed, signal, step, workflow
+from quorate.services.workflows import Failed, parallel, signal, step, workflow
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
 
@@ -19,7 +19,7 @@ def speak() -> None:
 @workflow(version=3, attributes=lambda tenant: {"tenant": tenant})
 async def greeting(tenant: str) -> None:
     await speak()
-    await signal("never")
+    await parallel(signal, ["never"] * 3)
 
 
 def test_a_thread_and_the_commands_follow_find_cancel_and_pause(make_cluster, quorate_command):
@@ -48,6 +48,11 @@ def test_a_thread_and_the_commands_follow_find_cancel_and_pause(make_cluster, qu
         assert [line.split("\t")[1] for line in output_of("workflows", "list", "--attribute", "tenant=other")] == [
             "other"
         ]
+
+        cluster.wait(lambda: len(db.workflow_run(greeting, "other").steps()) == 8, "the waits")
+        assert (
+            output_of("workflows", "list", "--status", "running", "--why")[0].split("\t")[3] == "signal never (3 times)"
+        )
 
         job_id = db.queue("mail").put("hello")
         output_of("queues", "mail", "--cancel", job_id, "--pause")

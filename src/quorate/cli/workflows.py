@@ -42,11 +42,12 @@ def _span(started_at: float | None, ended_at: float | None) -> str:
 
 def _waits(db: "SyncDatabase", workflow: str, run_id: str) -> str:
     """Return the open operations of a run with their last errors, and the workers that it lacks."""
-    run, waits = db.workflow_run(workflow, run_id), []
+    run, counts = db.workflow_run(workflow, run_id), Counter[str]()
     for step in run.steps():
-        if step.status in {"started", "delayed", "retried"}:
+        if step.status in {"started", "delayed", "retried"} and step.kind != "branch":  # it waits for the others
             errors = [attempt.error for attempt in step.attempts if attempt.error]
-            waits.append(f"retrying {step.name}: {errors[-1]}" if errors else f"{step.kind} {step.name}".strip())
+            counts[f"retrying {step.name}: {errors[-1]}" if errors else f"{step.kind} {step.name}".strip()] += 1
+    waits = [text if count == 1 else f"{text} ({count:,} times)" for text, count in counts.items()]
     return "; ".join(filter(None, [*waits, run.info().reason]))
 
 
@@ -110,7 +111,7 @@ def follow(workflow: Name, run_id: RunId, access: Access) -> None:
     """Print what the steps of a run emit, as lines of JSON, until the run has ended."""
     with access.connect_sync() as db:
         for item in db.workflow_run(workflow, run_id).follow():
-            echo(json.dumps(item._asdict(), ensure_ascii=False, default=str))
+            echo(item.to_json())
 
 
 @app.command()

@@ -2,7 +2,12 @@
 
 import asyncio
 import contextlib
+import json
 import random
+from dataclasses import dataclass
+from datetime import date
+from decimal import Decimal
+from math import inf
 
 import pytest
 
@@ -11,6 +16,7 @@ from quorate.races.cluster import Fleet
 from quorate.services import Limit
 from quorate.services.workflows import (
     Failed,
+    Output,
     current_step,
     step,
     workflow,
@@ -151,3 +157,18 @@ def test_a_failed_attempt_has_the_traceback_of_the_application(fleet):
     text = fleet.run(main)
     assert all(part in text for part in (f'File "{__file__}"', '{}["currency"]', "KeyError: 'currency'", "ValueError"))
     assert "steps.py" not in text
+
+
+def test_an_item_with_any_value_is_one_line_of_json():
+    @dataclass
+    class Paid:
+        amount: Decimal
+        on: date
+        shares: dict[int, float]
+        note: str
+
+    item = Output(
+        "1-0", "pay", "2", 1, is_reset=False, value=Paid(Decimal("10.50"), date(2026, 5, 1), {7: inf}, "a\nb")
+    )
+    value = {"amount": "10.50", "on": "2026-05-01", "shares": {"7": None}, "note": "a\nb"}
+    assert [json.loads(line) for line in item.to_json().splitlines()] == [item._asdict() | {"value": value}]

@@ -123,6 +123,24 @@ def test_a_cancel_ends_the_waiting_steps_at_once_and_leaves_their_rate_to_others
     assert [call.tenant for call in reader.calls] == ["cancelled", "next"]
 
 
+def test_a_cancel_that_meets_the_start_of_an_attempt_is_no_failure_of_a_job(fleet, caplog):
+    reader = Reader(fleet, takes_s=0.01, limit=Limit(concurrency=3))
+
+    async def main(db):
+        fleet.start(reader.work, 2)
+        await asyncio.sleep(2)
+        for _ in range(3):
+            run, call_count = await db.start(reader.document, "a", 30), len(reader.calls)
+            while len(reader.calls) == call_count:
+                await asyncio.sleep(0.01)
+            await run.cancel()
+            with pytest.raises(Failed, match="Cancelled"):
+                await run
+
+    fleet.run(main)
+    assert [record.getMessage() for record in caplog.records if record.name == "quorate.queues"] == []
+
+
 @pytest.mark.parametrize("seed", search(range(8), quick_count=1))
 def test_limits_hold_while_workers_and_leaders_crash(seed):
     async def main(db):

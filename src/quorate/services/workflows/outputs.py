@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from quorate.base.payloads import decode_for_display
 from quorate.client import Transaction
 from quorate.kernel.errors import Conflict, Overloaded, Stopped, TooLarge, UsageError
 from quorate.services.running import OUTAGES, RETRY_S
@@ -43,6 +44,11 @@ class Output(NamedTuple):
     # If so, it has no value, and the earlier values with this path are void.
     is_reset: bool
     value: Any
+
+    def to_json(self) -> str:
+        """Return its fields as one line of JSON, for a browser. Values such as a Decimal or a date become text."""
+        value = decode_for_display(encode(self.value, "a value of the output", object), "a value of the output")
+        return msgspec.json.encode(self._asdict() | {"value": value}).decode()
 
 
 class _Writer(NamedTuple):

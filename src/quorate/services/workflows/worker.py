@@ -9,7 +9,7 @@ import msgspec
 
 from quorate.base.common.queue_messages import BLOB_GRACE_MS
 from quorate.client import Database, Transaction
-from quorate.kernel.errors import QuorateError, UsageError
+from quorate.kernel.errors import Conflict, QuorateError, UsageError
 from quorate.services.queues.job import Job
 from quorate.services.queues.worker import Declined
 from quorate.services.telemetry import observe
@@ -220,8 +220,20 @@ class _Runner:
             if (wake := await activation.run(self.worker._note_progress)) is not None:
                 records.wake(job.tx, info, "cancel" if is_outside_limits else wake.reason, wake.delay_s)
             is_kept = activation.is_waiting
+        except Conflict:
+            if not (records.is_limited and await self._maybe_yield_to_cancellation(job, info)):
+                raise
         finally:
             if is_kept:
                 self._live.keep(info.address, run)
             else:
                 interpreter.close()
+
+    async def _maybe_yield_to_cancellation(self, job: Job[Message], info: RunInfo) -> bool:
+        """Handle a conflict of a step with limits, whose attempt and cancellation come through different queues."""
+        is_cancelled = await self._records.is_cancelled(info.address.id)  # first, because the end removes that mark
+        if (stored := await self._records.info(info.address.id)) is None or stored.has_ended:
+            return True
+        if is_cancelled:  # the other worker may die
+            self._records.wake(job.tx, info, "step" if self._lane == LIMITED_LANE else "cancel")
+        return is_cancelled
