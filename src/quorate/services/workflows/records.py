@@ -353,19 +353,21 @@ class Records:
             self.send(tx, info, Deliver(info.address, limit), delay_s=info.timeout_s, key=key)
 
     def wake(self, tx: Transaction, info: RunInfo, reason: WakeReason = "step", delay_s: float = 0) -> None:
-        """Put the job that continues a run. For a step with limits, it is the permission for one attempt."""
+        """Put the job that continues a run. For a step with limits, it is the permission for one attempt.
+
+        A job that waits for a place has the turn of its run, so it has a key by which a cancellation removes it. Only a
+        start or the end of an activation may put it: while another job with that key ran, the put would be ignored.
+        """
         message, queue = Wake(info.address.id), self.queue_of(info)
         options: dict[str, Any] = {"delay": delay_s, "turn": message.id}
-        only_one: dict[str, Any] = {"key": info.address.token, "again": True}
+        key = f"{info.address.token}-place{info.restart_count}"
         if self.is_limited and reason != "cancel":
-            self.lane(LIMITED_LANE).put_in(tx, message, group=info.group, **options, **only_one)
+            self.lane(LIMITED_LANE).put_in(tx, message, group=info.group, key=info.address.token, again=True, **options)
         elif reason == "step":
-            queue.put_in(tx, message, **options, **only_one)
+            queue.put_in(tx, message, key=key, **options)
         else:
             if reason == "cancel":
-                # A job that waits for a place has the turn. The put first takes the key from one that is running.
-                queue.put_in(tx, message, **options, **only_one)
-                queue.cancel_in(tx, info.address.token)
+                queue.cancel_in(tx, key)
             queue.put_in(tx, message, priority=URGENT, **options)
 
     def post(self, tx: Transaction, info: RunInfo, event: Event) -> None:
@@ -374,10 +376,7 @@ class Records:
         tx.execute("RPUSH", self.key(run_id, "inbox"), self.to_row(tx, run_id, event))
         if event.type == "cancelled" and event.error is None:  # the time limit has an error
             tx.execute("HSET", self.key(run_id, "progress"), _CANCELLED_FIELD, 1)
-        if event.type == "cancelled":
-            self.wake(tx, info, "cancel")
-        else:
-            self.wake(tx, info, "step" if (event.type, event.kind) == ("retried", "step") else "input")
+        self.wake(tx, info, "cancel" if event.type == "cancelled" else "input")
 
     async def is_cancelled(self, run_id: str) -> bool:
         """Return whether a run that has not ended has got a cancellation, even if no worker has seen it."""

@@ -158,7 +158,7 @@ class _Runner:
         if info is None or info.status != "running":
             return
         if self._lane not in {lane_of(info.version), LIMITED_LANE}:  # it has moved since this job was put
-            records.wake(job.tx, info)
+            records.wake(job.tx, info, "input")
             return
         if has_crashed:
             error = Error("Crashes", f"{_CRASH_COUNT_MAX} workers in a row stopped or failed while they ran it")
