@@ -9,6 +9,7 @@ from quorate.lab.campaigns import SimOptions, run_one
 from quorate.node.store.queues.dispatch import Dispatch
 from quorate.node.store.queues.limits import Groups
 from quorate.services.workflows.activation import Activation
+from quorate.services.workflows.attempts import Running
 from quorate.services.workflows.interpreter import Interpreter
 from tests.searches import search
 
@@ -23,10 +24,8 @@ def test_no_healthy_run_or_job_fails_is_undone_or_takes_effect_twice(seed):
     assert outcome.operations["ok"] >= 16
 
 
-def count_a_stop_as_a_crash(original, self, *args):
-    was_interrupted, self._is_interrupted = self._is_interrupted, False
-    event, self._is_interrupted = original(self, *args), was_interrupted
-    return event
+def count_a_stop_as_a_crash(original, self, call, **_options):
+    return original(self, call, is_interrupted=False)
 
 
 async def forget_the_outcome_at_a_stop(original, self, tx, event, *, is_deferred):
@@ -41,7 +40,7 @@ def clear_undeclared_limits(original, self, step, declared=None):
 
 # Name → the method, its replacement, which also gets the original, and a part of the expected failure.
 BUGS = {
-    "a stop uses an attempt": (Activation, "_outcome", count_a_stop_as_a_crash, "undone|Interrupted"),
+    "a stop uses an attempt": (Running, "outcome", count_a_stop_as_a_crash, "undone|Interrupted"),
     "a stop repeats a step that has succeeded": (Activation, "_store", forget_the_outcome_at_a_stop, "has happened"),
     "a conflict uses an attempt": (Contender, "may_repeat", lambda *_: False, "Conflict"),
     "a typo fails the run": (Interpreter, "_report_new", lambda *_: None, "NameError|was undone|have not ended"),
