@@ -32,6 +32,7 @@ from quorate.base.runtime import (
     read_text,
     real_env,
     replace_file,
+    shared_files,
     write_identity,
 )
 from quorate.base.system.allocator import return_free_pages, return_large_buffers
@@ -161,6 +162,14 @@ async def serve_real(
     return server
 
 
+def _read_runbook() -> str:
+    """A node must also start where only the code of the package was copied."""
+    try:
+        return (shared_files() / "docs" / "operations" / "runbook.md").read_text("utf-8")
+    except (OSError, ImportError, StopIteration):
+        return ""
+
+
 async def _start(config: Config, certificates: Certificates | None, why_not_new: str, *, owns_process: bool) -> Server:
     config = fit_process(config)
     directory = Path(config.data).absolute()  # noqa: ASYNC240  (an application may change its working directory)
@@ -216,6 +225,7 @@ async def _start(config: Config, certificates: Certificates | None, why_not_new:
         server.tls_numbers = certificates.numbers if certificates else {}
         server.on_stopped = held.close
         server.process_usage = process_usage
+        server.read_runbook = _read_runbook
         await server.start()
     except BaseException:
         held.close()

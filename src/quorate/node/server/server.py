@@ -61,6 +61,8 @@ class Server:
         self.on_stopped: Callable[[], None] = lambda: None
         # Returns the metrics of the process, which a simulated node does not have.
         self.process_usage: Callable[[], dict[str, int | float]] = dict
+        # Returns the text of the runbook, which a simulated node does not have.
+        self.read_runbook: Callable[[], str] = str
         self.drills = Drills(node)
         self.history = History(node, self.users.numbers)
         self._census = QueueCensus(node)
@@ -141,6 +143,7 @@ class Server:
             self._http = HttpServer(env, self.node.info, http, self._numbers, overview=self.overview, catalog=catalog)
             self._http.tracer = self.node.tracer
             self._http.users = self.users
+            self._http.runbook = self.read_runbook()
             self._http.free_client_count = self._free_client_count
             if self._resp is not None:
                 self._resp.other_clients = self._http.waiting

@@ -1,7 +1,6 @@
 """Serves health, status, metrics, the console and the service registry, one request per connection."""
 
 import asyncio
-import functools
 import hmac
 import re
 import ssl
@@ -15,7 +14,6 @@ import msgspec
 
 from quorate.base.common.instances import InstanceList
 from quorate.base.env import Address, Env, Listener, Timer, Tracer
-from quorate.base.runtime import shared_files
 from quorate.kernel import SECOND, Duration
 from quorate.kernel.errors import Refused
 from quorate.node.doors.access import Users
@@ -47,6 +45,7 @@ _NOT_FOUND: Final = (
     "not found; available: /, /live, /ready[/KEYSPACE], /health, /postgresql/ready, /postgresql/primary, /status, "
     "/metrics, /services"
 )
+_NO_RUNBOOK: Final = "this installation has no runbook; see docs/operations/runbook.md in the manual"
 _DRILL_DURATION_S: Final = 30
 _LITERAL_HOST: Final = re.compile(rb"(localhost|[\d.]*|\[[\da-f:.]+\])(:\d+)?", re.IGNORECASE)
 _CONSOLE: Final = {
@@ -59,14 +58,6 @@ _CONSOLE: Final = {
         ("/postgresql.js", "postgresql.js", "javascript"),
     )
 }
-
-
-@functools.cache
-def _runbook() -> tuple[int, str]:
-    try:
-        return 200, (shared_files() / "docs" / "operations" / "runbook.md").read_text("utf-8")
-    except OSError:
-        return 404, "this installation has no runbook; see docs/operations/runbook.md in the manual"
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -128,6 +119,8 @@ class HttpServer:
         # The places of `limits.client_count_max` that the Redis port leaves. The node has files only for that many.
         self.free_client_count: Callable[[], int] = lambda: 0
         self.tracer: Tracer | None = None
+        # Markdown, for the links of the alerts in the console.
+        self.runbook = ""
         self.request_count = 0
         self.refused_count = 0
         self.users: Users | None = None
@@ -176,7 +169,7 @@ class HttpServer:
         if request.path in _CONSOLE:
             return 200, *_CONSOLE[request.path]
         if request.path == "/runbook.md":
-            return _text(*_runbook())
+            return _text(200, self.runbook) if self.runbook else _text(404, _NO_RUNBOOK)
         if request.path in ("/metrics", "/overview"):
             return self._observe(request)
         if request.path.startswith(DRILLS_PATH):
