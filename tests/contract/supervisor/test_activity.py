@@ -196,6 +196,9 @@ def test_a_new_user_finds_a_missing_index_and_a_blocking_session_from_the_page(r
     with console_of(rig.others(primary)[0], tmp_path) as page:
         page.click("#postgresql-tab")
         page.see("#application", "admin-password")
+        page.sign_in((rig.directory / "http-password").read_text())
+        page.see("#application", "admin-password")
+        page.cluster.wait(lambda: page.run("byId('logout').offsetParent && byId('login').offsetParent && 1"), "a form")
         page.sign_in(login_of(rig, "default"))
         page.see("#plots", "Transactions/s")
         page.see("#application", "Only administrators see statements")
@@ -205,6 +208,7 @@ def test_a_new_user_finds_a_missing_index_and_a_blocking_session_from_the_page(r
         page.see("#findings", "An index seems to be missing on public.shop_order (item)")
         pid = shop.forget_transaction()
         page.see("#findings", f"Process {pid} blocks 2 sessions")
+        page.see("#findings .error", 'SELECT … FROM "shop_counter" WHERE')
         page.see("#sessions", f"waits for {pid}")
         look(page, tmp_path / "findings")
         page.run("document.querySelector('#statements > div > .fold')?.click()")

@@ -19,7 +19,7 @@ import contextlib
 import hashlib
 import logging
 from collections.abc import Sequence
-from typing import Any, Final, Literal, TypeAlias
+from typing import Any, Final, Literal, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -51,7 +51,7 @@ _PREFIX: Final = "quorate:workflow:"
 STEPS_PREFIX: Final = "@"
 """With the name of some workers, the workflow that runs their steps; see `sent_steps.py`."""
 LIMITED_PREFIX: Final = STEPS_PREFIX + "limited."
-"""With the name of a step that has limits, the workflow that runs it."""
+"""With the name of some limits, the workflow that runs their steps."""
 LIMITED_LANE: Final = "{limited}"
 _NAME_BYTES_MAX: Final = 100
 # Events and states in one reply. Each may have 512 KiB.
@@ -70,12 +70,21 @@ HEARTBEAT_S_MAX: Final = 7 * 86_400
 CANCELLATION_ROW: Final = msgspec.json.encode(CANCELLATION)
 
 
-class Wake(msgspec.Struct, tag=True, omit_defaults=True):
+class Wake(msgspec.Struct, tag=True):
     """Continue a run."""
 
     id: str
-    # A cancellation or the time limit waits in its inbox.
-    is_cancelling: bool = False
+
+
+WakeReason: TypeAlias = Literal["step", "input", "cancel"]
+"""A step needs a place. Another input needs none. A cancellation or the time limit also overtakes a waiting step."""
+
+
+class NextWake(NamedTuple):
+    """The job that follows an activation."""
+
+    reason: WakeReason
+    delay_s: float = 0
 
 
 class Deliver(msgspec.Struct, tag=True):
@@ -105,6 +114,15 @@ def check_workflow_name(name: str) -> str:
     if len(check_name(name, "the name of a workflow").encode()) > _NAME_BYTES_MAX or {"{", "}"} & set(name):
         raise UsageError(f"the name of a workflow may have {_NAME_BYTES_MAX} bytes and no braces, got {name!r}")
     return name
+
+
+def check_same_arguments(first: RunInfo, second: RunInfo) -> None:
+    """Raise KeyReused if two starts of one run have different arguments."""
+    if names := differing_names(first.argument_digests or {}, second.argument_digests or {}):
+        raise KeyReused(
+            f"run {first.address.id!r} of {first.address.workflow!r} was started with another value of "
+            f"{', '.join(names)}; use a new id, or get that run with workflow_run()"
+        )
 
 
 def lane_of(version: int) -> str:
@@ -277,11 +295,8 @@ class Records:
         """Create a run unless it exists. Raise KeyReused if it was started with other arguments."""
         if (info := await self.info(message.address.id, tx)) is None:
             self.begin(tx, self.create(tx, message)[0])
-        elif names := differing_names(info.argument_digests or {}, message.info.argument_digests or {}):
-            raise KeyReused(
-                f"run {info.address.id!r} of {info.address.workflow!r} was started with another value of "
-                f"{', '.join(names)}; use a new id, or get that run with workflow_run()"
-            )
+        else:
+            check_same_arguments(info, message.info)
 
     def create(self, tx: Transaction, message: Start) -> tuple[RunInfo, bytes]:
         """Store a run that does not exist; return its state and its first stored event. `begin` must follow."""
@@ -337,24 +352,31 @@ class Records:
                 self.queue_of(info).cancel_in(tx, key)
             self.send(tx, info, Deliver(info.address, limit), delay_s=info.timeout_s, key=key)
 
-    def wake(self, tx: Transaction, info: RunInfo, *, is_cancelling: bool = False, delay_s: float = 0) -> None:
-        """Put the job that continues a run. For a step with limits, it is the permission for one attempt."""
-        message = Wake(info.address.id, is_cancelling)
-        if self.is_limited and not is_cancelling:
-            options: dict[str, Any] = {"group": info.group, "key": info.address.token, "again": True}
-            self.lane(LIMITED_LANE).put_in(tx, message, delay=delay_s, turn=message.id, **options)
+    def wake(self, tx: Transaction, info: RunInfo, reason: WakeReason = "step", delay_s: float = 0) -> None:
+        """Put the job that continues a run. For a step with limits, it is the permission for one attempt.
+
+        A job that waits for a place has the turn of its run, so it has a key by which a cancellation removes it. Only a
+        start or the end of an activation may put it: while another job with that key ran, the put would be ignored.
+        """
+        message, queue = Wake(info.address.id), self.queue_of(info)
+        options: dict[str, Any] = {"delay": delay_s, "turn": message.id}
+        key = f"{info.address.token}-place{info.restart_count}"
+        if self.is_limited and reason != "cancel":
+            self.lane(LIMITED_LANE).put_in(tx, message, group=info.group, key=info.address.token, again=True, **options)
+        elif reason == "step":
+            queue.put_in(tx, message, key=key, **options)
         else:
-            priority = URGENT if is_cancelling else 0
-            self.queue_of(info).put_in(tx, message, delay=delay_s, turn=message.id, priority=priority)
+            if reason == "cancel":
+                queue.cancel_in(tx, key)
+            queue.put_in(tx, message, priority=URGENT, **options)
 
     def post(self, tx: Transaction, info: RunInfo, event: Event) -> None:
         """Put an input into the inbox. The transaction must have read that the run has not ended."""
         run_id = info.address.id
         tx.execute("RPUSH", self.key(run_id, "inbox"), self.to_row(tx, run_id, event))
-        is_cancelling = event.type == "cancelled"
-        if is_cancelling and event.error is None:  # the time limit has an error
+        if event.type == "cancelled" and event.error is None:  # the time limit has an error
             tx.execute("HSET", self.key(run_id, "progress"), _CANCELLED_FIELD, 1)
-        self.wake(tx, info, is_cancelling=is_cancelling)
+        self.wake(tx, info, "cancel" if event.type == "cancelled" else "input")
 
     async def is_cancelled(self, run_id: str) -> bool:
         """Return whether a run that has not ended has got a cancellation, even if no worker has seen it."""

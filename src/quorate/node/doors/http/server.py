@@ -45,6 +45,7 @@ _NOT_FOUND: Final = (
     "not found; available: /, /live, /ready[/KEYSPACE], /health, /postgresql/ready, /postgresql/primary, /status, "
     "/metrics, /services"
 )
+_NO_RUNBOOK: Final = "this installation has no runbook; see docs/operations/runbook.md in the manual"
 _DRILL_DURATION_S: Final = 30
 _LITERAL_HOST: Final = re.compile(rb"(localhost|[\d.]*|\[[\da-f:.]+\])(:\d+)?", re.IGNORECASE)
 _CONSOLE: Final = {
@@ -118,6 +119,8 @@ class HttpServer:
         # The places of `limits.client_count_max` that the Redis port leaves. The node has files only for that many.
         self.free_client_count: Callable[[], int] = lambda: 0
         self.tracer: Tracer | None = None
+        # Markdown, for the links of the alerts in the console.
+        self.runbook = ""
         self.request_count = 0
         self.refused_count = 0
         self.users: Users | None = None
@@ -165,6 +168,8 @@ class HttpServer:
             return status, _JSON, msgspec.json.encode(content) + b"\n"
         if request.path in _CONSOLE:
             return 200, *_CONSOLE[request.path]
+        if request.path == "/runbook.md":
+            return _text(200, self.runbook) if self.runbook else _text(404, _NO_RUNBOOK)
         if request.path in ("/metrics", "/overview"):
             return self._observe(request)
         if request.path.startswith(DRILLS_PATH):
