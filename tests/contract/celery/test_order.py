@@ -79,7 +79,7 @@ def test_an_offer_reads_only_one_page_of_a_bulk(shop, is_analyzed):
         if is_analyzed:
             sql.execute("ANALYZE quorate_tickets")
         explain = f"EXPLAIN (ANALYZE, BUFFERS, FORMAT JSON) {statements.READ_UP_TO_OWN}"
-        plan = sql.execute(explain, [["30000"], "~line", 0, ["30000"]]).fetchone()[0][0]["Plan"]
+        plan = sql.execute(explain, [["30000"], "~line", 0, [], ["30000"]]).fetchone()[0][0]["Plan"]
 
     assert plan["Actual Rows"] == statements.PAGE_COUNT
     assert plan["Shared Hit Blocks"] + plan["Shared Read Blocks"] < 5 * statements.PAGE_COUNT

@@ -15,7 +15,7 @@ _FAILURE_KEEP_S: Final = 0.4
 # The least time between two statements for work that holds no place while it waits. Only an acknowledgement waits for
 # a receipt, and nothing for a removal.
 _CLOSE_GAP_S: Final = 0.05
-_REMOVAL_GAP_S: Final = 0.25
+_REMOVAL_GAP_S: Final = 0.5
 
 
 class _SharedStatement:
@@ -95,7 +95,7 @@ class SourceGate:
         return await self.fetch(statements.CLOSE_TICKETS, b"", keys)
 
     async def _remove(self, keys: list[str]) -> Rows:
-        return await self.fetch(statements.WITHDRAW, keys)
+        return await self.fetch(statements.REMOVE_RELEASED, keys)
 
     async def binding(self, age_s_max: float = statements.GRACE_S) -> SourceBinding | None:
         """Return the binding, as it was at most this long ago."""

@@ -41,7 +41,7 @@ def in_read_committed(run: Callable[..., Rows], *, needs_transactions: bool = Fa
     """Return what runs statements on a new connection to PostgreSQL, whatever the defaults of its role are.
 
     At a higher level, sweeps would fail for each other, and make the transactions of the application fail.
-    Writes also get the server's own `synchronous_commit`.
+    Most writes also get the server's own `synchronous_commit`.
 
     `run` must send a text with several statements as one message, and return the rows of the last. They are then one
     transaction that ends by itself. A process that is paused before a COMMIT would keep its tickets from the others.
@@ -54,7 +54,7 @@ def in_read_committed(run: Callable[..., Rows], *, needs_transactions: bool = Fa
 
     def run_after(locks: list[str], statement: str, parameters: tuple[object, ...], schema: str) -> Rows:
         first = [statements.qualify(lock, schema) for lock in locks]
-        if statements.is_write(statement):
+        if statements.must_be_durable(statement):
             first.append(statements.MAKE_DURABLE)
         text = statements.qualify(statement, schema)
         if is_plain and statement not in statements.SLOW:

@@ -157,9 +157,11 @@ READ: Final = f"SELECT {_COLUMNS} FROM quorate_tickets WHERE id = {_ANY}"
 READ_LINES: Final = f"""SELECT {_COLUMNS} FROM quorate_tickets
     WHERE state = 'new' AND line > '' AND line = {_ANY} AND number <= %s ORDER BY number LIMIT {PAGE_COUNT}"""
 _NEW_AMONG: Final = "state IS NOT DISTINCT FROM 'new' AND id = ANY"
-# The parameters are some ids, their line, the number after which to look for others in that line, and the ids again.
+# The parameters are some ids, their line, the number after which to look for others in that line, the ids to leave
+# out, and the first ids again.
 READ_UP_TO_OWN: Final = f"""SELECT {_COLUMNS} FROM quorate_tickets WHERE {_NEW_AMONG} (CAST(%s AS text[]) || ARRAY(
     SELECT CAST(id AS text) FROM quorate_tickets WHERE state = 'new' AND line > '' AND line = %s AND number > %s
+    AND id <> ALL (CAST(%s AS text[]))
     AND number <= (SELECT max(number + 0) FROM quorate_tickets WHERE {_NEW_AMONG} (CAST(%s AS text[])))
     ORDER BY number LIMIT {PAGE_COUNT})) ORDER BY number LIMIT {PAGE_COUNT}"""
 _DUE: Final = f"""ANY (ARRAY(SELECT id FROM quorate_tickets WHERE state = %s AND due_at <= {_NOW}
@@ -181,6 +183,9 @@ CHANGE: Final = f"""UPDATE quorate_tickets SET state = %s, error = %s, due_at = 
 SETTLE: Final = f"""UPDATE quorate_tickets SET state = %s, error = %s, due_at = {_LATER}
     WHERE id = ANY (ARRAY(SELECT id FROM quorate_tickets WHERE state IS NOT DISTINCT FROM %s AND id = {_ANY}
     AND (due_at <= {_NOW} OR state <> %s OR error <> %s) FOR UPDATE SKIP LOCKED)) RETURNING id"""
+# Takes tickets out of the line of their queue. The first sweep still comes at its time.
+LEAVE_LINE: Final = f"""UPDATE quorate_tickets SET state = 'offered', error = ''
+    WHERE state IS NOT DISTINCT FROM 'new' AND id = {_FREE}"""
 POSTPONE: Final = f"UPDATE quorate_tickets SET due_at = {_SOON} WHERE id = {_FREE} AND NOT due_at > {_NOW} RETURNING id"
 RENEW: Final = f"""UPDATE quorate_tickets SET due_at = {_NOW} + interval '{HOLD_S} seconds'
     WHERE state IS NOT DISTINCT FROM 'new' AND id = {_FREE}"""
@@ -237,6 +242,7 @@ CLOSE_TICKET: Final = f"{_CLOSE} WHERE id = %s ON CONFLICT DO NOTHING RETURNING 
 CLOSE_TICKET_OR_FAIL: Final = f"""{_RECEIPT} VALUES ((SELECT id FROM quorate_tickets WHERE id = %s), '', %s,
     {_NOW} + interval '1 hour') RETURNING {_KEEP_DURABLE}"""
 CLOSE_TICKETS: Final = f"{_CLOSE} WHERE id = {_ANY} ON CONFLICT DO NOTHING"
+REMOVE_RELEASED: Final = f"{WITHDRAW} RETURNING id"
 # Unlike a query, this leaves the handler free to choose an isolation level.
 NAME_TRANSACTION: Final = "SET LOCAL application_name = '{}'"
 END_TRANSACTION: Final = """SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL)
@@ -277,9 +283,13 @@ _TABLE: Final = re.compile(r"\bquorate_(?:tickets|receipts|binding)\b")
 _PLAIN_CHARACTER: Final = re.compile(r"[\w-]")
 
 
-def is_write(statement: str) -> bool:
-    """Return whether a statement of this file changes rows."""
-    return statement.startswith(("INSERT", "UPDATE", "DELETE", "WITH"))
+def must_be_durable(statement: str) -> bool:
+    """Return whether a statement of this file makes a change that a failover must not lose.
+
+    The two exceptions only repeat what the marks in the cluster say, so a sweep makes up for their loss.
+    """
+    is_write = statement.startswith(("INSERT", "UPDATE", "DELETE", "WITH"))
+    return is_write and statement not in (LEAVE_LINE, REMOVE_RELEASED)
 
 
 def quote(name: str) -> str:

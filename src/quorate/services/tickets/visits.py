@@ -94,6 +94,8 @@ class TicketVisit:
         self._changes: dict[tuple[str, str, float, str], list[str]] = defaultdict(list)
         # The tickets that this visit has changed or removed.
         self._written_ids: set[str] = set()
+        # Set during `offer_line`.
+        self._offered_ids: list[str] | None = None
 
     async def run(self, statement: str, parameter: object) -> None:
         """Visit the rows of a statement."""
@@ -138,10 +140,17 @@ class TicketVisit:
         ]
         await self._visit(rows, own_ids={one.id for one in tickets})
 
-    async def offer_line(self, line: str, rows: Rows, own_ids: Collection[str]) -> bool:
-        """Offer the first new tickets of a line. Return False if one is refused."""
+    async def offer_line(self, rows: Rows, own_ids: Collection[str], offered_ids: list[str]) -> None:
+        """Offer the first new tickets of a queue's line. Append the young ones that the cluster has to a list.
+
+        Their rows are left as they are, for `LEAVE_LINE`.
+        """
+        self._offered_ids = offered_ids
         await self._visit(rows, own_ids=set(own_ids))
-        return line not in self._held_lines
+
+    def is_held(self, line: str) -> bool:
+        """Return whether a ticket of a line was refused."""
+        return line in self._held_lines
 
     async def _visit(self, rows: Rows, *, own_ids: Collection[str] = ()) -> None:
         by_target = defaultdict(list)
@@ -239,8 +248,12 @@ class TicketVisit:
         if fate == NextStep.REMOVE:
             self._done_ids.append(ticket.id)
             return
-        if fate == OFFERED and not ticket.line and ticket.age_s < GRACE_S:
-            return  # most jobs are done at their first sweep, which saves this write
+        if fate == OFFERED and ticket.age_s < GRACE_S:
+            if not ticket.line:
+                return  # most jobs are done at their first sweep, which saves this write
+            if self._offered_ids is not None:
+                self._offered_ids.append(ticket.id)
+                return
         assert isinstance(fate, TicketFate), "its offer has been made"
         if fate.state == TicketState.FAILED and not isinstance(ticket.call, PutCall):
             log.warning("the ticket %s of %s has failed: %s", ticket.id, self._source.title, fate.error)
