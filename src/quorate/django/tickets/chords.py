@@ -22,7 +22,7 @@ def guard_chords() -> None:
     start = _chord.run
 
     @functools.wraps(start)
-    def run(chord: Any, header: Any, body: Any, *args: Any, **options: Any) -> Any:
+    def run(chord: Any, /, header: Any, body: Any, *args: Any, **options: Any) -> Any:
         app = options.get("app") or chord._get_app(body)
         backend = str(app.conf.result_backend or "")
         if is_url(app.conf.broker_write_url) and backend.startswith(_COUNTING_BACKENDS):
