@@ -25,6 +25,10 @@ def test_all_claims_hold_with_prefork(shop):
 def test_the_basic_claims_hold_with_the_other_pools(shop, pool):
     if pool == "eventlet":
         pytest.importorskip("eventlet")
+    if pool in ("gevent", "eventlet"):
+        # With any broker, Celery's backend for Redis unsubscribes in `AsyncResult.__del__`. That logs a traceback
+        # whenever the garbage collector happens to run in the hub, which cannot wait for a socket.
+        shop.environment["WITHOUT_GC"] = "1"
     with shop.worker("--pool", pool) as worker:
         shop.check("cases.Basics")
         worker.terminate()

@@ -1,6 +1,7 @@
 """Ordinary tasks of Celery in a Django project."""
 
 import ctypes
+import gc
 import os
 import signal
 
@@ -23,6 +24,8 @@ app.conf.task_queues = [
     Broadcast("everyone"),
 ]
 django.setup()
+if os.environ.get("WITHOUT_GC"):
+    gc.disable()
 if dsn := os.environ.get("SENTRY"):
     import sentry_sdk
 
