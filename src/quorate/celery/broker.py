@@ -210,8 +210,7 @@ class Broker:
             )
         name = self.queue(outgoing.queue).name
         call = tickets.PutCall(name, messages.CAPACITY_MAX, delay_ms=outgoing.delay_ms, priority=outgoing.priority)
-        line = "" if outgoing.delay_ms else tickets.calls.line_of_queue(call)
-        return tickets.NewTicket(call, _payload_of(outgoing), line, key)
+        return tickets.NewTicket(call, _payload_of(outgoing), tickets.calls.line_of_queue(call), key)
 
     def send(self, outgoing: Outgoing) -> None:
         """Give a message to the cluster now. For a queue, this is safe to repeat."""

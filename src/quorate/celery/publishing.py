@@ -49,7 +49,7 @@ def commit_with(alias: object) -> Iterator[None]:
 def publish_task(broker: Broker, outgoing: Outgoing, *, is_ticket_required: bool | None = None) -> None:
     """Publish a task: with the open transaction, or else now."""
     if (collected := tickets.collected_tickets.get()) is not None:  # the fallback of a commit hook
-        collected.append(_ticket_of(broker, outgoing)._replace(line=""))  # or else a later one would offer it
+        collected.append(_ticket_of(broker, outgoing))
         return
     if (hold := tickets.hold_for(outgoing.message.task)) is not None:
         hold.take_over(_ticket_of(broker, outgoing.with_exact_key(hold.ticket_ids[0])))

@@ -15,13 +15,16 @@ PRODUCER_COUNT = 4
 TASK_COUNT = 150
 # The producers take turns through a lock, so their offers overlap all the time.
 PRODUCER = f"""
+from own_tasks import note
+
+publish = {{}}
 sql = connection.cursor()
 calls.record("ready")
 calls.wait_for("ready", {PRODUCER_COUNT})
 for _ in range({TASK_COUNT}):
     sql.execute("SELECT pg_advisory_lock(1), nextval('notes_id_seq')")
     with transaction.atomic():
-        record.delay(sql.fetchone()[1])
+        publish(sql.fetchone()[1])
     sql.execute("SELECT pg_advisory_unlock(1)")
 """
 ASYNCHRONOUS_PRODUCER = """
@@ -48,7 +51,7 @@ def test_producers_whose_offers_overlap_keep_their_order_and_share_their_entries
     count = PRODUCER_COUNT * TASK_COUNT
     first_index = shop.cluster.nodes[1].status()["commit_index"]
     with concurrent.futures.ThreadPoolExecutor(PRODUCER_COUNT) as threads, shop.queue() as queue:
-        list(threads.map(shop.call, [PRODUCER] * PRODUCER_COUNT))
+        list(threads.map(shop.call, [PRODUCER.format("record.delay")] * PRODUCER_COUNT))
         entry_count = shop.cluster.nodes[1].status()["commit_index"] - first_index
         with shop.worker("-c1"):
             wait_until(lambda: queue.counts().done == count)
@@ -56,6 +59,27 @@ def test_producers_whose_offers_overlap_keep_their_order_and_share_their_entries
     print(entry_count / count)
     assert shop.calls()[PRODUCER_COUNT:] == [str(number + 1) for number in range(count)]
     assert entry_count <= 2 * count
+
+
+def test_the_tasks_of_django_keep_their_order_among_producers(shop):
+    backend = {"BACKEND": "quorate.django.tasks.QuorateBackend", "OPTIONS": {"LOCATION": shop.url, "CONCURRENCY": 1}}
+    shop.environment["SETTINGS"] = json.dumps({"TASKS": {"default": backend}})
+    count = PRODUCER_COUNT * TASK_COUNT
+    with concurrent.futures.ThreadPoolExecutor(PRODUCER_COUNT) as threads:
+        list(threads.map(shop.call, [PRODUCER.format("note.enqueue")] * PRODUCER_COUNT))
+    with shop.start("django", "quorate_worker"):
+        wait_until(lambda: len(shop.calls()) == PRODUCER_COUNT + count)
+
+    assert shop.calls()[PRODUCER_COUNT:] == [str(number + 1) for number in range(count)]
+
+
+def test_a_task_of_another_producer_follows_a_stream_whose_tickets_are_still_in_their_line(shop):
+    shop.call("with transaction.atomic(): [record.delay(number) for number in range(20)]")
+    shop.call("record.delay(20)")
+    with shop.queue() as queue, shop.worker("-c1"):
+        wait_until(lambda: queue.counts().done == 21)
+
+    assert shop.calls() == [str(number) for number in range(21)]
 
 
 @pytest.mark.parametrize("driver", ["asyncpg", "psycopg"])

@@ -248,7 +248,7 @@ class QuorateBackend(BaseTaskBackend):
         if call.id.startswith(KEY_MARK):
             ticket_id = task_tickets.new_ticket_id(alias)
             return tickets.NewTicket(put, progress.call, tickets.line_of(call.id), ticket_id, due_at)
-        return tickets.NewTicket(put, progress.call, id=call.id[:ID_LENGTH], due_at=due_at)
+        return tickets.NewTicket(put, progress.call, tickets.calls.line_of_queue(put), call.id[:ID_LENGTH], due_at)
 
     def _withdraw_from_cluster(self, wrapper: ClusterWrapper, result_id: str) -> None:
         """Cancel a task in the transaction that has put it. With a key, the job may be that of an earlier call."""

@@ -27,7 +27,8 @@ def hold_tickets(
     if outbox is None or not (held := make()):
         return None
     for ticket in held:
-        outbox.add(ticket._replace(is_held=True))
+        is_in_queue_line = ticket.line.startswith(tickets.calls.QUEUE_LINE_MARK)  # where a later one would offer it
+        outbox.add(ticket._replace(is_held=True, line="" if is_in_queue_line else ticket.line))
     ticket_ids = [ticket.id for ticket in held]
     return tickets.TicketHold(
         outbox.source, task_name, ticket_ids, functools.partial(_run_alone, outbox.source, wrapper)

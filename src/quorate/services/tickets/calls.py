@@ -118,8 +118,8 @@ def line_of(*names: str | bytes) -> str:
 
 
 def line_of_queue(call: PutCall) -> str:
-    """Return the line that keeps the order of a queue and a priority."""
-    return QUEUE_LINE_MARK + line_of(lane_of(call))[1:]
+    """Return the line that keeps the order of a queue and a priority; empty for a job with a delay."""
+    return "" if call.delay_ms else QUEUE_LINE_MARK + line_of(call.backend, lane_of(call))[1:]
 
 
 def encode_call(call: StoredCall) -> bytes:

@@ -361,7 +361,7 @@ class Offer:
         lacks_receipt = functools.partial(self._lacks_receipt, queue)
         for ticket in tickets:
             assert isinstance(ticket.call, PutCall), "the tickets are of one kind"
-            if ticket.call.backend and ticket.line and ticket.line not in claims:
+            if ticket.call.backend and ticket.line and not ticket.is_in_queue_line and ticket.line not in claims:
                 payload = await self._payload_of(ticket)
                 claims[ticket.line] = await self._source.claim_key(
                     ticket.call.backend, tx, queue, payload, lacks_receipt

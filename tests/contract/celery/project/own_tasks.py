@@ -1,5 +1,6 @@
 """A task of Django's own interface, beside those of Celery."""
 
+import calls
 from shop import write
 
 from quorate.django import exactly_once
@@ -10,3 +11,8 @@ from quorate.django.tasks.framework import base
 @exactly_once
 def invoice(text):
     write(text)
+
+
+@base.task
+def note(text):
+    calls.record(text)
