@@ -9,7 +9,7 @@ from quorate.services.tickets.offers import Offer
 
 
 def answering(value):
-    async def method(*_):
+    async def method(*_args, **_options):
         return value
 
     return method
