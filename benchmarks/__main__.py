@@ -12,6 +12,7 @@ import typer
 from rich.console import Console
 
 from benchmarks.checkers import print_cases
+from benchmarks.distance import distance
 from benchmarks.porcupine import compare_published, print_contests
 from benchmarks.timing import to_text
 from quorate.kernel.errors import QuorateError
@@ -20,6 +21,14 @@ PARTS = ("anti_entropy", "clocks", "crdt", "leaderless", "sketches", "placement"
 WRITER_CASES = ("accounts:1", "accounts:8", "accounts:8:20", "pgbench:1", "pgbench:8")
 
 app = typer.Typer(add_completion=False, help="Benchmarks of single parts.", pretty_exceptions_enable=False)
+
+
+@app.callback()
+def common(
+    delay: Annotated[float, typer.Option(min=0, help="Milliseconds for each round trip of a client.")] = 0,
+) -> None:
+    """The delay applies to celery, tasks, cache, targets and postgresql rates."""
+    distance.round_trip_s = delay / 1000
 
 
 @app.command()
@@ -142,12 +151,27 @@ def tasks(
 
 
 @app.command()
-def celery(nodes: int = 3, rounds: int = 5, tasks: Annotated[int, typer.Option(min=1)] = 2_000) -> None:
+def celery(
+    only: Annotated[Literal["plain", "rows", "kill"] | None, typer.Argument(help="One of the three parts.")] = None,
+    nodes: int = 3,
+    children: Annotated[int, typer.Option(min=1, help="The processes of the worker's pool.")] = 2,
+    rounds: int = 5,
+    tasks: Annotated[int, typer.Option(min=10)] = 2_000,
+) -> None:
     """Compare Celery on our transport with the same Celery on Redis, and time the return of a dead worker's task."""
-    from benchmarks.celery_transport import compare_celery
+    from benchmarks.celery_transport import CeleryOptions, compare_celery
     from quorate.base.runtime import run
 
-    run(compare_celery(typer.echo, node_count=nodes, task_count=tasks, round_count=rounds))
+    run(compare_celery(typer.echo, CeleryOptions(only, nodes, children, tasks, rounds)))
+
+
+@app.command()
+def backlog(tasks: Annotated[int, typer.Option(min=1)] = 1_000_000) -> None:
+    """Measure the memory and the disk that waiting tasks of Celery need, and the time to purge them."""
+    from benchmarks.celery_backlog import measure_backlog
+    from quorate.base.runtime import run
+
+    run(measure_backlog(typer.echo, task_count=tasks))
 
 
 @app.command()

@@ -11,8 +11,8 @@ from typing import Any, Final
 from django.conf import settings
 from django.core.cache import caches
 
+from benchmarks.distance import start_cluster
 from quorate.kernel import NodeId
-from quorate.lab.bench.comparison import start_cluster
 
 _VALUE: Final = {"id": 7, "name": "x" * 200, "tags": ["new", "sale"]}
 _KEYS: Final = [f"product:{number}" for number in range(20)]

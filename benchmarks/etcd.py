@@ -13,9 +13,9 @@ from typing import NamedTuple
 
 import hpack
 
+from benchmarks.distance import start_cluster
 from quorate.base.env import Address
 from quorate.kernel import NodeId
-from quorate.lab.bench.comparison import start_cluster
 from quorate.lab.systems.etcd import EtcdPortSystem
 from quorate.lab.systems.process_system import StartedSystem
 from quorate.node.doors.etcd import grpc

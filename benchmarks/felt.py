@@ -14,10 +14,10 @@ from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import quorate.sync
+from benchmarks.distance import start_cluster
 from benchmarks.timing import Paired
 from quorate.kernel import NodeId
 from quorate.kernel.errors import Unreachable, UsageError
-from quorate.lab.bench.comparison import start_cluster
 from quorate.lab.processes import NotInstalled
 from quorate.lab.systems.postgres import PostgresSystem
 from quorate.services import step, workflow

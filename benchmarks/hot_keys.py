@@ -12,10 +12,10 @@ from typing import Any, NamedTuple
 import typer
 
 import quorate
+from benchmarks.distance import start_cluster
 from quorate.base.env import Address
 from quorate.base.runtime import run
 from quorate.kernel import NodeId
-from quorate.lab.bench.comparison import start_cluster
 from quorate.lab.load import percentile
 from quorate.lab.systems.quorate import QuorateSystem
 

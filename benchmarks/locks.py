@@ -11,10 +11,10 @@ from typing import Any, TypeAlias
 import aiohttp
 
 import quorate
+from benchmarks.distance import start_cluster
 from quorate.base.runtime.network import RealStreams
 from quorate.client import Connection
 from quorate.kernel import NodeId
-from quorate.lab.bench.comparison import start_cluster
 
 Cycle: TypeAlias = Callable[[bytes], Awaitable[object]]
 

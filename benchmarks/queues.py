@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import TypeAlias
 
 import quorate
+from benchmarks.distance import start_cluster
 from quorate.kernel import NodeId
-from quorate.lab.bench.comparison import start_cluster
 from quorate.lab.systems.postgres import PostgresSystem
 from quorate.services import Job, Queue
 

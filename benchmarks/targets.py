@@ -10,12 +10,13 @@ from pathlib import Path
 from typing import Final
 
 from benchmarks.bare import BareSystem
+from benchmarks.distance import start_cluster
 from benchmarks.etcd import etcd_rows
 from benchmarks.felt import compare_single_workflows, compare_sync_calls
 from benchmarks.hot_keys import compare_hot_keys
 from benchmarks.services import measure_jobs, measure_locks
 from benchmarks.timing import Paired
-from quorate.lab.bench.comparison import BenchOptions, BenchResult, measure, start_cluster
+from quorate.lab.bench.comparison import BenchOptions, BenchResult, measure
 from quorate.lab.processes import NotInstalled, program
 
 Comparison = Callable[[], Awaitable[Sequence[Paired | str]]]

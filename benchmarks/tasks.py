@@ -17,10 +17,10 @@ from asyncio.subprocess import DEVNULL, PIPE, Process
 from collections.abc import Callable
 from pathlib import Path
 
+from benchmarks.distance import start_cluster
 from benchmarks.writers import _Postgres
 from quorate.base.system.operating_system import processor_s
 from quorate.kernel import NodeId
-from quorate.lab.bench.comparison import start_cluster
 from quorate.lab.processes.supervisor import descendants
 from quorate.lab.systems.process_system import StartedSystem
 

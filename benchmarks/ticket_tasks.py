@@ -11,9 +11,9 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+from benchmarks.distance import start_cluster
 from benchmarks.tasks import _Project, start_postgres
 from quorate.kernel import NodeId
-from quorate.lab.bench.comparison import start_cluster
 from quorate.services.tickets.statements import GRACE_S
 
 _TICKETS = "with tickets"

@@ -14,6 +14,7 @@ from django.conf import settings
 from django.db import connections, models, transaction
 from psycopg.conninfo import make_conninfo
 
+from benchmarks.distance import delayed_port
 from benchmarks.postgresql.servers import Cluster, Route, plain_pair
 from quorate.kernel import errors
 from quorate.postgresql.programs import Programs
@@ -93,6 +94,11 @@ def _rows(name: str, workload: _Workload, routes: list[Route], *, round_count: i
     return rows
 
 
+def _delayed(route: Route, stack: contextlib.ExitStack) -> Route:
+    further_ports = tuple(delayed_port(port, stack) for port in route.further_ports)
+    return route._replace(port=delayed_port(route.port, stack), further_ports=further_ports)
+
+
 def measure_rates(echo: Callable[[str], None], *, round_count: int, span_s: int, scale: int) -> None:
     """Print a table with a row for each workload and route."""
     with contextlib.ExitStack() as stack:
@@ -102,10 +108,11 @@ def measure_rates(echo: Callable[[str], None], *, round_count: int, span_s: int,
         version, programs = max(find_versions().items())
         cluster = Cluster(directory / "cluster", stack)
         plain = stack.enter_context(plain_pair(directory / "plain", programs, cluster.directory))
-        routes = [plain, *cluster.routes()]
+        direct = cluster.routes()
+        routes = [_delayed(route, stack) for route in (plain, *direct)]
         for route in routes[:2]:  # the others lead to the same database as the second
             _pgbench(programs, route, "--initialize", f"--scale={scale}")
-        django_routes = [*routes, cluster.all_ports()]
+        django_routes = [*routes, _delayed(cluster.all_ports(), stack)]
         workloads = {
             "Django": (_django_workload(django_routes, scale * _ACCOUNTS_PER_SCALE), django_routes),
             "pgbench": (_pgbench_workload(programs), routes),
@@ -113,5 +120,5 @@ def measure_rates(echo: Callable[[str], None], *, round_count: int, span_s: int,
         echo(f"| work | route, with PostgreSQL {version} | per s | ratio | range of the ratio |\n|---|---|--:|--:|--:|")
         for name, (workload, ways) in workloads.items():
             echo("\n".join(_rows(name, workload, ways, round_count=round_count, span_s=span_s)))
-        if cluster.routes()[0] != routes[1]:
+        if cluster.routes()[0] != direct[0]:
             raise errors.Unreachable("the primary has changed during the measurement, so the rates are not valid")
