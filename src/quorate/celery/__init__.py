@@ -10,6 +10,7 @@ contents, headers             what a message contains
 consumer, feeds, pacing       prefetching, and when to make a step. With the next two lines, they run in the simulator
 deliveries, endings           a message that a consumer holds, and what changes with its acknowledgement
 screening, revocations        whether a task that was taken runs now
+survivors                     the tasks that outlive a restart of Celery's consumer
 unknown_tasks                 the report of a task that no worker knows
 start_requests, renewer       between the processes of a worker: start records, and leases during a long call
 bridge                        between Celery's threads and the event loop of the consumer

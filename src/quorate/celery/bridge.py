@@ -64,6 +64,7 @@ class ConsumerBridge:
         self._timer: asyncio.TimerHandle | None = None
         self._window = Window(0, 0, prefetches=True)
         self._aside_count = 0
+        self.is_closed = False
         db = broker.db._inner
 
         async def create() -> Consumer:
@@ -133,6 +134,7 @@ class ConsumerBridge:
             await self._consumer.close()
 
         if self._fork_count == fork_count() and not self._runner.is_closed:
+            self.is_closed = True
             self._runner.run(close())
 
     def _post(self, call: Callable[[], None], *, freed_count: int = 0, is_urgent: bool = False) -> None:
@@ -196,6 +198,11 @@ class Reception:
     def is_answered(self) -> bool:
         """Whether Celery has acknowledged or rejected the message."""
         return self._answer is not None
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether its consumer has closed, and so has returned its job to the queue."""
+        return self._bridge.is_closed
 
     def answer(self, ending: Ending) -> None:
         """Handle the acknowledgement or the rejection. Only the first answer counts."""

@@ -5,19 +5,20 @@ The checks come in this order:
     its ticket is missing, or its database is down     the job is cancelled, or waits; see `tickets/jobs.py`
     it has a receipt or a start record                 the job has ended, or is a dead letter; see `deliveries.py`
     this worker still runs it, under a lost lease      the delivery ends with that task
+    this worker still runs it, for a former consumer   the job waits, and is given back
     this worker does not know its task                 a delayed copy waits for the workers of a new release
     this worker lacks the database of its ticket       the same, for a worker that has it
     it is revoked                                      Celery gets it as revoked; see `revocations.py`
     it was put without the delay of its `eta`          a delayed copy waits in the cluster
 
-The last four apply only to the consumer of a worker's tasks.
+The last five apply only to the consumer of a worker's tasks.
 """
 
 import asyncio
 import functools
 import json
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -49,6 +50,8 @@ class TaskRules(NamedTuple):
     pool_size: int
     # See `TransportOptions`.
     is_shared: bool = False
+    # See `survivors.py`.
+    survivors: Container[str] = ()
 
 
 class Refusal(NamedTuple):
@@ -65,6 +68,7 @@ class Refusal(NamedTuple):
 
 
 _DURING_OUTAGE: Final = Refusal(Ending.UNTOUCHED, wait_s=RETRY_S)
+_BEHIND_SURVIVOR: Final = Refusal(Ending.UNTOUCHED, wait_s=1.0)
 
 
 async def screen(
@@ -84,7 +88,8 @@ async def screen(
             del passed[delivery]
             refuse(delivery, refusal)
 
-    await asyncio.gather(*(apply(functools.partial(_check_job, job), delivery) for delivery, job in jobs.items()))
+    survivors = () if rules is None else rules.survivors
+    await asyncio.gather(*(apply(functools.partial(_check_job, job, survivors), held) for held, job in jobs.items()))
     if rules is None:
         return
     contents = {delivery: headers.read_content(delivery.message.content) for delivery in passed}
@@ -101,7 +106,7 @@ async def screen(
         await apply(functools.partial(_check_task, jobs[delivery], content, rules), delivery)
 
 
-async def _check_job(job: messages.Delivery, delivery: Delivery) -> Refusal | None:
+async def _check_job(job: messages.Delivery, survivors: Container[str], delivery: Delivery) -> Refusal | None:
     """Read the message of a delivery, and look at its ticket and its start record."""
     tenure = delivery.tenure
     queue = tenure.seat.queue
@@ -123,6 +128,8 @@ async def _check_job(job: messages.Delivery, delivery: Delivery) -> Refusal | No
         return Refusal(Ending.DONE)
     if (former := tenure.former.get(delivery.message.key)) is not None:
         return Refusal(Ending.UNTOUCHED, former=former)
+    if delivery.message.key in survivors:
+        return _BEHIND_SURVIVOR
     if record == STARTED:
         log.warning("%s[%s] is a dead letter: %s", delivery.message.task, delivery.message.id, _LOST)
         return Refusal(Ending.DEAD_LETTER, _LOST)

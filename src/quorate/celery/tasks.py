@@ -52,7 +52,7 @@ class TracerCall(NamedTuple):
         """Run the tracer, unless another worker may have got the message."""
         broker = broker_at(self.url, self.key_prefix)
         try:
-            self._require_start(broker)
+            self._require_start(broker, request)
         except NotStarted:
             return _as_failure()
         _prepare_in_spawned_process(task_name)
@@ -78,8 +78,9 @@ class TracerCall(NamedTuple):
         log.error("%s[%s] becomes a dead letter: %s", task_name, task_id, execution.chord_error)
         return _as_failure_with(ChordError(execution.chord_error))
 
-    def _require_start(self, broker: Broker) -> None:
-        if not self.is_current:
+    def _require_start(self, broker: Broker, request: dict[str, Any]) -> None:
+        reception = reception_of(request.get("properties"))  # a pool of threads keeps its tasks through a restart
+        if not self.is_current or (reception is not None and reception.is_abandoned):
             raise NotStarted("the message was cancelled, or the worker has lost its lease", requeue=True)
         requests = start_requests.by_worker.get(self.requests_number)
         if self.permit is None or (requests is not None and requests.ask(self.permit)):

@@ -23,6 +23,7 @@ from quorate.celery.executions import Assignment
 from quorate.celery.options import TransportOptions
 from quorate.celery.renewer import Renewer
 from quorate.celery.screening import TaskRules
+from quorate.celery.survivors import find_survivors
 from quorate.celery.tasks import NotStarted, TracerCall, prepare_task
 from quorate.client import Database, WrongSettings
 from quorate.services import OUTAGES, handler_calls, tickets
@@ -70,7 +71,9 @@ class WorkerStep(bootsteps.StartStopStep):  # type: ignore[misc]
         if self._renewer is None and not isinstance(consumer.pool, prefork.TaskPool):
             url = self._broker.client_url
             self._renewer = Renewer(url, lease_s=options.lease_s, silence_s_max=options.blocked_s_max)
-        rules = TaskRules(self._broker.revocations, self._is_known, options.unknown_wait_s, size, options.is_shared)
+        rules = TaskRules(
+            self._broker.revocations, self._is_known, options.unknown_wait_s, size, options.is_shared, find_survivors()
+        )
         keep_seat = None if self._renewer is None else self._renewer.keep
         requests = start_requests.by_worker[self._requests_number]
         consumer.task_consumer.channel.serve_pool(rules, keep_seat, requests, prefetches=not self._keeps_places)

@@ -113,6 +113,23 @@ def test_the_tasks_of_a_worker_that_stands_still_return_after_its_visibility_tim
         worker.kill()
 
 
+@pytest.mark.parametrize("pool", ["prefork", "threads"])
+def test_tasks_that_outlive_a_restart_of_the_consumer_get_no_second_copy_and_no_dead_letter(shop, pool):
+    with shop.worker("--pool", pool, "-c4") as worker, shop.queue() as queue:
+        shop.call("hold_early.delay('early'); hold_late.delay('late')")
+        shop.wait_for("early", "late")
+        shop.call("app.control.broadcast('restart_consumer')")
+        wait_until(lambda: worker.text().count("Connected to") == 2)
+        shop.call("record.delay('behind them')")
+        shop.wait_for("behind them")
+        assert (sorted(shop.calls()), queue.counts().failed) == (["behind them", "early", "late"], 0)
+        shop.call("calls.record('go')")
+        shop.wait_for("early ended", "late ended")
+        wait_until(lambda: not ((counts := queue.counts()).ready or counts.running or counts.failed))
+
+    assert shop.calls().count("early") == 1
+
+
 def test_a_solo_worker_runs_other_tasks_beside_a_rate_limit_and_takes_none_while_it_is_busy(shop):
     shop.environment["SETTINGS"] = json.dumps({"CELERY_TASK_ANNOTATIONS": {"shop.record": {"rate_limit": "1/h"}}})
     shop.call("record.delay('first'); record.delay('limited'); hold_early.delay('busy'); echo.delay('for another')")

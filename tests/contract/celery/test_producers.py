@@ -1,5 +1,7 @@
 """The producer's side of the transport. The claims are in `project/producer_cases.py`."""
 
+import json
+
 import psycopg
 import pytest
 
@@ -32,6 +34,28 @@ def test_a_hook_that_only_publishes_survives_its_producer_also_as_its_first_task
         shop.wait_for("proved", "declared")
 
     assert sorted(shop.calls()) == ["declared", "proved"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("pool", ["prefork", "gevent"])
+def test_the_router_of_a_hook_runs_only_after_the_commit_also_if_its_producer_dies(shop, pool):
+    shop.environment["SETTINGS"] = json.dumps({"CELERY_TASK_ROUTES": ["shop.route_by_text"]})
+    shop.call(
+        "os.environ['PRODUCER'] = '1'\n"
+        "with transaction.atomic():\n"
+        "    transaction.on_commit(lambda: calls.record('committed'))\n"
+        "    transaction.on_commit(lambda: record.delay('alive'))\n"
+        "    transaction.on_commit(lambda: os._exit(0))\n"
+        "    transaction.on_commit(lambda: record.apply_async(['proved'], countdown=1))\n"
+        "    transaction.on_commit(record.s('signed').delay)\n"
+        "    record.delay_on_commit('to both')"
+    )
+    assert shop.calls() == ["committed", "routed alive by the producer"]
+    with shop.worker("--pool", pool, "-Q", "news,sport"), psycopg.connect(shop.rows_url, autocommit=True) as sql:
+        wait_until(lambda: not sql.execute("SELECT FROM quorate_tickets").fetchall())
+
+    runs = [call for call in shop.calls()[1:] if not call.startswith("routed")]
+    assert sorted(runs) == ["alive", "proved", "signed", "to both", "to both"]
 
 
 @pytest.mark.long

@@ -29,7 +29,7 @@ from quorate.django.tasks.framework import (
 )
 from quorate.django.tasks.keys import claim_key, with_key
 from quorate.django.tasks.lookup import TaskState, find_states
-from quorate.django.tasks.options import database_of_call, key_for
+from quorate.django.tasks.options import database_of_call, has_key_function, key_for
 from quorate.django.tasks.records import (
     KEY_MARK,
     Call,
@@ -175,7 +175,6 @@ class QuorateBackend(BaseTaskBackend):
         """Return the ticket that stands in for a commit hook; see `tickets/hooks.py`."""
         try:
             call = self._call_of(task, args, kwargs)
-            call.context = capture_context(self.options)
             return [self._ticket_of(call, Progress.of(call), DEFAULT_DB_ALIAS)]
         except Exception:  # noqa: BLE001  (the real call raises it at its own place)
             return []
@@ -398,6 +397,8 @@ def _recognize(call: MethodCall) -> PrepareHold | None:
     backend = task.get_backend()
     is_ours = getattr(backend.enqueue, "__func__", None) is QuorateBackend.enqueue
     if not is_ours or database_of_call(task) not in (None, DEFAULT_DB_ALIAS) or not is_plain([call.args, call.kwargs]):
+        return None
+    if backend.options["CAPTURE_CONTEXT"] is not None or has_key_function(task):  # which must not run early
         return None
     make = functools.partial(backend._fallback_of, task, call.args, call.kwargs)
     return functools.partial(hold_tickets, backend.location, task.module_path, make, is_required=False)

@@ -152,6 +152,11 @@ def key_of_call(task: AnyTask) -> str | None:
     return task.key if isinstance(task, _TaskWithOptions) else None
 
 
+def has_key_function(task: AnyTask) -> bool:
+    """Return whether `key_for` calls a function of the application."""
+    return key_of_call(task) is None and declared_by(task).get("key") is not None
+
+
 def key_for(task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any]) -> str | None:
     """Return the key of a call: that of the caller, or else the one that the task computes."""
     if (key := key_of_call(task)) is None and (function := declared_by(task).get("key")) is not None:

@@ -2,25 +2,28 @@
 
 The message of the fallback is made by Celery's own `apply_async`, without its signals. A class that overrides the way
 to the broker gets no fallback: its code must not run before the commit, and the message could be wrong without it.
+For a router or a serializer of the application, see `unrouted.py`.
 """
 
 import functools
+import inspect
 from collections.abc import Callable
 from typing import Any, Final
 
 from celery import Celery, Task, signals
+from celery._state import _get_active_apps
 from celery.canvas import Signature
 from celery.contrib.django.task import DjangoTask
 from celery.exceptions import SoftTimeLimitExceeded
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 
 from quorate.django.locations import Location, is_url, locate_service
-from quorate.django.tickets import hooks
+from quorate.django.tickets import hooks, unrouted
 from quorate.django.tickets.callbacks import MethodCall, is_plain
 from quorate.django.tickets.chords import guard_chords
 from quorate.django.tickets.fallbacks import hold_tickets
 from quorate.django.tickets.outbox import is_busy
-from quorate.django.tickets.source import declare_broker
+from quorate.django.tickets.source import declare_broker, routers
 from quorate.django.tickets.tasks import never_commits, outbox_for
 from quorate.django.tickets.transactions import transactions_of_coroutine
 from quorate.django.tickets.watchers import watcher_of
@@ -37,6 +40,7 @@ def replace_methods() -> None:
     DjangoTask.delay_on_commit = _delay_on_commit
     DjangoTask.apply_async_on_commit = _apply_async_on_commit
     hooks.recognizers.append(_recognize)
+    routers.append(_route)
     for signal in (signals.before_task_publish, signals.after_task_publish, signals.task_sent):
         signal._live_receivers = functools.partial(_receivers_unless_fallback, signal._live_receivers)
     guard_chords()
@@ -132,24 +136,40 @@ def _recognize(call: MethodCall) -> hooks.PrepareHold | None:
 def _prepare(call: MethodCall, *, is_required: bool | None) -> tickets.TicketHold | None:
     if (task := _task_of(call)) is None:
         return None
-    return hold_tickets(
-        _location_of(task.app), task.name, functools.partial(_tickets_of, call), is_required=is_required
-    )
+    make = functools.partial(_fallback_of, task, call)
+    return hold_tickets(_location_of(task.app), task.name, make, is_required=is_required)
 
 
-def _tickets_of(call: MethodCall) -> list[tickets.NewTicket]:
+def _fallback_of(task: Any, call: MethodCall) -> list[tickets.NewTicket]:
     owner: Any = call.method.__self__
-    collected: list[tickets.NewTicket] = []
-    token = tickets.collected_tickets.set(collected)
     try:
-        if call.method == owner.delay:
-            owner.apply_async(call.args, call.kwargs, add_to_parent=False)
-        else:
-            owner.apply_async(*call.args, **call.kwargs | {"add_to_parent": False})
+        base = owner if type(owner) is Signature else Signature(task, app=task.app)
+        signature = base.clone(call.args, call.kwargs) if call.method == owner.delay else _applied(base, call)
+        if unrouted.needs_application(task, signature.options):
+            return [unrouted.unrouted_ticket(task, signature)]
+        return _tickets_of(signature)
     except SoftTimeLimitExceeded:
         raise
     except Exception:  # noqa: BLE001  (the real call raises it at its own place)
         return []
+
+
+def _applied(base: Signature, call: MethodCall) -> Signature:
+    """Return a signature with the arguments of a call of `apply_async`."""
+    bound = inspect.signature(call.method).bind(*call.args, **call.kwargs).arguments
+    options = bound.pop("options", {}) | bound
+    return base.clone(options.pop("args", None), options.pop("kwargs", None), **options)
+
+
+def _route(payload: bytes) -> list[tickets.NewTicket]:
+    return _tickets_of(unrouted.read_call(payload, filter(_url_of, list(_get_active_apps()))))
+
+
+def _tickets_of(signature: Signature) -> list[tickets.NewTicket]:
+    collected: list[tickets.NewTicket] = []
+    token = tickets.collected_tickets.set(collected)
+    try:
+        signature.apply_async(add_to_parent=False)
     finally:
         tickets.collected_tickets.reset(token)
     return collected

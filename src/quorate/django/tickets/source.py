@@ -34,6 +34,9 @@ _declaring: Final = threading.Lock()
 _PROBE_S: Final = 1.0
 _TEST_WAIT_S: Final = 10.0
 
+routers: Final[list[Callable[[bytes], list[tickets.NewTicket]]]] = []
+"""Has the function that makes the messages for an unrouted ticket, once Celery is loaded."""
+
 
 class TableState(enum.Enum):
     """Whether a connection can write tickets."""
@@ -113,6 +116,21 @@ class DjangoSource(tickets.TicketSource):
         location: Location = _backend_named(backend).location
         await location.count_groups(self.cluster()[0])
         return location.queue_name(name)
+
+    async def route(self, payload: bytes) -> list[tickets.NewTicket]:
+        """See `TicketSource`. The router of the application may block, and may use a database."""
+
+        def run() -> list[tickets.NewTicket]:
+            try:
+                return [ticket for route in routers for ticket in route(payload)]
+            except Exception as error:
+                raise UsageError(f"its task is not routed: {error!r}") from error
+            finally:
+                connections.close_all()
+
+        if not routers:
+            raise UsageError("only a process with Celery can route its task")
+        return await asyncio.to_thread(run)
 
     async def claim_key(
         self, backend: str, tx: Transaction, queue: Any, payload: bytes, lacks_receipt: Callable[[int], Awaitable[bool]]

@@ -14,6 +14,8 @@ FORMAT: Final = 1
 ID_LENGTH: Final = 22
 QUEUE_LINE_MARK: Final = "~"
 """Begins the line of a queue; see `queue_lines.py`."""
+UNROUTED: Final = "(a call of Celery)"
+"""The `backend` of a held ticket that has no message yet; see `holds.py`. Release 0.6.0 leaves it to others."""
 
 
 class Destination(msgspec.Struct, array_like=True, frozen=True):

@@ -5,6 +5,9 @@ earlier hooks run. The hook then makes its real call, which takes the ticket ove
 values of that call. So a crash at any moment leaves exactly one ticket. If the hook does not make its call, the ticket
 is withdrawn. If the producer dies, the time runs out, and any sweep offers the ticket as it is.
 
+If only code of the application can make the message, the ticket is *unrouted*: it has the call. A sweep in a process
+with that code then replaces it, again in one statement.
+
 A takeover or withdrawal that fails is repeated in the background, and its ticket stays held until then.
 """
 

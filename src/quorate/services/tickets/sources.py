@@ -170,6 +170,11 @@ class TicketSource(abc.ABC):
         """Return the full name of a queue of Django's tasks."""
         raise UsageError(f"only Django can offer a task of the queue {name!r} of TASKS[{backend!r}]")
 
+    async def route(self, payload: bytes) -> list[NewTicket]:
+        """Return the successors of an unrouted ticket. Raise UsageError if this process cannot make them."""
+        del payload
+        raise UsageError("only Django can route the task of a commit hook")
+
     async def claim_key(
         self, backend: str, tx: Transaction, queue: Any, payload: bytes, lacks_receipt: Callable[[int], Awaitable[bool]]
     ) -> KeyClaim:

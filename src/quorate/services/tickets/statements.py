@@ -127,6 +127,12 @@ WITHDRAW: Final = f"DELETE FROM quorate_tickets WHERE id = {_ANY}"
 TAKE_OVER: Final = f"""UPDATE quorate_tickets SET line = %s, call = %s, payload = %s, made_at = {_NOW},
     number = greatest(number, {_NOW_NS}), due_at = {_SOON}
     WHERE id = %s AND state IS NOT DISTINCT FROM 'new' RETURNING id"""
+READ_UNROUTED: Final = "SELECT payload FROM quorate_tickets WHERE id = %s AND call = %s"
+# Replaces an unrouted ticket, unless its hook or another sweep was first. The arrays describe its successors.
+ROUTE: Final = f"""WITH held AS (DELETE FROM quorate_tickets WHERE id = %s AND call = %s RETURNING number)
+    INSERT INTO quorate_tickets (number, id, line, call, payload, state, error, made_at, due_at)
+    SELECT number, id, '', call, payload, 'new', '', {_NOW}, {_NOW}
+    FROM held, unnest(CAST(%s AS text[]), CAST(%s AS bytea[]), CAST(%s AS bytea[])) AS routed (id, call, payload)"""
 READ_PAYLOAD: Final = "SELECT payload, state FROM quorate_tickets WHERE id = %s"
 # The parameters are some ids and some lines.
 READ_OPEN: Final = f"""SELECT id, line, payload FROM quorate_tickets

@@ -14,7 +14,15 @@ from quorate.client import Database
 from quorate.kernel.errors import BadPayload, DefiniteError, QueueFull, UsageError
 from quorate.services.running import OUTAGES
 from quorate.services.tickets import destinations, statements
-from quorate.services.tickets.calls import CommandCall, Destination, NewTicket, PutCall, decode_call, encode_call
+from quorate.services.tickets.calls import (
+    UNROUTED,
+    CommandCall,
+    Destination,
+    NewTicket,
+    PutCall,
+    decode_call,
+    encode_call,
+)
 from quorate.services.tickets.duties import warn_once
 from quorate.services.tickets.names import with_stored_names, without_project
 from quorate.services.tickets.offers import OFFERED, NextStep, Offer, OpenTicket, TicketFate, Verdict
@@ -181,6 +189,9 @@ class TicketVisit:
                 if state == TicketState.REFUSED:  # a process with other settings has refused it
                     self._changes[TicketState.NEW.value, "", 0, state].append(ticket_id)
                     continue
+                if isinstance(call, PutCall) and call.backend == UNROUTED:
+                    await self._route(ticket_id, bytes(data))
+                    continue
                 if isinstance(call, PutCall) and call.backend:
                     short_name = (call.backend, call.queue)
                     if short_name not in full_names:
@@ -194,6 +205,15 @@ class TicketVisit:
             known = None if payload is None else bytes(payload)
             tickets.append(OpenTicket(number, ticket_id, state, line, call, max(0, age_s), known, bool(has_receipt)))
         return tickets
+
+    async def _route(self, ticket_id: str, stored_call: bytes) -> None:
+        """Replace an unrouted ticket. The next sweep offers its successors."""
+        rows = await self._link.fetch(statements.READ_UNROUTED, ticket_id, stored_call)
+        for (payload,) in rows:
+            routed = await self._source.route(bytes(payload))
+            calls = [self._source.stored_call(ticket) for ticket in routed]
+            columns = [ticket.id for ticket in routed], calls, [ticket.payload for ticket in routed]
+            await self._link.fetch(statements.ROUTE, ticket_id, stored_call, *columns)
 
     def _refuse(self, ticket_id: str, state: str, age_s: float, destination: Destination | None) -> None:
         """Set a ticket of another deployment aside. It holds no line, and is looked at ever more rarely."""

@@ -9,11 +9,13 @@ import calls
 import django
 from celery import Celery, shared_task, signals
 from celery.exceptions import Reject, Retry
+from celery.worker.control import control_command
 from django.db import connection, transaction
 from kombu import Exchange, Queue
 from kombu.common import Broadcast
 
 from quorate.django import exactly_once
+from quorate.kernel.errors import Unreachable
 
 app = Celery("shop")
 app.config_from_object("django.conf:settings", namespace="CELERY")
@@ -220,6 +222,19 @@ if os.environ.get("NEXT_RELEASE"):
     @shared_task
     def new(text):
         calls.record(text)
+
+
+def route_by_text(name, args, kwargs, options, **_):
+    calls.record(f"routed {args[0]} by {'the producer' if os.environ.get('PRODUCER') else 'a worker'}")
+    return {"exchange": "topics", "routing_key": "news.sport"} if args[0] == "to both" else {"queue": "news"}
+
+
+@control_command()
+def restart_consumer(state):
+    def lose_connection():
+        raise Unreachable("as in an outage")
+
+    state.consumer.call_soon(lose_connection)
 
 
 @signals.task_revoked.connect

@@ -216,6 +216,18 @@ class Cases(unittest.TestCase):
             transaction.on_commit(functools.partial(write.enqueue, "withdrawn"))
         assert sql("SELECT id FROM quorate_tickets") == []
 
+    def test_a_hook_does_not_capture_its_context_before_the_commit(self):
+        seen = []
+        with (
+            mock.patch.dict(write.get_backend().options, CAPTURE_CONTEXT="builtins.dict"),
+            mock.patch("quorate.django.tasks.backend.capture_context", lambda _: seen.append("captured") or {}),
+            transaction.atomic(),
+        ):
+            transaction.on_commit(lambda: seen.extend(["committed", *sql("SELECT id FROM quorate_tickets")]))
+            transaction.on_commit(lambda: write.enqueue("late"))
+        assert seen == ["committed", "captured"]
+        until(lambda: notes() == ["late"])
+
     def test_a_lost_connection_uses_no_attempt(self):
         assert finished(lose_connection.enqueue()).status == "SUCCESSFUL"
         assert notes() == ["once"]
