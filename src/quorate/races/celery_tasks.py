@@ -96,6 +96,10 @@ class CeleryTasks:
         refusal = points.escaping("sends a message to a broker that is not a task; replace that call with a mock")
         points.wrap(self._kombu.Producer, "publish", refusal)
         when_imported("quorate.django.tickets.on_commit", lambda module: intercept(module, "_url_of", self._url_of))
+        # A proof has one queue, and no sweep that could route a fallback later.
+        when_imported(
+            "quorate.django.tickets.unrouted", lambda module: intercept(module, "needs_application", lambda *_: False)
+        )
 
     def _url_of(self, _real: object, app: Any) -> str:
         """Give `delay_on_commit` its ticket also if the settings of tests have replaced the broker."""

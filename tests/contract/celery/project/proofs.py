@@ -1,5 +1,7 @@
 """The race finder on a project with our transport."""
 
+from unittest import mock
+
 from django.db import connection, transaction
 from django.test import TransactionTestCase
 from shop import app, exactly_once, notes, write
@@ -66,5 +68,7 @@ class Proofs(TransactionTestCase):
         self.expect("held", race(order(upload_and_publish)))
         in_a_hook = order(lambda: transaction.on_commit(once_invoice.delay))
         self.expect("held", crash(in_a_hook, invariant=has_invoices(1)))
+        with mock.patch.object(once_invoice.app.amqp, "_rtable", [lambda *_, **__: None]):  # a router
+            self.expect("held", crash(in_a_hook, invariant=has_invoices(1)))
         in_a_helper = order(lambda: transaction.on_commit(lambda: send_invoice()))
         self.expect("refuted", crash(in_a_helper, invariant=has_invoices(1)))
