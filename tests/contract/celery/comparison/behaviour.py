@@ -42,26 +42,33 @@ class Author:
                 steps.append([kind, next(self.labels)])
         return ["block", steps, rolls_back]
 
+    def capture(self):
+        """Django's helper for tests, which lists the hooks, and may run them inside their transaction."""
+        steps = [["publish", next(self.labels), self.rng.choice(FORMS)] for _ in range(self.rng.randint(1, 3))]
+        return ["block", [["capture", [["block", steps, self.rng.random() < 0.2]], self.rng.random() < 0.5]], False]
+
 
 def generate(seed):
     """Return the settings, and the scenes with their arguments."""
     rng = random.Random(seed)
-    pool = ["prefork", "threads", "gevent", "solo"][seed % 4]
-    # On Redis, a worker with gevent pauses for 2 s whenever its window is full.
-    multiplier = 10 if pool == "gevent" else rng.choice([1, 4])
+    pool = ["prefork", "threads", "gevent", "solo", "eventlet"][seed % 5]
+    # On Redis, a worker with greenlets pauses for 2 s whenever its window is full.
+    multiplier = 10 if pool in ("gevent", "eventlet") else rng.choice([1, 4])
     settings = {
         "CELERY_TASK_IGNORE_RESULT": True,
         "CELERY_WORKER_PREFETCH_MULTIPLIER": multiplier,
         "CELERY_BROKER_TRANSPORT_OPTIONS": {"lease": LEASE_S},
     }
     author = Author(rng)
+    blocks = [author.block(0) for _ in range(25)]
     scenes = [
-        ("hooks", {"blocks": [author.block(0) for _ in range(25)]}),
+        ("hooks", {"blocks": blocks}),
         ("turns", {"producers": [(rng.randrange(2), rng.random() < 0.5) for _ in range(150)]}),
         ("reminder", {"is_retry": rng.random() < 0.5, "delay_s": rng.choice([1.5, 2.5])}),
         ("outage", {"is_late": seed % 3 < 2, "length_s": rng.choice([2, 3]) * LEASE_S}),
     ]
     rng.shuffle(scenes)
+    blocks += [author.capture() for _ in range(5)]
     return settings, pool, scenes
 
 

@@ -9,6 +9,7 @@ from unittest import mock
 
 from celery import signals
 from django.db import transaction
+from django.test import TestCase
 
 trace = []
 
@@ -100,6 +101,11 @@ def _run(task, step, values):
                 for inner in steps:
                     _run(task, inner, values)
                 transaction.set_rollback(rolls_back)
+        case ["capture", steps, executes]:
+            with TestCase.captureOnCommitCallbacks(execute=executes) as callbacks:
+                for inner in steps:
+                    _run(task, inner, values)
+            trace.append(f"{len(callbacks)} hooks are captured")
         case ["publish", label, form]:
             _publish(task, label, form, values)
         case ["raise", is_robust]:
