@@ -28,7 +28,7 @@ def test_the_basic_claims_hold_with_the_other_pools(shop, pool):
     if pool in ("gevent", "eventlet"):
         # With any broker, Celery's backend for Redis unsubscribes in `AsyncResult.__del__`. That logs a traceback
         # whenever the garbage collector happens to run in the hub, which cannot wait for a socket.
-        shop.environment["WITHOUT_GC"] = "1"
+        shop.environment["RESULTS"] = "quorate://"
     with shop.worker("--pool", pool) as worker:
         shop.check("cases.Basics")
         worker.terminate()

@@ -1,7 +1,6 @@
 """Ordinary tasks of Celery in a Django project."""
 
 import ctypes
-import gc
 import os
 import signal
 
@@ -26,8 +25,6 @@ app.conf.task_queues = [
     Broadcast("everyone"),
 ]
 django.setup()
-if os.environ.get("WITHOUT_GC"):
-    gc.disable()
 if dsn := os.environ.get("SENTRY"):
     import sentry_sdk
 
