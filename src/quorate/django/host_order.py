@@ -56,6 +56,8 @@ def _learn(connection: BaseDatabaseWrapper, **_signal: object) -> None:
     order = order_of(parameters_of(connection.settings_dict))
     if order is None or connection.vendor != "postgresql" or not hasattr(connection.connection, "info"):
         return
+    if hasattr(connection, "_join"):  # Quorate's own tables, whose client chooses its node itself
+        return
     before, info = order.known(), connection.connection.info
     pool = getattr(connection, "pool", None)
     if pool is None or connection.connection not in _pooled:
