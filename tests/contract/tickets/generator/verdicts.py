@@ -37,6 +37,7 @@ _HURRY = """UPDATE quorate_tickets SET due_at = now() WHERE id IN
 def run(project, folder, *, python=sys.executable, tree=ROOT, patience_s=120):
     """Return the examples of each kind of fault. The project runs on the source in a tree."""
     environment = {"PYTHONPATH": str(tree / "src"), "PYTHONDONTWRITEBYTECODE": ""}
+    environment["PROJECT_OLD_RELEASE"] = "" if tree == ROOT else "yes"
     with contextlib.ExitStack() as stack:
         rig = Rig(stack, folder, project, python=python, environment=environment)
         rig.build()

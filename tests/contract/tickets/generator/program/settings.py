@@ -1,5 +1,7 @@
 """The settings of a generated project."""
 
+import os
+
 from common import CLUSTER, HOST, IS_PREVIEW, LEASE_S, PORT, PROJECT, ROLE, database_name
 
 ORIGINS = PROJECT["databases"]
@@ -24,7 +26,8 @@ class Router:
 def backend(queues, **options):
     location = f"{CLUSTER}/{'preview' if IS_PREVIEW else 'shop'}"
     options = {"LOCATION": location, "LEASE": LEASE_S, "BACKOFF": (0.1, 0.2), **options}
-    if {"routed", "added at run time", "without a grant"} & {*ORIGINS.values()}:
+    has_option = not os.environ.get("PROJECT_OLD_RELEASE")  # which refuses options that it does not know
+    if has_option and {"routed", "added at run time", "without a grant"} & {*ORIGINS.values()}:
         options["REQUIRE_TICKETS"] = False
     return {"BACKEND": "quorate.django.tasks.QuorateBackend", "QUEUES": queues, "OPTIONS": options}
 
