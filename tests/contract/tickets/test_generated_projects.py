@@ -6,7 +6,13 @@ import sys
 import pytest
 
 from tests.contract.tickets.generator import verdicts
-from tests.contract.tickets.generator.projects import generate, generate_backlog, generate_celery, generate_replacing
+from tests.contract.tickets.generator.projects import (
+    Step,
+    generate,
+    generate_backlog,
+    generate_celery,
+    generate_replacing,
+)
 from tests.releases.trees import FIFTH, source_tree
 from tests.searches import search
 
@@ -62,6 +68,9 @@ def test_the_same_holds_if_each_task_gets_a_new_process(tmp_path, seed):
 )
 def test_the_faults_of_the_last_release_are_found(tmp_path, seed, kinds):
     """The first seed loses the tasks of shards, and the second those of tenants."""
-    found = verdicts.run(generate(seed), tmp_path, tree=source_tree(FIFTH), patience_s=40)
+    project = generate(seed)
+    if verdicts.FAILED in kinds:  # whether the drawn outage meets a running task depends on the machine
+        project.steps.append(Step([], 0, "restart PostgreSQL during a task"))
+    found = verdicts.run(project, tmp_path, tree=source_tree(FIFTH), patience_s=40)
 
     assert found.keys() >= kinds
