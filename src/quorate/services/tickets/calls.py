@@ -14,6 +14,8 @@ FORMAT: Final = 1
 ID_LENGTH: Final = 22
 QUEUE_LINE_MARK: Final = "~"
 """Begins the line of a queue; see `queue_lines.py`."""
+UNROUTED: Final = "(a call of Celery)"
+"""The `backend` of a held ticket that has no message yet; see `holds.py`. Release 0.6.0 leaves it to others."""
 
 
 class Destination(msgspec.Struct, array_like=True, frozen=True):
@@ -118,8 +120,8 @@ def line_of(*names: str | bytes) -> str:
 
 
 def line_of_queue(call: PutCall) -> str:
-    """Return the line that keeps the order of a queue and a priority."""
-    return QUEUE_LINE_MARK + line_of(lane_of(call))[1:]
+    """Return the line that keeps the order of a queue and a priority; empty for a job with a delay."""
+    return "" if call.delay_ms else QUEUE_LINE_MARK + line_of(call.backend, lane_of(call))[1:]
 
 
 def encode_call(call: StoredCall) -> bytes:

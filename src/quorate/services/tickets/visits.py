@@ -14,7 +14,15 @@ from quorate.client import Database
 from quorate.kernel.errors import BadPayload, DefiniteError, QueueFull, UsageError
 from quorate.services.running import OUTAGES
 from quorate.services.tickets import destinations, statements
-from quorate.services.tickets.calls import CommandCall, Destination, NewTicket, PutCall, decode_call, encode_call
+from quorate.services.tickets.calls import (
+    UNROUTED,
+    CommandCall,
+    Destination,
+    NewTicket,
+    PutCall,
+    decode_call,
+    encode_call,
+)
 from quorate.services.tickets.duties import warn_once
 from quorate.services.tickets.names import with_stored_names, without_project
 from quorate.services.tickets.offers import OFFERED, NextStep, Offer, OpenTicket, TicketFate, Verdict
@@ -94,6 +102,8 @@ class TicketVisit:
         self._changes: dict[tuple[str, str, float, str], list[str]] = defaultdict(list)
         # The tickets that this visit has changed or removed.
         self._written_ids: set[str] = set()
+        # Set during `offer_line`.
+        self._offered_ids: list[str] | None = None
 
     async def run(self, statement: str, parameter: object) -> None:
         """Visit the rows of a statement."""
@@ -138,10 +148,17 @@ class TicketVisit:
         ]
         await self._visit(rows, own_ids={one.id for one in tickets})
 
-    async def offer_line(self, line: str, rows: Rows, own_ids: Collection[str]) -> bool:
-        """Offer the first new tickets of a line. Return False if one is refused."""
+    async def offer_line(self, rows: Rows, own_ids: Collection[str], offered_ids: list[str]) -> None:
+        """Offer the first new tickets of a queue's line. Append the young ones that the cluster has to a list.
+
+        Their rows are left as they are, for `LEAVE_LINE`.
+        """
+        self._offered_ids = offered_ids
         await self._visit(rows, own_ids=set(own_ids))
-        return line not in self._held_lines
+
+    def is_held(self, line: str) -> bool:
+        """Return whether a ticket of a line was refused."""
+        return line in self._held_lines
 
     async def _visit(self, rows: Rows, *, own_ids: Collection[str] = ()) -> None:
         by_target = defaultdict(list)
@@ -172,6 +189,9 @@ class TicketVisit:
                 if state == TicketState.REFUSED:  # a process with other settings has refused it
                     self._changes[TicketState.NEW.value, "", 0, state].append(ticket_id)
                     continue
+                if isinstance(call, PutCall) and call.backend == UNROUTED:
+                    await self._route(ticket_id, bytes(data))
+                    continue
                 if isinstance(call, PutCall) and call.backend:
                     short_name = (call.backend, call.queue)
                     if short_name not in full_names:
@@ -185,6 +205,15 @@ class TicketVisit:
             known = None if payload is None else bytes(payload)
             tickets.append(OpenTicket(number, ticket_id, state, line, call, max(0, age_s), known, bool(has_receipt)))
         return tickets
+
+    async def _route(self, ticket_id: str, stored_call: bytes) -> None:
+        """Replace an unrouted ticket. The next sweep offers its successors."""
+        rows = await self._link.fetch(statements.READ_UNROUTED, ticket_id, stored_call)
+        for (payload,) in rows:
+            routed = await self._source.route(bytes(payload))
+            calls = [self._source.stored_call(ticket) for ticket in routed]
+            columns = [ticket.id for ticket in routed], calls, [ticket.payload for ticket in routed]
+            await self._link.fetch(statements.ROUTE, ticket_id, stored_call, *columns)
 
     def _refuse(self, ticket_id: str, state: str, age_s: float, destination: Destination | None) -> None:
         """Set a ticket of another deployment aside. It holds no line, and is looked at ever more rarely."""
@@ -239,8 +268,12 @@ class TicketVisit:
         if fate == NextStep.REMOVE:
             self._done_ids.append(ticket.id)
             return
-        if fate == OFFERED and not ticket.line and ticket.age_s < GRACE_S:
-            return  # most jobs are done at their first sweep, which saves this write
+        if fate == OFFERED and ticket.age_s < GRACE_S:
+            if not ticket.line:
+                return  # most jobs are done at their first sweep, which saves this write
+            if self._offered_ids is not None:
+                self._offered_ids.append(ticket.id)
+                return
         assert isinstance(fate, TicketFate), "its offer has been made"
         if fate.state == TicketState.FAILED and not isinstance(ticket.call, PutCall):
             log.warning("the ticket %s of %s has failed: %s", ticket.id, self._source.title, fate.error)
