@@ -1,5 +1,6 @@
 """Values of formats 2 and 3, one for each mark, as they are stored in jobs and histories. The files must never change."""
 
+import enum
 from dataclasses import dataclass
 from datetime import date, datetime, time
 from decimal import Decimal
@@ -67,7 +68,7 @@ print(quorate.__version__)
 def test_every_mark_of_format_3_is_written_and_read():
     values = [{"price": Decimal("4.50")}, (bytes(1), date(2027, 1, 5)), [Change(name="Anna")]]
     lines = FORMAT_3.read_bytes().splitlines()
-    assert [encode(value, "it", SENT) for value in values] == lines
+    assert [encode(value, "it", kind) for value, kind in zip(values, (SENT, SENT, list[Change]), strict=True)] == lines
 
     found = [decode(line, kind, "it") for line, kind in zip(lines, (Any, Any, list[Change]), strict=True)]
 
@@ -79,3 +80,36 @@ def test_every_mark_of_format_3_is_written_and_read():
 @pytest.mark.slow
 def test_the_last_release_reads_format_3_as_it_has_read_such_values_before():
     assert run_python(source_tree(PREVIOUS), "-c", READ_AS_BEFORE, FORMAT_3) == b"0.6.0\n"
+
+
+class Status(enum.Enum):
+    OPEN = "open"
+
+
+CLASSES = Path(__file__).with_name("values-3-classes.jsonl")
+READ_WITHOUT_CLASSES = """
+import dataclasses, enum, sys, typing
+from quorate.base.payloads import decode
+Paid, Status = dataclasses.make_dataclass("Paid", [("amount", int)]), enum.Enum("Status", {"OPEN": "open"})
+tipped, statuses = open(sys.argv[1], "rb")
+assert [decode(tipped, kind, "it") for kind in (typing.Any, Paid)] == [{"amount": 5, "tip": 1}, Paid(5)]
+assert [decode(statuses, kind, "it") for kind in (typing.Any, list[Status])] == [["open"], [Status.OPEN]]
+"""
+
+
+def test_the_names_of_classes_in_format_3_are_written_and_read():
+    values, lines = [Tipped(5, 1), [Status.OPEN]], CLASSES.read_bytes().splitlines()
+    assert [encode(value, "it", SENT) for value in values] == lines
+    assert [decode(line, Any, "it") for line in lines] == values
+
+
+def test_an_object_of_format_2_without_an_annotation_stays_a_dict():
+    """A run must be replayed with the values that it has first got."""
+    line = Path(__file__).with_name("values-2.jsonl").read_bytes().splitlines()[-1]
+    assert decode(line, Any, "it") == {"amount": 5, "tip": 1}
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_the_last_release_passes_over_the_names_of_classes():
+    run_python(source_tree(PREVIOUS), "-c", READ_WITHOUT_CLASSES, CLASSES)

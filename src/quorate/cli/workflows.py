@@ -126,7 +126,7 @@ def show(
         run = db.workflow_run(workflow, run_id)
         info, steps = run.info(), run.steps()
         signals = Counter(one.name for one in run.history() if one.type == "signalled" and one.kind != "update")
-    detail = bytes(info.result).decode() if info.status == "succeeded" else info.error or info.reason
+    detail = _plain_json(bytes(info.result)) if info.status == "succeeded" else info.error or info.reason
     echo(f"{info.status}: {detail}" if detail else info.status)
     heads = ("started", "seconds", "attempt", "error") if times else ("status", "attempt", "result or error")
     table = Table("path", "kind", "name", *heads, box=None, pad_edge=False)
@@ -216,3 +216,9 @@ def cancel(
     """Stop a run and undo its steps."""
     with access.connect_sync() as db:
         db.workflow_run(workflow, run_id).cancel(undo=undo)
+
+
+def _plain_json(result: bytes) -> str:
+    from quorate.base.payloads import decode_for_display
+
+    return json.dumps(decode_for_display(result, "the result"), ensure_ascii=False, separators=(",", ":"))

@@ -91,7 +91,7 @@ class Config(Generic[T]):
         """Modify the stored JSON object, which includes the fields of other versions of the program."""
 
         def replace(stored: dict[str, bytes]) -> dict[str, bytes]:
-            fields = {name: decode(data, Any, self._key) for name, data in stored.items()}
+            fields = {name: decode(data, Any, self._key, find_classes=False) for name, data in stored.items()}
             before = {name: encode_state(value, self._key) for name, value in fields.items()}
             modify(fields)
             after = {name: encode_state(value, self._key) for name, value in fields.items()}

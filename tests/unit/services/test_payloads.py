@@ -135,7 +135,7 @@ def test_a_field_of_any_type_keeps_its_value_and_a_typed_one_needs_no_mark():
 
     order = Order(Decimal("4.50"), {"tax": Decimal("0.90")})
     for sender in (SENT, Order):
-        assert encode(order, "it", sender).startswith(b'{"price":"4.50",')
+        assert b'{"price":"4.50",' in encode(order, "it", sender)
         assert repr(decode(encode(order, "it", sender), Order, "it")) == repr(order)
 
 

@@ -18,12 +18,15 @@ Format 3 says more in the list of names. A reader of format 2 finds no class the
 
     [1e999,"type",["decimal.Decimal"],"4.50"]
         One of `BUILTINS`, where no annotation would bring it back.
+    [1e999,"type",["shop.Tipped","shop.Paid",true],VALUE]
+        An object or the member of an enum. A receiver without an annotation needs that class; see `classes.py`.
     [1e999,"type",[{"unset":[["email"],{"address":[["zip"],{}]}]}],VALUE]
         Around a whole value; see `unset_fields.py`.
 """
 
 import math
 import zoneinfo
+from collections import Counter, OrderedDict
 from collections.abc import Callable
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
@@ -53,9 +56,10 @@ def name_of(cls: type) -> str:
 
 
 BUILTINS: Final[dict[str, type]] = {
-    name_of(cls): cls for cls in (Decimal, UUID, bytes, date, datetime, time, timedelta, tuple, set, frozenset)
+    name_of(cls): cls
+    for cls in (Decimal, UUID, bytes, date, datetime, time, timedelta, tuple, set, frozenset, OrderedDict, Counter)
 }
-"""The classes that JSON turns into text or lists, by name."""
+"""The classes that JSON turns into text, lists or dicts, by name."""
 
 
 def scalar_mark(value: object) -> list[Any] | None:

@@ -2,6 +2,7 @@
 
 import contextlib
 import dataclasses
+import enum
 import itertools
 import json
 import operator
@@ -13,6 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
+from quorate.base.payloads.classes import find_class
 from quorate.base.payloads.marks import BUILTINS, MARK, MARK_BYTES, SCALARS, dump, name_of, parse, tag_of
 from quorate.base.payloads.shapes import Shape, shape_of
 from quorate.kernel.errors import BadPayload
@@ -24,7 +26,9 @@ _BOUNDS: Final = {"gt": operator.gt, "ge": operator.ge, "lt": operator.lt, "le":
 _SHOWN_LENGTH_MAX: Final = 120
 
 
-def decode(data: bytes | msgspec.Raw, kind: Any, what: str, *, find_subclasses: bool = False) -> Any:
+def decode(
+    data: bytes | msgspec.Raw, kind: Any, what: str, *, find_subclasses: bool = False, find_classes: bool = True
+) -> Any:
     """Return JSON as a dataclass, Pydantic model or value of another type. Raise BadPayload if it does not fit.
 
     Args:
@@ -33,6 +37,7 @@ def decode(data: bytes | msgspec.Raw, kind: Any, what: str, *, find_subclasses: 
         what: Names the value in errors.
         find_subclasses: The sender did not know `kind`. Read an object that has exactly the fields of a subclass as
             that subclass. Not for histories, whose values must be replayed as they were read the first time.
+        find_classes: If False, as for a listing, an object without an annotation is a dict, and a member its value.
     """
     shape = shape_of(kind)
     try:
@@ -42,7 +47,7 @@ def decode(data: bytes | msgspec.Raw, kind: Any, what: str, *, find_subclasses: 
             except msgspec.ValidationError:
                 if MARK_BYTES not in bytes(data):
                     raise
-        return Reader(find_subclasses=find_subclasses).read(parse(data), shape)
+        return Reader(find_subclasses=find_subclasses, find_classes=find_classes).read(parse(data), shape)
     except (ValueError, TypeError, RecursionError) as cause:
         raise BadPayload(f"{what} cannot be read: {cause}") from cause
 
@@ -66,9 +71,10 @@ def decode_for_display(data: bytes | msgspec.Raw, what: str) -> Any:
 class Reader:
     """Makes values from trees. Raises ValueError or TypeError if a tree does not fit."""
 
-    def __init__(self, *, find_subclasses: bool = False, is_plain: bool = False) -> None:
+    def __init__(self, *, find_subclasses: bool = False, find_classes: bool = True, is_plain: bool = False) -> None:
         """With `is_plain`, a value of `BUILTINS` without an annotation stays text or a list."""
         self._find_subclasses = find_subclasses
+        self._find_classes = find_classes and not is_plain
         self._is_plain = is_plain
         # The marks that named a class which the annotation does not have. Fewer mean a better fit.
         self._miss_count = 0
@@ -112,6 +118,8 @@ class Reader:
                 return value
             case [str(name)] if name in BUILTINS and shape.form == "any" and not self._is_plain:
                 return self.read(tree, shape_of(BUILTINS[name]))
+            case [str(name), *_, True] if shape.form == "any" and self._find_classes:
+                return self._read_as_imported(name, tree)
         known = [(name_of(member.cls), member) for member in shape.members if member.cls and member.form != "any"]
         known += [(name_of(cls), shape_of(cls)) for member in shape.members for cls in member.subclasses()]
         for name in map(current_path, map(str, names)):
@@ -123,6 +131,17 @@ class Reader:
         self._miss_count += 1
         return self.read(tree, shape)
 
+    def _read_as_imported(self, name: str, tree: Any) -> Any:
+        remedy = "annotate it with a class, or with a plain type such as dict"
+        if (cls := find_class(name)) is None:
+            raise ValueError(f"it has a {name}, which this process has not imported; import that, or {remedy}")
+        try:
+            if issubclass(cls, enum.Enum):  # msgspec takes only those with integers or texts
+                return cls(self.read(tree, _ANY))
+            return self.read(tree, shape_of(cls))
+        except NameError as cause:
+            raise ValueError(f"the fields of {name} cannot be evaluated ({cause}); {remedy}") from cause
+
     def _read_best(self, tree: Any, shapes: list[Shape]) -> Any:
         """Read a tree as the shape that fits best. Refuse to guess between two."""
         if len(shapes) == 1:
@@ -132,7 +151,7 @@ class Reader:
         for _, group in itertools.groupby(ranked, key=lambda shape: _distance(tree, shape)):
             fits: list[tuple[int, Any, Shape]] = []
             for shape in group:
-                reader = Reader(find_subclasses=self._find_subclasses)
+                reader = Reader(find_subclasses=self._find_subclasses, find_classes=self._find_classes)
                 try:
                     value = reader.read(tree, shape)
                 except (ValueError, TypeError) as error:

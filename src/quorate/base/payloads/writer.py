@@ -16,6 +16,7 @@ from uuid import UUID
 import msgspec
 
 from quorate.base.payloads.checks import find_problem
+from quorate.base.payloads.classes import note_written, travels_by_name
 from quorate.base.payloads.marks import BUILTINS, MARK, dump, name_of, parse, scalar_mark
 from quorate.base.payloads.reader import Reader, has_marks
 from quorate.base.payloads.shapes import SENT, UNKNOWN, Shape, field_names, is_record, shape_of, union_of
@@ -93,10 +94,13 @@ def _encode_plain(value: object, shape: Shape) -> bytes | None:
     if shape is not _UNKNOWN and (not shape.is_plain or shape.has_subclasses()):
         return None
     if shape is _SENT and is_record(type(value)):
+        if travels_by_name(type(value)):
+            return None
         shape = _own_shape(value)
     try:
         data = dump(value)
         if shape is not _UNKNOWN and _has_open_parts(shape):
+            marshal.dumps(value)  # type: ignore[arg-type]  # raises ValueError for a subclass, such as an IntEnum
             return data if msgspec.json.decode(data) == value and not _has_long_integer(data) else None
         # msgspec writes infinity and NaN as null.
         is_doubtful = b"null" in data and _find_non_finite(_pack(value))
@@ -130,8 +134,10 @@ def _lower(value: Any, shape: Shape) -> Any:
         return value
     if cls in (int, float):
         return scalar_mark(value) or value
+    if shape.form == "any" and shape is not _UNKNOWN and travels_by_name(cls):
+        return _lower_named(value)
     if shape is _UNANNOTATED and shape_of(cls).form in {"record", "model"}:
-        return _lower_unannotated(value)
+        return _lower_content(value, _describe_class(shape_of(cls))[0])
     if shape is _SENT and is_record(cls):
         return _lower_content(value, _own_shape(value))
     if shape.form == "any" and shape is not _UNKNOWN and cls in _BUILTIN_NAMES:
@@ -148,18 +154,19 @@ def _lower(value: Any, shape: Shape) -> Any:
     return tree
 
 
-def _lower_unannotated(value: object) -> Any:
-    """Name the class of an object if a receiver could ask for one of its bases."""
+def _lower_named(value: object) -> Any:
+    """Name the class of a value, and the bases that a receiver could ask for."""
+    note_written(type(value))
     shape, names = _describe_class(shape_of(type(value)))
-    tree = _lower_content(value, shape)
-    return [MARK, "type", names, tree] if len(names) > 1 else tree
+    content = _lower(value.value, _SENT) if isinstance(value, enum.Enum) else _lower_content(value, shape)
+    return [MARK, "type", [*(names or [name_of(type(value))]), True], content]
 
 
 @functools.lru_cache(maxsize=4096)
 def _describe_class(shape: Shape) -> tuple[Shape, list[str]]:
     bases = [base for base in shape.cls.__mro__ if shape_of(base).form in {"record", "model"}]
     names = [name for name in map(name_of, bases) if not name.startswith(("pydantic.", "msgspec."))]
-    return shape if _is_readable(shape.cls) and not _has_open_parts(shape) else _UNANNOTATED, names
+    return shape if _is_readable(shape.cls) else _UNANNOTATED, names
 
 
 def _needs_names(union: Shape) -> bool:

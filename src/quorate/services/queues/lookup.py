@@ -98,13 +98,13 @@ async def _to_info(queue: StoredQueue, found: messages.Found) -> JobInfo:
     return JobInfo(
         found.id,
         found.state,
-        decode(payload, Any, "the payload") if payload else None,
+        decode(payload, Any, "the payload", find_classes=False) if payload else None,
         found.attempt_count,
         found.error.decode(errors="replace"),
         found.priority,
         found.group.decode(errors="replace") or None,
         None if found.due_ms is None else datetime.fromtimestamp(found.due_ms / 1000, UTC),
-        None if result in (b"", NOT_RETURNED) else decode(result, Any, "the result"),
+        None if result in (b"", NOT_RETURNED) else decode(result, Any, "the result", find_classes=False),
     )
 
 

@@ -356,7 +356,8 @@ class Queue:
         ):
             for _, job_id, payload, attempts, error in page[:left_count]:
                 data = await self.payloads.load(payload, f"the payload of job {job_id}")
-                yield FailedJob(job_id, decode(data, Any, "the payload"), attempts, error.decode(errors="replace"))
+                shown = decode(data, Any, "the payload", find_classes=False)
+                yield FailedJob(job_id, shown, attempts, error.decode(errors="replace"))
             cursor, left_count = page[-1][0], left_count - len(page)
 
     async def retry(self, job_id: int) -> bool:
