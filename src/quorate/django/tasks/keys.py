@@ -3,8 +3,12 @@
 The id depends on the database and the schema of the call. For the schema `public` of the default database, it is the id
 that release 0.6.0 has given to a key everywhere. So processes of both releases drop each other's duplicates there.
 Elsewhere a call knows that id as its `former_id`, and is dropped while a task of 0.6.0 has it.
+
+A dead letter outlasts its key in the queue. So a task that has failed leaves the id of its job under `last_job_key`,
+where the next call with that key finds it.
 """
 
+import asyncio
 import contextlib
 import hashlib
 import time
@@ -70,9 +74,11 @@ async def claim_key(
         tx.put(former_id_key(queue, call.id), call.former_id, ttl=keep_s + delay_s)
         return tickets.KeyClaim.DUPLICATE
     key = queue._key_of_id(call.id)
-    stored_id, key_version = await queue.db.get_versioned(key)
+    (stored_id, key_version), last_id = await asyncio.gather(
+        queue.db.get_versioned(key), queue.db.get(last_job_key(queue, call.id))
+    )
     if stored_id is None:
-        return tickets.KeyClaim.UNCHANGED
+        return tickets.KeyClaim.UNCHANGED if last_id is None else await _claim_expired(tx, queue, call, int(last_id))
     job_id = int.from_bytes(stored_id)
     job_key = queue_messages.job_key(queue.key, job_id)
     _, job_version = await queue.db.get_versioned(job_key)
@@ -90,8 +96,26 @@ async def claim_key(
     tx.expect(key, key_version)
     tx.expect(job_key, job_version)
     tx.execute("QUORATE.QDISCARD", queue.key, "ID", job_id)
-    tx.execute("DEL", key, progress_key(queue, call.id), report_key(queue, call.id))
+    tx.execute("DEL", key, progress_key(queue, call.id), report_key(queue, call.id), last_job_key(queue, call.id))
     return tickets.KeyClaim.FREED
+
+
+async def _claim_expired(tx: Transaction, queue: Queue, call: Call, job_id: int) -> tickets.KeyClaim:
+    """Remove the dead letter of an expired key. If a person has retried it, it has the key again."""
+    job_key = queue_messages.job_key(queue.key, job_id)
+    _, job_version = await queue.db.get_versioned(job_key)
+    job, progress = await queue.job(job_id), await read_progress(queue, call.id)
+    if (job is not None and job.state != "failed") or (progress is not None and progress.outcome == "SUCCESSFUL"):
+        return tickets.KeyClaim.DUPLICATE
+    tx.expect(job_key, job_version)
+    tx.execute("QUORATE.QDISCARD", queue.key, "ID", job_id)
+    tx.execute("DEL", progress_key(queue, call.id), last_job_key(queue, call.id))
+    return tickets.KeyClaim.UNCHANGED
+
+
+def last_job_key(queue: Queue, result_id: str) -> bytes:
+    """Return the key with the id of the job of a task that may become a dead letter."""
+    return progress_key(queue, result_id) + b"}job"
 
 
 async def _is_of_former_release(queue: Queue, result_id: str) -> bool:

@@ -20,11 +20,14 @@ from django.utils.module_loading import import_string
 
 from quorate.api import BorrowedLoop
 from quorate.base.common import queue_messages
+from quorate.client import Transaction
 from quorate.django.tasks.backend import QuorateBackend
 from quorate.django.tasks.context import call_in_context, find_hook
 from quorate.django.tasks.framework import AnyTask, InvalidTask, base, signals, task_backends
+from quorate.django.tasks.keys import last_job_key
 from quorate.django.tasks.options import Retry, TaskPolicy, declared_by, policy_of
 from quorate.django.tasks.records import (
+    KEY_MARK,
     START_STORED_AFTER_S,
     Call,
     Progress,
@@ -241,6 +244,7 @@ class _Attempt:
         self._progress = Progress.of(job.payload)
         self._reporter = ProgressReporter(self._store_report)
         self._is_saved = False
+        self._is_repeated = not job._is_first or job.payload.used_attempts > 0
         self._value: object = None
         self._noting: asyncio.Task[None] | None = None
 
@@ -317,7 +321,7 @@ class _Attempt:
             job._on_failure = None
             self._announce()
         else:
-            progress.store_in(job.tx, self._queue, job.payload.id, self._backend.keep_s)
+            self._store_in(job.tx, progress)
             job.tx._after_commit += (self._announce,)
 
     def _maybe_excuse(self, error: BaseException) -> bool:
@@ -428,6 +432,14 @@ class _Attempt:
             signals.task_finished.send_robust(type(self._backend), task_result=result)
             self._job._is_failure_logged = self._progress.outcome == "FAILED"  # by Django's receiver
 
+    def _store_in(self, tx: Transaction, progress: Progress) -> None:
+        """Write a progress. A first attempt that succeeds cannot have been a dead letter; see `keys.py`."""
+        job, keep_s = self._job, self._backend.keep_s
+        progress.store_in(tx, self._queue, job.payload.id, keep_s)
+        if job.payload.id.startswith(KEY_MARK) and (progress.errors or self._is_repeated):
+            ttl = keep_s if progress.outcome == "SUCCESSFUL" else None
+            tx.put(last_job_key(self._queue, job.payload.id), job.id, ttl=ttl)
+
     async def _save(self, *, first: Progress | None = None) -> None:
         self._is_saved = True
 
@@ -435,7 +447,7 @@ class _Attempt:
             async with self._db.transaction(while_held=self._job.held) as tx:
                 if first is not None:
                     tx.expect(progress_key(self._queue, self._job.payload.id), 0)
-                (first or self._progress).store_in(tx, self._queue, self._job.payload.id, self._backend.keep_s)
+                self._store_in(tx, first or self._progress)
 
         await self._patiently(write)
 
@@ -448,12 +460,12 @@ class _Attempt:
             tx.execute(*job._acknowledgement)
             if job._ticket is not None and await job._ticket.close(self._value):
                 await job._ticket.mark(tx)
-            self._progress.store_in(tx, self._queue, job.payload.id, self._backend.keep_s)
+            self._store_in(tx, self._progress)
             await job._shift.commit(job, tx)
         except (*OUTAGES, Fenced):
             if job._ticket is not None and job._ticket.duty.ticket_source is not None:
                 # An outcome without its mark would skip the task, even if PostgreSQL then loses its rows.
-                self._progress.store_in(job.tx, self._queue, job.payload.id, self._backend.keep_s)
+                self._store_in(job.tx, self._progress)
             else:
                 await self._save()
         finally:

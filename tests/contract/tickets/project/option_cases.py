@@ -7,7 +7,18 @@ import unittest
 from datetime import timedelta
 from unittest import mock
 
-from cases import calls, finished, notes, setUpModule, swept, tasks, unoffered, until, worker_fails_once_after_commit  # noqa: F401  (workers)
+from cases import (
+    calls,
+    db,
+    finished,
+    notes,
+    setUpModule,  # noqa: F401  (it starts the workers)
+    swept,
+    tasks,
+    unoffered,
+    until,
+    worker_fails_once_after_commit,
+)
 from django.db import transaction
 from django.utils import timezone
 from shop import note, plain, sql, task, write
@@ -16,6 +27,7 @@ from quorate import UsageError
 from quorate.django import exactly_once
 from quorate.django.tasks import Retry, report_progress, task_options, with_options
 from quorate.django.tasks.framework import TaskResultDoesNotExist, task_backends
+from quorate.django.tasks.records import progress_key
 from quorate.django.tickets import tasks as task_tickets
 from quorate.services import tickets
 
@@ -86,6 +98,15 @@ def charge(_order, card):
     note(card)
     if card == "declined":
         raise ValueError(card)
+
+
+@task
+@task_options(key=lambda order, _card: str(order))
+@exactly_once
+def charge_if_open(_order, card):
+    if "open" not in calls:
+        raise ValueError("closed")
+    note(card)
 
 
 @task
@@ -196,6 +217,27 @@ class Options(unittest.TestCase):
             assert not tasks.retry(dead_letter)
             assert BACKEND.get_result(enqueue(order, "third card").id).args[1] == "new card"
             assert notes() == ["new card"]
+
+    def fail_long_ago(self, order):
+        """Return the id of a dead letter whose key and result have expired."""
+        failed = finished(charge_if_open.enqueue(order, "old card"))
+        dead_letter = tasks.id_of(failed.id)
+        until(lambda: swept() == ["failed"])
+        db.execute("DEL", tasks._inner._key_of_id(failed.id), progress_key(tasks._inner, failed.id))
+        calls.append("open")
+        return dead_letter
+
+    def test_a_dead_letter_cannot_be_retried_after_its_expired_key_was_used_again(self):
+        dead_letter = self.fail_long_ago(6)
+        assert finished(charge_if_open.enqueue(6, "new card")).status == "SUCCESSFUL"
+        assert (tasks.retry(dead_letter), notes()) == (False, ["new card"])
+
+    def test_a_dead_letter_that_is_retried_takes_its_expired_key_again(self):
+        assert tasks.retry(self.fail_long_ago(7))
+        until(notes)
+        charge_if_open.enqueue(7, "new card")
+        until(lambda: not {"new", "offered"} & set(swept()))
+        assert notes() == ["old card"]
 
     def test_a_result_is_ready_again_as_soon_as_its_key_is_used_again(self):
         finished(charge.enqueue(4, "declined"))
