@@ -45,6 +45,8 @@ def _source_of(wrapper: BaseDatabaseWrapper, *, is_required: bool) -> tickets.Ti
     if source is None or duty is None or not source.is_postgresql:
         return None
     if duty.ticket_source is source or source.can_have_receipts(wrapper, duty, is_required=is_required):
+        if not is_required:
+            source.require_grants_of_atomic(wrapper)
         return cast("tickets.TicketSource", source)
     return None
 

@@ -1,6 +1,7 @@
 """Production and staging in one cluster, with processes of this release and of the previous one."""
 
 import contextlib
+import re
 
 import psycopg
 import pytest
@@ -123,14 +124,15 @@ def test_a_worker_runs_a_job_of_another_database_only_from_a_shared_queue(sites)
     production.shell(f"{MIGRATE}{CASES}order(1)")
     staging.environment["SHOP_DATABASE"] = production.environment["SHOP_DATABASE"]
     output = staging.shell(
-        f"{MIGRATE}{CASES}import time\nfrom cases import until\n"
+        f"{MIGRATE}{CASES}import io, logging\nfrom cases import until\n"
+        "logging.getLogger('quorate').addHandler(logging.StreamHandler(log := io.StringIO()))\n"
         "mails = client().queue('mails', attempts=1)\n"
         "worker = mails.worker()(lambda job: note('not shared'))\n"
-        "[failed] = until(lambda: list(mails.failed()))\nworker.stop()\nprint(failed.error)\nmails.retry(failed.id)\n"
+        "until(lambda: 'shared=True' in log.getvalue())\nworker.stop()\nprint(log.getvalue(), mails.counts())\n"
         "client().queue('mails', shared=True).worker()(lambda job: note('shared'))\n"
         "until(lambda: mails.counts().done)"
     )
-    assert "shared=True" in output
+    assert re.search("shared=True.*failed=0", output, re.DOTALL), "it has used no attempt"
     assert staging.notes() == ["shared"]
 
 

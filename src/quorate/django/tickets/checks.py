@@ -3,43 +3,24 @@
 import contextlib
 import functools
 from collections.abc import Iterator, Sequence
-from typing import Any, Final
+from typing import Final
 
 from django.apps import apps
-from django.conf import settings
 from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections, router
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.migrations.recorder import MigrationRecorder
 
-from quorate.django.locations import has_celery_broker, is_url, locate_service, project_url
+from quorate.django.locations import is_url, locate_service, project_url
 from quorate.django.tickets import obstacles
+from quorate.django.tickets.declarations import DECLARATION, are_required, task_backends
 from quorate.django.tickets.obstacles import Obstacle
 from quorate.django.tickets.outbox import run_on
 from quorate.django.tickets.source import DjangoSource, is_routed_away
 from quorate.services import tickets
 
 _OTHER_VENDORS: Final = ("sqlite", "mysql", "oracle")
-_TRANSPORT_OPTIONS: Final = ("CELERY_BROKER_TRANSPORT_OPTIONS", "BROKER_TRANSPORT_OPTIONS")
-
-
-def task_backends() -> dict[str, dict[str, Any]]:
-    """Return the OPTIONS of our backends by alias. The project may lack the package that would load them."""
-    return {
-        alias: entry.get("OPTIONS", {})
-        for alias, entry in getattr(settings, "TASKS", {}).items()
-        if entry.get("BACKEND", "").endswith(".QuorateBackend") or is_url(entry.get("OPTIONS", {}).get("LOCATION"))
-    }
-
-
-def _are_required() -> bool:
-    """Return False if the project has declared for all its kinds of tasks that they need no tickets."""
-    declared = [options.get("REQUIRE_TICKETS") for options in task_backends().values()]
-    if has_celery_broker():
-        of_celery: list[dict[str, Any]] = [getattr(settings, name, {}) for name in _TRANSPORT_OPTIONS]
-        declared += [options.get("require_tickets") for options in of_celery if options] or [None]
-    return any(value is not False for value in declared)
 
 
 def _error(alias: str, obstacle: Obstacle, number: int) -> checks.Error:
@@ -72,12 +53,12 @@ def _check_engine() -> Iterator[checks.Error]:
     wrapper = connections[DEFAULT_DB_ALIAS]
     obstacle = obstacles.obstacle_in_settings(wrapper) if wrapper.vendor in _OTHER_VENDORS else None
     if obstacle is not None and not obstacle.is_tolerated:
-        yield _error(wrapper.alias, obstacle._replace(remedy=f"{obstacle.remedy}. {obstacles.DECLARATION}"), 105)
+        yield _error(wrapper.alias, obstacle._replace(remedy=f"{obstacle.remedy}. {DECLARATION}"), 105)
 
 
 def check_settings(**_options: object) -> list[checks.CheckMessage]:
     """Report the databases and the backends whose tasks get no tickets."""
-    if not _are_required():
+    if not are_required():
         return []
     found: list[checks.CheckMessage] = list(_check_engine())
     for wrapper in primaries():
@@ -102,7 +83,7 @@ def check_grants(databases: Sequence[str] | None = None, **_options: object) -> 
     found: list[checks.CheckMessage] = []
     for alias in databases or ():
         source = tickets.source_named(alias)
-        if not isinstance(source, DjangoSource) or not source.is_postgresql or not _are_required():
+        if not isinstance(source, DjangoSource) or not source.is_postgresql or not are_required():
             continue
         run = functools.partial(run_on, connections[alias])
         if not run(tickets.statements.READ_WRITABLE)[0][0]:

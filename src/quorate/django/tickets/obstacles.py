@@ -1,6 +1,6 @@
 """Why the transactions of a database get no tickets. `enqueue` and `check` say the same."""
 
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
 from django.apps import apps
 from django.conf import settings
@@ -10,11 +10,6 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from quorate.django.locations import Location, _is_testing, locate_project
 from quorate.django.tickets.source import DjangoSource, is_routed_away
 from quorate.services import tickets
-
-DECLARATION: Final = (
-    'To accept that risk, set "REQUIRE_TICKETS": False in the OPTIONS of TASKS, or for Celery "require_tickets": False '
-    "in CELERY_BROKER_TRANSPORT_OPTIONS"
-)
 
 
 class Obstacle(NamedTuple):

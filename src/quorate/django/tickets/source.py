@@ -23,6 +23,7 @@ from quorate.django.handlers import JoiningWrapper, watch_blocks
 from quorate.django.host_order import parameters_of
 from quorate.django.locations import Location, _is_testing, broker_urls, locate_project, project_url
 from quorate.django.reports import ENGINE
+from quorate.django.tickets.declarations import DECLARATION, are_required
 from quorate.django.tickets.outages import connection_failure
 from quorate.django.tickets.outbox import DjangoOutbox, run_on
 from quorate.django.tickets.watchers import watcher_of
@@ -158,11 +159,18 @@ class DjangoSource(tickets.TicketSource):
             duty.interrupt(tickets.Interruption.UNREACHABLE, self)
             raise tickets.SourceError(f"exactly_once cannot commit, because {self.title} is read-only")
         if state == TableState.MISSING and not is_required:
-            tickets.warn_once(
-                f"the rows of an atomic handler may be written twice, because {self.title} has no tables for tickets; "
-                f"{self.tables_remedy}"
-            )
+            _refuse_atomic(f"{self.title} has no tables for tickets; {self.tables_remedy}")
         return state in (TableState.READY, TableState.DENIED)
+
+    def require_grants_of_atomic(self, wrapper: BaseDatabaseWrapper) -> None:
+        """Raise UsageError before a handler with `atomic` begins, if no session of this process has had the grants."""
+        with contextlib.suppress(Error):  # the handler meets that outage too
+            if not self._is_ready and self.state_of(wrapper) == TableState.DENIED:
+                schema = self.schema or ""
+                access, role = tickets.probe_session(functools.partial(run_on, wrapper), schema, "quorate_receipts")
+                if access == tickets.Access.DENIED:
+                    grant = tickets.grant_for(role, schema)
+                    _refuse_atomic(f"the role {role!r} cannot write receipts in {self.title}; run: {grant}")
 
     def access_of(self, wrapper: BaseDatabaseWrapper) -> tuple[tickets.Access, str]:
         """Return what a session can do with the tickets now, and its role."""
@@ -204,6 +212,13 @@ class DjangoSource(tickets.TicketSource):
         if watcher.outbox is None:
             watcher.outbox = DjangoOutbox(self, wrapper)
         return watcher.outbox
+
+
+def _refuse_atomic(cause: str) -> None:
+    text = f"the rows of an atomic handler may be written twice, because {cause}"
+    if are_required() and not _is_testing():
+        raise UsageError(f"{text}. {DECLARATION}")
+    tickets.warn_once(text)
 
 
 def _backend_named(alias: str) -> Any:

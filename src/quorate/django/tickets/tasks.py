@@ -18,6 +18,7 @@ from django.utils.crypto import get_random_string
 from quorate.django import internals
 from quorate.django.locations import Location, _is_testing
 from quorate.django.tickets import obstacles
+from quorate.django.tickets.declarations import DECLARATION
 from quorate.django.tickets.obstacles import Obstacle
 from quorate.django.tickets.outbox import DjangoOutbox, is_busy, run_on
 from quorate.django.tickets.source import DjangoSource, TableState
@@ -69,7 +70,7 @@ def outbox_for(location: Location, wrapper: BaseDatabaseWrapper, *, is_required:
     if is_required is None:
         is_required = not (found.is_tolerated or never_commits(wrapper))
     if is_required and (wrapper.in_atomic_block or (wrapper.connection and not wrapper.autocommit)):
-        raise UsageError(f"{text}. {obstacles.DECLARATION}")
+        raise UsageError(f"{text}. {DECLARATION}")
     if not never_commits(wrapper):
         tickets.warn_once(text)
     return None

@@ -33,7 +33,7 @@ from quorate.services.telemetry import is_recorded, observe
 from quorate.services.tickets.gates import gates_of
 from quorate.services.tickets.jobs import FOREIGN_JOB, JobAttempt, ShiftTickets
 from quorate.services.tickets.marks import read_label
-from quorate.services.tickets.sources import SourceError, registry
+from quorate.services.tickets.sources import registry
 from quorate.services.values import decode
 
 log = logging.getLogger("quorate.queues")
@@ -384,8 +384,9 @@ class _Shift:
         if job._ticket is None:
             return True
         is_admitted = await self._tickets.admit(job._ticket, delivery)
-        if job._ticket.is_foreign and not self._queue._is_shared:  # another worker may get the next attempt
-            raise SourceError(FOREIGN_JOB)
+        if job._ticket.is_foreign and not self._queue._is_shared:  # it waits for a worker with its database
+            job._ticket.wait_s = job._ticket.gates.note_problem(FOREIGN_JOB)
+            return False
         return is_admitted
 
     async def _run_job(self, delivery: messages.Delivery, step: int, taken_at: float, *, is_first: bool) -> None:
