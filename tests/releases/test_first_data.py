@@ -236,7 +236,7 @@ def test_nodes_of_the_first_release_and_of_today_refuse_each_other(root, caplog,
             assert (member.node.links.is_up(old), member.node.first.group.leader) == (False, None)
 
     ports, log = free_ports(3), root / "old.log"
-    sentence = f"node {old} runs the first release, which gives some commands another meaning"
+    sentence = f"node {old} runs a version before 0.6, but {quorate.__version__} runs only beside 0.6 or later"
     config = write_config(root / "old.toml", first_data.cluster_settings(root / "cluster", old, ports))
     environment = os.environ | environment_of(source_tree(FIRST))
     command = [sys.executable, "-m", "quorate", "serve", "--config", str(config)]

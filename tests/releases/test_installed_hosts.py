@@ -16,6 +16,8 @@ def test_an_upgrade_replaces_the_unit_but_keeps_a_file_that_was_edited_on_its_ho
     tree = source_tree(FIFTH)
     directory = tmp_path / "cluster"
     run_python(tree, "-m", "quorate", "init", str(directory), "--hosts", "a,b,c", "--backups", "none")
+    for path in directory.glob("node-*.toml"):  # the step of the changelog
+        path.write_text(path.read_text().replace("[backups]\n", "[backups]\nwanted = false\n"))
     wanted = read_nodes(directory, build=b"")[0]
     names = ("node-1.toml", "node-1.pem", "node-1.key", "ca.pem", "backup-key")
     files = {f"/etc/quorate/{name}": (directory / name).read_bytes() for name in names}
