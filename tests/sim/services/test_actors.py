@@ -5,6 +5,7 @@ import contextlib
 import random
 from collections.abc import Awaitable, Callable
 from typing import Any, ClassVar
+from urllib.parse import urlsplit
 
 import msgspec
 import pytest
@@ -289,7 +290,7 @@ class Careless(Actor):
     counts: dict = {}  # noqa: RUF012
 
     async def count(self, key: int | str, result: Any = 0) -> int:
-        self.counts[key] = Size(1) if key == 1 else 1  # without an annotation, an object would come back as a dict
+        self.counts[key] = urlsplit("/") if key == 1 else 1  # without an annotation, it would come back as a list
         if result == "cancel":
             raise asyncio.CancelledError
         return result
