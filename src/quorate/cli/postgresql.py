@@ -32,6 +32,7 @@ from quorate.cli.postgresql_status import status
 from quorate.cli.postgresql_switchover import switchover
 from quorate.cli.postgresql_upgrade import upgrade
 from quorate.kernel.errors import Refused, Unreachable, UsageError
+from quorate.postgresql.collations import icu_order
 from quorate.postgresql.host_order import CONNECT_TIMEOUT_S
 from quorate.postgresql.programs import installed_directories
 from quorate.postgresql.scram import stored_password
@@ -122,7 +123,7 @@ def create(
             # Test runners need CREATEDB.
             session.rows(f"CREATE ROLE {quoted_name(owner)} LOGIN CREATEDB PASSWORD '{stored_password(password)}'")
         try:
-            order = "" if locale == "C" else f"TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE {quoted_text(locale)}"
+            order = "" if locale == "C" else icu_order(locale)
             session.rows(f"CREATE DATABASE {quoted_name(name)} OWNER {quoted_name(owner)} {order}")
             session.rows(f"REVOKE ALL ON DATABASE {quoted_name(name)} FROM PUBLIC")
             with superuser_session(access, info, name) as inside:

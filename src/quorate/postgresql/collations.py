@@ -54,6 +54,11 @@ _DIVISION_BY_ZERO: Final = "22012"
 _BEING_REBUILT: Final = "'being rebuilt'"
 
 
+def icu_order(locale: str = "und") -> str:
+    """Return the options of CREATE DATABASE for the order of a language; by default, for Unicode's own."""
+    return f"TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE {quoted_text(locale)}"
+
+
 def outdated_collations(session: Session) -> dict[str, str]:
     """Return the names of those of a database, by their OIDs."""
     return {row[0]: row[1] for row in session.rows(_OUTDATED)}

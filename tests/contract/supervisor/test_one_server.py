@@ -22,6 +22,7 @@ from quorate.postgresql.channel import Setup
 from quorate.postgresql.positions import History, parse_lsn
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import Entry, Readiness, Record
+from quorate.postgresql.scram import stored_password
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Login, Session, SqlFailed, password_of
 from quorate.postgresql.supervisor import analysis, instance, lease_renewal, watch
 from quorate.postgresql.supervisor.clock import AwakeClock
@@ -130,6 +131,22 @@ def test_a_standby_aims_at_the_next_timeline_before_it_gets_a_source(member, mon
     member.instance.aim_at(history)
 
     assert f"new target timeline is {history.timeline}" in (member.home.path / "postgresql.log").read_text()
+
+
+@pytest.mark.long
+def test_the_first_database_sorts_as_people_expect(first_copy):
+    with tempfile.TemporaryDirectory(prefix="quorate-one-") as name:
+        Path(name).chmod(0o755)
+        founder = Member(Path(name), first_copy.programs)
+        founder.instance.setup = replace(founder.instance.setup, app_password=stored_password("app"))
+        [version] = find_versions(str(founder.programs.directory))
+        create(founder.instance, founder.programs, version, SECRET)
+        question = b"SELECT string_agg(word, ' ' ORDER BY word) FROM unnest(ARRAY['Zebra', 'apple']) AS word\n"
+        (founder.home.data / "standby.signal").unlink(missing_ok=True)
+
+        printed = founder.programs.run("postgres", "--single", "-D", founder.home.data, "app", given=question)
+
+    assert '"apple Zebra"' in printed
 
 
 def refusal_of(member, **settings):

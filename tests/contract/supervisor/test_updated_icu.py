@@ -30,6 +30,9 @@ def test_only_the_database_that_uses_icu_is_closed_and_one_command_opens_it(prog
     with new_rig(3, programs) as rig:
         update = allow_update(rig)
         primary, _info = rig.heal()
+        with primary.superuser("postgres") as sql:  # the load needs a database that sorts by code points
+            sql.execute("DROP DATABASE app WITH (FORCE)")
+            sql.execute("CREATE DATABASE app OWNER app")
         with rig.connect() as sql:
             sql.execute("CREATE DATABASE words TEMPLATE template0 LOCALE_PROVIDER icu ICU_LOCALE 'de'")
         with rig.connect("words") as sql:

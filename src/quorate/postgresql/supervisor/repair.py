@@ -13,6 +13,7 @@ from functools import partial
 from typing import Final
 
 from quorate.kernel.errors import QuorateError, Refused, Stopped, TimedOut, UsageError
+from quorate.postgresql.collations import icu_order
 from quorate.postgresql.damage_report import maybe_report_damage
 from quorate.postgresql.positions import History, Position, parse_lsn
 from quorate.postgresql.programs import Programs
@@ -43,6 +44,8 @@ _SQL_TIMEOUT_S: Final = 3.0
 _SLOT_S: Final = 15.0
 # A standby replays this much WAL at once, so the primary's slot easily keeps what is written meanwhile.
 _BACKLOG_BYTES_MAX: Final = 4 * SEGMENT_BYTES
+# PostgreSQL can be built without it.
+_FIND_ICU: Final = "SELECT 'icu-' || 'found' FROM pg_collation WHERE collprovider = 'i' AND collname = 'und-x-icu'"
 _REPLAYED: Final = "SELECT max(replay_lsn) FROM pg_stat_replication WHERE application_name = {}"
 
 
@@ -70,13 +73,17 @@ def create(instance: Instance, programs: Programs, version: int, secret: str) ->
         f"CREATE ROLE {OWN_ROLE} LOGIN SUPERUSER REPLICATION PASSWORD {passwords[OWN_ROLE]}",
     ]
     if password := instance.setup.app_password:
-        statements += [
-            f"CREATE ROLE {APP_ROLE} LOGIN CREATEDB PASSWORD {quoted_text(password)}",
-            f"CREATE DATABASE {APP_ROLE} OWNER {APP_ROLE}",
-            f"REVOKE ALL ON DATABASE {APP_ROLE} FROM PUBLIC",
-        ]
-    script = "".join(f"{statement}\n" for statement in statements).encode()
-    programs.run("postgres", "--single", "-D", home.new_data, "-c", "exit_on_error=on", "postgres", given=script)
+        statements.append(f"CREATE ROLE {APP_ROLE} LOGIN CREATEDB PASSWORD {quoted_text(password)}")
+
+    def run(*lines: str) -> str:
+        script = "".join(f"{line}\n" for line in lines).encode()
+        options = ("--single", "-D", home.new_data, "-c", "exit_on_error=on", "postgres")
+        return programs.run("postgres", *options, given=script)
+
+    printed = run(*statements, _FIND_ICU)
+    if password:
+        order = icu_order() if "icu-found" in printed else ""
+        run(f"CREATE DATABASE {APP_ROLE} OWNER {APP_ROLE} {order}", f"REVOKE ALL ON DATABASE {APP_ROLE} FROM PUBLIC")
     home.install(Note(secret=secret))
 
 
