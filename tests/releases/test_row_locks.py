@@ -1,8 +1,8 @@
 """Row locks beside the nodes and clients of earlier releases, in real processes."""
 
-import asyncio
 import contextlib
 import itertools
+import json
 import lzma
 import os
 import signal
@@ -18,10 +18,10 @@ import quorate
 import quorate.sql
 import quorate.sync
 from quorate.base.runtime import free_address
-from quorate.client import Rollout
-from quorate.kernel import seconds
+from quorate.kernel import FORMAT
 from quorate.lab.processes import Children
 from quorate.sqlbase.core import Layout, Record, decode
+from tests.contract.test_django import wait_until
 from tests.releases import sql_client
 from tests.releases.trees import FIFTH, FOURTH, HERE, ROOT, SIXTH, THIRD, environment_of, run_python, source_tree
 from tests.timing import expect_in_time
@@ -30,6 +30,9 @@ pytestmark = [pytest.mark.real, pytest.mark.slow]
 
 SCHEMA = "CREATE TABLE counter AS SELECT 0 AS n; CREATE TABLE history (id INTEGER PRIMARY KEY, n)"
 ADD, LEVEL = "UPDATE counter SET n = n + 1", "read committed"
+OF_AN_OLD_NODE = "unknown command 'QUORATE.SQL'|rollout finalize"
+# What is said of a holder that does not report itself.
+UNNAMED = "transactions with row locks"
 
 
 class Node:
@@ -70,9 +73,11 @@ class Node:
         self.stack.callback(self.stack.enter_context(process).kill)
         return ask
 
-    async def finalize(self):
-        async with quorate.connect(self.url, user="admin", password="secret", timeout=120) as db:
-            await Rollout(db.executor, lambda _line: None, seconds(120)).finalize()
+    def upgrade(self):
+        """A cluster of a release before the previous one finalizes itself."""
+        self.start(ROOT)
+        db = self.connect()
+        wait_until(lambda: json.loads(db._loop.run(db._inner.executor.admin([b"STATUS"])))["format"] == FORMAT)
 
 
 @pytest.fixture(scope="module")
@@ -95,25 +100,24 @@ def require_named(run, waiter, name):
     assert name in str(raised.value)
 
 
-def test_row_locks_need_the_end_of_the_upgrade_and_then_lose_no_update_beside_old_clients(node):
+def test_after_an_upgrade_row_locks_lose_no_update_beside_old_clients(node):
     node.start(node.previous)
     (sql := node.open()).executescript(SCHEMA)
     old, locking = [node.old_client(), node.old_client()], node.open(isolation=LEVEL)
+    with pytest.raises(sqlite3.OperationalError, match=OF_AN_OLD_NODE), locking:
+        locking.execute(ADD)
+    for name, text in (("empty", "CREATE TABLE t (a text)"), ("app", "ALTER DATABASE UPGRADE")):
+        typed = quorate.sql.open(node.connect(), name, dialect="postgresql")
+        with pytest.raises(sqlite3.OperationalError, match=OF_AN_OLD_NODE), contextlib.closing(typed):
+            typed.execute(text)
     for is_upgraded in (False, True):
         if is_upgraded:
-            node.start(ROOT)
-        with pytest.raises(sqlite3.OperationalError, match=r"row locks.*rollout finalize"), locking:
-            locking.execute(ADD)
-        for name, text in (("empty", "CREATE TABLE t (a text)"), ("app", "ALTER DATABASE UPGRADE")):
-            typed = quorate.sql.open(node.connect(), name, dialect="postgresql")
-            with pytest.raises(sqlite3.OperationalError, match="rollout finalize"), contextlib.closing(typed):
-                typed.execute(text)
-        require_named(old[0], node.open(0.3), "b6904740")
+            node.upgrade()
+        require_named(old[0], node.open(0.3), UNNAMED)
         require_named(sql.execute, node.open(0.6), f"process {os.getpid()} on")
         sql_client.add(sql, 1)
-    asyncio.run(node.finalize())
     for level in (None, LEVEL):
-        require_named(old[0], node.open(0.3, isolation=level), "b6904740")
+        require_named(old[0], node.open(0.3, isolation=level), UNNAMED)
     with ThreadPoolExecutor(5) as pool:
         new = [(sql, 40), *((one, 40, "BEGIN", "FOR UPDATE") for one in (locking, node.open(isolation=LEVEL)))]
         calls = [pool.submit(sql_client.add, *one) for one in new] + [pool.submit(one, "add 40") for one in old]

@@ -48,10 +48,11 @@ def test_a_connected_old_client_refuses_the_database_and_its_export(node, capfd,
 
 
 def test_it_needs_a_cluster_to_which_no_old_node_can_return(node):
-    for tree in (node.previous, ROOT):
-        node.start(tree)
-        with pytest.raises(sqlite3.OperationalError, match="needs cluster format 5"):
-            node.open(dialect="postgresql", isolation_level=None).execute(SCHEMA)
+    node.start(node.previous)
+    with pytest.raises(sqlite3.OperationalError, match="needs cluster format 5"):
+        node.open(dialect="postgresql", isolation_level=None).execute(SCHEMA)
+    node.upgrade()
+    node.open(dialect="postgresql", isolation_level=None).execute(SCHEMA)
 
 
 def test_an_import_needs_such_a_cluster_too(node, tmp_path):
@@ -60,12 +61,13 @@ def test_an_import_needs_such_a_cluster_too(node, tmp_path):
         closing(quorate.sql.open(db, "app", dialect="postgresql", autocommit=True)) as sql,
     ):
         quorate.sql.export_file(sql.execute(SCHEMA).connection, tmp_path / "app.db")
-    for tree in (node.previous, ROOT):
-        node.start(tree)
-        target = node.open(isolation_level=None)
-        with pytest.raises(sqlite3.OperationalError, match="needs cluster format 5"):
-            quorate.sql.import_file(target, tmp_path / "app.db")
-        assert target.execute("SELECT * FROM sqlite_schema").fetchall() == []
+    node.start(node.previous)
+    target = node.open(isolation_level=None)
+    with pytest.raises(sqlite3.OperationalError, match="needs cluster format 5"):
+        quorate.sql.import_file(target, tmp_path / "app.db")
+    assert target.execute("SELECT * FROM sqlite_schema").fetchall() == []
+    node.upgrade()
+    quorate.sql.import_file(node.open(isolation_level=None), tmp_path / "app.db")
 
 
 def test_a_stored_database_opens_with_its_triggers():
