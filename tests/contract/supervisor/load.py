@@ -94,7 +94,7 @@ class Load:
     def _excused_rows(self):
         return {
             row
-            for row, (began, ended) in list(self._spans.items())
+            for row, (began, ended) in self._spans.copy().items()
             if any(began <= last and first <= ended for first, last in self._excused_spans)
         }
 
