@@ -88,12 +88,13 @@ class Status(enum.Enum):
 
 CLASSES = Path(__file__).with_name("values-3-classes.jsonl")
 READ_WITHOUT_CLASSES = """
-import dataclasses, enum, sys, typing
+import dataclasses, enum, sys, typing, quorate
 from quorate.base.payloads import decode
 Paid, Status = dataclasses.make_dataclass("Paid", [("amount", int)]), enum.Enum("Status", {"OPEN": "open"})
 tipped, statuses = open(sys.argv[1], "rb")
 assert [decode(tipped, kind, "it") for kind in (typing.Any, Paid)] == [{"amount": 5, "tip": 1}, Paid(5)]
 assert [decode(statuses, kind, "it") for kind in (typing.Any, list[Status])] == [["open"], [Status.OPEN]]
+print(quorate.__version__)
 """
 
 
@@ -112,4 +113,4 @@ def test_an_object_of_format_2_without_an_annotation_stays_a_dict():
 @pytest.mark.real
 @pytest.mark.slow
 def test_the_last_release_passes_over_the_names_of_classes():
-    run_python(source_tree(PREVIOUS), "-c", READ_WITHOUT_CLASSES, CLASSES)
+    assert run_python(source_tree(PREVIOUS), "-c", READ_WITHOUT_CLASSES, CLASSES) == b"0.6.0\n"

@@ -25,7 +25,7 @@ def travels_by_name(cls: type) -> bool:
 
 
 def note_written(cls: type) -> None:
-    """Let this process find a class again."""
+    """Remember a class that no module has, for `find_class`."""
     if "<locals>" in cls.__qualname__:
         _written[name_of(cls)] = cls
 
