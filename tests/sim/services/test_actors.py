@@ -5,12 +5,12 @@ import contextlib
 import random
 from collections.abc import Awaitable, Callable
 from typing import Any, ClassVar
-from urllib.parse import urlsplit
 
 import msgspec
 import pytest
 
 import quorate.sync
+from quorate.base.env import Address
 from quorate.check import History, check
 from quorate.kernel import seconds
 from quorate.kernel.errors import (
@@ -290,7 +290,7 @@ class Careless(Actor):
     counts: dict = {}  # noqa: RUF012
 
     async def count(self, key: int | str, result: Any = 0) -> int:
-        self.counts[key] = urlsplit("/") if key == 1 else 1  # without an annotation, it would come back as a list
+        self.counts[key] = Address("host", 1) if key == 1 else 1  # without an annotation, it would come back as a list
         if result == "cancel":
             raise asyncio.CancelledError
         return result

@@ -7,6 +7,7 @@ from collections import Counter, OrderedDict
 from dataclasses import dataclass
 from decimal import Decimal
 from typing import Any, NamedTuple
+from urllib.parse import SplitResult, urlsplit
 
 import pydantic
 import pytest
@@ -96,6 +97,15 @@ def test_a_class_that_is_not_imported_or_not_for_values_is_refused_with_the_reme
         decode(data, Any, "it")
     assert "this" not in sys.modules
     assert decode(data, dict, "it") == decode(data, Any, "it", find_classes=False) == {"price": 1}
+
+
+@pytest.mark.parametrize("sender", [Any, SENT])
+def test_an_object_of_pythons_library_needs_an_annotation(sender):
+    data = encode(url := urlsplit("https://example.com/a"), "it", sender)
+
+    assert decode(data, SplitResult, "it") == url
+    with pytest.raises(BadPayload, match="from Python's library; annotate it"):
+        decode(data, Any, "it")
 
 
 def test_the_class_of_another_process_s_script_is_found_in_its_module():

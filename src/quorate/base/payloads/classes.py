@@ -14,14 +14,20 @@ _written: Final[weakref.WeakValueDictionary[str, type]] = weakref.WeakValueDicti
 
 
 def travels_by_name(cls: type) -> bool:
-    """Return whether a value may name a class. Those of Quorate and the objects of Python's library are left out."""
-    package = cls.__module__.partition(".")[0]
-    if package == "quorate":
+    """Return whether a value names its class. Quorate reads its own with annotations."""
+    if _package_of(cls) == "quorate":
         return False
-    if issubclass(cls, enum.Enum):
-        return True
-    is_object = shape_of(cls).form in {"record", "model"} or (issubclass(cls, tuple) and hasattr(cls, "_fields"))
-    return is_object and package not in sys.stdlib_module_names
+    is_named_tuple = issubclass(cls, tuple) and hasattr(cls, "_fields")
+    return is_named_tuple or issubclass(cls, enum.Enum) or shape_of(cls).form in {"record", "model"}
+
+
+def may_be_built(cls: type) -> bool:
+    """Return whether a payload may choose a class. The constructors of Python's library could do anything."""
+    return issubclass(cls, enum.Enum) or _package_of(cls) not in sys.stdlib_module_names
+
+
+def _package_of(cls: type) -> str:
+    return cls.__module__.partition(".")[0]
 
 
 def note_written(cls: type) -> None:

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.base.payloads.classes import find_class
+from quorate.base.payloads.classes import find_class, may_be_built
 from quorate.base.payloads.marks import BUILTINS, MARK, MARK_BYTES, SCALARS, dump, name_of, parse, tag_of
 from quorate.base.payloads.shapes import Shape, shape_of
 from quorate.kernel.errors import BadPayload
@@ -135,6 +135,8 @@ class Reader:
         remedy = "annotate it with a class, or with a plain type such as dict"
         if (cls := find_class(name)) is None:
             raise ValueError(f"it has a {name}, which this process has not imported; import that, or {remedy}")
+        if not may_be_built(cls):
+            raise ValueError(f"it has a {name}, which is from Python's library; {remedy}")
         try:
             if issubclass(cls, enum.Enum):  # msgspec takes only those with integers or texts
                 return cls(self.read(tree, _ANY))
