@@ -6,28 +6,16 @@ import weakref
 from typing import Any, Final
 
 from quorate.base.payloads.marks import name_of
-from quorate.base.payloads.shapes import shape_of
+from quorate.base.payloads.shapes import travels_by_name
 
 _MAIN: Final = "__main__"
 # A class that a function has defined is in no module.
 _written: Final[weakref.WeakValueDictionary[str, type]] = weakref.WeakValueDictionary()
 
 
-def travels_by_name(cls: type) -> bool:
-    """Return whether a value names its class. Quorate reads its own with annotations."""
-    if _package_of(cls) == "quorate":
-        return False
-    is_named_tuple = issubclass(cls, tuple) and hasattr(cls, "_fields")
-    return is_named_tuple or issubclass(cls, enum.Enum) or shape_of(cls).form in {"record", "model"}
-
-
 def may_be_built(cls: type) -> bool:
     """Return whether a payload may choose a class. The constructors of Python's library could do anything."""
-    return issubclass(cls, enum.Enum) or _package_of(cls) not in sys.stdlib_module_names
-
-
-def _package_of(cls: type) -> str:
-    return cls.__module__.partition(".")[0]
+    return issubclass(cls, enum.Enum) or cls.__module__.partition(".")[0] not in sys.stdlib_module_names
 
 
 def note_written(cls: type) -> None:

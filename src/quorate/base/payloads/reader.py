@@ -14,7 +14,6 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.base.payloads.classes import find_class, may_be_built
 from quorate.base.payloads.marks import BUILTINS, MARK, MARK_BYTES, SCALARS, dump, name_of, parse, tag_of
 from quorate.base.payloads.shapes import Shape, shape_of
 from quorate.kernel.errors import BadPayload
@@ -132,6 +131,8 @@ class Reader:
         return self.read(tree, shape)
 
     def _read_as_imported(self, name: str, tree: Any) -> Any:
+        from quorate.base.payloads.classes import find_class, may_be_built
+
         remedy = "annotate it with a class, or with a plain type such as dict"
         if (cls := find_class(name)) is None:
             raise ValueError(f"it has a {name}, which this process has not imported; import that, or {remedy}")

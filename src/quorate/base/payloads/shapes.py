@@ -2,6 +2,7 @@
 
 import collections
 import dataclasses
+import enum
 import functools
 import types
 import typing
@@ -252,3 +253,11 @@ def _substitute(kind: Any, values: dict[Any, Any]) -> Any:
 
 def _to_model(kind: Any, value: object) -> Any:
     return kind.model_validate_json(dump(value)) if hasattr(kind, "model_validate_json") else value
+
+
+def travels_by_name(cls: type) -> bool:
+    """Return whether a value names its class. Quorate reads its own with annotations."""
+    if cls.__module__.partition(".")[0] == "quorate":
+        return False
+    is_named_tuple = issubclass(cls, tuple) and hasattr(cls, "_fields")
+    return is_named_tuple or issubclass(cls, enum.Enum) or shape_of(cls).form in {"record", "model"}

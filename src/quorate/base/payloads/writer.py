@@ -16,10 +16,18 @@ from uuid import UUID
 import msgspec
 
 from quorate.base.payloads.checks import find_problem
-from quorate.base.payloads.classes import note_written, travels_by_name
 from quorate.base.payloads.marks import BUILTINS, MARK, dump, name_of, parse, scalar_mark
 from quorate.base.payloads.reader import Reader, has_marks
-from quorate.base.payloads.shapes import SENT, UNKNOWN, Shape, field_names, is_record, shape_of, union_of
+from quorate.base.payloads.shapes import (
+    SENT,
+    UNKNOWN,
+    Shape,
+    field_names,
+    is_record,
+    shape_of,
+    travels_by_name,
+    union_of,
+)
 from quorate.kernel.errors import TooLarge, UsageError
 
 PAYLOAD_BYTES_MAX: Final = 1 << 20
@@ -156,6 +164,8 @@ def _lower(value: Any, shape: Shape) -> Any:
 
 def _lower_named(value: object) -> Any:
     """Name the class of a value, and the bases that a receiver could ask for."""
+    from quorate.base.payloads.classes import note_written
+
     note_written(type(value))
     shape, names = _describe_class(shape_of(type(value)))
     content = _lower(value.value, _SENT) if isinstance(value, enum.Enum) else _lower_content(value, shape)
