@@ -590,6 +590,14 @@ def test_a_new_primary_counts_the_dead_rows_again_and_lets_a_migration_pass(memb
     assert wait_until(lambda: member.rows(counts) == [["carts", "150"], ["manual", "0"]])
 
 
+def test_a_copy_without_the_status_of_its_transactions_has_no_vote(member):
+    assert member.position() is not None
+
+    shutil.rmtree(member.home.data / "pg_xact")
+
+    assert member.position() is None
+
+
 def test_a_session_that_ignores_a_stop_delays_it_only_for_its_own_limit(member):
     with Session(
         Login(member.instance.login.address, OPERATOR_ROLE, password_of(OPERATOR_ROLE, SECRET)), WAIT_S

@@ -179,7 +179,8 @@ class Home:
         if note.served_system_id not in (0, control.system_id):  # an operator has put other data here
             note = Note()
         position = None
-        if not note.defect and self.version() and self.wal.is_dir():
+        # A standby that lacks `pg_xact` may start, and then takes the earlier commits for aborted.
+        if not note.defect and self.version() and self.wal.is_dir() and any(self.data.glob("pg_xact/*")):
             position = end_of_wal(self.wal, max(control.checkpoint_lsn, replayed_lsn))
         if position is not None and (
             position.lsn <= control.checkpoint_lsn or not self.keeps_promise(position.timeline)
