@@ -25,7 +25,6 @@ from quorate.client.ranges.inner import InnerTransaction
 from quorate.client.ranges.keyspace import Moment, RangeKeyspace, format_time, to_time, transactional
 from quorate.client.ranges.transaction import ISOLATIONS, Isolation, RangeTransaction
 from quorate.client.remote import RemoteExecutor, SessionForgotten
-from quorate.client.stored_keys import WRITTEN_KEYS
 from quorate.client.tracing import is_tracing, program_span, to_span_context
 from quorate.client.transaction import SqlConnection, Transaction, add_command
 from quorate.client.values import Key, Value, encode_value, to_bytes, value_reader
@@ -52,7 +51,6 @@ __all__ = [
     "CONFLICT_COUNT_MAX",
     "ISOLATIONS",
     "NO_REPLY",
-    "WRITTEN_KEYS",
     "AuditLog",
     "Catalog",
     "ClosedError",

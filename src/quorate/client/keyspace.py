@@ -203,7 +203,10 @@ class Keyspace:
     async def _note_key_of_tests(self, key: bytes) -> None:
         """List it for its removal. A leaderless keyspace could find it only by reading all real keys."""
         if prefix := self._stored(b""):
-            await self._executor.write([b"SADD", prefix + WRITTEN_KEYS + self.name.encode(), key])
+            await self._executor.write([b"SADD", self._list_of_tests(prefix), key])
+
+    def _list_of_tests(self, prefix: bytes) -> bytes:
+        return prefix + WRITTEN_KEYS + self.name.encode()
 
     async def _ask(self, args: list[bytes], level: Level = "") -> Any:
         """Send a read."""

@@ -4,7 +4,6 @@ import contextlib
 
 from quorate.api import SyncDatabase
 from quorate.base.common import queue_messages
-from quorate.client import WRITTEN_KEYS
 from quorate.kernel.errors import Denied
 from quorate.services import Client, scopes
 
@@ -30,8 +29,9 @@ async def _remove_from_keyspaces(db: Client, prefix: bytes) -> None:
         for described in await db.executor.admin([b"KEYSPACES"]):
             name = described[b"name"]
             with contextlib.suppress(Denied):
-                for key in await db.execute("SMEMBERS", prefix + WRITTEN_KEYS + name):
-                    await db.keyspace(name.decode()).delete(key)
+                keyspace = db.keyspace(name.decode())
+                for key in await db.execute("SMEMBERS", keyspace._list_of_tests(prefix)):
+                    await keyspace.delete(key)
                 if described[b"by"] == b"ranges":
                     ranges = db.ranges(name.decode())
                     async for key, _value in ranges.scan(prefix):

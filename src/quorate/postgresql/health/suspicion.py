@@ -89,7 +89,7 @@ class Suspicion:
         return state is not Seems.WORKING
 
     def wants_others_tried(self, now_s: float) -> bool:
-        """Return whether new connections have failed for so long that the other servers should be compared."""
+        """Return whether new connections keep failing, so that the other servers should be compared."""
         return now_s - self._accepted_s > self._stall_s / 2
 
     def ends_long_step(self, now_s: float, record: Record) -> bool:
