@@ -205,6 +205,22 @@ def test_a_run_on_an_idle_local_worker_needs_one_request_for_each_step_and_three
     fleet.run(main)
 
 
+def test_runs_beside_each_other_need_no_reads_either(fleet):
+    async def main(db):
+        async def run(number):
+            await asyncio.sleep(number / 1000)
+            return await (await db.start(counting))
+
+        await idle_worker(db)
+        await asyncio.gather(*(db.put(f"open session {number}", 1) for number in range(24)))
+        counts = count_requests(db)
+        assert await asyncio.gather(*map(run, range(12))) == [45] * 12
+        assert counts.pop("QSTEP") <= 12
+        assert counts == {"EXEC": 24, "EXTEND": 120}
+
+    fleet.run(main)
+
+
 def test_such_a_run_has_every_outcome_and_an_existing_one_is_not_replaced(fleet):
     async def main(db):
         await idle_worker(db)

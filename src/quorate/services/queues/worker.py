@@ -108,16 +108,16 @@ class Worker(Stoppable):
         """Return the first time at which a step would find real work, as `due_ms` does."""
         return self.due_ms
 
-    def step_if_idle(self, on_done: Callable[[], None]) -> bool:
-        """If it waits without a job, ask for jobs in the next turn of the event loop. Return whether it will.
+    def step_if_free(self, on_done: Callable[[], None]) -> bool:
+        """If it has a free place, ask for jobs in a later turn of the event loop. Return whether it will.
 
         `on_done` is called when the handlers of these jobs have begun, or the request has failed.
         """
         if self._shift is None or self._task.get_loop() is not asyncio.get_running_loop():  # as after fork()
             return False
-        if not self._shift.is_waiting or self.wake.is_set():
+        if not self._shift.has_free_place:
             return False
-        self._shift.on_stepped = on_done
+        self._shift.after_next_step.append(on_done)
         self.wake.set()
         return True
 
@@ -189,7 +189,8 @@ class _Shift:
         self._outcomes: list[messages.Outcome] = []
         self._step_ended = asyncio.Event()
         self._undeclared: messages.Limits | None = None
-        self.on_stepped: Callable[[], None] | None = None
+        self.after_next_step: list[Callable[[], None]] = []
+        self._after_this_step: list[Callable[[], None]] = []
         self._is_interrupted = self._is_over = self._is_resting = self._is_recorded = False
         self.due_ms: int | None = None
         self._declined_rest: asyncio.TimerHandle | None = None
@@ -205,8 +206,8 @@ class _Shift:
         return self._is_over or not (self._tasks or self._next or self._outcomes)
 
     @property
-    def is_waiting(self) -> bool:
-        return self._is_resting and not (self._is_over or self._tasks)
+    def has_free_place(self) -> bool:
+        return not self._is_over and self._count_free(self._worker.concurrency) > len(self.after_next_step)
 
     def interrupt(self) -> None:
         self._is_interrupted = True
@@ -228,6 +229,7 @@ class _Shift:
         finally:
             self._is_over = True
             self._acknowledgements.release()
+            self._begin_step()
             self._report_step()
             tasks = [listener, *self._tasks.values()]
             for task in tasks:
@@ -254,16 +256,20 @@ class _Shift:
             await tx.commit()
         job._is_acknowledged = True
 
+    def _begin_step(self) -> None:
+        self._after_this_step += self.after_next_step
+        self.after_next_step.clear()
+
     def _report_step(self) -> None:
         self._step_ended.set()
-        on_stepped, self.on_stepped = self.on_stepped, None
-        if on_stepped is not None:
-            on_stepped()
+        while self._after_this_step:
+            self._after_this_step.pop()()
 
     async def _take(self) -> None:
         """Make a step, start its jobs, and wait for a reason to make the next one."""
         worker = self._worker
         worker.wake.clear()
+        self._begin_step()
         answered = self._seat.answered
         if not worker.concurrency:
             self._give_back(list(self._next))

@@ -1,4 +1,4 @@
-"""Starts a run on an idle worker of the same client, without the requests in which they would tell each other about it.
+"""Starts a run on a free worker of the same client, without the requests in which they would tell each other about it.
 
 The worker asks for jobs right behind the transaction that creates the run, so both usually share a log entry. If it
 gets the run, it need not read it, and the caller need not watch it. Nothing depends on this: the run is stored as
@@ -39,8 +39,8 @@ class EagerRun:
 
 class _Runner(Protocol):
     worker: Worker
-    # The run that the worker's current step may deliver.
-    offered: EagerRun | None
+    # The runs that the worker's current or next step may deliver, by their ids.
+    offered: dict[str, EagerRun]
 
 
 def runners_of(db: Database) -> dict[str, Any]:
@@ -51,11 +51,10 @@ def runners_of(db: Database) -> dict[str, Any]:
 
 def claim(runner: _Runner, job: Job[Any], run_id: str) -> EagerRun | None:
     """Return the offered run if this is the first delivery of its first job. The caller must set `settled`."""
-    run = runner.offered
-    if run is None or (run.job_id, run.info.address.id, 1) != (job.id, run_id, job.attempt):
+    run = runner.offered.get(run_id)
+    if run is None or (run.job_id, 1) != (job.id, job.attempt):
         return None
-    runner.offered = None
-    return run
+    return runner.offered.pop(run_id)
 
 
 async def create(records: Records, message: Start) -> EagerRun | None:
@@ -70,12 +69,11 @@ async def create(records: Records, message: Start) -> EagerRun | None:
         records.begin(tx, run.info)
 
         def withdraw() -> None:
-            if runner is not None and runner.offered is run:
-                runner.offered = None
-                run.settled.set()
+            if runner is not None and runner.offered.get(address.id) is run:
+                runner.offered.pop(address.id).settled.set()
 
-        if runner is not None and runner.worker.step_if_idle(withdraw):
-            runner.offered = run
+        if runner is not None and address.id not in runner.offered and runner.worker.step_if_free(withdraw):
+            runner.offered[address.id] = run
         else:
             runner = None
     [run.version], [run.job_id] = tx.replies[command_count - 1 : command_count + 1]

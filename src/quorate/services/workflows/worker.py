@@ -105,7 +105,7 @@ class _Runner:
         self.worker = self._queue.worker(concurrency=concurrency, lease=lease)(self._handle)
         self.worker.on_refusal, self.worker._is_overseen = "retry", False
         self._places = Places(self.worker)
-        self.offered: eager.EagerRun | None = None
+        self.offered: dict[str, eager.EagerRun] = {}
         eager.runners_of(db)[workflow.name + lane] = self
 
     def _is_stopping(self) -> bool:
