@@ -25,7 +25,7 @@ app = typer.Typer(add_completion=False, help="Benchmarks of single parts.", pret
 
 @app.callback()
 def common(
-    delay: Annotated[float, typer.Option(min=0, help="Milliseconds for each round trip of a client.")] = 0,
+    delay: Annotated[float, typer.Option(min=0, help="Milliseconds for each round trip.")] = 0,
 ) -> None:
     """The delay applies to celery, tasks, cache, targets and postgresql rates."""
     distance.round_trip_s = delay / 1000

@@ -1,7 +1,7 @@
-"""A delay between the clients of a benchmark and its servers, as on a network. It is the same for each peer.
+"""A delay on each round trip of a benchmark, to its servers and between them. It is the same for each peer.
 
-The servers of one system still reach each other at once. The relay is a process with one thread. It waits with
-`select`, whose timeout is in microseconds; that of epoll is in milliseconds.
+The relay is a process with one thread. It waits with `select`, whose timeout is in microseconds; that of epoll is in
+milliseconds.
 """
 
 import collections
@@ -13,7 +13,7 @@ import subprocess
 import sys
 import time
 from dataclasses import dataclass
-from typing import Final
+from typing import Any, Final
 
 from quorate.base.env import Address
 from quorate.kernel import NodeId
@@ -33,46 +33,55 @@ distance: Final = _Distance()
 """The command line sets it, before any server starts."""
 
 
-def delayed_port(port: int, stack: contextlib.ExitStack | contextlib.AsyncExitStack) -> int:
-    """Return the port at which clients reach one on loopback. The stack ends its relay."""
-    if not distance.round_trip_s:
-        return port
-    with socket.create_server((_HOST, 0), backlog=1_024) as listener:
-        code = f"from {__name__} import relay; relay({listener.fileno()}, {port}, {distance.round_trip_s / 2})"
+def open_relay(listen_port: int, target: Address, stack: contextlib.ExitStack | contextlib.AsyncExitStack) -> int:
+    """Start a relay on the first loopback address, and return its port; 0 asks for any. The stack ends it."""
+    with socket.create_server((_HOST, listen_port), backlog=1_024) as listener:
+        code = f"from {__name__} import relay; relay({listener.fileno()}, {(*target,)}, {distance.round_trip_s / 2})"
         process = subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE, pass_fds=[listener.fileno()])
         stack.enter_context(process)
         stack.callback(process.kill)
         return int(listener.getsockname()[1])
 
 
+def delayed_port(port: int, stack: contextlib.ExitStack | contextlib.AsyncExitStack) -> int:
+    """Return the port at which others reach one on loopback."""
+    return open_relay(0, Address(_HOST, port), stack) if distance.round_trip_s else port
+
+
 async def start_cluster(
     name: str, stack: contextlib.AsyncExitStack, system: StartedSystem | None = None, *, node_count: int = 0
 ) -> StartedSystem:
-    """Like that of the lab, but the `door` of each node has the delay."""
-    started = await comparison.start_cluster(name, stack, system, node_count=node_count)
-    direct = started.door
+    """Like that of the lab, but the `door` of each node and the links between the nodes have the delay."""
 
     @functools.cache
-    def door(node: NodeId) -> Address:
-        return Address(direct(node).host, delayed_port(direct(node).port, stack))
+    def delayed(address: Address) -> Address:
+        return Address(address.host, delayed_port(address.port, stack))
 
-    vars(started)["door"] = door
+    class DelayedLinks(comparison.DirectLinks):
+        async def route_shared(self, target: NodeId, address: Address, **options: Any) -> Address:
+            return delayed(await super().route_shared(target, address, **options))
+
+    started = await comparison.start_cluster(name, stack, system, node_count=node_count, links=DelayedLinks)
+    direct = started.door
+    vars(started)["door"] = lambda node: delayed(direct(node))
     return started
 
 
-def relay(listener_descriptor: int, port: int, delay_s: float) -> None:
+def relay(listener_descriptor: int, target: tuple[str, int], delay_s: float) -> None:
     """Pass the bytes of each connection on after a delay, in both directions, until the standard input ends."""
     listener = socket.socket(fileno=listener_descriptor)
     others: dict[socket.socket, socket.socket] = {}
     # The time, the receiver and the bytes. They are empty for the end of a stream.
     travelling: collections.deque[tuple[float, socket.socket, bytes]] = collections.deque()
+    # What has arrived for each receiver. One that does not read must not delay the others.
+    arrived: dict[socket.socket, collections.deque[bytes]] = collections.defaultdict(collections.deque)
     while True:
         wait_s = max(0, travelling[0][0] - time.monotonic()) if travelling else None
-        for end in select.select([sys.stdin, listener, *others], [], [], wait_s)[0]:
+        for end in select.select([sys.stdin, listener, *others], arrived, [], wait_s)[0]:
             if not isinstance(end, socket.socket):
                 return
             if end is listener:
-                others |= _connect(listener.accept()[0], port)
+                others |= _connect(listener.accept()[0], target)
                 continue
             data = b""
             with contextlib.suppress(OSError):
@@ -80,16 +89,32 @@ def relay(listener_descriptor: int, port: int, delay_s: float) -> None:
             travelling.append((time.monotonic() + delay_s, others[end] if data else others.pop(end), data))
         while travelling and travelling[0][0] <= time.monotonic():
             _, receiver, data = travelling.popleft()
-            with contextlib.suppress(OSError):  # a socket is closed when nothing refers to it
-                if data:
-                    receiver.sendall(data)
-                else:
-                    receiver.shutdown(socket.SHUT_WR)
+            arrived[receiver].append(data)
+        for receiver in list(arrived):
+            with contextlib.suppress(BlockingIOError):
+                _deliver(receiver, arrived[receiver])
+                del arrived[receiver]  # a socket is closed when nothing refers to it
 
 
-def _connect(client: socket.socket, port: int) -> dict[socket.socket, socket.socket]:
+def _deliver(receiver: socket.socket, pieces: collections.deque[bytes]) -> None:
+    """Send all pieces, or drop them if the connection has ended. Raise BlockingIOError if some must wait."""
     try:
-        server = socket.create_connection((_HOST, port))
+        while pieces:
+            if not pieces[0]:
+                receiver.shutdown(socket.SHUT_WR)
+            elif rest := pieces[0][receiver.send(pieces[0], socket.MSG_DONTWAIT) :]:
+                pieces[0] = rest
+                continue
+            pieces.popleft()
+    except BlockingIOError:
+        raise
+    except OSError:
+        pieces.clear()
+
+
+def _connect(client: socket.socket, target: tuple[str, int]) -> dict[socket.socket, socket.socket]:
+    try:
+        server = socket.create_connection(target)
     except OSError:
         client.close()
         return {}

@@ -19,7 +19,8 @@ SYSTEM, DATABASE, BROKER = json.loads(os.environ["TASK_PROJECT"])
 IS_QUORATE = SYSTEM in {"quorate", "quorate without tickets"}
 DATABASES = {"default": {**DATABASE, "CONN_MAX_AGE": None}}
 INSTALLED_APPS = {"quorate": ["quorate.django"], "procrastinate": ["procrastinate.contrib.django"]}.get(SYSTEM, [])
-TASKS = {"default": {"BACKEND": "quorate.django.tasks.QuorateBackend", "OPTIONS": {"LOCATION": BROKER}}}
+OPTIONS = {"LOCATION": BROKER, "REQUIRE_TICKETS": SYSTEM == "quorate"}
+TASKS = {"default": {"BACKEND": "quorate.django.tasks.QuorateBackend", "OPTIONS": OPTIONS}}
 
 
 def declare(function: Any) -> Any:

@@ -1,6 +1,7 @@
 """Transactions per second through the ports, divided by those of a plain PostgreSQL in the same round."""
 
 import contextlib
+import functools
 import random
 import re
 import statistics
@@ -14,7 +15,6 @@ from django.conf import settings
 from django.db import connections, models, transaction
 from psycopg.conninfo import make_conninfo
 
-from benchmarks.distance import delayed_port
 from benchmarks.postgresql.servers import Cluster, Route, plain_pair
 from quorate.kernel import errors
 from quorate.postgresql.programs import Programs
@@ -22,6 +22,7 @@ from quorate.postgresql.versions import find_versions, require_runnable
 
 _ACCOUNTS_PER_SCALE = 100_000
 _PGBENCH_CLIENT_COUNT = 4
+_PAGE_READ_COUNT = 10
 
 # Returns the transactions per second on a route, during some seconds.
 _Workload = Callable[[Route, int], float]
@@ -41,7 +42,7 @@ def _pgbench_workload(programs: Programs) -> _Workload:
     return run
 
 
-def _django_workload(routes: list[Route], account_count: int) -> _Workload:
+def _django_workloads(routes: list[Route], account_count: int) -> dict[str, _Workload]:
     databases = {
         route.name: {"ENGINE": "django.db.backends.postgresql", "NAME": "app", "OPTIONS": route.login}
         for route in routes
@@ -68,35 +69,37 @@ def _django_workload(routes: list[Route], account_count: int) -> _Workload:
             account.abalance += 1
             account.save()
 
-    def run(route: Route, span_s: int) -> float:
+    def page(alias: str) -> None:
+        for _ in range(_PAGE_READ_COUNT):
+            Account.objects.using(alias).get(aid=rng.randint(1, account_count))
+        deposit(alias)
+
+    def run(request: Callable[[str], None], route: Route, span_s: int) -> float:
         with contextlib.closing(connections[route.name]):
-            deposit(route.name)  # this one connects
+            request(route.name)  # this one connects
             began_s, count = time.perf_counter(), 0
             while (elapsed_s := time.perf_counter() - began_s) < span_s:
-                deposit(route.name)
+                request(route.name)
                 count += 1
         return count / elapsed_s
 
-    return run
+    return {"Django's transaction": functools.partial(run, deposit), "Django's page": functools.partial(run, page)}
 
 
 def _rows(name: str, workload: _Workload, routes: list[Route], *, round_count: int, span_s: int) -> list[str]:
-    """The first route is the one to compare with. Every other round has the reverse order."""
+    """The first two routes are those to compare with. Every other round has the reverse order."""
     rates: dict[Route, list[float]] = {route: [] for route in routes}
     for number in range(round_count):
         for route in reversed(routes) if number % 2 else routes:
             rates[route].append(workload(route, span_s))
     rows = []
     for route, own in rates.items():
-        ratios = [rate / plain for rate, plain in zip(own, rates[routes[0]], strict=True)]
-        figures = f"{statistics.median(ratios):.2f} | {min(ratios):.2f} to {max(ratios):.2f}"
-        rows.append(f"| {name} | {route.name} | {statistics.median(own):,.0f} | {figures} |")
+        cells = [name, route.name, f"{statistics.median(own):,.0f}"]
+        for base in routes[:2]:
+            ratios = [rate / other for rate, other in zip(own, rates[base], strict=True)]
+            cells.append(f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})")
+        rows.append(f"| {' | '.join(cells)} |")
     return rows
-
-
-def _delayed(route: Route, stack: contextlib.ExitStack) -> Route:
-    further_ports = tuple(delayed_port(port, stack) for port in route.further_ports)
-    return route._replace(port=delayed_port(route.port, stack), further_ports=further_ports)
 
 
 def measure_rates(echo: Callable[[str], None], *, round_count: int, span_s: int, scale: int) -> None:
@@ -107,18 +110,18 @@ def measure_rates(echo: Callable[[str], None], *, round_count: int, span_s: int,
         require_runnable("", directory)
         version, programs = max(find_versions().items())
         cluster = Cluster(directory / "cluster", stack)
+        leased = Cluster(directory / "leased", stack, has_lease_reads=True)
         plain = stack.enter_context(plain_pair(directory / "plain", programs, cluster.directory))
-        direct = cluster.routes()
-        routes = [_delayed(route, stack) for route in (plain, *direct)]
-        for route in routes[:2]:  # the others lead to the same database as the second
+        before = [cluster.routes(), leased.routes()]
+        routes = [plain, before[1][1]._replace(name="the primary's port, with `lease_reads`"), *before[0]]
+        for route in routes[:3]:  # the others lead to the same database as the third
             _pgbench(programs, route, "--initialize", f"--scale={scale}")
-        django_routes = [*routes, _delayed(cluster.all_ports(), stack)]
-        workloads = {
-            "Django": (_django_workload(django_routes, scale * _ACCOUNTS_PER_SCALE), django_routes),
-            "pgbench": (_pgbench_workload(programs), routes),
-        }
-        echo(f"| work | route, with PostgreSQL {version} | per s | ratio | range of the ratio |\n|---|---|--:|--:|--:|")
+        django_routes = [*routes, cluster.all_ports()]
+        django_workloads = _django_workloads(django_routes, scale * _ACCOUNTS_PER_SCALE)
+        workloads = {name: (workload, django_routes) for name, workload in django_workloads.items()}
+        workloads["pgbench"] = (_pgbench_workload(programs), routes)
+        echo(f"| work | route, with PostgreSQL {version} | per s | / plain | / `lease_reads` |\n|---|---|--:|--:|--:|")
         for name, (workload, ways) in workloads.items():
             echo("\n".join(_rows(name, workload, ways, round_count=round_count, span_s=span_s)))
-        if cluster.routes()[0] != direct[0]:
-            raise errors.Unreachable("the primary has changed during the measurement, so the rates are not valid")
+        if [cluster.routes(), leased.routes()] != before:
+            raise errors.Unreachable("a primary has changed during the measurement, so the rates are not valid")

@@ -14,9 +14,10 @@ import msgspec
 import psycopg
 from psycopg.conninfo import make_conninfo
 
+from benchmarks.distance import delayed_port, distance, open_relay
 from quorate.base.common.backend import PostgresqlInfo
 from quorate.base.env import Address, parse_address
-from quorate.base.system.operating_system import is_port_taken
+from quorate.base.system.operating_system import SECOND_LOOPBACK, is_port_taken
 from quorate.cli.access import Access
 from quorate.kernel import NodeId, errors
 from quorate.lab.processes import Children, free_address
@@ -71,6 +72,16 @@ def _free_first_port() -> int | None:
     return None if any(is_port_taken(HOST, port) for port in ports) else first
 
 
+def _behind_relays(path: Path, stack: contextlib.ExitStack) -> str:
+    """Return a node's file with its PostgreSQL on a second address. All others use the first, which has the delay."""
+    text, config = path.read_text(encoding="utf-8"), load_config(path).postgresql
+    for public in (config.listen, config.server):
+        hidden = Address(SECOND_LOOPBACK, parse_address(public, "postgresql").port)
+        open_relay(hidden.port, hidden, stack)
+        text = text.replace(f'"{public}"', f'"{hidden}"')
+    return text
+
+
 class Cluster:
     """Three nodes with their default settings, except for those of PostgreSQL that are given."""
 
@@ -82,6 +93,8 @@ class Cluster:
         stack: contextlib.ExitStack,
         settings: Mapping[str, str] | None = None,
         relay_count: int = 0,
+        *,
+        has_lease_reads: bool = False,
     ) -> None:
         first_port = wait_for(_free_first_port, "the cluster")
         provisioning.write_cluster(directory, [HOST] * len(_NODES), first_port)
@@ -92,13 +105,15 @@ class Cluster:
         self._paths = {node: directory / f"node-{node}.toml" for node in _NODES}
         stack.callback(self._close)
         for node, path in self._paths.items():
+            text = _behind_relays(path, stack) if distance.round_trip_s else path.read_text(encoding="utf-8")
+            if has_lease_reads:
+                text = f"lease_reads = true\n{text}"
             if relay_count:
-                header = "[postgresql]\n"
-                text = path.read_text(encoding="utf-8").replace(header, f"{header}relay_count = {relay_count}\n")
-                path.write_text(text, encoding="utf-8")
+                text = text.replace("[postgresql]\n", f"[postgresql]\nrelay_count = {relay_count}\n")
             if settings:
                 lines = "".join(f'{name} = "{value}"\n' for name, value in settings.items())
-                path.write_text(f"{path.read_text(encoding='utf-8')}\n[postgresql.settings]\n{lines}", encoding="utf-8")
+                text += f"\n[postgresql.settings]\n{lines}"
+            path.write_text(text, encoding="utf-8")
             self.start(node)
 
     def start(self, node: NodeId) -> None:
@@ -210,10 +225,12 @@ synchronous_standby_names = '*'
 shared_preload_libraries = 'pg_stat_statements'
 """
     programs.create_throwaway(primary.data, settings)
-    port = free_address().port
+    relays = contextlib.ExitStack()
+    own_port = free_address().port
+    port = delayed_port(own_port, relays)
     source = f"host={HOST} port={port} user=postgres sslmode=require sslcert={directory}/none"
     try:
-        primary.start("-p", str(port))
+        primary.start("-p", str(own_port))
         primary.wait_until_ready(_START_S_MAX)
         programs.run("pg_basebackup", "-D", standby.data, "-d", source, "-R", "-c", "fast")
         standby.start("-p", str(free_address().port))
@@ -225,3 +242,4 @@ shared_preload_libraries = 'pg_stat_statements'
     finally:
         standby.stop(is_immediate=True)
         primary.stop(is_immediate=True)
+        relays.close()

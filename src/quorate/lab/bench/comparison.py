@@ -149,7 +149,12 @@ async def _run(options: BenchOptions, names: Sequence[str], console: Console) ->
 
 
 async def start_cluster(
-    name: str, stack: contextlib.AsyncExitStack, system: StartedSystem | None = None, *, node_count: int = 0
+    name: str,
+    stack: contextlib.AsyncExitStack,
+    system: StartedSystem | None = None,
+    *,
+    node_count: int = 0,
+    links: Callable[..., Links] = DirectLinks,
 ) -> StartedSystem:
     """Start nodes, by default three or as many as the design needs, and wait for a leader. The stack stops them."""
     system = system or _SYSTEMS[name][0]()
@@ -157,7 +162,7 @@ async def start_cluster(
     nodes = [NodeId(node) for node in range(1, node_count + 1)]
     directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix=f"quorate-bench-{name}-")))
     stack.push_async_callback(system.close)  # before the directory goes: nodes write until they stop
-    await system.setup(directory, nodes, DirectLinks(nodes, rng=random.Random(0)))
+    await system.setup(directory, nodes, links(nodes, rng=random.Random(0)))
     for node in nodes:
         await system.start(node)
     try:
