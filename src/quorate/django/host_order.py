@@ -66,12 +66,21 @@ def _learn(connection: BaseDatabaseWrapper, **_signal: object) -> None:
             binding.refuse_unsafe_fork()
             on_change = functools.partial(_follow_change, order, pool)
             watch_session(connection.connection.fileno(), info.parameter_status(EPOCH_PARAMETER), order, on_change)
-    if pool is not None:
+    if pool is None:
+        vars(connection).setdefault("get_connection_params", functools.partial(_checked_parameters, connection, order))
+    else:
         _pooled.add(connection.connection)
         pool.kwargs.update(order.changes_to(pool.kwargs))
     # The order may also come from another process, so the settings may be outdated although nothing was learned.
     if _maybe_reorder(connection.settings_dict) or order.known() != before:
         _reorder_all()
+
+
+def _checked_parameters(connection: BaseDatabaseWrapper, order: HostOrder) -> dict[str, Any]:
+    """Django has no signal before it connects."""
+    order.check()
+    _maybe_reorder(connection.settings_dict)
+    return type(connection).get_connection_params(connection)
 
 
 def _follow_change(order: HostOrder, pool: Any) -> None:

@@ -1,4 +1,4 @@
-"""The order in which an application tries the ports of a cluster, so that it waits for a lost machine only once.
+"""The order in which an application tries the ports of a cluster, so that it does not wait for a lost machine.
 
 Each port tells a new session where the primary is. That host comes first from then on, which also saves the hop
 through another port. The hosts that the driver has passed come last. Other servers say nothing, and keep their order.
@@ -40,6 +40,8 @@ _DEFAULT_PORT: Final = "5432"
 _HOST_COUNT_MAX: Final = 256
 _PROBE_TIMEOUT_S: Final = 0.25
 _PROBE_INTERVAL_S: Final = 60.0
+# With `CONNECT_TIMEOUT_S`, the longest wait of a request for a lost machine.
+_ANSWER_VALID_S: Final = 1.0
 
 
 class Endpoint(NamedTuple):
@@ -92,6 +94,7 @@ class HostOrder:
         # A permutation of the indexes once a port has answered. Anything else, such as a torn write, means no order.
         self._shared = mmap.mmap(-1, len(endpoints))
         self._failed_probes_at: dict[Endpoint, float] = {}
+        self._checked_at = -math.inf
 
     def known(self) -> list[Endpoint]:
         """Return the hosts in their order; none until a port has answered."""
@@ -121,18 +124,35 @@ class HostOrder:
         if best is not None and best != reached and self._can_reach(best):
             order.remove(best)
             order.insert(0, best)
+        self._set(order)
+
+    def check(self) -> None:
+        """Put a host first whose machine answers. Call it before a new connection; it may block for probes."""
+        if time.monotonic() < self._checked_at + _ANSWER_VALID_S:
+            return
+        began, order = time.monotonic(), self.known()
+        if place := next((place for place, endpoint in enumerate(order) if _answers(endpoint)), 0):
+            self._set(order[place:] + order[:place])
+        self._checked_at = began
+
+    def _set(self, order: list[Endpoint]) -> None:
         self._shared[:] = bytes(map(self._endpoints.index, order))
 
     def _can_reach(self, endpoint: Endpoint) -> bool:
         """The other ports may reach a primary that this machine cannot. Each connection would then wait for it."""
         if time.monotonic() < self._failed_probes_at.get(endpoint, -math.inf) + _PROBE_INTERVAL_S:
             return False
-        try:
-            socket.create_connection(endpoint.address, _PROBE_TIMEOUT_S).close()
-        except OSError:
+        if not (has_answered := _answers(endpoint)):
             self._failed_probes_at[endpoint] = time.monotonic()
-            return False
-        return True
+        return has_answered
+
+
+def _answers(endpoint: Endpoint) -> bool:
+    try:
+        socket.create_connection(endpoint.address, _PROBE_TIMEOUT_S).close()
+    except OSError:
+        return False
+    return True
 
 
 _orders: Final[dict[frozenset[Endpoint], HostOrder]] = {}

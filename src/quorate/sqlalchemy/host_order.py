@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+from collections.abc import Callable
 from typing import Any, Final
 from urllib.parse import urlencode
 
@@ -68,6 +69,7 @@ def parameters_of(engine: Engine) -> dict[str, Any]:
 
 def _reorder(dialect: Any, record: Any, _args: list[Any], parameters: dict[str, Any]) -> None:
     if (order := order_of(parameters)) is not None:
+        _call_blocking(order.check, is_async=dialect.is_async)
         parameters.update(order.changes_to(parameters))
         record.info[_ORDER] = (order, dialect.is_async)
 
@@ -77,11 +79,15 @@ def _learn(_connection: Any, record: Any) -> None:
         order, is_async = record.info.pop(_ORDER)
         info = record.driver_connection.info
         found = (info.host, info.port, info.parameter_status(PRIMARY_PARAMETER))
-        if is_async:
-            await_only(asyncio.to_thread(order.learn, *found))
-        else:
-            order.learn(*found)
+        _call_blocking(order.learn, *found, is_async=is_async)
         _watch(record.driver_connection.fileno(), info.parameter_status(EPOCH_PARAMETER), order)
+
+
+def _call_blocking(function: Callable[..., None], *args: object, is_async: bool) -> None:
+    if is_async:
+        await_only(asyncio.to_thread(function, *args))
+    else:
+        function(*args)
 
 
 def _watch(descriptor: int, told: str | None, order: HostOrder) -> None:
@@ -109,6 +115,7 @@ async def _connect_with_asyncpg(**parameters: Any) -> Any:
         return _with_socket_options(await asyncpg.connect(**parameters), of_socket)
     parameters.setdefault("timeout", CONNECT_TIMEOUT_S)
     errors: list[Exception] = []
+    await asyncio.to_thread(order.check)
     for host, port, _address in order.known() or endpoints:
         try:
             connection = await asyncpg.connect(**parameters | {"host": host, "port": int(port) if port else None})

@@ -44,6 +44,29 @@ def test_the_primary_comes_first_and_a_host_that_was_passed_comes_last(network):
     assert network.probed == ["db3"]
 
 
+def test_a_lost_machine_is_passed_before_a_connection_waits_for_it(network):
+    def first_host():
+        order.check()
+        return order.known()[0].host
+
+    (order := order_of(HOSTS)).check()
+    assert network.probed == [], "these may be other servers than ports"
+    order.learn("db1", 5432, "db1:5432")
+    network.now_s += 1
+    assert (first_host(), first_host(), network.probed) == ("db1", "db1", ["db1"])
+
+    network.cut.add("db1")
+    network.now_s += 1
+    assert first_host() == "db2"
+
+    network.cut |= {"db2", "db3"}
+    network.now_s += 1
+    assert first_host() == "db2"
+
+    network.cut.clear()
+    assert after(HOSTS, "db2", 5432, "db1:5432")["host"] == "db1,db2,db3"
+
+
 def test_ports_and_addresses_move_with_their_hosts(network):
     given = {"host": "a,a,b", "port": "1,2,", "hostaddr": "192.0.2.1,192.0.2.1,192.0.2.2"}
 
