@@ -27,6 +27,10 @@ class Bounds(NamedTuple):
         """Return bounds for an event during which nothing commits for a time, so that no task ends either."""
         return self._replace(read_s=read_s or self.read_s, write_s=write_s, task_pause_s=write_s + TASK_INTERVAL_S)
 
+    def with_slack(self, slack_s):
+        """Return bounds whose times are longer."""
+        return self._replace(**{name: getattr(self, name) + slack_s for name in self._fields if name.endswith("_s")})
+
 
 class Sight(NamedTuple):
     """What the site has seen, in the terms of `Bounds`."""

@@ -1,7 +1,7 @@
 """The events of the trial, each with its bounds.
 
 An action is a generator that gets the rig and the shop. It prepares what is not judged and yields, causes the event and
-yields again, and then undoes what `Rig.heal` would not.
+yields again, and then undoes what `Rig.heal` and `tidy` would not.
 """
 
 import contextlib
@@ -15,6 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from typing import NamedTuple
 
+import psutil
 import psycopg
 
 from quorate.lab.processes.children import die_with_parent
@@ -25,6 +26,8 @@ from tests.contract.supervisor.network import Host
 from tests.contract.supervisor.rig import send, wait_until
 
 MEGABIT_COUNT = 100
+READ_PORT = 5433
+CROWD_COUNT = 8
 COMMAND_S = 400
 CLONE_MB = 100
 CONNECT_TIMEOUT_S = 5
@@ -39,6 +42,16 @@ class Event(NamedTuple):
     bounds: Bounds
     # How long after the action the rates are measured.
     wait_s: float = 0
+    # Whether a member is out of action until the event is undone.
+    takes_member: bool = False
+
+
+def tidy(rig):
+    """Remove what the events have stored."""
+    with rig.serving()[0].superuser() as sql:
+        sql.execute("DROP TABLE IF EXISTS events, ballast")
+        for name in ("outdated", "wrong"):
+            sql.execute(f"DROP DATABASE IF EXISTS {name} WITH (FORCE)")
 
 
 def _fill_segment(rig, size_mb):
@@ -124,6 +137,15 @@ def lose_first_machine(end, rig, _shop, *, is_primary):
     yield
 
 
+def freeze_primary(rig, _shop):
+    """Its machine is paused, and later goes on."""
+    primary, _info = rig.serving()
+    yield
+    primary.host.unplug()
+    send(primary.processes(), signal.SIGSTOP)
+    yield
+
+
 def lose_first_machine_under_backlog(rig, shop):
     """The rate of tasks is the highest that the worker reaches, and not that of the customers."""
     rig.make_primary(rig.machines[1])
@@ -180,12 +202,11 @@ def clone_standby(rig, _shop):
         sql.execute(TABLES)
         for _ in range(CLONE_MB * 5):
             sql.execute(HEAVY)
-        yield
-        clone_count = standby.count_in_log("cloning")
-        shutil.rmtree(standby.home.rename(standby.home.with_name("deleted")), ignore_errors=True)
-        wait_until(lambda: standby.count_in_log("cloning") > clone_count, "a clone")
-        yield
-        sql.execute("TRUNCATE ballast")
+    yield
+    clone_count = standby.count_in_log("cloning")
+    shutil.rmtree(standby.home.rename(standby.home.with_name("deleted")), ignore_errors=True)
+    wait_until(lambda: standby.count_in_log("cloning") > clone_count, "a clone")
+    yield
 
 
 def renew_certificates(rig, _shop):
@@ -247,7 +268,6 @@ def build_large_index(rig, _shop):
             yield
         finally:
             primary.host.limit_rate(MEGABIT_COUNT)
-        sql.execute("DROP TABLE events")
 
 
 def lose_web_server(rig, shop):
@@ -276,9 +296,52 @@ def spoil_other_databases(rig, _shop):
         sql.execute("CREATE COLLATION german (provider = icu, locale = 'de', version = '1.0')")
         sql.execute("CREATE TABLE words (word text COLLATE german PRIMARY KEY)")
     yield
-    with rig.serving()[0].superuser() as sql:
-        for name in ("outdated", "wrong"):
-            sql.execute(f"DROP DATABASE {name} WITH (FORCE)")
+
+
+def kill_report(rig, _shop):
+    """Its retry is killed too, wherever it runs, as by a kernel that is out of memory."""
+    url = rig.url().replace(":5432", f":{READ_PORT}")
+    wait_until(lambda: any(machine.info().read_route == "own standby" for machine in rig.running()), "a spare standby")
+    yield
+    for _attempt in range(2):
+        with contextlib.suppress(psycopg.OperationalError), psycopg.connect(url) as report:
+            [(is_on_standby,)] = report.execute("SELECT pg_is_in_recovery()")
+            if is_on_standby:
+                psutil.Process(report.info.backend_pid).kill()
+        time.sleep(0.5)
+    yield
+
+
+def cancel_stuck_export(_rig, shop):
+    """Its client reads nothing."""
+    with contextlib.closing(psycopg.connect(shop.timed_url, autocommit=True)) as sql:
+        yield
+        sql.pgconn.send_query(b"COPY (SELECT generate_series(1, 100000000)) TO STDOUT")
+        time.sleep(3)
+        sql.cancel_safe()
+        yield
+
+
+def back_up(rig, _shop):
+    yield
+    rig.cli(f"quorate backup create {rig.directory}/backups --full", timeout_s=COMMAND_S)
+    yield
+
+
+def maintain_under_load(rig, shop):
+    """The site gets half of the requests that it can serve."""
+    began = time.monotonic()
+    with shop.crowd(CROWD_COUNT, 0):
+        time.sleep(4)
+    order_rate = sum(call.kind == "order" for call in shop.calls(began)) / (time.monotonic() - began)
+    print(f"the site can serve {5 * order_rate:.0f} requests a second")
+    [count] = shop.column("SHOW max_locks_per_transaction")
+    with shop.crowd(CROWD_COUNT, 2 * CROWD_COUNT / order_rate):
+        yield
+        rig.cli("quorate postgresql switchover")
+        rig.cli(f"quorate postgresql settings max_locks_per_transaction={int(count) + 1}", timeout_s=COMMAND_S)
+        rig.cli("quorate rollout restart", timeout_s=COMMAND_S)
+        yield
 
 
 UNNOTICED = Bounds()
@@ -288,35 +351,49 @@ CRASH = Bounds(failed_request_count=5, failed_task_count=2, election_count=1).wi
 # A driver needs 10 s to give up an open connection, and 5 s for a new one.
 SILENCE_S = 10 + 5 + 2
 LOSS = CRASH.with_pause(read_s=SILENCE_S, write_s=SILENCE_S)
+# With `quorate.django`, a process asks the other ports.
+NOTICED_LOSS = CRASH.with_pause(read_s=6, write_s=6)
 
 EVENTS = {
     "switchover": Event(switch_over, PLANNED),
-    "switchover-beside-late-replay": Event(switch_over_beside_late_replay, PLANNED),
-    "switchover-without-a-standby": Event(switch_over_without_a_standby, PLANNED),
+    "switchover-beside-late-replay": Event(switch_over_beside_late_replay, PLANNED, takes_member=True),
+    "switchover-without-a-standby": Event(switch_over_without_a_standby, PLANNED, takes_member=True),
     "switchover-beside-a-second-connection": Event(switch_over_beside_a_second_connection, PLANNED),
     "settings": Event(change_settings, PLANNED),
     "rollout": Event(restart_all, PLANNED),
-    "primary-stops": Event(partial(lose_first_machine, "stop", is_primary=True), PLANNED),
-    "standby-stops": Event(partial(lose_first_machine, "stop", is_primary=False), PLANNED._replace(election_count=0)),
+    "primary-stops": Event(partial(lose_first_machine, "stop", is_primary=True), PLANNED, takes_member=True),
+    "standby-stops": Event(
+        partial(lose_first_machine, "stop", is_primary=False), PLANNED._replace(election_count=0), takes_member=True
+    ),
     "server-crashes": Event(crash_server, CRASH, wait_s=CRASH.write_s),
     "port-crashes": Event(crash_port, CRASH._replace(election_count=0), wait_s=CRASH.write_s),
     # Its port must refuse connections, so that the site tries another one.
-    "primary-is-cut-off": Event(cut_off_primary, CRASH._replace(closed_port_count=1), wait_s=CRASH.write_s),
+    "primary-is-cut-off": Event(
+        cut_off_primary, CRASH._replace(closed_port_count=1), wait_s=CRASH.write_s, takes_member=True
+    ),
     # The members need 10 s to tell a disk that hangs from a slow one.
-    "primary-disk-hangs": Event(hang_disk_of_primary, LOSS, wait_s=SILENCE_S),
+    "primary-disk-hangs": Event(hang_disk_of_primary, LOSS, wait_s=SILENCE_S, takes_member=True),
     # TCP repeats a segment after 0.2, 0.6, 1.4 and 3 s, and a SYN after 1 and 3 s.
     "link-is-interrupted": Event(interrupt_link, UNNOTICED.with_pause(read_s=3.5, write_s=3.5), wait_s=4),
-    "primary-stays-off": Event(partial(lose_first_machine, "switch_off", is_primary=True), LOSS, wait_s=SILENCE_S + 5),
-    "primary-stays-off-under-backlog": Event(lose_first_machine_under_backlog, LOSS, wait_s=SILENCE_S + 5),
+    "primary-stays-off": Event(
+        partial(lose_first_machine, "switch_off", is_primary=True), NOTICED_LOSS, wait_s=11, takes_member=True
+    ),
+    "primary-stays-off-under-backlog": Event(
+        lose_first_machine_under_backlog, NOTICED_LOSS, wait_s=11, takes_member=True
+    ),
+    "primary-freezes": Event(freeze_primary, NOTICED_LOSS._replace(closed_port_count=1), wait_s=11, takes_member=True),
     # The cluster may have to elect its own leader, and the worker to find it.
     "standby-stays-off": Event(
-        partial(lose_first_machine, "switch_off", is_primary=False), UNNOTICED.with_pause(write_s=7), wait_s=12
+        partial(lose_first_machine, "switch_off", is_primary=False),
+        UNNOTICED.with_pause(write_s=7),
+        wait_s=12,
+        takes_member=True,
     ),
     "names-silent": Event(partial(delay_names, None), UNNOTICED, wait_s=22),
     "names-slow": Event(partial(delay_names, 4), UNNOTICED, wait_s=14),
     "rollout-without-names": Event(restart_without_names, PLANNED),
     "standby-disk-hangs": Event(
-        partial(slow_down_standbys, count=1, sync_ms=0), UNNOTICED.with_pause(write_s=7), wait_s=14
+        partial(slow_down_standbys, count=1, sync_ms=0), UNNOTICED.with_pause(write_s=7), wait_s=14, takes_member=True
     ),
     # The orders share a row, so each waits for the sync of the one before it, and for that of its ticket.
     "standby-disks-slow": Event(
@@ -326,10 +403,14 @@ EVENTS = {
     "large-index": Event(build_large_index, UNNOTICED.with_pause(write_s=60), wait_s=5),
     # At the end of a clone, PostgreSQL pads a segment of WAL. A commit waits until its 16 MB have reached the other
     # standby, beside the same for the clone. That takes 2.75 s.
-    "standby-is-cloned": Event(clone_standby, UNNOTICED.with_pause(write_s=2.75 + 2), wait_s=2),
+    "standby-is-cloned": Event(clone_standby, UNNOTICED.with_pause(write_s=2.75 + 2), wait_s=2, takes_member=True),
     # A node reads them every 10 s.
     "certificates-are-renewed": Event(renew_certificates, UNNOTICED, wait_s=12),
     "web-server-off": Event(lose_web_server, UNNOTICED),
     # A primary looks at its collations every 30 s.
     "spoiled-databases": Event(spoil_other_databases, UNNOTICED, wait_s=32),
+    "report-is-killed": Event(kill_report, UNNOTICED, wait_s=2, takes_member=True),
+    "stuck-export-is-cancelled": Event(cancel_stuck_export, UNNOTICED),
+    "backup": Event(back_up, UNNOTICED.with_pause(write_s=2.75 + 2)),
+    "maintenance-under-load": Event(maintain_under_load, PLANNED._replace(election_count=3)),
 }

@@ -7,6 +7,7 @@ import pytest
 from tests.bounds import check_bound
 from tests.contract.availability.bounds import Bounds, excesses, sight_of
 from tests.contract.availability.events import EVENTS
+from tests.contract.availability.pairs import Pair, bounds_of, draw
 from tests.contract.availability.trial import running_site
 from tests.contract.journey.deployment import Call
 
@@ -49,3 +50,18 @@ def test_each_kind_of_harm_breaks_its_bound():
         [],
         ["task_pause_s"],
     ]
+
+
+def test_the_pairs_meet_every_event_and_leave_a_majority():
+    drawn = [draw(seed) for seed in range(300)]
+
+    assert {pair.first for pair in drawn} == {pair.second for pair in drawn} == set(EVENTS)
+    assert not any(EVENTS[pair.first].takes_member and EVENTS[pair.second].takes_member for pair in drawn)
+
+
+def test_a_pair_may_fail_a_request_only_if_a_fault_can_meet_a_primary():
+    def failed_count(first, second):
+        return bounds_of(Pair(first, second, 0)).failed_request_count
+
+    assert failed_count("switchover", "rollout") == failed_count("standby-stays-off", "backup") == 0
+    assert failed_count("switchover", "standby-stays-off") == failed_count("switchover", "server-crashes") == 5

@@ -6,8 +6,9 @@ from datetime import UTC, datetime
 
 import psycopg
 
+from quorate.node.process import provisioning
 from tests.contract.availability.bounds import sight_of
-from tests.contract.availability.events import MEGABIT_COUNT
+from tests.contract.availability.events import MEGABIT_COUNT, READ_PORT, tidy
 from tests.contract.drill.postgresql_rig import PATIENCE_S
 from tests.contract.journey.deployment import DECLINED, PLACED, Shop, start_cluster, wait_for_tested_backup
 from tests.contract.supervisor.rig import new_rig, wait_until
@@ -44,6 +45,7 @@ class Site:
         counts = {"election_count": info.epoch - epoch, "closed_port_count": closed_port_count}
         calls = self.shop.calls(before[0])
         _print_noticed(calls)
+        tidy(self.rig)
         return sight_of(calls, before=before, during=during, **counts)
 
     def _keeps_up(self):
@@ -96,10 +98,12 @@ def _time_of_day(moment):
 
 
 @contextlib.contextmanager
-def running_site(programs=None):
+def running_site(programs=None, settings=()):
     with new_rig(3, programs, has_names=True) as rig:
         rig.allow_hanging_disks()
+        provisioning.set_read_port(rig.directory, READ_PORT)
         for machine in rig.machines.values():
+            machine.configure(settings)
             machine.host.delay(LINK_DELAY_MS, rig.directory)
             machine.host.limit_rate(MEGABIT_COUNT)
         start_cluster(rig)

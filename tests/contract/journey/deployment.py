@@ -24,6 +24,7 @@ from tests.contract.supervisor.rig import family, kill, wait_until
 
 # The test has a network of its own.
 SITE = "127.0.0.1:8000"
+WSGI = "django.core.wsgi:get_wsgi_application()"
 STOCK = 1_000_000
 PLACED, DECLINED, FAILED = 201, 402, 500
 
@@ -35,6 +36,28 @@ class Call(NamedTuple):
     began: float
     ended: float
     has_failed: bool
+
+
+@contextlib.contextmanager
+def repeating(habits):
+    """Repeat each action with its period in a thread. The pace does not depend on its time, unless that is longer."""
+
+    def repeat(action, period_s):
+        due = time.monotonic()
+        while not is_over.wait(max(0, due - time.monotonic())):
+            due = time.monotonic() + period_s
+            action()
+
+    is_over = threading.Event()
+    threads = [threading.Thread(target=repeat, args=habit, daemon=True) for habit in habits]
+    for thread in threads:
+        thread.start()
+    try:
+        yield
+    finally:
+        is_over.set()
+    for thread in threads:
+        thread.join()
 
 
 def start_cluster(rig):
@@ -103,29 +126,24 @@ class Shop:
     @contextlib.contextmanager
     def customers(self, *, has_visitors=False):
         """Run the site with two buyers. Visitors also read pages, and start tasks outside of transactions."""
-
-        def repeat(action, period_s):
-            """The pace does not depend on the time of a request, unless that exceeds the period."""
-            due = time.monotonic()
-            while not is_over.wait(max(0, due - time.monotonic())):
-                due = time.monotonic() + period_s
-                action()
-
         habits = [(self._buy, 1 if has_visitors else 0.25)] * 2
         if has_visitors:
             habits += [(lambda: self._send("page", "GET", "/show/1"), 0.4)] * 2
             habits += [(lambda: self._send("start", "POST", "/count"), 2)]
-        is_over = threading.Event()
-        threads = [threading.Thread(target=repeat, args=habit, daemon=True) for habit in habits]
-        with self._running(f"gunicorn --bind={SITE} --threads={len(habits)} django.core.wsgi:get_wsgi_application()"):
-            for thread in threads:
-                thread.start()
-            try:
-                yield
-            finally:
-                is_over.set()
-        for thread in threads:
-            thread.join()
+        # The site ends first, so that no request keeps waiting.
+        with contextlib.ExitStack() as visits, self._running(f"gunicorn --bind={SITE} --threads={len(habits)} {WSGI}"):
+            visits.enter_context(repeating(habits))
+            yield
+
+    def crowd(self, client_count, period_s):
+        """Send further requests: in each period, each client reads four pages and orders."""
+
+        def visit():
+            for _ in range(4):
+                self._send("page", "GET", "/show/1")
+            self._buy()
+
+        return repeating([(visit, period_s)] * client_count)
 
     def _buy(self):
         number = next(self._numbers)

@@ -38,8 +38,11 @@ class Receiver:
         self._file.write_text("")
         self._process = subprocess.Popen([*command, *following], preexec_fn=die_with_parent)
 
+    def changes(self):
+        return self._file.read_text()
+
     def rows(self):
-        found = re.findall(r"numbers: INSERT: writer\[integer\]:(\d+) n\[integer\]:(\d+)\n", self._file.read_text())
+        found = re.findall(r"numbers: INSERT: writer\[integer\]:(\d+) n\[integer\]:(\d+)\n", self.changes())
         return {(int(writer), int(number)) for writer, number in found}
 
     def close(self):
