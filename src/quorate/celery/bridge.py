@@ -75,7 +75,7 @@ class ConsumerBridge:
     def serve_pool(self, rules: TaskRules, keep_seat: KeepSeat | None, start_requests: StartRequests) -> None:
         """See `Consumer`."""
         self._post(functools.partial(self._consumer.serve_pool, rules, keep_seat))
-        self._post(functools.partial(start_requests.serve, self._consumer.record_start))
+        self._post(functools.partial(start_requests.serve, self._consumer.request_start))
 
     def set_window(self, window: Window) -> None:
         """See `Consumer`. The window is filled again when it is half empty, and before the pool could become idle."""

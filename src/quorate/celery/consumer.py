@@ -9,8 +9,9 @@ from quorate.base.common import queue_messages as messages
 from quorate.celery.deliveries import Delivery, Ending, StartPermit
 from quorate.celery.feeds import Feed, KeepSeat
 from quorate.celery.screening import TaskRules
+from quorate.celery.start_requests import StartAnswer
 from quorate.client import Database
-from quorate.services import Queue
+from quorate.services import Queue, tickets
 
 
 class Consumer:
@@ -31,6 +32,7 @@ class Consumer:
         self._rules: TaskRules | None = None
         self._keep_seat: KeepSeat = contextlib.nullcontext
         self._forgetting: asyncio.Task[None] | None = None
+        self._delaying: asyncio.Task[None] | None = None
         self._loop = asyncio.get_running_loop()
         db.workers[self._stop] = None
 
@@ -57,6 +59,28 @@ class Consumer:
     async def poll(self, name: str, queue: Queue) -> Delivery | None:
         """See `Feed.poll`."""
         return await self._feed_of(name, queue).poll()
+
+    def request_start(self, permit: StartPermit, answer: Callable[[StartAnswer], None]) -> None:
+        """Record the start of a task that runs at most once, unless it could meet the fence of a move."""
+
+        def record() -> None:
+            self.record_start(permit, lambda is_so: answer(StartAnswer.RECORDED if is_so else StartAnswer.UNKNOWN))
+
+        async def record_in_move(gates: tickets.gates.TicketGates) -> None:
+            if await tickets.gates.wait_s_for_moves(self._db):
+                answer(StartAnswer.HELD)
+                return
+            record()
+            if self._delaying is None or self._delaying.done():
+                self._delaying = self._db.spawn(gates.fences.delay_switches(self._has_started_tasks), "delay switches")
+
+        if tickets.fences.is_any_in_move() and (gates := tickets.gates.gates_of(self._db)) is not None:
+            self._db.spawn(record_in_move(gates), "look at the fence before a task")
+        else:
+            record()
+
+    def _has_started_tasks(self) -> bool:
+        return any(feed.has_started_tasks for feed in self._feeds.values())
 
     def record_start(self, permit: StartPermit, on_done: Callable[[bool], None]) -> None:
         """See `Feed.maybe_record_start`."""

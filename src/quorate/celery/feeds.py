@@ -89,6 +89,14 @@ class Feed:
         return self.may_have_jobs and not self._is_stepping
 
     @property
+    def has_started_tasks(self) -> bool:
+        """Whether a task that runs at most once is starting or running."""
+        if (tenure := self._tenure) is None:
+            return False
+        unsettled = (held for held in tenure.deliveries.values() if held.state != DeliveryState.SETTLED)
+        return bool(tenure.starts) or any(held.may_have_record for held in unsettled)
+
+    @property
     def _vacancy_count(self) -> int:
         """How many more jobs the queue would give to this worker."""
         if self._tenure is None:

@@ -6,12 +6,13 @@ The checks come in this order:
     it has a receipt or a start record                 the job has ended, or is a dead letter; see `deliveries.py`
     this worker still runs it, under a lost lease      the delivery ends with that task
     this worker still runs it, for a former consumer   the job waits, and is given back
+    a move switches its database, or has done so       the job waits, and is given back; see `tickets/fences.py`
     this worker does not know its task                 a delayed copy waits for the workers of a new release
     this worker lacks the database of its ticket       the same, for a worker that has it
     it is revoked                                      Celery gets it as revoked; see `revocations.py`
     it was put without the delay of its `eta`          a delayed copy waits in the cluster
 
-The last five apply only to the consumer of a worker's tasks.
+The last six apply only to the consumer of a worker's tasks.
 """
 
 import asyncio
@@ -139,7 +140,9 @@ async def _check_job(job: messages.Delivery, survivors: Container[str], delivery
 async def _check_task(
     job: messages.Delivery, content: dict[str, Any], rules: TaskRules, delivery: Delivery
 ) -> Refusal | None:
-    """Replace a job by a delayed copy if its task is for another worker, or is not due."""
+    """Hold a job during a switch. Replace it by a delayed copy if its task is for another worker, or is not due."""
+    if wait_s := await tickets.gates.wait_s_for_moves(delivery.tenure.seat.queue.db):
+        return Refusal(Ending.UNTOUCHED, wait_s=wait_s)
     task = delivery.message.task
     now = delivery.tenure.seat.queue.db.executor.env.clock.wall_ns() / 1e9
     properties = content["properties"]

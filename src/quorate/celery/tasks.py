@@ -18,6 +18,7 @@ from quorate.celery.bridge import reception_of
 from quorate.celery.broker import Broker, broker_at
 from quorate.celery.deliveries import Ending, StartPermit, record_start
 from quorate.celery.executions import Assignment, Execution, Phase, current_execution
+from quorate.celery.start_requests import StartAnswer
 from quorate.kernel.errors import Fenced, QuorateError
 from quorate.services import OUTAGES, RETRY_S, handler_calls
 
@@ -82,9 +83,14 @@ class TracerCall(NamedTuple):
         reception = reception_of(request.get("properties"))  # a pool of threads keeps its tasks through a restart
         if not self.is_current or (reception is not None and reception.is_abandoned):
             raise NotStarted("the message was cancelled, or the worker has lost its lease", requeue=True)
-        requests = start_requests.by_worker.get(self.requests_number)
-        if self.permit is None or (requests is not None and requests.ask(self.permit)):
+        if self.permit is None:
             return
+        requests = start_requests.by_worker.get(self.requests_number)
+        answer = StartAnswer.UNKNOWN if requests is None else requests.ask(self.permit)
+        if answer == StartAnswer.RECORDED:
+            return
+        if answer == StartAnswer.HELD:
+            raise NotStarted("a move is switching its database", requeue=True)
         deadline = time.monotonic() + self.lease_s
         while True:
             try:

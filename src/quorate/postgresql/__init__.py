@@ -9,5 +9,6 @@ channel      the messages between these processes
 activity     reads what is slow, for the console; statement_library decides whether a server counts statements
 imports      copies a database from another PostgreSQL; search_columns finds what it or an upgrade leaves outdated
 host_order   which port an application tries first; urls has the forms in which it names them
+move_locks   how the switch of a move and the workers wait for each other
 session      our own client, with scram for its login
 """

@@ -18,7 +18,7 @@ obstacles    what would make a move fail, or harm the source; functions finds th
 cluster      how a process reaches the cluster's side, and the roles of a move there
 move         both sides together
 beginning    `import --live`; small_tables copies most tables at once
-handover     `move switch` and `move back`
+handover     `move switch` and `move back`; sessions compares their settings, and workers holds the tasks
 ending       `move finish` and `move abandon`, and their forced forms
 restores     a restored cluster never continues a move
 health       what is wrong with a move

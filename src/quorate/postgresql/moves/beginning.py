@@ -20,7 +20,7 @@ from quorate.postgresql.moves.cluster import Cluster, source_login
 from quorate.postgresql.moves.connections import title_of
 from quorate.postgresql.moves.ending import remove_way_back
 from quorate.postgresql.moves.link import Link
-from quorate.postgresql.moves.move import LOCK_S, TICKET_SCHEMAS, Move, Report, is_same_move, require_not_restored
+from quorate.postgresql.moves.move import LOCK_S, Move, Report, is_same_move, require_not_restored
 from quorate.postgresql.moves.obstacles import Obstacle
 from quorate.postgresql.moves.record import Phase, Plan, Record, Scope
 from quorate.postgresql.moves.side import FENCE, PUBLICATION, Side, in_scope
@@ -292,11 +292,6 @@ class LiveImport:
         if not move.is_compared:
             move.compare()
         move.change_plan(is_copied=True)
-        if move.source.link.rows(TICKET_SCHEMAS):
-            self.report(
-                "note: a task of Celery without acks_late or exactly_once becomes a dead letter if it writes during a "
-                "switch. Stop the workers of such tasks first"
-            )
         self.report(
             f"{move.name} follows the source; `quorate postgresql move switch {move.name}` sends the writes here"
         )

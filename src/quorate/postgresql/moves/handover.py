@@ -18,8 +18,9 @@ from quorate.postgresql.moves.obstacles import HAS_LARGE_OBJECTS
 from quorate.postgresql.moves.record import Phase, Step
 from quorate.postgresql.moves.sessions import compare_sessions
 from quorate.postgresql.moves.side import Relation, Side
+from quorate.postgresql.moves.workers import holding_tasks
 
-# How long a switch waits for open transactions before it stops any other.
+# How long a switch waits for running tasks, and for open transactions, before it stops any other.
 _OLD_WRITERS_S: Final = 30.0
 # The writer's link outlasts the pause, so that it can open that side again.
 _REOPEN_S: Final = 5.0
@@ -33,8 +34,15 @@ def hand_over(move: Move, target: Side, *, pause_s_max: float, skips_comparison:
         move.hand_over_clients()
         return None
     stamps = _prepare(move, skips_comparison=skips_comparison)
-    writer, turn = move.writer, move.writer.record.turn
-    known = derived.copy_sequences(writer, target)
+    known = derived.copy_sequences(move.writer, target)
+    with holding_tasks(move, patience_s=_OLD_WRITERS_S, pause_s_max=pause_s_max):
+        return _switch(move, stamps, known, pause_s_max)
+
+
+def _switch(
+    move: Move, stamps: tuple[str, str], known: Mapping[Relation, derived.SequenceValue], pause_s_max: float
+) -> float:
+    writer, target, turn = move.writer, move.follower, move.writer.record.turn
     if pids := writer.wait_for_writers(time.monotonic() + _OLD_WRITERS_S):
         raise Refused(f"{_open_writers(writer, pids)}. Nothing was switched, and no write was stopped")
     move.stream.catch_up(move.report)

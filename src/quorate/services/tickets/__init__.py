@@ -12,6 +12,7 @@ lanes, holds                the order of a process's own offers; tickets that wa
 links, pruning              our own connections; the removal of receipts and marks
 gates, gate, search         how workers find a ticket or receipt
 jobs, evidence, witnesses   what a worker checks before a job or a step, and after a tick or an event
+fences                      work that waits for the switch of a move
 duties                      the transaction of a handler
 outages, interruptions      whether its failure counts
 counters                    counts that outlive a process
@@ -28,7 +29,9 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
         calls,
         counters,
         duties,
+        fences,
         gate,
+        gates,
         interruptions,
         jobs,
         links,
@@ -94,8 +97,10 @@ __all__ = [
     "counters",
     "current_duty",
     "duties",
+    "fences",
     "finish_statement",
     "gate",
+    "gates",
     "grant_for",
     "hold_for",
     "in_read_committed",

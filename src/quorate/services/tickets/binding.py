@@ -105,8 +105,9 @@ async def find_tables(source: TicketSource, link: SourceLink, schema: str | None
     chosen = schema or source.schema
     if chosen is None:
         return None
-    [[has_tables, is_writable, database]] = await link.fetch(statements.PROBE, chosen)
+    [[has_tables, is_writable, database, has_fence]] = await link.fetch(statements.PROBE, chosen)
     if has_tables:
+        source.is_in_move |= has_fence
         return _Tables(chosen, is_writable, database)
     if chosen == source.schema:
         source.schema = None

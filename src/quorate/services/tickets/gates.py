@@ -12,6 +12,7 @@ from quorate.services.running import OUTAGES, RETRY_S
 from quorate.services.scopes import project_of
 from quorate.services.tickets import statements, witnesses
 from quorate.services.tickets.duties import Duty
+from quorate.services.tickets.fences import Fences, is_any_in_move
 from quorate.services.tickets.gate import SourceGate
 from quorate.services.tickets.interruptions import LIMITS, Excuses, Interruption
 from quorate.services.tickets.links import LimitedLink
@@ -37,6 +38,7 @@ class TicketGates:
         self._links: dict[TicketSource, LimitedLink] = {}
         self._gates: dict[tuple[TicketSource, str | None], SourceGate] = {}
         self.search = RowSearch(self.gate_of)
+        self.fences = Fences(self.own_gates)
         self.step_turns = asyncio.Semaphore(_ATOMIC_STEP_COUNT_MAX)
         self._excuses = Excuses()
         self._audited_keys: dict[bytes, None] = {}
@@ -196,6 +198,17 @@ async def is_on_copy(db: Database) -> bool:
         gates.note_problem(error)
         return True
     return False
+
+
+async def wait_s_for_moves(db: Database) -> float:
+    """Return for how long a worker must hold its work because of a move; 0 if it may begin."""
+    if not is_any_in_move() or (gates := gates_of(db)) is None:
+        return 0.0
+    try:
+        await gates.fences.require_open()
+    except SourceError as error:
+        return gates.note_problem(error)
+    return 0.0
 
 
 async def needs_sweeps(db: Database) -> bool:

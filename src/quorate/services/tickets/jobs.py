@@ -101,6 +101,7 @@ class ShiftTickets:
                 # With the payload, because `again=True` replaces that of a job that waits.
                 duty.key = duties.receipt_key(f"job {delivery.id}", await self._read_epoch() + delivery.payload)
             await gates.require_recovered(ticket.name)
+            await gates.fences.require_open()
             return not label.ticket_id or await ticket.check(label.source_id)
         except (SourceError, *OUTAGES) as error:
             ticket.wait_s = gates.note_problem(error)

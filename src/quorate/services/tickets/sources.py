@@ -88,6 +88,8 @@ class TicketSource(abc.ABC):
     detour_s = 0.0
     # Of its server, by `originals.address_in`.
     address = ""
+    # Whether it has the fence of a move. Each look at its tables notices one, and `fences.py` notices its end.
+    is_in_move = False
 
     def __init__(self) -> None:
         # By the number of forks: another thread may have held the lock of the parent.

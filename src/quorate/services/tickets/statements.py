@@ -11,6 +11,8 @@ import functools
 import re
 from typing import Final
 
+from quorate.postgresql.move_locks import ANNOUNCEMENT_KEY, RUNNING_TASKS_KEY
+
 
 class TicketState(enum.StrEnum):
     """What is known of a ticket. At `due_at` an open ticket is compared with the cluster, and a closed one removed."""
@@ -61,7 +63,11 @@ _IS_PRIMARY: Final = "NOT pg_is_in_recovery() AND current_setting('default_trans
 # The side of a move that follows may lack the latest tickets, like a replica. But it can open during a transaction, so
 # a producer or a handler must try its ticket or receipt there. See `postgresql/moves/side.py`.
 _FENCE: Final = "SELECT FROM pg_proc WHERE proname = 'quorate_fence' AND pronamespace = to_regnamespace('quorate_move')"
-_IS_WRITABLE: Final = f"{_IS_PRIMARY} AND NOT EXISTS ({_FENCE} AND strpos(prosrc, 'RAISE') > 0)"
+_IS_SHUT: Final = f"EXISTS ({_FENCE} AND strpos(prosrc, 'RAISE') > 0)"
+_IS_WRITABLE: Final = f"{_IS_PRIMARY} AND NOT {_IS_SHUT}"
+READ_FENCE: Final = f"""SELECT EXISTS ({_FENCE}), {_IS_SHUT}, {_IS_PRIMARY},
+    NOT pg_try_advisory_xact_lock_shared({ANNOUNCEMENT_KEY})"""
+DELAY_SWITCH: Final = f"SELECT pg_sleep(0.2) IS NULL FROM pg_advisory_xact_lock_shared({RUNNING_TASKS_KEY})"
 READ_PRIMARY: Final = f"SELECT {_IS_PRIMARY}"
 READ_WRITABLE: Final = f"SELECT {_IS_WRITABLE}"
 # The schema to which the search path leads, the number of schemas with the tables, and whether the session still has
@@ -71,7 +77,7 @@ LOCATE: Final = """SELECT (SELECT CAST(nspname AS text) FROM pg_namespace
     (SELECT count(*) FROM pg_class WHERE relname = 'quorate_tickets'),
     (SELECT setting = reset_val AND current_user = session_user FROM pg_settings WHERE name = 'search_path')"""
 PROBE: Final = f"""SELECT EXISTS (SELECT FROM pg_tables WHERE schemaname = %s AND tablename = 'quorate_tickets'),
-    {_IS_WRITABLE}, CAST(current_database() AS text)"""
+    {_IS_WRITABLE}, CAST(current_database() AS text), EXISTS ({_FENCE})"""
 # These depend on the role and the transaction, which an application may change at any time. The parameters are the
 # quoted schema, and twice the quoted name of a table. The first value is NULL if the table does not exist.
 PROBE_SESSION: Final = """SELECT CASE has_schema_privilege(to_regnamespace(%s), 'USAGE') WHEN false THEN false

@@ -3,6 +3,7 @@
 import ctypes
 import os
 import signal
+import time
 
 import calls
 import django
@@ -167,6 +168,14 @@ def crash_until(text):
 def write_late(text):
     calls.record(text)
     calls.wait_for("go")
+    write(text)
+
+
+@shared_task
+def write_early(text):
+    calls.record(text)
+    while not calls.count("go"):
+        time.sleep(0.05)
     write(text)
 
 

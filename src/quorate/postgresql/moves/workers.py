@@ -1,0 +1,48 @@
+"""Makes the application's workers hold their tasks during a switch. `services/tickets/fences.py` is their part."""
+
+import contextlib
+import time
+from collections.abc import Iterator
+from typing import Final
+
+from quorate.kernel.errors import Refused
+from quorate.postgresql.imports.copy import listed
+from quorate.postgresql.move_locks import ANNOUNCEMENT_KEY, RUNNING_TASKS_KEY
+from quorate.postgresql.moves.link import Link
+from quorate.postgresql.moves.move import TICKET_SCHEMAS, Move
+
+# A worker notices the announcement within a second, and then takes its lock again and again.
+_QUIET_S: Final = 2.5
+_LOOK_S: Final = 0.05
+# If this process freezes, the server ends the announcement this long after the pause would have ended.
+_SLACK_S: Final = 120.0
+_BUSY_WORKERS: Final = f"""SELECT concat_ws(' from ', 'the process ' || pid, host(client_addr))
+FROM pg_locks JOIN pg_stat_activity USING (pid) WHERE locktype = 'advisory' AND datname = current_database()
+  AND (classid::bigint << 32 | objid::bigint) = {RUNNING_TASKS_KEY}"""
+
+
+@contextlib.contextmanager
+def holding_tasks(move: Move, *, patience_s: float, pause_s_max: float) -> Iterator[None]:
+    """Keep all tasks from beginning during a block. Raise Refused if some that must not run twice go on for long."""
+    writer = move.writer.link
+    if not writer.rows(TICKET_SCHEMAS):
+        yield
+        return
+    with Link(writer.clients, writer.place) as link:
+        link.run(
+            f"SET idle_session_timeout = {round((pause_s_max + _SLACK_S) * 1000)}",
+            f"SELECT pg_advisory_lock({ANNOUNCEMENT_KEY})",
+        )
+        move.report("the workers hold their tasks; waiting for those that are running")
+        began_s = busy_s = time.monotonic()
+        while time.monotonic() - busy_s < _QUIET_S:
+            time.sleep(_LOOK_S)
+            if workers := link.column(_BUSY_WORKERS):
+                busy_s = time.monotonic()
+            if busy_s - began_s > patience_s:
+                raise Refused(
+                    f"after {patience_s:,.0f} s, tasks of Celery that must not start twice are still running; the "
+                    f"sessions of their workers are {listed(workers)}. Nothing was switched, and no write was stopped. "
+                    "Repeat the command when they have ended, or first stop those workers gracefully"
+                )
+        yield
