@@ -1,5 +1,6 @@
 """`quorate postgresql import`: copies a database from another PostgreSQL."""
 
+import contextlib
 from functools import partial
 from typing import Annotated, Final
 
@@ -7,7 +8,14 @@ import typer
 
 from quorate.cli.access import Access, for_new_database
 from quorate.cli.output import echo
-from quorate.cli.postgresql_access import ask_info, authority_of, check_names, print_settings, superuser_session
+from quorate.cli.postgresql_access import (
+    ask_info,
+    authority_of,
+    check_name,
+    check_names,
+    print_settings,
+    superuser_session,
+)
 from quorate.cli.postgresql_live_import import LiveOptions, import_live
 from quorate.cli.postgresql_move import newest_clients
 from quorate.kernel.errors import Refused, UsageError
@@ -64,6 +72,8 @@ def import_(
     with superuser_session(access, info, "postgres") as session:
         superuser = session.login
     facts, clients = _examine(source, info.version)
+    if redirect:
+        _require_usable_name(facts.database.datname)
     name = name or facts.database.datname
     owner = owner or name
     try:
@@ -110,12 +120,24 @@ def _check(source: Place, importer: Import, staging: Staging) -> None:
         found += rehearse(importer, link, staging, scope, found)
     for obstacle in found:
         echo(f"obstacle: {obstacle.text}", err=True)
+    importer.report_expected_time()
     for line in remedies_of(found):
         echo(line)
     if found:
         raise Refused("nothing was changed. Remove the obstacles above, and repeat the command")
-    importer.report_expected_time()
     echo("no obstacles", err=True)
+
+
+def _require_usable_name(name: str) -> None:
+    """Raise UsageError if no database of the cluster can have the name of the source."""
+    with contextlib.suppress(UsageError):
+        check_name("the name", name)
+        if name != "postgres":
+            return
+    raise UsageError(
+        f"--redirect needs one name on both sides, and no copy can be called {name}. Leave it out, and give --name "
+        "and --owner; the application then needs the new address after the switch"
+    )
 
 
 def _examine(source: Place, version: int) -> tuple[Facts, Clients]:

@@ -143,6 +143,7 @@ def test_the_application_keeps_its_settings_if_another_login_imports_and_that_pa
     with site.new() as sql:
         found = sql.execute("SELECT current_setting('timezone'), current_setting('work_mem') = '900MB'").fetchone()
     assert found == ("Europe/Oslo", False)
+    assert "import --live` with the new one" in site.move("back", status=1)
     site.rig.cli(site.import_command(user="master").replace(quote(PASSWORD, safe=""), "rotated"))
     site.move("back")
     site.move("abandon")

@@ -178,7 +178,8 @@ def test_a_schema_whose_name_begins_like_that_of_an_extension_arrives(rig, prima
 def test_a_function_that_the_source_restricts_stays_restricted(rig, primary, provider):
     functions = """CREATE FUNCTION open() RETURNS int RETURN 1;
         CREATE FUNCTION "Pay out"(int) RETURNS int SECURITY DEFINER RETURN 1; CREATE PROCEDURE wipe() BEGIN ATOMIC END;
-        REVOKE EXECUTE ON ROUTINE "Pay out", wipe FROM PUBLIC"""
+        REVOKE EXECUTE ON ROUTINE "Pay out", wipe FROM PUBLIC; REVOKE ALL ON SCHEMA public FROM PUBLIC;
+        ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC"""
     url = new_source(provider, "payouts", functions, "CREATE EXTENSION pg_buffercache")
     # From version 17 on, the extension leaves its functions for evictions open. They check their callers themselves.
     allowed = """SELECT proname FROM pg_proc WHERE pronamespace = 'public'::regnamespace
@@ -187,7 +188,9 @@ def test_a_function_that_the_source_restricts_stays_restricted(rig, primary, pro
     printed = rig.cli(f"quorate postgresql import '{url}'")
 
     with psycopg.connect(re.search(r"(?m)^postgresql://\S+", printed)[0]) as sql:
+        sql.execute("CREATE FUNCTION later() RETURNS int RETURN 1")
         assert sql.execute(allowed).fetchall() == [("open",)]
+        assert sql.execute("SELECT has_schema_privilege('public', 'public', 'USAGE')").fetchone() == (False,)
     assert "pg_buffercache" not in printed
 
 

@@ -56,11 +56,23 @@ def test_a_copy_that_fails_late_each_time_is_stuck_at_its_fourth_attempt():
 def test_a_follower_that_cannot_keep_up_while_it_waits_tries_that_seldom():
     pace, is_waiting, waiting_seconds = Pace(), True, []
     for second in range(0, 3_600, 3):
-        is_waiting = pace.should_wait(second, is_waiting=is_waiting, is_current=not is_waiting)
+        is_waiting = pace.should_wait(second, 50 * second, is_waiting=is_waiting, is_current=not is_waiting)
         if is_waiting:
             waiting_seconds.append(second)
 
     assert waiting_seconds == [6, 30, 114, 438, 1722]
+
+
+def test_a_follower_does_not_wait_again_before_the_writes_have_calmed():
+    """Each such attempt would leave it some seconds behind."""
+    pace, is_waiting, waiting_seconds = Pace(), True, []
+    for second in range(0, 610, 3):
+        is_current = second > 600 or not is_waiting
+        is_waiting = pace.should_wait(second, 600 * min(second, 600), is_waiting=is_waiting, is_current=is_current)
+        if is_waiting:
+            waiting_seconds.append(second)
+
+    assert waiting_seconds == [603, 606, 609]
 
 
 def test_the_lag_of_a_follower_that_is_never_current_does_not_grow():

@@ -44,6 +44,10 @@ _TICKETS: Final = r"""SELECT format('SELECT count(*), (SELECT min(cluster) FROM 
 """
 
 
+def _refuse(text: str) -> None:
+    raise Refused(text)
+
+
 class Import:
     """One attempt.
 
@@ -121,19 +125,21 @@ class Import:
 
     def rehearse(self, *, then: Callable[[], None]) -> Iterator[str]:
         """Like `obstacles`, but also create the empty tables, which prints all notes. They are removed after `then`."""
-        if found := [*self.obstacles()]:
-            yield from found
+        yield from self.obstacles()
+        if self._missing_extensions() or self._clients.query(self._source, _PREPARED):  # the dump would fail or wait
             return
+        found: list[str] = []
         roles = [role for role in (self._staging.owner, *self._facts.policy_roles) if not self._staging.has_role(role)]
         try:
             self._create()
             with tempfile.TemporaryDirectory(prefix="quorate-import-") as directory:
-                self._copy(Path(directory), has_rows=False)
+                self._copy(Path(directory), has_rows=False, on_obstacle=found.append)
             then()
         except Refused as cause:
-            yield str(cause)
+            found.append(str(cause))
         finally:
             self._staging.close(unused_roles=roles)
+        yield from found
 
     def copy_schema(self, *, then: Callable[[], None]) -> None:
         """Create the database for a move, with empty tables. It gets its name after `then`."""
@@ -173,7 +179,7 @@ class Import:
             )
         self._note(f"{finding}. An application that relies on them needs a role of its own")
 
-    def _check_search_columns(self, copy: Facts) -> None:
+    def _check_search_columns(self, copy: Facts, on_obstacle: Callable[[str], None]) -> None:
         """Look at the empty tables of the copy, which has its final locale and lacks what was excluded."""
         source, first_version = self._facts, search_columns.FIRST_VERSION
         has_same_locale = copy.database.datlocprovider == source.database.datlocprovider
@@ -184,9 +190,10 @@ class Import:
         if not names:
             return
         finding = search_columns.describe(names)
-        if not self._may_have_stale_search:
-            raise Refused(f"{finding}. Nothing was imported. Repeat the command with --stale-search, and then do that")
-        self._note(finding)
+        if self._may_have_stale_search:
+            self._note(finding)
+        else:
+            on_obstacle(f"{finding}. Nothing was imported. Repeat the command with --stale-search, and then do that")
 
     def _refuse_prepared_transactions(self) -> None:
         """No dump has their rows, and their locks could stop it forever."""
@@ -196,9 +203,12 @@ class Import:
                 "was imported. End them with COMMIT PREPARED or ROLLBACK PREPARED, and run the import again"
             )
 
-    def _check_extensions(self) -> None:
+    def _missing_extensions(self) -> list[str]:
         available = {name for (name,) in self._staging.control.rows("SELECT name FROM pg_available_extensions")}
-        if missing := [name for name, _schema in self._extensions if name not in available]:
+        return [name for name, _schema in self._extensions if name not in available]
+
+    def _check_extensions(self) -> None:
+        if missing := self._missing_extensions():
             raise UsageError(
                 f"the source has the extensions {', '.join(missing)}, which the cluster lacks. Install their packages "
                 "on all nodes, or give --exclude-extension for each that the application does not use"
@@ -228,7 +238,7 @@ class Import:
             for (grant,) in inside.rows(_OF_EXTENSIONS.format(owner=quoted_text(staging.owner))):
                 inside.rows(grant)
 
-    def _copy(self, directory: Path, *, has_rows: bool) -> None:
+    def _copy(self, directory: Path, *, has_rows: bool, on_obstacle: Callable[[str], None] = _refuse) -> None:
         clients, source, target = self._clients, self._source, self._staging.place(as_owner=True)
         archive, listing = directory / "schema", directory / "entries"
         exclusions = [f"--exclude-schema={quoted_name(schema)}" for schema in ("quorate_move", *self._excluded_schemas)]
@@ -244,12 +254,10 @@ class Import:
         listing.write_text("".join(f"{entry}\n" for entry in entries), "utf-8")
         restore = ["pg_restore", "--file=-", f"--use-list={listing}", *_WITHOUT_ROLES, str(archive)]
         clients.pipe([*restore, sections[0]], source, target, lambda _size_bytes: None)
-        if functions := [
-            name for schema, name in self._facts.private_functions if schema not in self._excluded_schemas
-        ]:
-            clients.query(target, f"REVOKE EXECUTE ON ROUTINE {', '.join(functions)} FROM PUBLIC")
+        if revocations := self._revocations():
+            clients.query(target, ";".join(revocations))
         copy = read_facts(clients, target)
-        self._check_search_columns(copy)
+        self._check_search_columns(copy, on_obstacle)
         self._copy_settings(copy)  # checks and materialized views may depend on the time zone or the language
 
         self._reported_s = time.monotonic()
@@ -262,6 +270,17 @@ class Import:
             self._note(f"the rows of {listed(tables)} belong to extensions, so they are copied once and not followed")
             clients.pipe([*dump, *(f"--table={table}" for table in tables)], source, target, self._count)
         clients.pipe([*restore, sections[1]], source, target, lambda _size_bytes: None)
+
+    def _revocations(self) -> list[str]:
+        """Without privileges, a dump would give every role what new objects allow by default."""
+        facts, statements = self._facts, []
+        if functions := [name for schema, name in facts.private_functions if schema not in self._excluded_schemas]:
+            statements.append(f"REVOKE EXECUTE ON ROUTINE {', '.join(functions)} FROM PUBLIC")
+        if facts.has_private_public_schema:
+            statements.append("REVOKE ALL ON SCHEMA public FROM PUBLIC")
+        if facts.has_private_new_functions:
+            statements.append("ALTER DEFAULT PRIVILEGES REVOKE EXECUTE ON FUNCTIONS FROM PUBLIC")
+        return statements
 
     def _wanted(self, entries: list[str]) -> list[str]:
         # A line is "NUMBER; CATALOG OID KIND SCHEMA NAME OWNER". Names are not quoted, so only the OID tells a schema.

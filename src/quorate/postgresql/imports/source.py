@@ -54,6 +54,10 @@ SELECT json_build_object(
     WHERE nspname <> 'pg_catalog' AND proacl IS NOT NULL AND NOT has_function_privilege('public', p.oid, 'EXECUTE')
     AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = p.tableoid AND objid = p.oid AND deptype = 'e')
     ORDER BY 1),
+  'has_private_public_schema', EXISTS (SELECT FROM pg_namespace
+    WHERE nspname = 'public' AND NOT has_schema_privilege('public', oid, 'USAGE')),
+  'has_private_new_functions', EXISTS (SELECT FROM pg_default_acl WHERE defaclnamespace = 0 AND defaclobjtype = 'f'
+    AND NOT EXISTS (SELECT FROM aclexplode(defaclacl) WHERE grantee = 0)),
   'other_roles', ARRAY(SELECT DISTINCT rolname FROM pg_shdepend JOIN pg_roles r ON r.oid = refobjid
     WHERE dbid = d.oid AND r.oid <> d.datdba AND rolname <> session_user ORDER BY 1),
   'session_count', (SELECT count(*) FROM pg_stat_activity
@@ -100,6 +104,9 @@ class Facts(msgspec.Struct, frozen=True):
     role_policy_tables: list[tuple[str, str]]
     # The functions and procedures that not every role may run, in the same form; without those of extensions.
     private_functions: list[tuple[str, str]]
+    # Whether not every role may use the schema `public`, and run the functions that some role creates later.
+    has_private_public_schema: bool
+    has_private_new_functions: bool
     # The roles that own objects or have privileges, besides the login and the owner of the database.
     other_roles: list[str]
     session_count: int

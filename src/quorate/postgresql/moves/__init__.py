@@ -15,6 +15,7 @@ schema       whether both sides have the same definitions
 derived      what no stream carries: sequences and materialized views
 rows         whether both sides have the same rows, while one of them is written
 obstacles    what would make a move fail, or harm the source; functions finds those in the bodies of functions
+row_keys     how a follower finds a row; samples writes some rows in a rehearsal
 cluster      how a process reaches the cluster's side, and the roles of a move there
 move         both sides together
 beginning    `import --live`; small_tables copies most tables at once

@@ -78,22 +78,25 @@ class LiveImport:
                     if side.record.turn and is_same_move(side, source):
                         move = Move(side, source, self.report)
                         if move.writer is side:
-                            if source_login(side) != self.login and not only_checks:
-                                move.inward.change_login(self.login)
+                            if not only_checks:
+                                self._change_switched(move, wal_bytes_max)
                             self.report(f"{name} has been switched already")
                             return
-            began_s, first_lsn = time.monotonic(), source.link.value(_WAL_POSITION)
-            self._check(source, wal_bytes_max, is_new=is_new, rehearses=only_checks and is_new)
+            self._check(source, wal_bytes_max, is_new=is_new, is_rehearsal=only_checks)
             if only_checks:
-                wal_bytes = source.link.value(_WAL_POSITION) - first_lsn
-                self.report(_rate_text(wal_bytes / (time.monotonic() - began_s), wal_bytes_max))
-                self.importer.report_expected_time()
                 self.report("no obstacles")
                 return
             if is_new:
                 self._create(source)
             side = stack.enter_context(contextlib.closing(self.cluster.side(name)))
             self._follow(self._join(side, source), wal_bytes_max)
+
+    def _change_switched(self, move: Move, wal_bytes_max: int) -> None:
+        if source_login(move.cluster) != self.login:
+            move.inward.change_login(self.login)
+        if wal_bytes_max != move.plan.wal_bytes_max:
+            move.lock()
+            move.change_plan(wal_bytes_max=wal_bytes_max)
 
     # -- before anything changes --------
 
@@ -114,8 +117,9 @@ class LiveImport:
                 f"or --redirect. Give the same ones, or run {abandon}"
             )
 
-    def _check(self, source: Side, wal_bytes_max: int, *, is_new: bool, rehearses: bool) -> None:
+    def _check(self, source: Side, wal_bytes_max: int, *, is_new: bool, is_rehearsal: bool) -> None:
         link = source.link
+        began_s, first_lsn = time.monotonic(), link.value(_WAL_POSITION)
         tables = link.column(
             "SELECT nspname || '.' || relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace "
             f"WHERE relkind IN ('r', 'p') AND {in_scope(self.scope)}"
@@ -129,7 +133,7 @@ class LiveImport:
             found += obstacles.of_tables(link, self.scope, newest_version=cluster.version)
             found += obstacles.of_way_in(cluster, self.login)
             of_way_back = [*obstacles.of_way_back(link, cluster, self.plan.way_back)] if self.plan.way_back else []
-        if rehearses:
+        if is_new and is_rehearsal:
             found += samples.rehearse(self.importer, link, self.staging, self.scope, found)
         elif is_new:
             found += map(Obstacle, self.importer.obstacles())
@@ -137,6 +141,10 @@ class LiveImport:
             self.report(f"obstacle: {obstacle.text}")
         for obstacle in of_way_back:
             self.report(f"obstacle to the way back: {obstacle.text}")
+        if is_rehearsal:
+            wal_bytes = link.value(_WAL_POSITION) - first_lsn
+            self.report(_rate_text(wal_bytes / (time.monotonic() - began_s), wal_bytes_max))
+            self.importer.report_expected_time()
         for line in obstacles.remedies_of([*found, *of_way_back]):
             self.print_sql(line)
         if found or of_way_back:
@@ -199,6 +207,11 @@ class LiveImport:
             yield (
                 "while the whole cluster is down, only the source's max_slot_wal_keep_size limits that WAL, "
                 "and it is not set"
+            )
+        if tables := obstacles.slow_tables(source, self.scope):
+            yield (
+                f"with REPLICA IDENTITY FULL, a stream reads all of {listed(tables)} for each row that is updated or "
+                "deleted. If many are, give those tables a key"
             )
         if not self.plan.way_back:
             yield "there is no way back: after the switch, the source gets no further rows"

@@ -4,7 +4,8 @@ import time
 from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
-from quorate.postgresql.moves.link import batches
+from quorate.postgresql.moves.link import Link, batches
+from quorate.postgresql.moves.record import Scope
 from quorate.postgresql.moves.side import Relation, Side, in_scope, text_array
 from quorate.postgresql.session import quoted_name, quoted_text
 
@@ -109,12 +110,16 @@ def skip_ids(side: Side, count: int) -> int:
     return len(values)
 
 
+def views_of(link: Link, scope: Scope) -> dict[Relation, bool]:
+    """Return whether each materialized view has rows, in the order in which they can be refreshed."""
+    return {Relation(schema, name): has_rows for schema, name, has_rows in link.rows(_VIEWS.format(in_scope(scope)))}
+
+
 def refresh_views(side: Side, *, like: Side) -> int:
     """Compute the materialized views that have rows on some side, and empty the others. Return their number."""
-    views = like.link.rows(_VIEWS.format(in_scope(like.record.scope)))
     statements = [
-        f"REFRESH MATERIALIZED VIEW {Relation(schema, name).sql} WITH {'DATA' if has_rows else 'NO DATA'};\n"
-        for schema, name, has_rows in views
+        f"REFRESH MATERIALIZED VIEW {view.sql} WITH {'DATA' if has_rows else 'NO DATA'};\n"
+        for view, has_rows in views_of(like.link, like.record.scope).items()
     ]
     if statements:
         # A new session, because their queries may depend on the database's time zone and search path.

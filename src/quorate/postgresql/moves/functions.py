@@ -1,11 +1,12 @@
 """The functions of a source that would stop a move. PostgreSQL records nothing about their bodies, so they are read.
 
-A stream and a restore have an empty search path. A function that a check or an index calls then fails at a name
-without its schema, perhaps only with the first row after the switch.
+A stream and a restore have an empty search path, and from version 17 on so has the refresh of a materialized view.
+A function that they call then fails at a name without its schema, perhaps only with the first row after the switch.
 """
 
+import json
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from quorate.postgresql.imports.copy import listed
@@ -16,10 +17,14 @@ from quorate.postgresql.moves.side import in_scope
 from quorate.postgresql.session import quoted_name
 
 # A body in SQL's own syntax has no text, and its names are resolved already.
-_FUNCTIONS: Final = """SELECT p.oid::regprocedure::text, proname, prosrc, coalesce(pg_get_function_sqlbody(p.oid), ''),
+_FUNCTIONS: Final = """WITH RECURSIVE refreshed (rule) AS (
+  SELECT w.oid FROM pg_rewrite w JOIN pg_class c ON c.oid = ev_class WHERE relkind = 'm' AND relispopulated
+  UNION SELECT w.oid FROM refreshed JOIN pg_depend ON classid = 'pg_rewrite'::regclass AND objid = rule
+    JOIN pg_rewrite w ON refclassid = 'pg_class'::regclass AND ev_class = refobjid AND rulename = '_RETURN')
+SELECT p.oid::regprocedure::text, proname, prosrc, coalesce(pg_get_function_sqlbody(p.oid), ''),
   EXISTS (SELECT FROM unnest(proconfig) AS setting WHERE setting ^@ 'search_path='),
   EXISTS (SELECT FROM pg_depend WHERE refclassid = 'pg_proc'::regclass AND refobjid = p.oid AND (
-    classid = 'pg_constraint'::regclass
+    classid = 'pg_constraint'::regclass OR classid = 'pg_rewrite'::regclass AND objid IN (TABLE refreshed)
     OR classid = 'pg_class'::regclass AND (SELECT relkind <> 'm' FROM pg_class WHERE oid = objid)
     OR classid = 'pg_attrdef'::regclass AND (SELECT attgenerated <> '' FROM pg_attrdef d
       JOIN pg_attribute ON (attrelid, attnum) = (adrelid, adnum) WHERE d.oid = objid)))
@@ -83,14 +88,26 @@ def of_search_paths(source: Link, scope: Scope) -> Iterator[Obstacle]:
         called = {one.name for one in (*mentions, *mentions_in(function.resolved_body)) if one.kind != "type"}
         waiting += [other for other in functions if other.name in called]
     if names := sorted(name for name, needed in needs.items() if needed):
+        path = session_path(source)
         yield Obstacle(
-            f"checks, indexes or generated columns call {listed(names)}, which use names without their schemas. A "
-            "copy has no search path. Give each function its own, with ALTER FUNCTION … SET search_path",
-            [
-                f"ALTER FUNCTION {name} SET search_path = {', '.join(map(quoted_name, sorted(needs[name])))}"
-                for name in names
-            ],
+            f"checks, indexes, generated columns or materialized views call {listed(names)}, which use names without "
+            "their schemas. A copy has no search path. Give each function its own, with ALTER FUNCTION … SET "
+            "search_path",
+            [path_statement(name, [*path, *sorted(needs[name])]) for name in names],
         )
+
+
+def session_path(source: Link) -> list[str]:
+    """Return the schemas in which a session of the login finds names, and so did the functions until now."""
+    schemas: list[str] = json.loads(
+        source.run("SET LOCAL search_path TO DEFAULT", "SELECT pg_catalog.to_json(pg_catalog.current_schemas(false))")
+    )
+    return schemas
+
+
+def path_statement(function: str, schemas: Iterable[str]) -> str:
+    """Return the one that gives a function a search path."""
+    return f"ALTER FUNCTION {function} SET search_path = {', '.join(map(quoted_name, dict.fromkeys(schemas)))}"
 
 
 def of_event_triggers(source: Link, scope: Scope) -> Iterator[Obstacle]:

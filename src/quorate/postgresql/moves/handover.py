@@ -80,6 +80,8 @@ def _prepare(move: Move, *, skips_comparison: bool) -> tuple[str, str]:
     move.extend()
     try:
         move.prepare_idle_stream()
+        if move.is_wanted(move.idle_stream):  # it will get the same writes
+            move.idle_stream.set_synchronous(is_synchronous=move.stream.state().is_synchronous)
     except QuorateError as cause:
         if move.writer is move.source:
             raise Refused(f"the way back does not work, so nothing was switched: {cause}") from cause

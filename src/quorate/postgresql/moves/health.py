@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 
-from quorate.postgresql.imports.copy import listed, size_text
+from quorate.postgresql.imports.copy import listed
 from quorate.postgresql.moves import derived
 from quorate.postgresql.moves.move import Move
 from quorate.postgresql.moves.obstacles import HAS_LARGE_OBJECTS
@@ -44,12 +44,8 @@ def of_streams(move: Move, state: StreamState, idle: StreamState) -> Iterator[st
             f"{move.writer.title} could not follow after a switch, because that stream has ended; "
             f"`quorate postgresql move refresh {move.name}` begins it again"
         )
-    kept_bytes = (state if move.stream is move.inward else idle).kept_bytes
-    if kept_bytes > move.plan.wal_bytes_max // 2:
-        yield (
-            f"the source keeps {size_text(kept_bytes)} of WAL, and the move gives up at "
-            f"{size_text(move.plan.wal_bytes_max)}"
-        )
+    if warning := move.inward.wal_warning(state if move.stream is move.inward else idle):
+        yield warning
     if move.is_wanted(move.stream) and move.writer.link.value(HAS_LARGE_OBJECTS):
         yield f"{move.writer.title} has large objects, which no stream carries, so a switch is refused"
 

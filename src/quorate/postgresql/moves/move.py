@@ -289,8 +289,15 @@ def _turn(side: Side) -> int:
 
 def open_source(cluster: Cluster, side: Side) -> Side | None:
     """Return the source of the cluster's side, which the caller must close; None if the cluster does not know it."""
-    login = source_login(side)
-    return None if login is None else cluster.source(login)
+    if (login := source_login(side)) is None:
+        return None
+    try:
+        return cluster.source(login)
+    except SqlFailed as cause:
+        if "password authentication failed" not in str(cause):
+            raise
+        remedy = "After a change of that password, repeat `quorate postgresql import --live` with the new one"
+        raise SqlFailed(f"{cause}. {remedy}", cause.state) from cause
 
 
 def is_same_move(side: Side, source: Side) -> bool:

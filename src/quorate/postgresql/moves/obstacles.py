@@ -5,8 +5,8 @@ that is rolled back, and not derived from the names of roles.
 """
 
 import contextlib
-import json
 import secrets
+import shlex
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
@@ -14,6 +14,13 @@ from quorate.postgresql.imports.copy import listed
 from quorate.postgresql.moves.connections import keywords_text
 from quorate.postgresql.moves.link import Link
 from quorate.postgresql.moves.record import Scope
+from quorate.postgresql.moves.row_keys import (
+    GENERATED,
+    IS_SLOW_AS_WHOLE,
+    NO_RIGHT,
+    incomparable_columns,
+    key_statements,
+)
 from quorate.postgresql.moves.side import Relation, in_scope, text_array
 from quorate.postgresql.moves.stream import OUTWARD
 from quorate.postgresql.scram import stored_password
@@ -23,12 +30,9 @@ SOURCE_VERSION_MIN: Final = 14
 HAS_LARGE_OBJECTS: Final = "SELECT EXISTS (SELECT FROM pg_largeobject_metadata)"
 # Source: "Avoid data loss when DDL operations that don't take a strong lock …" in the release notes of these versions.
 _MINOR_VERSIONS_MIN: Final = {14: 18, 15: 13, 16: 9, 17: 5}
-_NO_RIGHT: Final = "42501"
-_NO_EQUALITY: Final = "42883"
 # One for the stream, and two for the tables that are being copied.
 _SLOT_COUNT: Final = 3
 _RELATIONS: Final = "SELECT nspname, relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE {}"
-_GENERATED: Final = "SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> ''"
 _FREE_SLOTS: Final = """SELECT
   current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots),
   current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication)"""
@@ -38,19 +42,18 @@ _SUBSCRIPTIONS: Final = f"""SELECT subname FROM pg_subscription WHERE subenabled
   AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())"""
 _PROBE_ROLE: Final = "quorate_probe_"
 _LOGICAL: Final = "On RDS set rds.logical_replication to 1, and on Cloud SQL cloudsql.logical_decoding to on"
-# For each row that changes, a follower reads the whole of a table with REPLICA IDENTITY FULL.
-_WHOLE_BYTES_MAX: Final = 1 << 20
-# Source: REPLICA IDENTITY under "ALTER TABLE" in the manual of PostgreSQL.
-_KEY_AND_SIZE: Final = """SELECT (SELECT relname FROM pg_index JOIN pg_class i ON i.oid = indexrelid
-  WHERE indrelid = {0} AND indisunique AND indisvalid AND indimmediate AND indpred IS NULL AND indexprs IS NULL
-    AND NOT EXISTS (SELECT FROM pg_attribute
-      WHERE attrelid = indrelid AND attnum = ANY (indkey) AND (NOT attnotnull OR attgenerated <> ''))
-  ORDER BY indnatts, 1 LIMIT 1), pg_table_size({0})"""
+# The tables whose rows need those of some others: partitions, and tables with a foreign key.
+_DEPENDENTS: Final = """WITH RECURSIVE found (oid) AS ({} UNION SELECT dependent FROM found JOIN (
+  SELECT inhparent, inhrelid FROM pg_inherits JOIN pg_class ON oid = inhrelid WHERE relispartition
+  UNION ALL SELECT confrelid, conrelid FROM pg_constraint WHERE contype = 'f') AS needs (oid, dependent) USING (oid))
+TABLE found"""
+_OWNERS: Final = """SELECT DISTINCT rolname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+JOIN pg_roles r ON r.oid = relowner WHERE NOT rolsuper AND {} ORDER BY 1"""
 _TRIGGERS: Final = "SELECT tgname FROM pg_trigger WHERE tgrelid = {} AND tgenabled IN ('A', 'R') ORDER BY 1"
 
 
 class Obstacle(NamedTuple):
-    """`statements` remove it from the source, or a part of it."""
+    """`statements` remove it from the source, or a part of it. Some may be comments."""
 
     text: str
     statements: Sequence[str] = ()
@@ -58,7 +61,8 @@ class Obstacle(NamedTuple):
 
 def remedies_of(found: Sequence[Obstacle]) -> list[str]:
     """Return the lines of a file of SQL; none if no obstacle has a statement."""
-    lines = [f"{statement};" for obstacle in found for statement in obstacle.statements]
+    texts = dict.fromkeys(statement for obstacle in found for statement in obstacle.statements)
+    lines = [text if text.startswith("--") else f"{text};" for text in texts]
     return lines and ["-- The remedies that are SQL. Read them, and run them in the source.", *lines]
 
 
@@ -79,24 +83,7 @@ def of_tables(link: Link, scope: Scope, *, newest_version: int) -> Iterator[Obst
             f"no stream carries the unlogged tables {_listed(tables)}. Run ALTER TABLE … SET LOGGED for each, {leave}",
             [f"ALTER TABLE {table.sql} SET LOGGED" for table in tables],
         )
-    keyless = "relreplident <> 'f' AND pg_get_replica_identity_index(c.oid) IS NULL"
-    if tables := _names(link, scope, f"{streamed} AND {keyless}"):
-        yield Obstacle(
-            f"the tables {_listed(tables)} have no primary key, or a deferrable one, so a stream would make their "
-            f"updates fail. Give each a REPLICA IDENTITY or a key, {leave}",
-            [_identity_statement(link, table) for table in tables],
-        )
-    whole = f"{streamed} AND relreplident = 'f'"
-    if columns := [column for table in _names(link, scope, whole) for column in _incomparable_columns(link, table)]:
-        yield Obstacle(
-            f"the columns {listed(columns)} cannot be compared, as REPLICA IDENTITY FULL needs. Give their tables a "
-            "primary key and REPLICA IDENTITY DEFAULT"
-        )
-    if newest_version >= 18 and (tables := _names(link, scope, f"{whole} AND EXISTS ({_GENERATED})")):
-        yield Obstacle(
-            f"the tables {_listed(tables)} have REPLICA IDENTITY FULL and a generated column, so their updates would "
-            "fail on PostgreSQL 18. Give each a primary key and REPLICA IDENTITY DEFAULT"
-        )
+    yield from _of_keys(link, scope, streamed, newest_version=newest_version)
     fires_twice = "EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgenabled IN ('A', 'R'))"
     if tables := _names(link, scope, fires_twice):
         yield Obstacle(
@@ -105,13 +92,8 @@ def of_tables(link: Link, scope: Scope, *, newest_version: int) -> Iterator[Obst
             [
                 f"ALTER TABLE {table.sql} ENABLE TRIGGER {quoted_name(name)}"
                 for table in tables
-                for name in link.column(_TRIGGERS.format(_oid_of(table)))
+                for name in link.column(_TRIGGERS.format(table.oid_sql))
             ],
-        )
-    in_key = "SELECT FROM pg_index WHERE indexrelid = pg_get_replica_identity_index(c.oid) AND attnum = ANY (indkey)"
-    if tables := _names(link, scope, f"{streamed} AND EXISTS ({_GENERATED} AND EXISTS ({in_key}))"):
-        yield Obstacle(
-            f"the keys of {_listed(tables)} have a generated column, which no stream carries. Give each another key"
         )
     if link.value(HAS_LARGE_OBJECTS):
         yield Obstacle(
@@ -120,52 +102,53 @@ def of_tables(link: Link, scope: Scope, *, newest_version: int) -> Iterator[Obst
         )
 
 
-def _oid_of(table: Relation) -> str:
-    return f"{quoted_text(table.sql)}::regclass"
+def _of_keys(link: Link, scope: Scope, streamed: str, *, newest_version: int) -> Iterator[Obstacle]:
+    def remedies(tables: list[Relation]) -> list[str]:
+        return [statement for table in tables for statement in key_statements(link, table)]
 
-
-def _identity_statement(link: Link, table: Relation) -> str:
-    """A unique index is best. A table that can have neither it nor FULL gets a column, which rewrites it."""
-    [[index, size_bytes]] = link.rows(_KEY_AND_SIZE.format(_oid_of(table)))
-    if index is not None:
-        return f"ALTER TABLE {table.sql} REPLICA IDENTITY USING INDEX {quoted_name(index)}"
-    has_generated = link.rows(f"SELECT FROM pg_class c WHERE oid = {_oid_of(table)} AND EXISTS ({_GENERATED})")
-    if size_bytes <= _WHOLE_BYTES_MAX and not has_generated and _has_equality(link, table, "*"):
-        return f"ALTER TABLE {table.sql} REPLICA IDENTITY FULL"
-    name = json.dumps(str(table), ensure_ascii=False)
-    return f"-- {name} needs a primary key: FULL would fail, or read all its rows for each one that changes"
-
-
-def of_empty_tables(link: Link, scope: Scope) -> Iterator[Obstacle]:
-    """Yield those of the tables whose rows stay behind."""
-    empty = f"""SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
-        WHERE nspname || '.' || relname = ANY ({text_array(scope.empty_tables)})"""
-    parts = f"SELECT relid FROM ({empty}) AS empty, pg_partition_tree(oid)"
-    if tables := _names(link, scope, f"relkind = 'r' AND c.oid IN ({parts}) AND c.oid NOT IN ({empty})"):
-        yield Obstacle(f"a partitioned table has no rows of its own. Give --without-rows for {_listed(tables)} too")
-    refers = f"SELECT FROM pg_constraint WHERE conrelid = c.oid AND confrelid IN ({empty})"
-    if tables := _names(link, scope, f"relkind = 'r' AND c.oid NOT IN ({empty}) AND EXISTS ({refers})"):
+    keyless = "relreplident <> 'f' AND pg_get_replica_identity_index(c.oid) IS NULL"
+    if tables := _names(link, scope, f"{streamed} AND {keyless}"):
         yield Obstacle(
-            f"the rows of {_listed(tables)} would refer to rows that stay behind. Give --without-rows for them too"
+            f"the tables {_listed(tables)} have no primary key, or a deferrable one, so a stream would make their "
+            "updates fail. Give each a REPLICA IDENTITY or a key, or leave its rows behind with --without-rows",
+            remedies(tables),
+        )
+    whole = f"{streamed} AND relreplident = 'f'"
+    columns = {table: incomparable_columns(link, table) for table in _names(link, scope, whole)}
+    if tables := [table for table, names in columns.items() if names]:
+        yield Obstacle(
+            f"the columns {listed([name for table in tables for name in columns[table]])} cannot be compared, as "
+            "REPLICA IDENTITY FULL needs. Give their tables a key as their REPLICA IDENTITY",
+            remedies(tables),
+        )
+    if newest_version >= 18 and (tables := _names(link, scope, f"{whole} AND EXISTS ({GENERATED})")):
+        yield Obstacle(
+            f"the tables {_listed(tables)} have REPLICA IDENTITY FULL and a generated column, so their updates would "
+            "fail on PostgreSQL 18. Give each a key as its REPLICA IDENTITY",
+            remedies(tables),
+        )
+    in_key = "SELECT FROM pg_index WHERE indexrelid = pg_get_replica_identity_index(c.oid) AND attnum = ANY (indkey)"
+    if tables := _names(link, scope, f"{streamed} AND EXISTS ({GENERATED} AND EXISTS ({in_key}))"):
+        yield Obstacle(
+            f"the keys of {_listed(tables)} have a generated column, which no stream carries. Give each another key",
+            remedies(tables),
         )
 
 
-def _incomparable_columns(link: Link, table: Relation) -> list[str]:
-    if _has_equality(link, table, "*"):
-        return []
-    attributes = f"attrelid = {_oid_of(table)} AND attnum > 0 AND NOT attisdropped"
-    names = link.column(f"SELECT attname FROM pg_attribute WHERE {attributes} ORDER BY attnum")
-    return [f"{table}.{name}" for name in names if not _has_equality(link, table, quoted_name(name))]
+def slow_tables(link: Link, scope: Scope) -> list[str]:
+    """Return those that a follower must read completely for each row that changes."""
+    tables = _names(link, scope, f"relkind = 'r' AND relreplident = 'f' AND {IS_SLOW_AS_WHOLE}")
+    return [str(table) for table in tables if str(table) not in scope.empty_tables]
 
 
-def _has_equality(link: Link, table: Relation, columns: str) -> bool:
-    try:
-        link.run(f"SELECT DISTINCT {columns} FROM ONLY {table.sql} LIMIT 0")
-    except SqlFailed as cause:
-        if cause.state not in (_NO_EQUALITY, _NO_RIGHT):
-            raise
-        return cause.state == _NO_RIGHT  # another obstacle names that
-    return True
+def of_empty_tables(link: Link, scope: Scope) -> Iterator[Obstacle]:
+    """Yield one for the tables that cannot keep their rows if others stay behind."""
+    empty = f"""SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+        WHERE nspname || '.' || relname = ANY ({text_array(scope.empty_tables)})"""
+    condition = f"relkind = 'r' AND c.oid IN ({_DEPENDENTS.format(empty)}) AND c.oid NOT IN ({empty})"
+    if tables := _names(link, scope, condition):
+        options = " ".join(f"--without-rows {shlex.quote(str(table))}" for table in tables)
+        yield Obstacle(f"other tables are partitions of those without rows, or refer to them. Also give {options}")
 
 
 def of_rights(source: Link, scope: Scope, *, redirects: bool) -> Iterator[Obstacle]:
@@ -181,10 +164,13 @@ def of_rights(source: Link, scope: Scope, *, redirects: bool) -> Iterator[Obstac
         yield Obstacle(
             f"--redirect changes a setting of the database, which {user} does not own. Grant it the owner's role"
         )
-    if others := _names(source, scope, "relkind IN ('r', 'p', 'm', 'S') AND NOT pg_has_role(relowner, 'USAGE')"):
+    of_others = "relkind IN ('r', 'p', 'm', 'S') AND NOT pg_has_role(relowner, 'USAGE')"
+    if others := _names(source, scope, of_others):
+        owners = source.column(_OWNERS.format(f"{in_scope(scope)} AND {of_others}"))
         yield Obstacle(
             f"{user} does not own {_listed(others)}. Grant it the roles of their owners, or leave a schema of the "
-            "provider out with --exclude-schema"
+            "provider out with --exclude-schema",
+            [f"GRANT {quoted_name(owner)} TO {quoted_name(user)}" for owner in owners],
         )
     if hidden := _names(source, scope, "relkind = 'r' AND row_security_active(c.oid)"):
         yield Obstacle(
@@ -279,7 +265,7 @@ def of_way_back(source: Link, cluster: Link, address: Mapping[str, str]) -> Iter
         yield Obstacle("the source has max_logical_replication_workers=0. Raise it, and restart the source")
     with _probe_login(cluster) as login:
         error = _probe(source, {**address, **login})
-    if error is not None and error.state == _NO_RIGHT:
+    if error is not None and error.state == NO_RIGHT:
         user = quoted_name(source.value("SELECT current_user"))
         grants = [f"GRANT pg_create_subscription TO {user}"] if source.version >= 16 else []
         remedy = (

@@ -17,6 +17,8 @@ _STALL_ERROR_COUNT: Final = 3
 _COPY_ATTEMPT_COUNT_MAX: Final = 3
 _CALM_S_MIN: Final = 5.0
 _CALM_S_MAX: Final = 3_600.0
+# A follower whose commits wait for 10 ms still manages this many.
+_CALM_TRANSACTIONS_PER_S: Final = 100
 _MARK_COUNT_MAX: Final = 1_000
 
 
@@ -92,16 +94,19 @@ class Stall:
 
 
 class Pace:
-    """Decides whether commits wait. Each time that waiting was too slow, it is tried again much later."""
+    """Decides whether commits wait. After waiting was too slow, it is tried again later, and only at a low rate."""
 
     def __init__(self) -> None:
         self._behind_s = -math.inf
         self._calm_s = _CALM_S_MIN
+        self._last_look: tuple[float, int] | None = None
 
-    def should_wait(self, now_s: float, *, is_waiting: bool, is_current: bool) -> bool:
-        """Note a look at the stream."""
+    def should_wait(self, now_s: float, transaction_count: int, *, is_waiting: bool, is_current: bool) -> bool:
+        """Note a look at the stream, and how many transactions have ever written to the writer's server."""
+        last, self._last_look = self._last_look, (now_s, transaction_count)
+        is_calm = last is not None and transaction_count - last[1] <= _CALM_TRANSACTIONS_PER_S * (now_s - last[0])
         if is_current:
-            return is_waiting or now_s - self._behind_s > self._calm_s
+            return is_waiting or (is_calm and now_s - self._behind_s > self._calm_s)
         if is_waiting:
             was_calm = now_s - self._behind_s > 2 * _CALM_S_MAX
             self._calm_s = _CALM_S_MIN if was_calm else min(4 * self._calm_s, _CALM_S_MAX)

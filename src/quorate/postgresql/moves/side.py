@@ -69,6 +69,11 @@ class Relation(NamedTuple):
         """Its name in a statement."""
         return f"{quoted_name(self.schema)}.{quoted_name(self.name)}"
 
+    @property
+    def oid_sql(self) -> str:
+        """An expression for its OID."""
+        return f"{quoted_text(self.sql)}::regclass::oid"
+
 
 class Writer(NamedTuple):
     """A transaction that has written. All prepared ones count as one, with the process id 0."""

@@ -77,6 +77,7 @@ class Stream:
     ) -> None:
         self.name, self.publisher, self.subscriber = name, publisher, subscriber
         self._wal_bytes_max = wal_bytes_max
+        self._has_warned = False
 
     # -- looking --------
 
@@ -114,6 +115,16 @@ class Stream:
             )
         self.drop_slots()
         return self.state()
+
+    def wal_warning(self, state: StreamState) -> str:
+        """Return how to raise the limit, once half of it is used; otherwise nothing."""
+        if self._wal_bytes_max is None or state.kept_bytes <= self._wal_bytes_max() // 2:
+            return ""
+        return (
+            f"{self.publisher.title} keeps {size_text(state.kept_bytes)} of WAL, and the move gives up at "
+            f"{size_text(self._wal_bytes_max())}. If its disk has room, interrupt any command of the move, and repeat "
+            "`quorate postgresql import --live` with a higher --wal-limit; a large table goes on being copied"
+        )
 
     def loss(self, state: StreamState) -> str:
         """Return why a lost stream is lost."""
@@ -169,6 +180,9 @@ class Stream:
             state = self.guarded_state()
             if state.is_lost:
                 raise Refused(self.loss(state))
+            if not self._has_warned and (warning := self.wal_warning(state)):
+                self._has_warned = True
+                report(f"warning: {warning}")
             if not state.is_enabled or stall.is_stuck(state, time.monotonic()):
                 raise Refused(
                     f"{self.subscriber.title} does not catch up with {self.publisher.title}. {self.trouble()}"

@@ -31,6 +31,7 @@ _LOCK_S: Final = 0.01
 _LOOK_S_MAX: Final = 60.0
 # A connection that has failed for this time is a problem.
 _GRACE_S: Final = 20.0
+_TRANSACTION_COUNT: Final = "SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint"
 _MOVES: Final = f"""SELECT datname FROM pg_subscription JOIN pg_database d ON d.oid = subdbid
 WHERE subname ^@ '{INWARD}' ORDER BY 1"""
 
@@ -43,8 +44,8 @@ class _Memory:
     of_schema: list[str] = field(default_factory=list)
     sequences_at_s: float = -_SEQUENCES_S
     stall: Stall = field(default_factory=Stall)
-    pace: Pace = field(default_factory=Pace)
     # Those of the writer with this turn.
+    pace: Pace = field(default_factory=Pace)
     marks: Marks = field(default_factory=Marks)
     turn: int = 0
     # When both sides last answered as parts of this move.
@@ -185,10 +186,15 @@ def _maintain(move: Move, memory: _Memory, *, is_stuck: bool) -> float:
 def _look_at_lag(move: Move, memory: _Memory, state: StreamState) -> None:
     stream, began_at = move.stream, time.time()
     if memory.turn != move.writer.record.turn:
-        memory.turn, memory.marks = move.writer.record.turn, Marks()
+        memory.turn, memory.marks, memory.pace = move.writer.record.turn, Marks(), Pace()
     memory.marks.add(mark := stream.mark(), began_at)
     is_current = stream.has_passed(mark, CURRENT_S)
-    should_wait = memory.pace.should_wait(time.monotonic(), is_waiting=state.is_synchronous, is_current=is_current)
+    should_wait = memory.pace.should_wait(
+        time.monotonic(),
+        move.writer.link.value(_TRANSACTION_COUNT),
+        is_waiting=state.is_synchronous,
+        is_current=is_current,
+    )
     if state.is_connected and should_wait != state.is_synchronous:
         stream.set_synchronous(is_synchronous=should_wait)
     followed_at = memory.marks.followed_until(lambda mark: stream.has_passed(mark, 0))
