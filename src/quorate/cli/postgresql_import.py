@@ -23,7 +23,7 @@ from quorate.postgresql.imports.clients import Clients, Place, choose_clients, i
 from quorate.postgresql.imports.copy import Import
 from quorate.postgresql.imports.source import Facts, read_facts, source_at
 from quorate.postgresql.imports.staging import Staging
-from quorate.postgresql.moves.functions import of_search_paths
+from quorate.postgresql.moves.functions import of_functions
 from quorate.postgresql.moves.link import Link
 from quorate.postgresql.moves.obstacles import SOURCE_VERSION_MIN, remedies_of
 from quorate.postgresql.moves.record import Scope
@@ -116,7 +116,7 @@ def _check(source: Place, importer: Import, staging: Staging) -> None:
     importer.introduce()
     scope = Scope(*importer.exclusions)
     with Link(newest_clients(), source) as link:
-        found = [*of_search_paths(link, scope)] if link.version >= SOURCE_VERSION_MIN else []
+        found = [*of_functions(link, scope)] if link.version >= SOURCE_VERSION_MIN else []
         found += rehearse(importer, link, staging, scope, found)
     for obstacle in found:
         echo(f"obstacle: {obstacle.text}", err=True)

@@ -253,6 +253,36 @@ def test_a_check_names_what_would_fail_the_import_and_leaves_nothing(rig, primar
     assert "equal to the source" in rig.cli(f"quorate postgresql import '{url}'")
 
 
+def test_a_check_replaces_a_function_in_c_that_only_renames_one_of_an_extension(rig, provider):
+    provided = """CREATE EXTENSION fuzzystrmatch; CREATE FUNCTION sound(word text) RETURNS text
+        LANGUAGE c IMMUTABLE STRICT AS '$libdir/fuzzystrmatch', 'dmetaphone'"""
+    tables = """CREATE TABLE names AS SELECT 'Smith' AS name; CREATE INDEX ON names (sound(name));
+        CREATE TYPE shares AS RANGE (subtype = float8)"""
+    url = new_source(provider, "sounds", tables, provided)
+
+    printed = rig.cli(f"quorate postgresql import --check '{url}'", status=1)
+    assert "only a superuser can create public.sound(text), and" in printed
+    with psycopg.connect(url, user="postgres") as sql:
+        sql.execute(re.search("(?m)^CREATE OR REPLACE .*", printed)[0])
+
+    printed = rig.cli(f"quorate postgresql import '{url}'")
+    with psycopg.connect(re.search(r"(?m)^postgresql://\S+", printed)[0]) as sql:
+        assert sql.execute("SELECT sound(name) FROM names").fetchall() == [("SM0",)]
+
+
+def test_a_check_names_the_programs_for_a_later_minor_version(rig, provider):
+    """Debian's 15.20 stores such an option for each column."""
+    option = "CREATE TABLE notes (n int); GRANT SELECT ON notes TO PUBLIC; UPDATE pg_attribute "
+    option += "SET attoptions = '{later=1}' WHERE attrelid = 'notes'::regclass AND attnum = 1"
+    clients, source = installed_clients()[-1], source_at(new_source(provider, "later", "SELECT", option))
+    facts = replace(read_facts(clients, source), minor_version=99)
+
+    [obstacle] = Import(clients, source, facts, staging_for(rig, "later"), print).rehearse(then=print)
+
+    assert f"runs PostgreSQL {facts.version}.99" in obstacle
+    assert f"Install the package postgresql-client-{facts.version}" in obstacle
+
+
 def test_a_prepared_transaction_of_the_source_fails_the_import(rig, provider):
     url = new_source(provider, "prepared", "CREATE TABLE notes (n int)")
     with psycopg.connect(url, autocommit=True) as sql:

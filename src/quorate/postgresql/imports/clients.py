@@ -40,6 +40,7 @@ class Clients(NamedTuple):
 
     directory: Path
     version: int
+    minor_version: int = 0
 
     def run(self, name: str, place: Place, *arguments: str, given: str = "") -> str:
         """Run a program that connects to a database, and return its output. Raise Refused if it fails."""
@@ -115,15 +116,18 @@ def _error_in_file(file: IO[bytes]) -> str:
 
 
 def installed_clients() -> list[Clients]:
-    """Return the installations, the oldest first. Raise UsageError if there is none."""
+    """Return the latest installation of each major version, the oldest first. Raise UsageError if there is none."""
     directories = [*installed_directories(), *Path("/usr/lib/postgresql").glob("[0-9]*/bin")]
     directories += map(Path, os.get_exec_path())
     found: dict[int, Clients] = {}
     for directory in dict.fromkeys(directories):
         if all(shutil.which(name, path=directory) for name in _PROGRAMS):
             printed = subprocess.run([directory / "pg_dump", "--version"], capture_output=True, text=True, check=False)
-            if match := re.search(r"\(PostgreSQL\) (\d+)", printed.stdout):
-                found.setdefault(int(match[1]), Clients(directory, int(match[1])))
+            if match := re.search(r"\(PostgreSQL\) (\d+)(?:\.(\d+))?", printed.stdout):
+                clients = Clients(directory, int(match[1]), int(match[2] or 0))
+                found[clients.version] = max(
+                    found.get(clients.version, clients), clients, key=lambda one: one.minor_version
+                )
     if not found:
         raise UsageError("psql, pg_dump and pg_restore are not on the PATH; install the package postgresql-client")
     return [found[version] for version in sorted(found)]

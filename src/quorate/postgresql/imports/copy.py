@@ -253,7 +253,7 @@ class Import:
             entries = [entry for entry in entries if not re.match(_ENTRY + "MATERIALIZED VIEW DATA ", entry)]
         listing.write_text("".join(f"{entry}\n" for entry in entries), "utf-8")
         restore = ["pg_restore", "--file=-", f"--use-list={listing}", *_WITHOUT_ROLES, str(archive)]
-        clients.pipe([*restore, sections[0]], source, target, lambda _size_bytes: None)
+        self._create_tables([*restore, sections[0]])
         if revocations := self._revocations():
             clients.query(target, ";".join(revocations))
         copy = read_facts(clients, target)
@@ -270,6 +270,21 @@ class Import:
             self._note(f"the rows of {listed(tables)} belong to extensions, so they are copied once and not followed")
             clients.pipe([*dump, *(f"--table={table}" for table in tables)], source, target, self._count)
         clients.pipe([*restore, sections[1]], source, target, lambda _size_bytes: None)
+
+    def _create_tables(self, restore: Sequence[str]) -> None:
+        """A minor version may store options for itself, which only its own `pg_dump` knows to leave out."""
+        clients, facts = self._clients, self._facts
+        try:
+            clients.pipe(restore, self._source, self._staging.place(as_owner=True), lambda _size_bytes: None)
+        except Refused as cause:
+            knows_source = clients.version == facts.version and clients.minor_version >= facts.minor_version
+            if knows_source or "unrecognized parameter" not in str(cause):
+                raise
+            raise Refused(
+                f"{cause}. The source runs PostgreSQL {facts.version}.{facts.minor_version}, and pg_dump "
+                f"{clients.version}.{clients.minor_version} may not understand it. Install the package "
+                f"postgresql-client-{facts.version} in that version or a later one, or put its programs on the PATH"
+            ) from cause
 
     def _revocations(self) -> list[str]:
         """Without privileges, a dump would give every role what new objects allow by default."""

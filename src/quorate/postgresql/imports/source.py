@@ -24,6 +24,7 @@ RESULT_SETTINGS: Final = (
 _FACTS: Final = f"""SET search_path = pg_catalog;
 SELECT json_build_object(
   'version', current_setting('server_version_num')::int / 10000,
+  'minor_version', current_setting('server_version_num')::int % 100,
   'database', to_json(d),
   'encoding', pg_encoding_to_char(d.encoding),
   'size_bytes', pg_database_size(d.oid),
@@ -80,6 +81,7 @@ class Facts(msgspec.Struct, frozen=True):
     """The description of a database."""
 
     version: int
+    minor_version: int
     database: _Database
     encoding: str
     size_bytes: int

@@ -166,7 +166,7 @@ class LiveImport:
         for check in (
             obstacles.of_unchecked_rows,
             obstacles.of_empty_tables,
-            functions.of_search_paths,
+            functions.of_functions,
             functions.of_event_triggers,
         ):
             yield from check(source.link, self.scope)

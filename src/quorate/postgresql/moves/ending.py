@@ -79,7 +79,7 @@ def finish(cluster: Cluster, database: str, report: Report, *, drops_copy: bool)
 def _source_to_clean(cluster: Cluster, side: Side) -> Side | None:
     try:
         return open_source(cluster, side)
-    except SqlFailed as cause:
+    except (SqlFailed, Refused) as cause:
         forced = f"`quorate postgresql move force-finish {side.database}`"
         raise Refused(f"{cause}. If the source is gone, {forced} ends the move in the cluster alone") from cause
 

@@ -37,6 +37,24 @@ _NAMES: Final = """SELECT kind, name, min(nspname::text) FROM (
   UNION ALL SELECT 'type', typname, typnamespace FROM pg_type WHERE typrelid = 0) AS names (kind, name, schema)
 JOIN pg_namespace n ON n.oid = schema WHERE nspname <> 'information_schema'
 GROUP BY 1, 2 HAVING NOT bool_or(nspname ~ '^pg_')"""
+# A function in C is often only another name for one of an extension, with the promise that it is immutable.
+_UNTRUSTED: Final = """SELECT p.oid::regprocedure::text, (SELECT format(
+    'CREATE OR REPLACE FUNCTION %I.%I(%s) RETURNS %s LANGUAGE sql %s%s PARALLEL %s AS %L', nspname, p.proname,
+    pg_get_function_arguments(p.oid), pg_get_function_result(p.oid),
+    CASE p.provolatile WHEN 'i' THEN 'IMMUTABLE' WHEN 's' THEN 'STABLE' ELSE 'VOLATILE' END,
+    CASE WHEN p.proisstrict THEN ' STRICT' END,
+    CASE p.proparallel WHEN 's' THEN 'SAFE' WHEN 'r' THEN 'RESTRICTED' ELSE 'UNSAFE' END,
+    format('SELECT %s.%I(%s)', twin.pronamespace::regnamespace, twin.proname,
+      (SELECT string_agg('$' || place, ', ' ORDER BY place) FROM generate_series(1, p.pronargs) AS place)))
+  FROM pg_proc twin WHERE (twin.prolang, twin.prosrc, twin.probin, twin.proargtypes, twin.prorettype, twin.provariadic)
+      IS NOT DISTINCT FROM (p.prolang, p.prosrc, p.probin, p.proargtypes, p.prorettype, 0::oid)
+    AND lanname IN ('c', 'internal') AND p.prorettype <> 'trigger'::regtype AND p.proargmodes IS NULL
+    AND (twin.pronamespace = 'pg_catalog'::regnamespace
+      OR EXISTS (SELECT FROM pg_depend WHERE classid = twin.tableoid AND objid = twin.oid AND deptype = 'e'))
+  ORDER BY twin.oid LIMIT 1)
+FROM pg_proc p JOIN pg_namespace n ON n.oid = p.pronamespace JOIN pg_language l ON l.oid = p.prolang
+WHERE NOT lanpltrusted AND p.prokind <> 'a' AND {}
+  AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = p.tableoid AND objid = p.oid AND deptype = 'i') ORDER BY 1"""
 _EVENT_TRIGGERS: Final = """SELECT evtname, prosrc FROM pg_event_trigger JOIN pg_proc p ON p.oid = evtfoid
 WHERE evtenabled IN ('O', 'A') AND evtevent <> 'login' ORDER BY 1"""
 _TABLE_NAMES: Final = """SELECT relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
@@ -73,7 +91,18 @@ def mentions_in(body: str) -> Iterator[Mention]:
         yield Mention(kind, match["quoted"] or match["bare"].lower(), bool(match["schema"]))
 
 
-def of_search_paths(source: Link, scope: Scope) -> Iterator[Obstacle]:
+def of_functions(source: Link, scope: Scope) -> Iterator[Obstacle]:
+    """Yield those that stop any import."""
+    if untrusted := source.rows(_UNTRUSTED.format(in_scope(scope, "pg_proc", "p.oid"))):
+        yield Obstacle(
+            f"only a superuser can create {listed([name for name, _statement in untrusted])}, and no SQL of the source "
+            "runs as one. Write them in SQL or PL/pgSQL, or drop them. Then check again, for the rest of the schema",
+            [statement for _name, statement in untrusted if statement],
+        )
+    yield from _of_search_paths(source, scope)
+
+
+def _of_search_paths(source: Link, scope: Scope) -> Iterator[Obstacle]:
     """Yield one for the functions that a stream calls, and that need a search path."""
     functions = [_Function(*row) for row in source.rows(_FUNCTIONS.format(in_scope(scope, "pg_proc", "p.oid")))]
     if not (waiting := [function for function in functions if function.is_called_by_table]):

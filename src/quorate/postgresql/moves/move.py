@@ -297,7 +297,7 @@ def open_source(cluster: Cluster, side: Side) -> Side | None:
         if "password authentication failed" not in str(cause):
             raise
         remedy = "After a change of that password, repeat `quorate postgresql import --live` with the new one"
-        raise SqlFailed(f"{cause}. {remedy}", cause.state) from cause
+        raise Refused(f"{cause}. {remedy}") from cause
 
 
 def is_same_move(side: Side, source: Side) -> bool:
