@@ -24,6 +24,7 @@ RESULT_SETTINGS: Final = (
 _FACTS: Final = f"""SET search_path = pg_catalog;
 SELECT json_build_object(
   'version', current_setting('server_version_num')::int / 10000,
+  'minor_version', current_setting('server_version_num')::int % 100,
   'database', to_json(d),
   'encoding', pg_encoding_to_char(d.encoding),
   'size_bytes', pg_database_size(d.oid),
@@ -54,6 +55,10 @@ SELECT json_build_object(
     WHERE nspname <> 'pg_catalog' AND proacl IS NOT NULL AND NOT has_function_privilege('public', p.oid, 'EXECUTE')
     AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = p.tableoid AND objid = p.oid AND deptype = 'e')
     ORDER BY 1),
+  'has_private_public_schema', EXISTS (SELECT FROM pg_namespace
+    WHERE nspname = 'public' AND NOT has_schema_privilege('public', oid, 'USAGE')),
+  'has_private_new_functions', EXISTS (SELECT FROM pg_default_acl WHERE defaclnamespace = 0 AND defaclobjtype = 'f'
+    AND NOT EXISTS (SELECT FROM aclexplode(defaclacl) WHERE grantee = 0)),
   'other_roles', ARRAY(SELECT DISTINCT rolname FROM pg_shdepend JOIN pg_roles r ON r.oid = refobjid
     WHERE dbid = d.oid AND r.oid <> d.datdba AND rolname <> session_user ORDER BY 1),
   'session_count', (SELECT count(*) FROM pg_stat_activity
@@ -76,6 +81,7 @@ class Facts(msgspec.Struct, frozen=True):
     """The description of a database."""
 
     version: int
+    minor_version: int
     database: _Database
     encoding: str
     size_bytes: int
@@ -100,6 +106,9 @@ class Facts(msgspec.Struct, frozen=True):
     role_policy_tables: list[tuple[str, str]]
     # The functions and procedures that not every role may run, in the same form; without those of extensions.
     private_functions: list[tuple[str, str]]
+    # Whether not every role may use the schema `public`, and run the functions that some role creates later.
+    has_private_public_schema: bool
+    has_private_new_functions: bool
     # The roles that own objects or have privileges, besides the login and the owner of the database.
     other_roles: list[str]
     session_count: int
