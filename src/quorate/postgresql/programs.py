@@ -105,6 +105,15 @@ class Programs:
             raise UsageError(f"{name} of PostgreSQL failed: {done.stderr.decode(errors='replace').strip()}")
         return str(done.stdout.decode(errors="replace"))
 
+    def has_setting(self, name: str) -> bool:
+        """Return whether the server knows a setting. This needs no data directory."""
+        # It reads its options before it looks for its files.
+        try:
+            self.run("postgres", "-c", f"{name}=", "-D", os.devnull, "-C", name)
+        except UsageError as cause:
+            return "unrecognized configuration parameter" not in str(cause)
+        return True
+
     def can_enter(self, directory: Path) -> bool:
         """Return whether the user of the server can enter a directory."""
         return subprocess.run(["test", "-x", directory], check=False, **self.process_options()).returncode == 0

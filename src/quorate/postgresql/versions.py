@@ -21,14 +21,27 @@ def find_versions(configured: str = "") -> dict[int, Programs]:
     """Return the installations that work, by their major versions. `configured` has the only folders to look in."""
     found: dict[int, Programs] = {}
     for programs in map(Programs, _directories(configured)):
-        try:
-            match = re.search(r"\(PostgreSQL\) (\d+)", programs.run("postgres", "--version"))
-        except (UsageError, OSError):
-            continue
         is_complete = all(Path(programs.path(name)).exists() for name in _NEEDED_PROGRAMS)
-        if match and is_complete and int(match[1]) in SUPPORTED_VERSIONS:
-            found.setdefault(int(match[1]), programs)
+        if is_complete and (version := _version_of(programs)) in SUPPORTED_VERSIONS:
+            found.setdefault(version, programs)
     return found
+
+
+def _version_of(programs: Programs) -> int:
+    """Return 0 if its server does not run."""
+    try:
+        match = re.search(r"\(PostgreSQL\) (\d+)", programs.run("postgres", "--version"))
+    except (UsageError, OSError):
+        return 0
+    return int(match[1]) if match else 0
+
+
+def why_unsupported(version: int) -> str:
+    """Return the message for a major version that is too new."""
+    return (
+        f"PostgreSQL {version} is not supported yet: Quorate reads its control file, WAL and log, and the tests of "
+        f"failovers and restores have run only up to version {SUPPORTED_VERSIONS[-1]}"
+    )
 
 
 def why_missing(configured: str, version: int = 0) -> str:
@@ -36,9 +49,11 @@ def why_missing(configured: str, version: int = 0) -> str:
     for programs in map(Programs, _directories(configured)):
         if programs.directory.exists() and (obstacle := why_closed(programs, programs.directory)):
             return obstacle
+    newest = max(map(_version_of, map(Programs, _directories(configured))), default=0)
+    note = f". {why_unsupported(newest)}" if newest > SUPPORTED_VERSIONS[-1] else ""
     wanted = str(version) if version else f"{SUPPORTED_VERSIONS[0]} to {SUPPORTED_VERSIONS[-1]}"
     if configured:
-        return f"postgresql.programs: {configured} lacks the programs of PostgreSQL {wanted}"
+        return f"postgresql.programs: {configured} lacks the programs of PostgreSQL {wanted}{note}"
     conda = f"micromamba install -c conda-forge postgresql={version or SUPPORTED_VERSIONS[-1]}"
     commands = {
         "apt-get": f"sudo apt-get install postgresql-{version}" if version else "sudo apt-get install postgresql",
@@ -46,7 +61,7 @@ def why_missing(configured: str, version: int = 0) -> str:
         "brew": f"brew install postgresql@{version or SUPPORTED_VERSIONS[-1]}",
     }
     own = [f"`{command}`" for tool, command in commands.items() if shutil.which(tool)]
-    return f"PostgreSQL {wanted} is not installed; run {' or '.join([*own[:1], f'`{conda}`'])}"
+    return f"PostgreSQL {wanted} is not installed; run {' or '.join([*own[:1], f'`{conda}`'])}{note}"
 
 
 def why_closed(programs: Programs, directory: Path) -> str:

@@ -32,8 +32,10 @@ _GENERATED: Final = "SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgene
 _FREE_SLOTS: Final = """SELECT
   current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots),
   current_setting('max_wal_senders')::int - (SELECT count(*) FROM pg_stat_replication)"""
-_LOCK_ROOM: Final = """SELECT current_setting('max_locks_per_transaction')::int, current_setting('max_connections')::int
-  + current_setting('max_wal_senders')::int + current_setting('max_worker_processes')::int"""
+# A server whose default is higher than 64 needs that much more for the same room.
+_LOCK_ROOM: Final = """SELECT setting::int, (current_setting('max_connections')::int
+  + current_setting('max_wal_senders')::int + current_setting('max_worker_processes')::int) * 64 / boot_val::int
+FROM pg_settings WHERE name = 'max_locks_per_transaction'"""
 _SUBSCRIPTIONS: Final = f"""SELECT subname FROM pg_subscription WHERE subenabled AND NOT subname ^@ '{OUTWARD}'
   AND subdbid = (SELECT oid FROM pg_database WHERE datname = current_database())"""
 _PROBE_ROLE: Final = "quorate_probe_"

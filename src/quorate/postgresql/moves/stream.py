@@ -52,7 +52,9 @@ _SUBSCRIPTION: Final = f"""SELECT s.oid::bigint, subenabled, coalesce(obj_descri
   count(srrelid), count(*) FILTER (WHERE srsubstate = 'r'), subsynccommit <> 'off', ({_RECEIVED}) IS NOT NULL
 FROM pg_subscription s LEFT JOIN pg_subscription_rel ON srsubid = s.oid WHERE {_OWN}
 GROUP BY s.oid, subenabled, subsynccommit"""
-_ERROR_COUNT: Final = "SELECT apply_error_count + sync_error_count FROM pg_stat_subscription_stats WHERE subname = '{}'"
+# The columns for the errors of a first copy differ between the versions.
+_ERROR_COUNT: Final = """SELECT sum(value::bigint)::bigint FROM pg_stat_subscription_stats s, json_each_text(to_json(s))
+WHERE subname = '{}' AND key LIKE '%error_count'"""
 _COPIES: Final = """SELECT relid::bigint, pid, tuples_processed FROM pg_stat_progress_copy
 JOIN pg_stat_subscription USING (pid, relid) WHERE subname = '{}' ORDER BY 1"""
 _SUBSCRIBED: Final = f"""SELECT nspname, relname FROM pg_subscription s JOIN pg_subscription_rel ON srsubid = s.oid

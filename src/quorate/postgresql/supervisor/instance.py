@@ -139,8 +139,8 @@ class Instance:
         self.settings.begin_run(self.setup, programs)
         home.prepare_start()
         self.unlogged.prepare_start()
-        if not self.settings.is_logical:
-            for slot in home.logical_slots():  # the server would refuse to start
+        if (slots := home.logical_slots()) and not self.settings.allows_logical_slots():
+            for slot in slots:  # the server would refuse to start
                 log.warning("the logical replication slot %s is dropped, because wal_level is not logical", slot.name)
                 shutil.rmtree(slot)
         home.write(home.path / "pg_hba.conf", login_rules(has_tls=bool(self.setup.certificate)))

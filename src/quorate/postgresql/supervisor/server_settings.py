@@ -38,10 +38,10 @@ class ServerSettings:
         self._of_streams: dict[str, str] = {}
         self._holds_wal = False
 
-    @property
-    def is_logical(self) -> bool:
-        """Whether the WAL is enough for logical slots."""
-        return self._of_start.get("wal_level") == "logical"
+    def allows_logical_slots(self) -> bool:
+        """Return whether the server starts with one. Some raise the level of their WAL for a slot by themselves."""
+        assert self._programs is not None, "its run has begun"
+        return self._of_start.get("wal_level") == "logical" or self._programs.has_setting("effective_wal_level")
 
     def begin_run(self, setup: Setup, programs: Programs) -> None:
         """Choose those of a standby without a primary. `change` writes them."""

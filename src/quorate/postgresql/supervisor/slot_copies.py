@@ -23,8 +23,9 @@ _DROP_LEFTOVERS: Final = """SELECT pg_drop_replication_slot(slot_name) FROM pg_r
 WHERE NOT active AND (slot_type = 'logical' OR slot_name = ANY (ARRAY[{}]::name[]))
   AND to_jsonb(slots) ->> 'synced' IS DISTINCT FROM 'true'"""
 # Up to version 17.5, a server without that `wal_level` ends if it is told to copy.
-_STATE: Final = """SELECT current_setting('wal_level') = 'logical', current_setting('hot_standby_feedback'),
-  EXISTS (SELECT FROM pg_replication_slots WHERE synced),
+_STATE: Final = """SELECT
+  coalesce(current_setting('effective_wal_level', true), current_setting('wal_level')) = 'logical',
+  current_setting('hot_standby_feedback'), EXISTS (SELECT FROM pg_replication_slots WHERE synced),
   (SELECT min(setting::int) FROM pg_settings WHERE name IN ('max_wal_size', 'max_slot_wal_keep_size'))"""
 _FEEDBACK: Final = {"hot_standby_feedback": "on", "wal_receiver_status_interval": "1s"}
 
