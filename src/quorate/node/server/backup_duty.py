@@ -32,6 +32,7 @@ from quorate.node.server.postgresql.stored_record import PostgresqlRecord
 from quorate.node.server.raft_recovery import BACKUP_TIMES
 from quorate.node.server.restored_copy import describe_copy
 from quorate.node.store import NodeInfo
+from quorate.postgresql.record import Stage
 
 log = logging.getLogger("quorate.backups")
 
@@ -49,6 +50,9 @@ _SIDE_FAILURES: Final = {
     "postgresql": "PostgreSQL is not archived",
 }
 _NO_ROOM: Final = "the restore test had no room"
+_NO_BASE: Final = (
+    "PostgreSQL {version} has no backup yet, so none of its commits could be restored; its base backup begins by itself"
+)
 _LOOK_S: Final = 0.5
 _AWAY_LOOK_COUNT: Final = 6
 _LEAVING_LOOK_S: Final = 0.1
@@ -260,9 +264,15 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
     with suppress(Corrupt):  # the status of PostgreSQL reports it
         if system_id := served_system_id(members):
             is_included = _archived_lsn(members, system_id) is not None
-            facts.append("with PostgreSQL" if is_included else "without PostgreSQL so far")
             tested_ms = tested_ms if is_included else 0
             info.backup_spans = _spans_of(members, info.restorable_ms)
+            if not is_included and (version := _version_after_upgrade(members)):
+                facts.append(f"without PostgreSQL {version} so far")
+                if settings.repository:
+                    info.backup_spans += [f"PostgreSQL: gap up to now, because version {version} has no backup yet"]
+                    info.backup_problems.append(_NO_BASE.format(version=version))
+            else:
+                facts.append("with PostgreSQL" if is_included else "without PostgreSQL so far")
     info.is_restore_tested = bool(tested_ms)
     facts += _facts_of_tests(members, settings, info, tested_ms)
     if info.restorable_ms > members.first.context.clock.wall_ns() // MILLISECOND + _AHEAD_MS_MAX:
@@ -286,6 +296,12 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
     info.lacks_backups = is_remote and settings.wanted and not info.backups and not config.audit
     info.has_backup_key = bool(settings.key)
     describe_copy(members, info)
+
+
+def _version_after_upgrade(members: Members) -> int:
+    """Return the major version of PostgreSQL if an upgrade or its way back has changed that, or else 0."""
+    record = PostgresqlRecord(members).last_known()
+    return record.version if record is not None and record.stage in (Stage.DONE, Stage.RETURNED) else 0
 
 
 def _spans_of(members: Members, restorable_ms: int) -> list[str]:

@@ -1,0 +1,50 @@
+"""The state of the backups between a major upgrade and the first base backup of the new version."""
+
+import json
+from types import SimpleNamespace
+
+import pytest
+
+from quorate.node.server import backup_duty
+from quorate.node.server.config import Backups
+from quorate.node.store import NodeInfo
+from quorate.postgresql.record import RECORD_KEY, encode_record
+from tests.unit.postgresql.test_upgrade import DONE
+
+STOPPED_MS = 1_800_000_000_000
+ALONE = dict.fromkeys(("node", "leader", "term", "commit_index", "applied_index"), 1)
+ALONE |= {"role": "leader", "leader_address": None, "peers": []}
+
+
+@pytest.fixture
+def status(monkeypatch):
+    monkeypatch.setattr(backup_duty, "fork_report", lambda _members: "")
+    monkeypatch.setattr(backup_duty, "describe_copy", lambda _members, _info: None)
+
+    def describe(archived_system_id):
+        values = {
+            RECORD_KEY: [encode_record(DONE), 1],
+            b"backup:backup_log": b"%d" % STOPPED_MS,
+            b"backup:restore_test": b"%d" % STOPPED_MS,
+            b"backup:archived": json.dumps({f"postgresql.{archived_system_id}": 1}).encode(),
+            b"backup:spans": b'{"first_us":0,"gaps":[]}',
+        }
+        clock, config = SimpleNamespace(wall_ns=lambda: STOPPED_MS * 10**6), SimpleNamespace(peers={}, audit=False)
+        first = SimpleNamespace(context=SimpleNamespace(clock=clock, config=config))
+        members, info = (
+            SimpleNamespace(query=lambda words: values.get(words[1]), first=first),
+            NodeInfo(**ALONE, counters={}),
+        )
+        backup_duty.describe_backups(members, Backups(repository="/backups"), info)
+        return info
+
+    return describe
+
+
+def test_a_new_version_without_a_base_backup_is_a_problem_and_a_gap_at_once(status):
+    before, after = status(77), status(88)
+
+    assert before.backups.startswith("restorable up to 2027-01-15T08:00:00Z; without PostgreSQL 18 so far")
+    assert "PostgreSQL 18 has no backup yet" in before.backup_problems[0]
+    assert ("gap up to now" in before.backup_spans[-1], before.is_restore_tested) == (True, False)
+    assert ("with PostgreSQL;" in after.backups, after.backup_problems, len(after.backup_spans)) == (True, [], 1)
