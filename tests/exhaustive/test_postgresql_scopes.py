@@ -9,12 +9,14 @@ from quorate.lab.explore import ExploreOptions, filled, make_explorable
 from quorate.lab.explore import postgresql as scopes
 from quorate.lab.explore.lease_model import LeasingCluster
 from quorate.postgresql.election import Election
+from quorate.postgresql.record import Stage
 from tests.searches import sized
 
 pytestmark = pytest.mark.slow
 
 LOST = "the primary has all that clients have seen"
 STALE = "no node answers with less than clients have seen"
+UNUSABLE = "a majority has a usable copy with all that clients have seen"
 ALL_FAULTS = {"campaign_count": 3, "proposal_count": 4, "crash_count": 2, "lose_count": 1, "repeat_count": 2}
 LOSSES = ("lose the copy", "be started by hand", "be promoted by hand")
 STEPS_BACK = ("get an older copy back", "be reset to a snapshot")
@@ -138,9 +140,75 @@ def test_an_upgrade_with_a_crash_at_any_point_loses_nothing_and_not_with_a_bug(b
     assert LOST in result.counterexamples if bug else result.holds
 
 
+def is_within_the_stages(state, choice):
+    """The writes come before them, and an ordinary election follows them."""
+    record = state.record
+    if record.stage is None:
+        return choice.kind == "write" or choice.kind.startswith("be asked")
+    if record.stage in (Stage.FAILED, Stage.DONE) or choice.kind in ("write", "be asked to convert"):
+        return False
+    return record.stage is not Stage.RETURNED and is_seen_at_once(state, choice)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("bug", "broken"),
+    [
+        ("", None),
+        ("late-step", UNUSABLE),
+        ("missed-checkpoint", LOST),
+        ("unsynced-links", UNUSABLE),
+    ],
+)
+def test_an_upgrade_in_place_with_a_crash_or_a_power_cut_at_any_point_holds_and_not_with_a_bug(bug, broken):
+    def is_allowed(state, choice):
+        return choice.kind != "be asked to upgrade in place" and is_within_the_stages(state, choice)
+
+    explorable = made("postgresql-in-place", bug=bug, node_count=3, crash_count=int(broken != LOST))
+    claims = [claim for claim in explorable.properties if claim.name == broken] or [
+        claim for claim in explorable.properties if claim.kind == "always" or claim.name == "the new version serves"
+    ]
+
+    result = explore(restricted(explorable, is_allowed).system, claims)
+
+    assert broken in result.counterexamples if bug else result.holds
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("bug", ["", "returns-at-once"])
+def test_the_way_back_ends_a_primary_that_is_unaware_of_it_and_not_with_a_bug(bug):
+    def is_allowed(state, choice):
+        """Node 1 serves the new version, and learns nothing of the way back."""
+        record = state.record
+        if record.stage in (Stage.RETURNING, Stage.RETURNED):
+            return choice.kind == "write" or (choice.node == 3 and not record.next_members)
+        if record.stage is Stage.DONE:
+            return choice.kind in ("read the record", "be asked to go back") and is_seen_at_once(state, choice)
+        return choice.kind not in ("write", "be asked to go back") and is_within_the_stages(state, choice)
+
+    explorable = restricted(made("postgresql-in-place", bug=bug, node_count=3), is_allowed)
+
+    result = explore(explorable.system, [claim for claim in explorable.properties if claim.kind == "always"])
+
+    assert bool(result.counterexamples) == bool(bug)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("node_count", [1, 2, 3, 5])
+def test_random_upgrades_in_place_with_many_crashes_keep_a_majority_of_usable_copies(node_count):
+    explorable = made("postgresql-in-place", node_count=node_count, **ALL_FAULTS | {"lose_count": 0})
+    options = {"walk_count": sized(quick=150, soak=20_000), "step_count_max": 300}
+
+    result = walk_by_priority(explorable.system, explorable.properties, random.Random(1), **options)
+
+    assert not result.counterexamples
+    assert result.seen["the new version serves"]
+
+
+@pytest.mark.parametrize("name", ["postgresql-upgrading", pytest.param("postgresql-in-place", marks=pytest.mark.long)])
 @pytest.mark.parametrize("node_count", [3, 5])
-def test_random_upgrades_with_all_faults_lose_nothing(node_count):
-    explorable, count = made("postgresql-upgrading", node_count=node_count, **ALL_FAULTS), sized(quick=100, soak=20_000)
+def test_random_upgrades_with_all_faults_lose_nothing(name, node_count):
+    explorable, count = made(name, node_count=node_count, **ALL_FAULTS), sized(quick=100, soak=20_000)
     safety = [claim for claim in explorable.properties if claim.kind == "always"]
 
     result = walk_by_priority(explorable.system, safety, random.Random(1), walk_count=count, step_count_max=200)

@@ -14,6 +14,9 @@ DRAIN_S: Final = 2.0
 OPERATOR_SESSION_COUNT: Final = 3
 """The port admits this many sessions of the role `postgres` beyond its limit."""
 
+KIT: Final = "in-place/kit"
+"""The file that travels in an upgrade in place, below a node's folder for PostgreSQL."""
+
 HEADER: Final = struct.Struct("!I")
 
 
@@ -110,12 +113,16 @@ class Waiting(_Message, frozen=True):
 
 
 class ReadWal(_Message, frozen=True):
-    """Read a part of a file in `pg_wal` of another node."""
+    """Read a part of a file in `pg_wal` of another node, or with the name `KIT` a part of its kit."""
 
     token: int
     node: int
     name: str
     offset: int
+
+
+class ArchiveNow(_Message, frozen=True):
+    """An upgrade waits until the backups have the WAL, so they should not wait for their next round."""
 
 
 class LogLine(_Message, frozen=True):
@@ -156,6 +163,8 @@ class UpgradeState(msgspec.Struct, frozen=True):
     # The major versions that each member has installed.
     versions: dict[int, tuple[int, ...]]
     has_former_copies: bool
+    # The member that keeps the old version after an upgrade in place, or 0.
+    held: int = 0
 
 
 class RelayLoad(msgspec.Struct, frozen=True):
@@ -373,6 +382,7 @@ Message: TypeAlias = (
     | Put
     | Waiting
     | ReadWal
+    | ArchiveNow
     | LogLine
     | Report
     | PortSetup

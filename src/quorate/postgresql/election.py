@@ -17,6 +17,7 @@ it never acts on an older epoch after it has voted in a newer one, although it s
 In a major upgrade, the primary stops serving and converts its own base backup, which has all acknowledged commits.
 That copy is the only candidate of the next epoch. It serves, like any primary, once a majority has its first commit.
 Until then no client has seen it, and no old copy has changed. So any failure may lead back to an election among those.
+`in_place.py` has the rules of the other method.
 
 Invariants  An epoch has at most one promotion. The primary has every acknowledged commit. A node without a whole copy
             has no vote. A node gives up WAL only to a primary that has won a majority, and foreign data to none.
@@ -29,8 +30,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from quorate.postgresql.in_place import InPlaceRules
 from quorate.postgresql.positions import History, Position
-from quorate.postgresql.record import MEMBER_COUNT_MAX, Copy, Entry, Readiness, Record, Stage, Vote, is_majority
+from quorate.postgresql.record import BEST_FITNESS, MEMBER_COUNT_MAX, Copy, Readiness, Record, Stage, Vote, is_majority
 from quorate.postgresql.steps import (
     Change,
     Confirm,
@@ -43,6 +45,7 @@ from quorate.postgresql.steps import (
     FetchWal,
     Follow,
     Following,
+    Halted,
     HandOver,
     Leading,
     Promote,
@@ -72,23 +75,27 @@ _FETCH_PATIENCE_S: Final = 3.0
 _CONVERTER_PATIENCE_S: Final = 20.0
 # A larger cluster may run PostgreSQL on only this many of its nodes.
 _FOUNDER_COUNT_ENOUGH: Final = 3
-_BEST_FITNESS: Final = Entry(port="", server="").fitness
 _AS_AWAITED: Final = Restart("its new settings or programs need that")
 
 
 class Election:
     """The rules for one node."""
 
+    IN_PLACE_RULES = InPlaceRules
+
     def __init__(self, node: int) -> None:
         self.node = node
+        self._in_place = self.IN_PLACE_RULES(node)
 
     def next_step(self, role: Role, record: Record, signs: Signs) -> Step:
         """Return what the node must do now."""
         if record.is_paused:
             return self._while_paused(role, record, signs)
+        if step := self._in_place.maybe_halted_step(role, record, signs):
+            return step
         if signs.fault is not None:  # first, because a fence leaves a standby running
             return Restart(signs.fault.value, is_immediate=signs.fault is Fault.LOST_FILES)
-        if self._is_outdated(role, record):
+        if isinstance(role, Halted) or self._is_outdated(role, record):
             return Fence()
         if record.primary == self.node and not self._holds_claim(role, record):
             # A second promotion would write the same timeline again, and a restarted primary would show commits that
@@ -96,13 +103,16 @@ class Election:
             return Change(record.next_epoch(), "the primary has stopped")
         if isinstance(role, Unfenced):
             return Fence()
-        if isinstance(role, Fenced) and _has_wrong_copy(role.copy, record, signs):
+        if step := self._in_place.maybe_step_of_hold(role, record, signs):
+            return step
+        is_held = record.held == self.node
+        if isinstance(role, Fenced) and not is_held and _has_wrong_copy(role.copy, record, signs):
             return Exchange()
         if change := self._maybe_register(role, record, signs):
             return change
         if record.stage is Stage.SPREADING and (failure := signs.upgrade_failure):
             return self._abandon(record, f"node {self.node}: {failure}")
-        if record.nodes[self.node].foreign_copy or not runs_server(self.node, record, signs):
+        if is_held or record.nodes[self.node].foreign_copy or not runs_server(self.node, record, signs):
             is_stopped = isinstance(role, Fenced) and signs.readiness is Readiness.DOWN
             return Wait() if is_stopped else Fence(stops_server=True)
         if record.primary and (change := self._maybe_change_suspicion(record, signs)):
@@ -116,7 +126,7 @@ class Election:
             case Following():
                 if signs.needs_clone and signs.history is not None:
                     return Restart("its copy must be replaced by a clone")
-                return _AS_AWAITED if signs.awaits_restart else Wait()
+                return _AS_AWAITED if signs.awaits_restart else self._in_place.maybe_follow(record, signs) or Wait()
             case Fenced():
                 return self._from_fence(role, record, signs)
 
@@ -136,7 +146,7 @@ class Election:
 
     def _maybe_register(self, role: Role, record: Record, signs: Signs) -> Change | None:
         entry, former = signs.entry, record.nodes.get(self.node)
-        if isinstance(role, Fenced) and role.copy is not None and _is_foreign(role.copy, record):
+        if isinstance(role, Fenced) and role.copy and record.held != self.node and _is_foreign(role.copy, record):
             entry = replace(entry, foreign_copy=role.copy)
         if entry == former:
             return None
@@ -238,7 +248,7 @@ class Election:
             return signs.waited_s > _SUCCESSOR_PATIENCE_S
         if best != self.node:
             return signs.waited_s > 2 * _PATIENCE_S
-        is_ideal = signs.entry.fitness == _BEST_FITNESS and signs.readiness is Readiness.READY
+        is_ideal = signs.entry.fitness == BEST_FITNESS and signs.readiness is Readiness.READY
         if is_ideal and record.preferred in (0, self.node):
             return True
         return len(record.votes) == len(record.all_members) or signs.waited_s > _PATIENCE_S
@@ -303,7 +313,7 @@ class Election:
 
     def _serving(self, record: Record) -> Record:
         """The change that lets a new version serve is also the one after which the old version never starts."""
-        if record.upgrade is not None and record.stage is Stage.SPREADING:
+        if record.upgrade is not None and record.stage in (Stage.SPREADING, Stage.SWITCHED):
             record = replace(record, upgrade=replace(record.upgrade, stage=Stage.DONE))
         return replace(record, is_serving=True, has_served=True, lease_holder=self.node)
 
@@ -355,6 +365,8 @@ class Election:
 
     def _maybe_convert(self, record: Record, signs: Signs) -> Step | None:
         """Return None if the primary may go on as usual, which it does during a rehearsal."""
+        if record.in_place:
+            return self._in_place.maybe_lead(record, signs)
         upgrade, conversion = record.upgrade, signs.conversion
         if upgrade is None or upgrade.stage not in (Stage.REHEARSING, Stage.CONVERTING):
             return None

@@ -6,7 +6,7 @@ An epoch has three phases:
     claimed    A member that has all the WAL of a majority has written itself as `primary`, and is promoted.
     serving    A majority has the first commit of the epoch, and the ports lead to the primary.
 
-A major upgrade has the stages of `Stage`. Decision 0061 has the reasons.
+A major upgrade has the stages of `Stage`. Decisions 0061 and 0069 have the reasons.
 """
 
 import re
@@ -25,6 +25,8 @@ MEMBER_COUNT_MAX: Final = 5
 _FORMAT: Final = 1
 # A record has this format while it has a pause, which earlier releases would drop.
 _PAUSED_FORMAT: Final = 2
+# And this one while its last upgrade is one in place.
+_IN_PLACE_FORMAT: Final = 3
 _DISCARDED_COUNT_MAX: Final = 16
 _FAILURE_LENGTH_MAX: Final = 2_000
 _NAME_COUNT_MAX: Final = 5
@@ -97,19 +99,62 @@ class Entry(msgspec.Struct, frozen=True):
         return self.lack_count <= primary.lack_count and not self.has_damaged_pages and not self.is_short_of_space
 
 
+BEST_FITNESS: Final = Entry(port="", server="").fitness
+
+
 class Stage(Enum):
     """How far an attempt at a major upgrade has come."""
 
-    # The primary converts its own base backup while it serves, and deletes the result.
+    # The primary converts its own base backup while it serves, and deletes the result. In place, each member converts
+    # its schema.
     REHEARSING = "rehearsing"
     REHEARSED = "rehearsed"
     # The same while it does not serve, so the result has all acknowledged commits.
     CONVERTING = "converting"
     # The record names the new copy, and the others clone it. All keep their old copies, and nothing is served.
     SPREADING = "spreading"
-    # The same change of the record has let the new version serve. Only this stage cannot be left for the old version.
+    # The same change of the record has let the new version serve. No failure leads back to the old version.
     DONE = "done"
     FAILED = "failed"
+
+    # In place, these come between REHEARSED and DONE. All members write their changed pages, while PostgreSQL serves.
+    PREPARING = "preparing"
+    # The port holds new connections, and the sessions end.
+    DRAINING = "draining"
+    # The primary does not serve, and the backups take its last commits.
+    CLOSING = "closing"
+    # All members stop at the primary's last checkpoint, and the primary makes the kit.
+    STOPPING = "stopping"
+    # Each member makes a new copy from the kit and from links to its own files. No server runs.
+    LINKING = "linking"
+    # The recorded step: the record names the new copies, and no failure leads back. An ordinary election follows.
+    SWITCHED = "switched"
+    # An administrator goes back to the held copy. The others stop acknowledging, and then the record names that copy.
+    RETURNING = "returning"
+    RETURNED = "returned"
+
+
+_ABANDONABLE: Final = (
+    *(Stage.REHEARSING, Stage.CONVERTING, Stage.SPREADING),
+    *(Stage.PREPARING, Stage.DRAINING, Stage.CLOSING, Stage.STOPPING, Stage.LINKING),
+)
+
+
+class InPlace(msgspec.Struct, frozen=True, kw_only=True):
+    """What only an upgrade in place has."""
+
+    # The member that stays old and stopped after the recorded step; 0 if there is no such member, or no longer.
+    held: int = 0
+    # Whether it stays so until an administrator decides, and not only until the new version serves.
+    is_kept: bool = False
+    # The members that have done their part of the present stage.
+    done: tuple[int, ...] = ()
+    # Where the last checkpoint of the old version begins, and its time in seconds since 1970.
+    checkpoint: Position | None = None
+    stopped_s: int = 0
+    # That of the new copies, and the SHA-256 of the kit.
+    system_id: int = 0
+    kit: str = ""
 
 
 class Upgrade(msgspec.Struct, frozen=True, kw_only=True):
@@ -126,11 +171,17 @@ class Upgrade(msgspec.Struct, frozen=True, kw_only=True):
     # How long the conversion has taken, or why the attempt has failed.
     duration_s: float = 0.0
     failure: str = ""
+    in_place: InPlace | msgspec.UnsetType = msgspec.UNSET
 
     @property
     def is_running(self) -> bool:
-        """Whether it has neither passed nor failed."""
-        return self.stage in (Stage.REHEARSING, Stage.CONVERTING, Stage.SPREADING)
+        """Whether it has neither passed nor failed, and a failure would lead back to the old version."""
+        return self.stage in _ABANDONABLE
+
+    @property
+    def is_unfinished(self) -> bool:
+        """Whether it is running, or is past its recorded step and waits for a primary."""
+        return self.is_running or self.stage in (Stage.SWITCHED, Stage.RETURNING)
 
 
 class Pause(msgspec.Struct, frozen=True):
@@ -200,9 +251,12 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
 
     def with_pause(self, pause: Pause | None) -> "Record":
         """Return the record with which a pause begins or ends."""
-        if pause is None:
-            return replace(self, format=_FORMAT, pause=msgspec.UNSET)
-        return replace(self, format=_PAUSED_FORMAT, pause=pause)
+        return replace(self, pause=pause or msgspec.UNSET)._with_lowest_format()
+
+    def _with_lowest_format(self) -> "Record":
+        return replace(
+            self, format=_IN_PLACE_FORMAT if self.in_place else _PAUSED_FORMAT if self.is_paused else _FORMAT
+        )
 
     @property
     def member_lists(self) -> tuple[tuple[int, ...], ...]:
@@ -253,8 +307,34 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
         """That of the last upgrade."""
         return None if self.upgrade is None else self.upgrade.stage
 
-    def upgrading(self, version: int, stage: Stage, *, attempt: str) -> "Record":
-        """Return the record with which a serving primary begins to rehearse or to convert."""
+    @property
+    def is_closed(self) -> bool:
+        """Whether the primary runs, but must take no commit, because the new version would lack it."""
+        return self.stage in (Stage.CONVERTING, Stage.CLOSING)
+
+    @property
+    def in_place(self) -> InPlace | None:
+        """That of the last upgrade; None if that has copied."""
+        return self.upgrade.in_place if self.upgrade and isinstance(self.upgrade.in_place, InPlace) else None
+
+    @property
+    def held(self) -> int:
+        """The member that keeps the old version although the record names the new one, or 0."""
+        is_new = self.stage in (Stage.SWITCHED, Stage.DONE, Stage.RETURNING)
+        return self.in_place.held if self.in_place and is_new else 0
+
+    def at_stage(self, stage: Stage) -> "Record":
+        """Return the record with which a stage of an upgrade in place begins."""
+        assert self.upgrade is not None, "it has begun"
+        return replace(self, upgrade=replace(self.upgrade, stage=stage)).with_in_place(done=())
+
+    def with_in_place(self, **changes: object) -> "Record":
+        """Return the record with other fields of `InPlace`."""
+        assert self.upgrade is not None and self.in_place is not None, "it has begun"
+        return replace(self, upgrade=replace(self.upgrade, in_place=replace(self.in_place, **changes)))
+
+    def upgrading(self, version: int, stage: Stage, *, attempt: str, in_place: InPlace | None = None) -> "Record":
+        """Return the record with which a serving primary begins to rehearse or to upgrade."""
         upgrade = Upgrade(
             version=version,
             stage=stage,
@@ -262,8 +342,10 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
             node=self.primary,
             former_system_id=self.system_id,
             former_version=self.version,
+            duration_s=self.upgrade.duration_s if self.upgrade and stage is Stage.PREPARING else 0.0,
+            in_place=in_place or msgspec.UNSET,
         )
-        return replace(self, upgrade=upgrade, is_serving=stage is Stage.REHEARSING)
+        return replace(self, upgrade=upgrade, is_serving=stage is not Stage.CONVERTING)._with_lowest_format()
 
     def spreading(self, system_id: int) -> "Record":
         """Return the record that names the converted copy. It has a new epoch, so no vote for an old copy counts."""
@@ -271,18 +353,23 @@ class Record(msgspec.Struct, frozen=True, kw_only=True):
             "nothing was served since the conversion began"
         )
         return replace(
-            self._electing(),
-            upgrade=replace(self.upgrade, stage=Stage.SPREADING),
-            system_id=system_id,
-            version=self.upgrade.version,
-            former_system_ids=(*self.former_system_ids, self.system_id),
+            self.naming(system_id, self.upgrade.version), upgrade=replace(self.upgrade, stage=Stage.SPREADING)
         )
+
+    def naming(self, system_id: int, version: int) -> "Record":
+        """Return the record with which an election among other copies begins. The nodes keep the present ones."""
+        former = tuple(known for known in (*self.former_system_ids, self.system_id) if known != system_id)
+        return replace(self._electing(), system_id=system_id, version=version, former_system_ids=former)
 
     def without_upgrade(self, failure: str) -> "Record":
         """Return the record with which the old version goes on, if an upgrade is running."""
         if (upgrade := self.upgrade) is None or not upgrade.is_running:
             return self
         record = replace(self, upgrade=replace(upgrade, stage=Stage.FAILED, failure=failure[:_FAILURE_LENGTH_MAX]))
+        if self.in_place and upgrade.stage is Stage.LINKING:
+            record = record.discarding(self.in_place.system_id)
+        if upgrade.stage in (Stage.STOPPING, Stage.LINKING):
+            return record._electing()
         if upgrade.stage is not Stage.SPREADING:
             return record
         return replace(
@@ -315,6 +402,6 @@ def encode_record(record: Record) -> bytes:
 
 def decode_record(data: bytes) -> Record:
     """Read the stored form. Raise Corrupt for that of a later release, whose fields a change would drop."""
-    if (found := msgspec.json.decode(data)["format"]) not in (_FORMAT, _PAUSED_FORMAT):
+    if (found := msgspec.json.decode(data)["format"]) not in (_FORMAT, _PAUSED_FORMAT, _IN_PLACE_FORMAT):
         raise Corrupt(f"the record of PostgreSQL has format {found}, which this version does not know; upgrade it")
     return msgspec.json.decode(data, type=Record)

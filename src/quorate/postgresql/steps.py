@@ -41,7 +41,17 @@ class Leading(msgspec.Struct, frozen=True, tag=True):
     is_confirmed: bool = False
 
 
-Role: TypeAlias = Unfenced | Fenced | Following | Leading
+class Halted(msgspec.Struct, frozen=True, tag=True):
+    """The server has stopped cleanly for an upgrade in place, and none has started on its files since."""
+
+    epoch: int
+    # Where the checkpoint in its control file begins. Its files have all changes up to there.
+    checkpoint: Position
+    # In seconds since 1970.
+    stopped_s: int = 0
+
+
+Role: TypeAlias = Unfenced | Fenced | Following | Leading | Halted
 
 
 class Conversion(msgspec.Struct, frozen=True):
@@ -52,6 +62,19 @@ class Conversion(msgspec.Struct, frozen=True):
     system_id: int = 0
     duration_s: float = 0.0
     failure: str = ""
+
+
+class Part(msgspec.Struct, frozen=True):
+    """The work of a member in one stage of an upgrade in place."""
+
+    # See `in_place.part_name`.
+    name: str
+    is_done: bool = False
+    failure: str = ""
+    duration_s: float = 0.0
+    # As in `InPlace`, if this part has made the kit.
+    system_id: int = 0
+    kit: str = ""
 
 
 class Fault(Enum):
@@ -66,12 +89,14 @@ class Fault(Enum):
 
 
 class Signs(msgspec.Struct, frozen=True, kw_only=True):
-    """What a node observes. The election is safe if `history`, `has_lease_ended` and `conversion` are true."""
+    """What a node observes. The election is safe if `history`, `has_lease_ended`, `conversion` and `part` are true."""
 
     entry: Entry
     # The voters of the cluster's first group, and the nodes that have been removed from the cluster.
     voters: tuple[int, ...]
     removed: tuple[int, ...] = ()
+    # The voters to which this node has no link.
+    unreached: tuple[int, ...] = ()
 
     readiness: Readiness = Readiness.DOWN
     # False while the server could not run, or has just failed.
@@ -81,7 +106,7 @@ class Signs(msgspec.Struct, frozen=True, kw_only=True):
     fault: Fault | None = None
     # The server works, but only a restart gives it its new settings or programs.
     awaits_restart: bool = False
-    # The time since the last vote, the last new node, or the last change of the preferred member.
+    # The time since the last vote, the last new node, or the last change of the preferred member or of the stage.
     waited_s: float = 0.0
 
     # That of the record's primary, once it has been promoted.
@@ -105,9 +130,10 @@ class Signs(msgspec.Struct, frozen=True, kw_only=True):
     is_pause_over: bool = False
 
     conversion: Conversion | None = None
+    part: Part | None = None
     # The copies that this node has besides its own: converted, or put aside.
     other_system_ids: tuple[int, ...] = ()
-    # Why this node cannot run the version that is being spread.
+    # Why this node cannot run the version that is being spread, or could not halt.
     upgrade_failure: str = ""
 
 
@@ -195,8 +221,19 @@ class Convert(msgspec.Struct, frozen=True):
     """Begin to convert a base backup to the new major version. If the record does not serve, end all sessions first."""
 
 
+class BeginPart(msgspec.Struct, frozen=True):
+    """Begin this node's `Part` of the record's stage."""
+
+
+class Halt(msgspec.Struct, frozen=True):
+    """Stop the server cleanly; a standby first replays the record's checkpoint. Leads to `Halted`."""
+
+
 class Exchange(msgspec.Struct, frozen=True):
-    """Put the copy aside, and take the other one that the record names, if there is one. Leads to `Unfenced`."""
+    """Put the copy aside, and take the other one that the record names, if there is one. Leads to `Unfenced`.
+
+    If the other one has links to its files, the copy is deleted instead.
+    """
 
 
 Step: TypeAlias = (
@@ -214,5 +251,7 @@ Step: TypeAlias = (
     | Repair
     | FetchWal
     | Convert
+    | BeginPart
+    | Halt
     | Exchange
 )

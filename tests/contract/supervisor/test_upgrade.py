@@ -30,10 +30,10 @@ FROM pg_collation WHERE collname = 'en-x-icu'"""
 
 
 @contextlib.contextmanager
-def upgradable_rig(prepare=lambda _rig: None):
+def upgradable_rig(prepare=lambda _rig: None, *, node_count=3, schema=SHOP):
     if "NEWER_POSTGRESQL" not in os.environ:
         raise NotInstalled("NEWER_POSTGRESQL is not set", package="a second PostgreSQL")
-    with new_rig(3) as rig:
+    with new_rig(node_count) as rig:
         prepare(rig)
         for machine in rig.machines.values():
             # The newer programs appear after the founding, as if they were installed then.
@@ -41,9 +41,9 @@ def upgradable_rig(prepare=lambda _rig: None):
         rig.heal()
         (rig.directory / "newer").symlink_to(os.environ["NEWER_POSTGRESQL"])
         with rig.connect() as sql:
-            sql.execute(SHOP)
+            sql.execute(schema)
         rig.old = ask(rig)["version"]
-        rig.new = wait_until(lambda: max({0, *ask(rig)["versions"]["2"]} - {rig.old}))
+        rig.new = wait_until(lambda: max({0, *ask(rig)["versions"][str(min(2, node_count))]} - {rig.old}))
         yield rig
 
 

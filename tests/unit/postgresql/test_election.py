@@ -53,8 +53,8 @@ def electing(**votes):
 def test_a_stored_record_is_read_and_one_of_a_later_format_is_refused():
     assert decode_record(STORED) == replace(SERVING, nodes={1: ENTRY})
     assert encode_record(decode_record(STORED)) == STORED
-    with pytest.raises(Corrupt, match="format 3"):
-        decode_record(STORED.replace(b'"format":1', b'"format":3'))
+    with pytest.raises(Corrupt, match="format 4"):
+        decode_record(STORED.replace(b'"format":1', b'"format":4'))
 
 
 def test_a_record_has_format_2_only_while_it_is_paused():

@@ -32,6 +32,7 @@ class Handover(supervisor.Supervisor):
             sql=self,
             operator_sql=None,
             home=None,
+            login=None,
             processes=SimpleNamespace(work_count=0),
         )
         self._instance.wait_until = partial(instance.Instance.wait_until, self._instance)

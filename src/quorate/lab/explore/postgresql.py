@@ -9,13 +9,15 @@ from msgspec.structs import replace
 from quorate.check import explore as x
 from quorate.kernel.errors import UsageError
 from quorate.lab.explore.catalogue import explorable
+from quorate.lab.explore.in_place_model import InPlaceCluster, has_usable_majority
 from quorate.lab.explore.lease_model import LeaseState, LeasingCluster, Question
 from quorate.lab.explore.options import Explorable, ExploreOptions
 from quorate.lab.explore.wal_model import Budget, Machine, PostgresqlCluster, State, Traces, begins_with, is_answering
 from quorate.postgresql.election import Election
+from quorate.postgresql.in_place import InPlaceRules
 from quorate.postgresql.positions import History, Position
-from quorate.postgresql.record import Record, Stage
-from quorate.postgresql.steps import Fenced, Leading, Role, Signs, Step
+from quorate.postgresql.record import InPlace, Record, Stage
+from quorate.postgresql.steps import Fenced, Halted, Leading, Role, Signs, Step
 
 
 class _NoFence(PostgresqlCluster):
@@ -123,6 +125,42 @@ class _LateRecord(Election):
         return replace(super()._serving(record), upgrade=record.upgrade)
 
 
+class _LateStep(Election):
+    """In place, the members take their linked copies while a failure still leads back to the old version."""
+
+    class Rules(InPlaceRules):
+        def _switched(self, record: Record) -> Record:
+            return super()._switched(record).at_stage(Stage.SPREADING)
+
+    IN_PLACE_RULES = Rules
+
+
+class _MissedCheckpoint(Election):
+    """A standby links its files wherever it has stopped."""
+
+    class Rules(InPlaceRules):
+        def _has_last_checkpoint(self, role: Halted, in_place: InPlace) -> bool:
+            return True
+
+    IN_PLACE_RULES = Rules
+
+
+class _ReturnsAtOnce(Election):
+    """The held member goes back while the others may still acknowledge commits of the new version."""
+
+    class Rules(InPlaceRules):
+        def _has_new_version_ended(self, record: Record) -> bool:
+            return True
+
+    IN_PLACE_RULES = Rules
+
+
+class _UnsyncedLinks(InPlaceCluster):
+    """A member reports its links before they are on disk."""
+
+    SYNCS_LINKS = False
+
+
 _BUGS: Final[dict[str, tuple[type[PostgresqlCluster], type[Election]]]] = {
     "": (PostgresqlCluster, Election),
     "no-fence": (_NoFence, Election),
@@ -140,6 +178,10 @@ _BUGS: Final[dict[str, tuple[type[PostgresqlCluster], type[Election]]]] = {
     "second-promotion": (PostgresqlCluster, _SecondPromotion),
     "serves-while-converting": (PostgresqlCluster, _ServesWhileConverting),
     "late-record": (PostgresqlCluster, _LateRecord),
+    "late-step": (PostgresqlCluster, _LateStep),
+    "missed-checkpoint": (PostgresqlCluster, _MissedCheckpoint),
+    "returns-at-once": (PostgresqlCluster, _ReturnsAtOnce),
+    "unsynced-links": (_UnsyncedLinks, Election),
 }
 
 
@@ -167,7 +209,7 @@ def _cluster(
     member_count: int,
     leaving: tuple[int, ...] = (),
     upgrade_count: int = 0,
-    has_grants: bool = False,
+    model: type[PostgresqlCluster] = PostgresqlCluster,
 ) -> PostgresqlCluster:
     """--campaigns are suspicions, --proposals writes, and --duplications delayed changes.
 
@@ -177,8 +219,8 @@ def _cluster(
     if options.bug not in _BUGS:
         raise UsageError(f"--bug must be one of {', '.join(filter(None, _BUGS))}, got {options.bug!r}")
     system, election = _BUGS[options.bug]
-    if has_grants and system is PostgresqlCluster:
-        system = LeasingCluster
+    if system is PostgresqlCluster:
+        system = model
     budget = Budget(
         suspicions=options.campaign_count or 0,
         writes=options.proposal_count or 0,
@@ -204,7 +246,7 @@ def failover(options: ExploreOptions) -> Explorable:
 def leasing(options: ExploreOptions) -> Explorable:
     """Return a serving cluster whose primary asks a standby at any time."""
     goal = x.sometimes("a grant renews a lease", lambda state: any(map(math.isfinite, state.lease_starts.values())))
-    return Explorable(_cluster(options, member_count=options.node_count or 0, has_grants=True), (*_SAFETY, goal))
+    return Explorable(_cluster(options, member_count=options.node_count or 0, model=LeasingCluster), (*_SAFETY, goal))
 
 
 @explorable(
@@ -248,6 +290,30 @@ def upgrading(options: ExploreOptions) -> Explorable:
         x.sometimes("the old version serves again", lambda state: _serves_after(Stage.FAILED, state)),
     )
     return Explorable(_cluster(options, member_count=options.node_count or 0, upgrade_count=1), (*_SAFETY, *goals))
+
+
+@explorable(
+    "postgresql-in-place",
+    "the same during a major upgrade in place",
+    states=1_428,
+    node_count=2,
+    campaign_count=0,
+    proposal_count=1,
+)
+def upgrading_in_place(options: ExploreOptions) -> Explorable:
+    """Return a serving cluster whose administrator asks for one at any time. A crash may also end all machines."""
+    node_count = options.node_count or 0
+    claims = [
+        x.sometimes("the new version serves", lambda state: _serves_after(Stage.DONE, state)),
+        x.sometimes("the old version serves again", lambda state: _serves_after(Stage.FAILED, state)),
+    ]
+    if node_count > 2:
+        claims.append(x.sometimes("the held copy serves", lambda state: _serves_after(Stage.RETURNED, state)))
+    if not options.lose_count:
+        claims.append(x.always("a majority has a usable copy with all that clients have seen", has_usable_majority))
+    return Explorable(
+        _cluster(options, member_count=node_count, upgrade_count=1, model=InPlaceCluster), (*_SAFETY, *claims)
+    )
 
 
 @explorable(

@@ -19,7 +19,7 @@ from quorate.postgresql import steps
 from quorate.postgresql.election import Election
 from quorate.postgresql.positions import History, Position
 from quorate.postgresql.record import Copy, Entry, Readiness, Record, Stage, Vote, is_majority
-from quorate.postgresql.steps import Conversion, Fault, Fenced, Following, Leading, Role, Signs, Unfenced
+from quorate.postgresql.steps import Conversion, Fault, Fenced, Following, Leading, Part, Role, Signs, Unfenced
 from quorate.postgresql.supervisor.home import Note
 
 _SECRET: Final = "secret"
@@ -44,6 +44,9 @@ class Kept(msgspec.Struct, frozen=True):
 
     wal: tuple[int, ...]
     traces: Traces = Traces()
+    # See `in_place_model.py`.
+    is_linked: bool = False
+    is_synced: bool = True
 
 
 _OF_A_CLONE: Final = Traces(Note(is_standby=True))
@@ -72,6 +75,7 @@ class Machine(msgspec.Struct, frozen=True):
     kept: dict[int, Kept] = {}
     conversion: Conversion | None = None
     converted: tuple[int, ...] = ()
+    part: Part | None = None
     traces: Traces = Traces()
 
 
@@ -217,15 +221,7 @@ class PostgresqlCluster(x.System[State, Choice]):
             yield "write"
         if node == state.record.primary and budget.suspicions:
             yield "be suspected"
-        if (
-            node == state.record.primary
-            and budget.upgrades
-            and state.record.is_serving
-            and not state.record.next_members
-        ):
-            yield "be asked to upgrade"
-        if machine.conversion is not None and not machine.conversion.system_id:
-            yield "complete the conversion"
+        yield from self._upgrade_kinds(state, node)
         if budget.crashes:
             yield "crash"
             if machine.wal is not None:
@@ -240,6 +236,13 @@ class PostgresqlCluster(x.System[State, Choice]):
                 if state.record.primary and not state.sightings and machine.traces.mark is None:
                     yield "be reset to a snapshot"
 
+    def _upgrade_kinds(self, state: State, node: int) -> Iterator[str]:
+        record, conversion = state.record, state.machines[node].conversion
+        if node == record.primary and state.budget.upgrades and record.is_serving and not record.next_members:
+            yield "be asked to upgrade"
+        if conversion is not None and not conversion.system_id:
+            yield "complete the conversion"
+
     def take(self, state: State, choice: Choice) -> State:
         """Return the state after an event."""
         node, machine, budget = choice.node, state.machines[choice.node], state.budget
@@ -249,41 +252,41 @@ class PostgresqlCluster(x.System[State, Choice]):
             case "send a change that is delayed":
                 step = self._next_step(state, node)
                 assert isinstance(step, steps.Change), "it was possible"
-                state = _spent(_changed(state, node, pending=step.record), delayed_changes=budget.delayed_changes - 1)
+                state = spent(changed(state, node, pending=step.record), delayed_changes=budget.delayed_changes - 1)
             case "the delayed change arrives":
                 assert machine.pending is not None, "it was possible"
-                state = _stored(state, machine.pending)
+                state = stored(state, machine.pending)
             case "read the record":
-                state = _changed(state, node, view=None)
+                state = changed(state, node, view=None)
             case "receive a record":
                 source = self._source_of(state, node)
                 assert source is not None and source.wal is not None and machine.wal is not None, "it was possible"
-                state = _changed(state, node, wal=source.wal[: len(machine.wal) + 1])
+                state = changed(state, node, wal=source.wal[: len(machine.wal) + 1])
             case "older leases end":
                 for other in self._nodes:
-                    state = _changed(state, other, has_lease=False)
-                state = _changed(state, node, has_lease_ended=True)
+                    state = changed(state, other, has_lease=False)
+                state = changed(state, node, has_lease_ended=True)
             case "write":
                 assert machine.wal is not None, "it leads"
-                state = _spent(_changed(state, node, wal=(*machine.wal, machine.wal[-1])), writes=budget.writes - 1)
+                state = spent(changed(state, node, wal=(*machine.wal, machine.wal[-1])), writes=budget.writes - 1)
             case "be suspected":
-                state = _spent(_stored(state, state.record.next_epoch()), suspicions=budget.suspicions - 1)
+                state = spent(stored(state, state.record.next_epoch()), suspicions=budget.suspicions - 1)
             case "be asked to upgrade":
                 record = state.record.upgrading(
                     state.record.version + 1, Stage.CONVERTING, attempt=str(budget.upgrades)
                 )
-                state = _spent(_stored(state, record), upgrades=budget.upgrades - 1)
+                state = spent(stored(state, record), upgrades=budget.upgrades - 1)
             case "complete the conversion":
                 assert machine.conversion is not None, "it was possible"
                 system_id = _CONVERTED_SYSTEM_ID + int(machine.conversion.attempt)
-                state = _changed(state, node, conversion=replace(machine.conversion, system_id=system_id))
+                state = changed(state, node, conversion=replace(machine.conversion, system_id=system_id))
             case "crash":
-                state = _spent(_restarted(state, node, machine.wal, is_disk_kept=True), crashes=budget.crashes - 1)
+                state = spent(restarted(state, node, machine.wal, is_disk_kept=True), crashes=budget.crashes - 1)
             case "find a fault of the server":
                 state = self._take_step(state, node, self._next_step(state, node, Fault.SHUTTING_DOWN))
-                state = _spent(state, crashes=budget.crashes - 1)
+                state = spent(state, crashes=budget.crashes - 1)
             case "lose the copy":
-                state = _spent(_restarted(state, node, None, is_disk_kept=False), wipes=budget.wipes - 1)
+                state = spent(restarted(state, node, None, is_disk_kept=False), wipes=budget.wipes - 1)
             case "be started by hand":
                 state = _run_by_hand(state, node, is_promoted=False)
             case "be promoted by hand":
@@ -318,7 +321,7 @@ class PostgresqlCluster(x.System[State, Choice]):
             standbys = self._streaming(state, role.epoch)
             flushed = machine.flushed | {standby: len(state.machines[standby].wal or ()) for standby in standbys}
             has_lease = machine.has_lease or is_majority((node, *standbys), role.members)
-            state = _changed(state, node, flushed=flushed, has_lease=has_lease)
+            state = changed(state, node, flushed=flushed, has_lease=has_lease)
             if is_answering(state, node):
                 count = max(machine.inherited_count, _safe_count(node, state.machines[node], role.members))
                 state = replace(state, seen=max(state.seen, machine.wal[:count], key=len))
@@ -337,7 +340,7 @@ class PostgresqlCluster(x.System[State, Choice]):
             voters=self._nodes,
             readiness=Readiness.DOWN if is_down else Readiness.READY,
             fault=fault,
-            waited_s=_LONG_S,
+            waited_s=0.0 if view.stage in (Stage.STOPPING, Stage.LINKING) else _LONG_S,  # a suspicion ends those
             history=_history_of(primary.wal) if primary is not None and primary.wal is not None else None,
             sightings={other: at for other, at in state.sightings.get(view.system_id, {}).items() if other != node},
             streaming=self._streaming(state, view.epoch),
@@ -345,6 +348,7 @@ class PostgresqlCluster(x.System[State, Choice]):
             has_lease_ended=machine.has_lease_ended,
             is_examined=True,
             conversion=machine.conversion,
+            part=machine.part,
             other_system_ids=tuple(_other_copies(machine)),
         )
         return self._elections[node].next_step(machine.role, view, signs)
@@ -372,7 +376,7 @@ class PostgresqlCluster(x.System[State, Choice]):
         stopped = replace(stopped, traces=machine.traces)
         match step:
             case steps.Change(record):
-                return _changed(_stored(state, record), node, view=None)
+                return changed(stored(state, record), node, view=None)
             case steps.Fence():
                 copy = self._copy_of(machine, is_only_member=view.all_members == (node,))
                 if copy is not None and copy.position is not None:  # its server starts
@@ -395,7 +399,7 @@ class PostgresqlCluster(x.System[State, Choice]):
                 assert isinstance(machine.role, Leading), "only a primary confirms"
                 machine = replace(machine, role=replace(machine.role, is_confirmed=True))
             case steps.HandOver():
-                machine, state = stopped, _spent(state, handovers=state.budget.handovers - 1)
+                machine, state = stopped, spent(state, handovers=state.budget.handovers - 1)
             case steps.Follow():
                 machine = replace(machine, role=Following(view.epoch), receives=view.epoch)
             case steps.Repair(_history, may_rewind):
@@ -434,9 +438,9 @@ def _run_by_hand(state: State, node: int, *, is_promoted: bool) -> State:
     machine = state.machines[node]
     assert machine.wal is not None, "it was possible"
     timeline = _end_of(machine.wal).timeline
-    state = _restarted(state, node, (*machine.wal, -(timeline + 1 if is_promoted else timeline)), is_disk_kept=True)
-    state = _changed(state, node, traces=replace(machine.traces, was_writer=True))
-    return _spent(state, wipes=state.budget.wipes - 1)
+    state = restarted(state, node, (*machine.wal, -(timeline + 1 if is_promoted else timeline)), is_disk_kept=True)
+    state = changed(state, node, traces=replace(machine.traces, was_writer=True))
+    return spent(state, wipes=state.budget.wipes - 1)
 
 
 def _put_back(state: State, node: int) -> State:
@@ -444,8 +448,8 @@ def _put_back(state: State, node: int) -> State:
     machine = state.machines[node]
     assert machine.wal is not None, "it was possible"
     traces = replace(machine.traces, mark=machine.traces.mark or _end_of(machine.wal))
-    state = _changed(_restarted(state, node, machine.wal[:-1], is_disk_kept=True), node, traces=traces)
-    return _spent(state, wipes=state.budget.wipes - 1)
+    state = changed(restarted(state, node, machine.wal[:-1], is_disk_kept=True), node, traces=traces)
+    return spent(state, wipes=state.budget.wipes - 1)
 
 
 def _reset(state: State, node: int) -> State:
@@ -453,7 +457,7 @@ def _reset(state: State, node: int) -> State:
     machine = state.machines[node]
     assert machine.wal is not None, "it was possible"
     state = replace(state, sightings={machine.system_id: {node: _end_of(machine.wal)}})
-    return _spent(_restarted(state, node, machine.wal[:-1], is_disk_kept=True), wipes=state.budget.wipes - 1)
+    return spent(restarted(state, node, machine.wal[:-1], is_disk_kept=True), wipes=state.budget.wipes - 1)
 
 
 def _exchanged(machine: Machine, system_id: int) -> Machine:
@@ -478,15 +482,17 @@ def _safe_count(node: int, primary: Machine, members: tuple[int, ...]) -> int:
     return min(own_count, counts[(len(members) - 1) // 2])
 
 
-def _changed(state: State, node: int, **fields: object) -> State:
+def changed(state: State, node: int, **fields: object) -> State:
+    """Return the state with other fields of a machine."""
     return replace(state, machines=state.machines | {node: replace(state.machines[node], **fields)})
 
 
-def _spent(state: State, **counts: int) -> State:
+def spent(state: State, **counts: int) -> State:
+    """Return the state with other counts of the budget."""
     return replace(state, budget=replace(state.budget, **counts))
 
 
-def _stored(state: State, record: Record) -> State:
+def stored(state: State, record: Record) -> State:
     """Replace the record. No node has seen the new one, and all delayed changes now fail their comparison."""
     machines = {
         node: replace(machine, view=machine.view or state.record, pending=None)
@@ -495,8 +501,8 @@ def _stored(state: State, record: Record) -> State:
     return replace(state, record=record, machines=machines)
 
 
-def _restarted(state: State, node: int, wal: tuple[int, ...] | None, *, is_disk_kept: bool) -> State:
-    """A new supervisor begins with the current record."""
+def restarted(state: State, node: int, wal: tuple[int, ...] | None, *, is_disk_kept: bool) -> State:
+    """Return the state in which a new supervisor begins, with the current record."""
     former = state.machines[node]
     machine = Machine(wal, Unfenced(), None, former.system_id, former.pending)
     if is_disk_kept:

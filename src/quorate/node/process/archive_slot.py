@@ -4,6 +4,7 @@ PostgreSQL does not replicate slots. So each node has one of its own, and advanc
 `max_slot_wal_keep_size` limits it, and it is given up before the disk is short of space.
 """
 
+import asyncio
 import shutil
 import threading
 from contextlib import suppress
@@ -52,19 +53,32 @@ class ArchiveSlot:
         self._node, self._duty, self._thread = node, duty, threading.Thread()
         self._session: Session | None = None
         self._used_percent: int | None = None
+        self._hurrying: asyncio.Task[None] | None = None
         node.on_info.append(self._describe)
+        node.postgresql.archive_now = self._hurry
         self._timer = node.env.background.every(node.env.clock, _INTERVAL, self._begin, "keep WAL for the archive")
 
     def close(self) -> None:
         """Stop looking. The slot stays."""
         self._timer.cancel()
         self._node.on_info.remove(self._describe)
+        self._node.postgresql.archive_now = lambda: None
+        if self._hurrying is not None:
+            self._hurrying.cancel()
         if self._session is not None:
             self._session.interrupt()
 
     def _describe(self, info: NodeInfo) -> None:
         if self._used_percent is not None:
             info.counters["archive_wal_used_percent"] = self._used_percent
+
+    def _hurry(self) -> None:
+        async def archive() -> None:
+            await self._duty.flush()
+            self._begin()
+
+        if self._hurrying is None or self._hurrying.done():
+            self._hurrying = self._node.env.background.spawn(archive(), "archive the WAL for an upgrade")
 
     def _begin(self) -> None:
         config, record = self._node.config, None

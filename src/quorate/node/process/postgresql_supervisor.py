@@ -111,7 +111,7 @@ class SupervisorProcess:
 
     def __init__(self, node: Node, addresses: MemberAddresses) -> None:
         self._node, self._stored, self._addresses = node, node.postgresql, addresses
-        self._wal = WalRelay(node, _home_of(node.config) / "data" / "pg_wal")
+        self._wal = WalRelay(node, _home_of(node.config))
         self._activity = Activity(node, _home_of(node.config), self._send)
         self._writer: asyncio.StreamWriter | None = None
         self._puts: set[asyncio.Task[None]] = set()
@@ -209,6 +209,8 @@ class SupervisorProcess:
                     task.add_done_callback(self._puts.discard)
                 case channel.ReadWal():
                     background.spawn(self._read_wal(message), "fetch the WAL of another node")
+                case channel.ArchiveNow():
+                    self._stored.archive_now()
                 case channel.Drained():
                     self._stored.drains.add(message)
                 case channel.Interrupted():

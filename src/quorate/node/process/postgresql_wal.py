@@ -1,4 +1,7 @@
-"""Passes files of PostgreSQL's WAL over the links between nodes, from a member whose server cannot run."""
+"""Passes files of PostgreSQL's WAL over the links between nodes, from a member whose server cannot run.
+
+The kit of an upgrade in place takes the same way, because no server runs then.
+"""
 
 import asyncio
 import itertools
@@ -10,6 +13,7 @@ from typing import Final
 from quorate.kernel import Codec, NodeId
 from quorate.node.replication import Kind
 from quorate.node.server import Node
+from quorate.postgresql.channel import KIT
 
 _PART_BYTES: Final = 512 << 10
 _TIMEOUT_S: Final = 10
@@ -20,10 +24,10 @@ _REPLIES: Final[Codec[tuple[int, bytes | None]]] = Codec(tuple[int, bytes | None
 
 
 class WalRelay:
-    """The part of one node. `wal` is its own folder `pg_wal`."""
+    """The part of one node. `home` is its own folder for PostgreSQL."""
 
-    def __init__(self, node: Node, wal: Path) -> None:
-        self._node, self._wal = node, wal
+    def __init__(self, node: Node, home: Path) -> None:
+        self._node, self._home = node, home
         self._tokens = itertools.count(node.env.rng.getrandbits(62))
         self._waiting: dict[int, asyncio.Future[bytes | None]] = {}
         node.links.on_frame(Kind.WAL_REQUEST, self._on_request)
@@ -48,8 +52,9 @@ class WalRelay:
         self._node.env.background.spawn(answer(*_REQUESTS.decode(payload)), "pass on the WAL of PostgreSQL")
 
     def _read_own(self, name: str, offset: int) -> bytes | None:
-        if _NAME.fullmatch(name):
-            with suppress(OSError), (self._wal / name).open("rb") as file:
+        if name == KIT or _NAME.fullmatch(name):
+            folder = self._home if name == KIT else self._home / "data" / "pg_wal"
+            with suppress(OSError), (folder / name).open("rb") as file:
                 file.seek(offset)
                 return file.read(_PART_BYTES)
         return None

@@ -15,7 +15,6 @@ from quorate.node.server.members import Members
 from quorate.node.server.postgresql.stored_record import PostgresqlRecord
 from quorate.node.server.raft_recovery import SYSTEM_DB
 from quorate.node.store import Command
-from quorate.postgresql.record import Stage
 from quorate.postgresql.session import OWN_ROLE, password_of
 
 
@@ -51,7 +50,7 @@ def served_system_id(members: Members) -> int:
 def describe_servers(members: Members) -> PostgresqlServers:
     """Raise Unreachable unless PostgreSQL serves, or is being converted."""
     record = PostgresqlRecord(members).last_known()
-    if record is None or not (record.is_serving or record.stage is Stage.CONVERTING):
+    if record is None or not (record.is_serving or record.is_closed):
         raise Unreachable("PostgreSQL does not serve; `quorate postgresql status` says why")
     primary = record.nodes[record.primary]
     standbys = [node for node in record.all_members if node != record.primary and node in record.nodes]

@@ -53,6 +53,7 @@ class OfPrimary(Enum):
     BEAT = "commit"
     MAKE_SUBSCRIPTIONS_SYNCHRONOUS = "look at the subscriptions"
     ANALYZE = "count the dead rows again"
+    REBUILD_INDEXES = "rebuild the indexes that an upgrade has outdated"
     LOOK_FOR_DAMAGE = "look for damaged pages"
 
 

@@ -162,6 +162,8 @@ class Findings(NamedTuple):
     # Whether the running server cannot load its updated libraries.
     needs_restart: bool = False
     is_standby: bool = True
+    # Those that wait for their rebuild, each with its database.
+    outdated_indexes: tuple[str, ...] = ()
 
 
 class InventoryFailed(NamedTuple):

@@ -113,6 +113,13 @@ ANALYSIS_SESSION_S: Final = 0.5
 LAST_VOTE_S: Final = 1.0
 """A node that stops spends this long on its vote, which makes the failover quick."""
 
+# -- upgrades in place; `in_place.py` has the deadline of a stage --------
+
+CHECKPOINT_S: Final = 900.0
+"""For a checkpoint that a standby asks of the primary, whose progress it cannot see. Site: 16 GB in a few minutes."""
+REBUILD_PAUSE_S: Final = 600.0
+"""Before an index is rebuilt again that could not be. Each attempt may read a large table."""
+
 # -- the port --------
 
 PORT_SILENCE_S: Final = 5.0

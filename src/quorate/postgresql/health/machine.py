@@ -15,7 +15,7 @@ from quorate.postgresql.health.replay import Condition, Replay
 from quorate.postgresql.health.room import Room, Space
 from quorate.postgresql.health.suspicion import Seems, Suspicion
 from quorate.postgresql.health.turns import may_be_cloned, may_restart_for_programs
-from quorate.postgresql.record import Record, Stage, listed
+from quorate.postgresql.record import Record, listed
 from quorate.postgresql.steps import Fault, Following, Leading, Role, Signs, Unfenced
 
 
@@ -43,7 +43,7 @@ class Health:
         self._view = View(record)
         self._role: Role = Unfenced()
         self._watch_count = 0
-        # When the votes, the nodes or the preferred member have last changed.
+        # When the votes, the nodes, the preferred member or the stage have last changed.
         self._changed_s = now_s
         self._moves_due_s = now_s
         # By chore: the beginning of its last round, and its last failure if it has not succeeded since.
@@ -312,7 +312,7 @@ class Health:
             if not self.is_read_only:
                 yield OfPrimary.STOP_WRITERS, 0
         # A converted copy would lack later commits, and the closed port does not stop jobs such as pg_cron's.
-        elif self.is_read_only != (record.stage is Stage.CONVERTING):
+        elif self.is_read_only != record.is_closed:
             yield OfPrimary.MAKE_WRITABLE if self.is_read_only else OfPrimary.MAKE_READ_ONLY, 0
         yield OfPrimary.CHECKPOINT, limits.LOOK_S
         if record.is_serving:
@@ -322,6 +322,8 @@ class Health:
         yield OfPrimary.BEAT, limits.LOOK_S
         yield OfPrimary.MAKE_SUBSCRIPTIONS_SYNCHRONOUS, limits.LOOK_S
         yield OfPrimary.ANALYZE, limits.LOOK_S
+        if record.is_serving and self.needs.findings.outdated_indexes:
+            yield OfPrimary.REBUILD_INDEXES, limits.LOOK_S
         yield OfPrimary.LOOK_FOR_DAMAGE, limits.LOOK_S
 
     def _of_standby(self, replay: Replay) -> Iterator[tuple[Chore, float]]:
@@ -354,7 +356,7 @@ class Health:
 
 
 def _shape(record: Record) -> object:
-    return record.epoch, [*record.votes], [*record.nodes], record.preferred
+    return record.epoch, [*record.votes], [*record.nodes], record.preferred, record.stage
 
 
 def _is_short(record: Record, node: int) -> bool:

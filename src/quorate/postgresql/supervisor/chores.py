@@ -184,6 +184,8 @@ class Chores:
                 make_subscriptions_synchronous(instance.sql)
             case OfPrimary.ANALYZE:
                 primary.analyze(record)
+            case OfPrimary.REBUILD_INDEXES:
+                primary.rebuilds.look()
             case OfPrimary.LOOK_FOR_DAMAGE:
                 if primary.has_damaged_pages():
                     self._monitor.note(facts.PagesDamaged())

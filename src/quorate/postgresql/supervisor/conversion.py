@@ -22,6 +22,7 @@ from quorate.kernel.errors import Stopped, UsageError
 from quorate.postgresql.collations import PARTITION_CHECK, RANGE_PARTITIONS
 from quorate.postgresql.health import limits
 from quorate.postgresql.moves.stream import INWARD
+from quorate.postgresql.outdated_indexes import IS_COMPUTED, IS_MARKED
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.server import Server, run_while
 from quorate.postgresql.session import NO_LIBRARIES, NO_TIMEOUTS, OPERATOR_ROLE, quoted_text
@@ -47,6 +48,7 @@ _MOVES: Final = f"""SELECT string_agg(datname, ', ' ORDER BY datname)
 FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE subname ^@ '{INWARD}'"""
 _MISSING_EXTENSIONS: Final = """SELECT string_agg(extname, ', ' ORDER BY extname) FROM pg_extension
 WHERE extname NOT IN (SELECT name FROM pg_available_extensions)"""
+_AWAITED_INDEXES: Final = f"SELECT string_agg(indexrelid::regclass::text, ', ') FROM pg_index WHERE {IS_MARKED}"
 _USED: Final = (
     "FROM pg_collation WHERE oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass)"
 )
@@ -77,12 +79,6 @@ _CHECK_PARTITION: Final = rf"""SELECT format({quoted_text(PARTITION_CHECK.format
 """
 # The catalog itself sorts by bytes.
 _OF_USERS: Final = "relnamespace NOT IN ('pg_catalog'::regnamespace, 'pg_toast'::regnamespace)"
-# A function is immutable only within one version: the stemmers, the rules of `unaccent` and the tables of Unicode all
-# change, and an index on their results would miss rows in silence. So would one of pg_trgm, which from version 18 on
-# folds case by the locale of the database. Source of the latter: "Migration to Version 18" in the release notes.
-_COMPUTED: Final = r"""indexprs IS NOT NULL OR pg_get_expr(indpred, indrelid) ~ '[\w"]\('
-  OR EXISTS (SELECT FROM pg_opclass o WHERE o.oid = ANY (indclass) AND opcname LIKE '%trgm_ops')
-    AND (SELECT datlocprovider <> 'c' FROM pg_database WHERE datname = current_database())"""
 # Before this version, `pg_upgrade` keeps neither the tables of a subscription nor its position. Its worker would then
 # confirm all changes and apply none. Source: "Logical Replication", "Upgrade" in the manual of version 18.
 _FIRST_VERSION_WITH_SUBSCRIPTIONS: Final = 17
@@ -146,6 +142,11 @@ class Converter:
 
     def run(self, source: str, version: int) -> None:
         """Convert the server that a `conninfo` names. Raise QuorateError or OSError."""
+        options = ["--checkpoint=fast", "--wal-method=stream", "--no-manifest", "--no-password", "--no-sync"]
+        self.convert(lambda old: self._run(self._old, "pg_basebackup", "-D", str(old), "-d", source, *options), version)
+
+    def convert(self, copy: Callable[[Path], None], version: int) -> None:
+        """Do the same with a data directory that a function creates at a path."""
         # The path of a socket may have only about 100 bytes.
         with tempfile.TemporaryDirectory(prefix="quorate-") as sockets:
             self._sockets = Path(sockets)
@@ -156,8 +157,7 @@ class Converter:
             self._run(self._new, "initdb", "-D", str(self.result), "--no-sync", *initdb_options(version))
             self._configure(self._new, self.result, self._settings)
             self._run(self._new, "postgres", "-D", str(self.result), "-C", "shared_memory_size")  # refuses old names
-            options = ["--checkpoint=fast", "--wal-method=stream", "--no-manifest", "--no-password", "--no-sync"]
-            self._run(self._old, "pg_basebackup", "-D", str(self._old_data), "-d", source, *options)
+            copy(self._old_data)
             needed = {name: value for name, value in self._settings.items() if _NEEDED.fullmatch(name)}
             self._configure(self._old, self._old_data, needed | self._locks_for_dump())
             self._configure(self._new, self.result, needed)
@@ -171,11 +171,12 @@ class Converter:
                 collations = {
                     name: self._collations(name) for name in (bytes.fromhex(text).decode() for text in databases)
                 }
+                self._refuse_awaited_indexes(list(collations))
                 scripts = {}
                 if former_version < _FIRST_VERSION_WITH_SUBSCRIPTIONS:
                     scripts = {name: self._subscription_states(name) for name in collations}
             self._upgrade()
-            shutil.rmtree(self._old_data)
+            self._release_old_files()
             if version >= 17:  # earlier versions refuse this option
                 self._options += " -c transaction_timeout=0"
             with self._running(self._new, self.result):
@@ -185,6 +186,15 @@ class Converter:
                         self._run_script(name, script)
                 self._finish(collations, version)
             (self.result / "postgresql.conf").write_text(UNUSED_SETTINGS_FILE, encoding="ascii")
+
+    def _release_old_files(self) -> None:
+        shutil.rmtree(self._old_data)
+
+    def _refuse_awaited_indexes(self, databases: list[str]) -> None:
+        """`pg_upgrade` leaves out an index that is not valid."""
+        for database in databases:
+            if names := self._query(database, _AWAITED_INDEXES).strip():
+                raise UsageError(f"the last upgrade has not rebuilt the indexes {names} of the database {database} yet")
 
     def _locks_for_dump(self) -> dict[str, str]:
         """`pg_dump` locks all tables at once, and each has a file.
@@ -246,12 +256,14 @@ class Converter:
     def _collations(self, database: str) -> str:
         return self._query(database, _COLLATIONS)
 
-    def _upgrade(self) -> None:
+    def _upgrade(self, *options: str) -> None:
         programs = [f"--old-bindir={self._old.directory}", f"--new-bindir={self._new.directory}"]
         data = [f"--old-datadir={self._old_data}", f"--new-datadir={self.result}"]
         login = [f"--username={OPERATOR_ROLE}", f"--socketdir={self._sockets}"]
         try:
-            self._run(self._new, "pg_upgrade", "--link", f"--jobs={self._job_count}", *programs, *data, *login)
+            self._run(
+                self._new, "pg_upgrade", "--link", f"--jobs={self._job_count}", *options, *programs, *data, *login
+            )
         except UsageError as cause:
             raise UsageError(f"pg_upgrade has failed: {self._objection() or cause}") from cause
 
@@ -294,7 +306,7 @@ class Converter:
         """
         for database, former in collations.items():
             is_sorted_alike = self._collations(database) == former
-            self._reindex(database, _COMPUTED if is_sorted_alike else _OF_USERS)
+            self._reindex(database, IS_COMPUTED if is_sorted_alike else _OF_USERS)
             if not is_sorted_alike:
                 self._refuse_misplaced_rows(database)
                 self._run_script(database, _REFRESH)

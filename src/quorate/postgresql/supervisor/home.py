@@ -6,6 +6,7 @@
     copy.json       the note (format 1)
     unlogged-kept   exists while the unlogged tables wait for a promotion; see `unlogged_tables.py`
     kept/, upgrade/ other copies, of a major upgrade; see `upgrader.py`
+    in-place/       the work of an upgrade in place; see `in_place.py`
     postgresql.*    the settings and the log of the server
 
 Under root, the folder belongs to root, so the user of the server cannot make the supervisor write through a link.
@@ -41,6 +42,7 @@ _CONTROL: Final = struct.Struct("=Q8xI12xQ8xI")
 # Those of a server that writes WAL of its own, or has done so: shut down, shutting down, and in production.
 _STATES_OF_A_WRITER: Final = (1, 3, 6)
 _SHUT_DOWN: Final = 1
+_SHUT_DOWN_AS_STANDBY: Final = 2
 _CONTROL_BYTES_MAX: Final = 512
 # In the file `state` of a slot, its database follows a header and the name. Only a logical slot has one.
 _SLOT_DATABASE: Final = slice(80, 84)
@@ -79,6 +81,11 @@ class Control(NamedTuple):
     state: int
     checkpoint_lsn: int
     checkpoint_timeline: int
+
+    @property
+    def is_stopped_cleanly(self) -> bool:
+        """Whether a primary or a standby has written all its pages, and has not started since."""
+        return self.state in (_SHUT_DOWN, _SHUT_DOWN_AS_STANDBY)
 
 
 class Home:
@@ -239,16 +246,7 @@ class Home:
 
     def control(self) -> Control | None:
         """Return None if the control file is missing or damaged."""
-        for _ in range(3):  # a running server may be writing it
-            try:
-                content = (self.data / "global" / "pg_control").read_bytes()[:_CONTROL_BYTES_MAX]
-            except (FileNotFoundError, NotADirectoryError):
-                return None
-            # The checksum follows the fields, whose length depends on the version.
-            for end in range(_CONTROL.size, len(content) - 3, 4):
-                if struct.pack("=I", google_crc32c.value(content[:end])) == content[end : end + 4]:
-                    return Control(*_CONTROL.unpack_from(content))
-        return None
+        return control_in(self.data)
 
     def identity(self) -> tuple[int, ...]:
         """Return numbers that change if the copy or its WAL is deleted or replaced."""
@@ -364,6 +362,20 @@ def _size_bytes(top: Path) -> int:
             with contextlib.suppress(FileNotFoundError):  # a program may still be renaming or removing its files
                 size_bytes += os.lstat(Path(folder, name)).st_size
     return size_bytes
+
+
+def control_in(data: Path) -> Control | None:
+    """Return the control file of a data directory; None if it is missing or damaged."""
+    for _ in range(3):  # a running server may be writing it
+        try:
+            content = (data / "global" / "pg_control").read_bytes()[:_CONTROL_BYTES_MAX]
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+        # The checksum follows the fields, whose length depends on the version.
+        for end in range(_CONTROL.size, len(content) - 3, 4):
+            if struct.pack("=I", google_crc32c.value(content[:end])) == content[end : end + 4]:
+                return Control(*_CONTROL.unpack_from(content))
+    return None
 
 
 def system_id_in(data: Path) -> int:

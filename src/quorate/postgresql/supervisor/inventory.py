@@ -24,6 +24,7 @@ from quorate.postgresql.collations import OUTDATED, VERSIONED
 from quorate.postgresql.health import limits
 from quorate.postgresql.health.facts import Findings, InventoryFailed
 from quorate.postgresql.health.needs import NEEDS_RESTART, Needs
+from quorate.postgresql.outdated_indexes import IS_MARKED
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import listed
 from quorate.postgresql.session import Login, Session, SqlFailed, quoted_text
@@ -48,6 +49,7 @@ UNION ALL SELECT CASE datcollversion WHEN pg_database_collation_actual_version(o
 UNION ALL SELECT 'extension', extname::text, '' FROM pg_extension
 UNION ALL SELECT DISTINCT 'library', probin, '' FROM pg_proc
   WHERE probin IS NOT NULL AND NOT pg_is_other_temp_schema(pronamespace)
+UNION ALL SELECT 'outdated index', indexrelid::regclass::text, '' FROM pg_index WHERE {IS_MARKED}
 UNION ALL SELECT 'unlogged', oid::regclass::text, '' FROM pg_class WHERE relpersistence = 'u' AND relkind = 'r'"""
 # A subscription is among them only until the primary's supervisor can change it.
 _WEAK_COMMITS: Final = f"""SELECT concat_ws(' in ', 'the role ' || rolname, 'the database ' || datname), setting
@@ -154,6 +156,12 @@ class Inventory:
             installed_release=installed,
             needs_restart=bool(broken),
             is_standby=is_standby == "t",
+            outdated_indexes=tuple(
+                f"{database}.{use.name}"
+                for oid, database, _is_open in databases
+                for use in uses[oid] or ()
+                if use.kind == "outdated index"
+            ),
         )
 
     def _other_release(self, running: str) -> str:

@@ -6,7 +6,7 @@ import os
 import queue
 import socket
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from quorate.base.env import parse_address
@@ -50,7 +50,7 @@ class Seen(NamedTuple):
 
 
 class NodeLink(logging.Handler):
-    """No method waits for the node, except `read_wal`. This process ends when the node does."""
+    """No method waits for the node, except those that read a file. This process ends when the node does."""
 
     def __init__(self, connection: socket.socket) -> None:
         super().__init__()
@@ -90,9 +90,13 @@ class NodeLink(logging.Handler):
 
     def read_wal(self, node: int, name: str) -> bytes:
         """Return a file in `pg_wal` of another node, or raise Unreachable."""
-        content = bytearray()
+        return b"".join(self.read_pieces(node, name))
+
+    def read_pieces(self, node: int, name: str) -> Iterator[bytes]:
+        """Yield the same in pieces; see `ReadWal`."""
+        offset = 0
         while True:
-            self.send(ReadWal(token := next(self._tokens), node, name, len(content)))
+            self.send(ReadWal(token := next(self._tokens), node, name, offset))
             try:
                 while (answer := self._wal_bytes.get(timeout=limits.WAL_PIECE_S)).token != token:
                     pass
@@ -101,8 +105,9 @@ class NodeLink(logging.Handler):
             if answer.data is None:
                 raise Unreachable(f"node {node} cannot give its file {name}")
             if not answer.data:
-                return bytes(content)
-            content += answer.data
+                return
+            offset += len(answer.data)
+            yield answer.data
 
     def _read(self) -> None:
         while (message := read_message(self._input)) is not None:

@@ -19,6 +19,7 @@ from quorate.postgresql.session import OWN_ROLE, Session, SqlFailed, quoted_text
 from quorate.postgresql.supervisor.analysis import Analysis
 from quorate.postgresql.supervisor.checkpoints import Checkpoint, complete_checkpoint
 from quorate.postgresql.supervisor.home import SLOT_PREFIX
+from quorate.postgresql.supervisor.index_rebuilds import IndexRebuilds
 from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.open_segments import OpenSegments
 from quorate.postgresql.supervisor.own_roles import OwnRoles, is_lockout
@@ -58,6 +59,7 @@ class Primary:
         self.lags = Lags()
         self.slots = Slots(instance, record.epoch)
         self.own_roles = OwnRoles(instance.sql, instance.operator_sql, record.secret)
+        self.rebuilds = IndexRebuilds(instance.login)
         # The end of the commit that `confirm` waits for.
         self._marker = ""
         self._may_skip_standbys = False
@@ -299,6 +301,7 @@ class Primary:
         """End its work in the background."""
         self.slots.close()
         self._segments.close()
+        self.rebuilds.close()
         if self._analysis is not None:
             self._analysis.close()
 

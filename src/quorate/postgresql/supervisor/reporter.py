@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from quorate.postgresql.channel import Report
 from quorate.postgresql.health import limits
 from quorate.postgresql.health.machine import Health
+from quorate.postgresql.record import listed
 from quorate.postgresql.settings import session_count_max
 from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.inventory import Inventory
@@ -47,7 +48,7 @@ class Reporter:
                 session_count=port.session_count if port else 0,
                 lag_bytes=dict(primary.lags.lag_bytes) if primary else {},
                 problems=list(self._problems()),
-                notes=list(self._notes()),
+                notes=list(self._notes(primary)),
                 bypasses=[*health.needs.findings.bypasses, *primary.own_roles.notes] if primary else [],
                 move_problems=health.moves.problems,
                 move_notes=health.moves.notes,
@@ -69,10 +70,12 @@ class Reporter:
             self.link.send(report)
             time.sleep(limits.LOOK_S)
 
-    def _notes(self) -> Iterator[str]:
+    def _notes(self, primary: Primary | None) -> Iterator[str]:
         """An updated package does no harm. Libraries that do not fit are a problem; see `NEEDS_RESTART`."""
         if release := self.monitor.health.needs.findings.installed_release:
             yield f"{release} is installed, but {self.instance.release} still runs; run `quorate rollout restart`"
+        if primary and not primary.rebuilds.is_done and (names := self.monitor.health.needs.findings.outdated_indexes):
+            yield f"after the upgrade, no query uses the indexes {listed(names)} until they are rebuilt"
 
     def _problems(self) -> Iterator[str]:
         """Yield what the record does not show."""

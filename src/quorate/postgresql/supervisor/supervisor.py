@@ -42,6 +42,7 @@ from quorate.postgresql.supervisor.chores import Chores, look_at_disk
 from quorate.postgresql.supervisor.clock import AwakeClock
 from quorate.postgresql.supervisor.fence import Fence
 from quorate.postgresql.supervisor.home import Home
+from quorate.postgresql.supervisor.in_place import InPlaceParts
 from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.inventory import Inventory
 from quorate.postgresql.supervisor.meter import Meter
@@ -84,7 +85,8 @@ class Supervisor:
         self._monitor = Monitor(self._health, clock)
         self._meter = Meter(self._instance, lambda: link.seen.record)
         self._router = Router(link, self._instance)
-        self._upgrader = Upgrader(self._instance, self._health.room, link.has_news)
+        self._upgrader = Upgrader(self._instance, self._health.room, link)
+        self._in_place = InPlaceParts(self._instance, self._health.room, link, self._router.port)
         self._chores = Chores(
             self._monitor,
             self._instance,
@@ -150,6 +152,7 @@ class Supervisor:
         try:
             self._notice_settings(record)
             self._upgrader.look(record)
+            self._in_place.look(record)
             self._notice_end_of_server()
             self._offer_standby()
             signs = self._observe(record, seen)
@@ -216,6 +219,7 @@ class Supervisor:
             entry=entry,
             voters=seen.voters,
             removed=seen.removed,
+            unreached=seen.unreached,
             readiness=self._readiness(),
             may_start=has_programs and not self._link.is_stopping,
             fault=self._fault(),
@@ -227,6 +231,7 @@ class Supervisor:
             has_lease_ended=primary is not None and self._clock.since(primary.claimed_s) > limits.LEASE_WAIT_S,
             is_pause_over=record.is_pause_over(time.time()),
             conversion=self._upgrader.conversion,
+            part=self._in_place.part,
             other_system_ids=self._upgrader.other_system_ids(record) if isinstance(self._role, Fenced) else (),
             upgrade_failure=self._upgrader.failure,
         )
@@ -299,6 +304,8 @@ class Supervisor:
 
     def _take(self, step: Step, record: Record, version: int, signs: Signs) -> None:
         match step:
+            case _ if record.held == self._setup.node and self._is_fence_outdated():
+                self._become(Unfenced())
             case steps.Wait():
                 self._do_chores(record, signs)
                 if isinstance(self._role, Leading | Following):
@@ -313,7 +320,7 @@ class Supervisor:
                 is_only_member = record.all_members == (self._setup.node,)
                 copy = self._fence.apply(stops_server=stops_server, is_only_member=is_only_member)
                 self._become(Fenced(copy, secrets.token_hex(8)))
-            case steps.Start() if not self._fence.is_untouched():  # the start would erase what a fence must see
+            case steps.Start() if self._is_fence_outdated():  # the start would erase what a fence must see
                 self._become(Unfenced())
             case steps.Start():
                 self._instance.start(self._inventory.versions[self._version(record)])
@@ -350,10 +357,16 @@ class Supervisor:
                 self._repair(step, record)
             case steps.FetchWal():
                 self._fetch_wal(step)
-            case steps.Convert():
+            case steps.Convert() | steps.BeginPart():
                 self._convert(record, signs)
+            case steps.Halt():
+                with self._long_step("stopping for the upgrade"):
+                    self._become(self._in_place.halt(record, partial(self._is_epoch, record.epoch)))
             case steps.Exchange():
                 self._exchange(record)
+
+    def _is_fence_outdated(self) -> bool:
+        return isinstance(self._role, Fenced) and not self._fence.is_untouched()
 
     def _change(self, step: steps.Change, version: int) -> None:
         self._link.put(step.record, version)
@@ -514,14 +527,13 @@ class Supervisor:
             fetch_wal(self._home, read, history, role.copy.position, step.position)
 
     def _convert(self, record: Record, signs: Signs) -> None:
-        assert self._primary is not None, "the role is Leading"
         self._do_chores(record, signs)
-        if record.is_serving:
-            self._upgrader.convert(record, self._inventory.versions)
-        elif self._health.is_read_only:
+        if record.is_closed and self._health.is_read_only:
+            assert self._primary is not None, "the role is Leading"
             with self._router.closed():
                 self._primary.end_sessions()
-            self._upgrader.convert(record, self._inventory.versions)
+        if not record.is_closed or self._health.is_read_only:
+            (self._in_place if record.in_place else self._upgrader).begin(record, self._inventory.versions)
         time.sleep(limits.TICK_S)
 
     def _exchange(self, record: Record) -> None:

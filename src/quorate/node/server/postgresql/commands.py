@@ -174,7 +174,7 @@ def _preferring(record: Record, *, node: int, epoch: int) -> Record:
 
 
 def _paused(record: Record, *, pause: Pause) -> Record:
-    is_changing = record.preferred or record.next_members or (record.upgrade and record.upgrade.is_running)
+    is_changing = record.preferred or record.next_members or (record.upgrade and record.upgrade.is_unfinished)
     if is_changing or not (record.is_serving or record.is_paused):
         raise Refused("an election, a switchover, an upgrade or a change of the members is running; nothing was done")
     return record.with_pause(pause)

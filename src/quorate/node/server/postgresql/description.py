@@ -108,9 +108,11 @@ def _of_election(record: Record) -> Iterator[str]:
     if record.is_serving:
         return
     missing = [node for node in record.all_members if node not in record.votes]
-    if record.upgrade is not None and record.upgrade.is_running:
+    if record.upgrade is not None and record.upgrade.is_unfinished:
         yield f"it does not serve during its upgrade to version {record.upgrade.version} ({record.upgrade.stage.value})"
-    elif record.primary:
+        if record.stage is not Stage.SWITCHED:  # otherwise this is an ordinary election
+            return
+    if record.primary:
         yield f"node {record.primary} will serve when a majority of the members {list(record.members)} has its WAL"
     elif not record.has_served:
         if record.nodes and not common_versions(record, tuple(record.nodes)):
@@ -173,6 +175,8 @@ def _of_record(record: Record, removed: tuple[int, ...]) -> Iterator[str]:
                 f"node {node} has no copy that counts, because its removal has begun; if "
                 f"`quorate cluster members remove {node}` is not running, repeat it"
             )
+    if record.upgrade is not None and record.held:
+        yield _cost_of_hold(record, record.upgrade.former_version)
     if record.is_serving and len(record.members) == 2:
         yield f"only the nodes {list(record.members)} have copies, so the loss of either stops it"
     if record.settings_of_nodes:
@@ -182,10 +186,20 @@ def _of_record(record: Record, removed: tuple[int, ...]) -> Iterator[str]:
         )
 
 
+def _cost_of_hold(record: Record, version: int) -> str:
+    spare_count = len(record.members) - 1 - (len(record.members) // 2 + 1)
+    losses = f"{spare_count + 1} other members" if spare_count else "any other member"
+    return (
+        f"node {record.held} is stopped, and keeps version {version} as a way back. So the loss of {losses} stops "
+        "commits. The others keep WAL for it up to max_slot_wal_keep_size, and after that it needs a clone. "
+        "`quorate postgresql upgrade --delete-old` converts it, and `--go-back` returns to it without the later commits"
+    )
+
+
 def _of_upgrade(record: Record) -> Iterator[str]:
     if record.upgrade is not None and record.stage is Stage.REHEARSING:
         yield f"an upgrade to version {record.upgrade.version} is being rehearsed"
-    elif record.former_system_ids and record.is_serving:
+    elif record.former_system_ids and record.is_serving and not record.held:
         yield "the nodes keep the files of its former version until `quorate postgresql upgrade --delete-old`"
 
 

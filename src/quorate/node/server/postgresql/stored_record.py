@@ -29,6 +29,8 @@ class PostgresqlRecord:
         self.drains = Drains()
         # Answers QUORATE.POSTGRESQL ACTIVITY; None if this node runs no PostgreSQL.
         self.activity: Callable[[list[bytes]], Awaitable[bytes]] | None = None
+        # Handles `ArchiveNow`.
+        self.archive_now: Callable[[], None] = lambda: None
 
     def applied(self) -> tuple[bytes, int]:
         """Return the stored form and its version, as far as this node has applied the log. Both are empty at first."""
