@@ -139,6 +139,7 @@ class _SharedSessions:
                     run_async(_commit_async, session)
                 else:
                     session.commit()
+                session.expunge_all()  # the same process may send a further request
         return result
 
     def refuse_the_rest(self, points: Points) -> None:

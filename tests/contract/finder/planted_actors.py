@@ -33,11 +33,12 @@ class Box_N(models.Model):
 
 class Item_N(models.Model):
     box = models.ForeignKey(Box_N, models.CASCADE, related_name="items")
+    user = models.ForeignKey(User, models.CASCADE, null=True)
     number = models.IntegerField(null=True)
     state = models.TextField(default="open")
 
     class Meta:
-        unique_together = [("box", "number")]
+        unique_together = [("box", "number"), ("box", "user")]
 """
 _VIEWS = """from django.core.cache import cache
 from django.db.models import F
@@ -197,12 +198,64 @@ SHAPES = {
 }
 
 
-def write_actors(folder, seed):
+# A repetition by the same user, or for the same row, does not reach these.
+FURTHER_SHAPES = {
+    "a limit for all users": Shape(
+        {
+            "join": """
+                box = Box_N.objectsLOCK.get(pk=pk)
+                if box.items.exclude(user=request.user).count() < 3:
+                    box.items.get_or_create(user=request.user)"""
+        },
+        [f"send('join_N', {_BOX})"],
+        "POST /join_N",
+    ),
+    "a limit for all rows": Shape(
+        {
+            "borrow": """
+                user, box = User.objectsLOCK.get(pk=request.user.pk), Box_N.objects.get(pk=pk)
+                if Item_N.objects.filter(user=user).exclude(box=box).count() < 3:
+                    box.items.get_or_create(user=user)"""
+        },
+        [f"send('borrow_N', {_BOX})"],
+        "POST /borrow_N",
+    ),
+    "a high limit": Shape(
+        {
+            "fill": """
+                box = Box_N.objectsLOCK.get(pk=pk)
+                if box.items.count() < 60:
+                    box.items.create()"""
+        },
+        [f"send('fill_N', {_BOX})"],
+        "POST /fill_N",
+    ),
+    "the user of a sibling": Shape(
+        {
+            "quit": f"""
+                box = Box_N.objectsLOCK.get(pk=pk)
+                if not box.items.filter(state="open").exclude(user=request.user).exists():
+                    {_REFUSE}
+                box.items.filter(user=request.user).update(state="gone")"""
+        },
+        [
+            (
+                "box = Box_N.objects.create(); "
+                "[box.items.create(user=User.objects.create(username=name)) for name in ('ann', 'bob')]; "
+                "send('quit_N', box.pk)"
+            )
+        ],
+        "POST /quit_N + POST /quit_N for a sibling row",
+    ),
+}
+
+
+def write_actors(folder, seed, shapes=SHAPES):
     """Write each shape with its race and with its cure. Return the titles of the findings, without their parameters."""
     rng = random.Random(seed)
-    planted = [(shape, has_race) for shape in SHAPES.values() for has_race in (True, False)]
+    planted = [(shape, has_race) for shape in shapes.values() for has_race in (True, False)]
     # The table of users is shared, so a view with the cure would race with the one that lacks it.
-    planted.remove((SHAPES["a loaded user"], False))
+    planted = [entry for entry in planted if entry != (SHAPES["a loaded user"], False)]
     rng.shuffle(planted)
     login = list(LOGINS.values())[seed % len(LOGINS)]
     files = {"planted/models.py": _MODELS, "planted/views.py": _VIEWS, "planted_suite.py": _SUITE.format(login=login)}

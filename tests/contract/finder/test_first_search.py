@@ -1,5 +1,9 @@
 """A search never reaches the database of its suite, whatever is imported first, and does not repeat an obstacle."""
 
+import contextlib
+import sqlite3
+
+import psycopg
 import pytest
 
 from tests.contract.finder.test_find_races import project  # noqa: F401
@@ -33,6 +37,48 @@ def test_a_connection_that_is_not_redirected_is_refused(project, driver):
 
     assert "because it is not a copy" in report, report
     assert project.query("SELECT count(*) FROM visit") == [(1,)]
+
+
+def test_a_file_of_sqlite_is_refused_unless_the_search_has_made_it_or_only_reads_it(project):
+    def visit(path):
+        return f"own = sqlite3.connect({path})\nown.executescript({VISIT!r})\n"
+
+    conftest = project.path / "conftest.py"
+    conftest.write_text("import sqlite3\n" + visit("'own.db'"))
+    assert "own.db, because it is not a copy" in find(project, status=3)
+    with contextlib.closing(sqlite3.connect(project.path / "own.db")) as connection:
+        assert connection.execute("SELECT count(*) FROM visit").fetchall() == [(1,)]
+
+    reading = "import os, shutil, sqlite3\nsqlite3.connect('file:own.db?mode=ro', uri=True)\n"
+    conftest.write_text(
+        reading + visit("shutil.copy('own.db', f'{os.getpid()}.db')") + visit("'new%d' % os.getpid()") * 2
+    )
+    assert entries(find(project, status=1))
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
+def test_a_suite_that_drops_and_creates_its_database_gets_another_one(project, driver):
+    name = f"made_{project.rows.partition('?')[0].rpartition('/')[2].replace('test', '')}"
+    lines = [
+        f"import os, sqlalchemy, {driver} as driver",
+        "def pytest_sessionstart():",
+        "    control = driver.connect(os.environ['ROWS'], dbname='postgres')",
+        "    control.autocommit = True",
+        f"    control.cursor().execute('DROP DATABASE IF EXISTS {name}')",
+        f"    control.cursor().execute('CREATE DATABASE {name} TEMPLATE template0')",
+        "def pytest_collection_modifyitems(items):",
+        f"    items[0].module.engine = sqlalchemy.create_engine(items[0].module.engine.url.set(database='{name}'))",
+    ]
+    (project.path / "conftest.py").write_text("\n".join(lines))
+
+    report = find(project, status=1)
+
+    with psycopg.connect(project.rows, dbname=name) as connection:
+        balances = connection.execute("SELECT balance FROM account").fetchall()
+    with psycopg.connect(project.rows, autocommit=True) as connection:
+        connection.execute(f"DROP DATABASE {name}")
+    assert entries(report) == {"race POST /bank/<int:number> -> account"}, report
+    assert balances == [(5,)]
 
 
 def test_an_engine_that_a_plugin_uses_during_its_import_gets_the_copy(project):

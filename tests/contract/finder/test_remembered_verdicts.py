@@ -185,6 +185,13 @@ EDITS = [
     ("bank/views.py", "def join", "def more():\n    return F('id')\n\n@transaction.atomic\ndef join", "/join/"),
     ("bank/models.py", "-= 1", "-= 2 - 1", "/withdraw/"),
     ("bank/templates/base.html", "{% block", "<h1>{% block", "/deposit/"),
+    ("bank/models.py", "    name = ", "    LIMIT = 3\n    name = ", "/join/"),
+    (
+        "bank/models.py",
+        "class Member",
+        "class Note(models.Model):\n    text = models.TextField()\n\nclass Member",
+        "/none/",
+    ),
 ]
 
 
@@ -233,7 +240,7 @@ def test_runs_with_a_short_budget_continue_each_other(bank):
 
 def test_without_a_budget_old_verdicts_wait_but_a_new_route_fails_until_it_is_accepted(bank):
     find(bank, "pytest", status=0)
-    (bank.path / "bank/models.py").write_text(FILES["bank/models.py"] + "\nclass Unused:\n    pass\n")
+    (bank.path / "bank/models.py").write_text(FILES["bank/models.py"] + "\nassert Member\n")
     assert "5 of them can wait" in find(bank, "pytest", "--races-budget=0", status=0)
     view = "def take(request, pk):\n    Account.objects.get(pk=pk).take()\n    return HttpResponse()\n"
     (bank.path / "bank/views.py").write_text(

@@ -300,7 +300,7 @@ def test_a_request_whose_other_user_cannot_be_made_is_covered_only_if_a_test_has
         return {gap.reason for gap in coverage_of("race", [test], (), searched(test), "").gaps}
 
     assert reasons(signed_in("ann", "ann")) == {
-        "a rival cannot be made (another user): only a user of Django can be copied"
+        "a rival cannot be made (another user): no table of PostgreSQL looks like that of the users"
     }
     assert reasons(signed_in("ann", "bob")) == set()
 

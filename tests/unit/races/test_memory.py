@@ -26,6 +26,10 @@ LEVEL = "serializable"
 SIZE = 10
 TRIES = 3
 _store = {}
+PAGES = "shop.helpers.Pages"
+
+class Pages:
+    size = 1  # of a setting
 
 def only_if(flag):
     def decorate(view):
@@ -183,7 +187,12 @@ def runs(tmp_path, usage):
     [
         ("shop/views.py", "0  # the view", "1"),
         ("shop/views.py", "@helpers.guarded", ""),
-        ("shop/views.py", "class Form:", "class Form:\n    def save(self): ..."),
+        ("shop/views.py", "class Form:", "from registry import Plugin\nclass Form(Plugin):"),
+        ("shop/views.py", "class Form:", "@helpers.guarded\nclass Form:"),
+        ("shop/views.py", "class Form:", "class Form:\n    size = helpers.unused()"),
+        ("shop/views.py", "class Base:", "class Base:\n    def save(self): ..."),
+        ("shop/helpers.py", "size = 1  # of a setting", "size = 2"),
+        ("shop/0002_rows.py", "", "class Migration(Base):\n    operations = [RunPython(fill)]"),
         ("shop/views.py", "def other", "def ("),
         ("shop/helpers.py", "0  # the handler", "1"),
         ("shop/helpers.py", "view  # the decorator", "None"),
@@ -246,6 +255,12 @@ def test_a_change_of_what_a_search_has_used_outdates_it(runs, name, old, new):
         ("shop/urls.py", "refused)]", 'refused)]\nurlpatterns += [path("new", views.Form.as_view(), name="new")]'),
         ("shop/views.py", "0  # the method", "self._extra()\n    def _extra(self): ..."),
         ("test_other.py", "0  # the other test", "1\ndef test_new(): ..."),
+        ("shop/views.py", "class Form:", "class Form:\n    def save(self): ..."),
+        ("shop/views.py", "class Form:", "class Full(ValueError): ...\nclass Form:"),
+        ("shop/views.py", "class App:", "import enum\nclass State(enum.Enum): ...\nclass App:"),
+        ("shop/views.py", "class App:", "import logging\nlog = logging.getLogger(__name__)\nclass App:"),
+        ("shop/urls.py", "urlpatterns =", 'router.register("forms", views.Form, basename="form")\nurlpatterns ='),
+        ("shop/0002_field.py", "", "class Migration(Base):\n    operations = [AddField()]"),
         ("test_new.py", "", "def test_new(): ..."),
         ("notes.txt", "", "new"),
     ],
@@ -290,7 +305,7 @@ def test_other_statements_transactions_tables_or_views_change_it_but_other_value
         ("shop/views.py", "0  # the view", "1", False),
         ("shop/views.py", "class Base:", "class Base:\n    limit = 1", False),
         ("shop/helpers.py", "_store = {}", "_store = {1: 2}", False),
-        ("shop/views.py", "class Form:", "class Form:\n    limit = 1", True),
+        ("shop/views.py", "class Form:", "register(App)\nclass Form:", True),
         ("test_pay.py", "import test_base", "import test_base\ndef test_new(): ...", True),
         ("conftest.py", "", "new = 1", True),
     ],

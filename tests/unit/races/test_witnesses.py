@@ -213,3 +213,27 @@ def test_each_pair_that_is_not_tried_has_its_reason():
         "no time": ["POST /1 + POST /take"],
         "the requests name their rows in different ways": ["POST /drop + POST /take"],
     }
+
+
+def test_a_finding_hides_no_rival_that_changes_another_column_however_many_there_are():
+    def change(column, number):
+        return alone(
+            f"POST /{column}{number}", "/7", step(f"UPDATE seat SET {column} = 1 WHERE id = %s -- {number}", 7)
+        )
+
+    save = "UPDATE seat SET taken = %s, price = %s, is_banned = %s WHERE id = %s"
+    read = step(READ, 1, rows=[{"taken": False, "price": 1, "is_banned": False}])
+    tests = [
+        alone("POST /save", "/1", read, step(save, True, 1, False, 1)),
+        *(change("price", own) for own in range(4)),
+    ]
+    tests.append(change("is_banned", 0))
+    targets = pairs_among(tests).targets
+    agenda = Agenda(tests, targets)
+
+    rivals = []
+    while pending := agenda.peek():
+        agenda.learn(pending[0], has_verdict=True, has_finding=True)
+        rivals.append(pending[1].earlier_name)
+
+    assert rivals == ["POST /price0", "POST /is_banned0"]

@@ -23,10 +23,11 @@ report      prints both; report_files writes them as HTML and JUnit XML
 In a second process:
 
 searcher    runs a test up to a target, and searches from there; usage notes the code that this runs
-made_rivals makes those rivals; users copies a user of Django, and loads the objects of a test again
+made_rivals makes those rivals, and limits repeats a request; users loads the objects of a test again
+other_users copies a user with row_copies and schema; logins signs that user in
 databases   gives that process its own databases, commits the fixtures with alchemy_fixtures, and undoes a request
-drivers     refuses a connection to any other database
-cure_checks applies a lock and a transaction to the requests of a finding, for a second search
+drivers     refuses a connection to any other database, and database_statements keeps it from being dropped
+cure_checks applies a lock, a transaction or a constraint to the requests of a finding, for a second search
 survey      is `race` or `crash`, but goes on after the first failure; single_use, harmless and secrets rate it
 
 Only plugin, rerun and replays use pytest. `quorate.races.runner` does their work for `manage.py test`. launcher starts

@@ -2,7 +2,7 @@
 
 import contextlib
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from typing import Any, Final, Literal, NamedTuple
 
@@ -15,6 +15,10 @@ Send = Callable[[], object]
 Role = dict[str, bool | int | str | None]
 # Users have pasted tests that name a request by its number. So each new kind of action has a series of its own.
 Series = Literal["request", "call", "command"]
+# All with which a client may sign in: headers by their names in lower case, cookies after `COOKIE`, and the key of the
+# user of `force_authenticate`.
+Credentials = Mapping[str, str]
+COOKIE: Final = "cookie "
 TASK: Final = "task"
 COMMAND: Final = "command"
 # The methods of the actions that no client sends.
@@ -39,11 +43,11 @@ class Action(NamedTuple):
     # A job has only the first, and only if its arguments are plain data.
     message: Message | None = None
     borrow: Callable[[Message], Send] | None = None
-    cookies: str = ""
+    credentials: Credentials = {}  # noqa: RUF012  (never changed)
     # The objects of Django's models that the test gives to the view; see `users`.
     handed_rows: Sequence[Any] = ()
-    # Returns the same request from a copy of its user; see `users.sign_in_copy`.
-    of_other_user: "Callable[[Role, Collection[str]], Action] | None" = None
+    # Returns the same request with other credentials; see `logins`.
+    with_credentials: "Callable[[Credentials], Action] | None" = None
 
 
 class Position(msgspec.Struct, frozen=True):

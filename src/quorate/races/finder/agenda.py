@@ -108,6 +108,12 @@ class Agenda:
         """The number of candidates and witnesses that are neither settled nor given up."""
         return len(self._open)
 
+    @property
+    def only_waiting_are_left(self) -> bool:
+        """Whether a target is left, and all of them could also wait for a later run."""
+        pending = self.peek()
+        return pending is not None and self._urgent.isdisjoint(pending[1].settles & self._open)
+
     def _ranks(self) -> list[_Rank]:
         return sorted(self._rank(index) for index in range(len(self._targets)) if index not in self._searched)
 

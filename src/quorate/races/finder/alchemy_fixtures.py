@@ -31,8 +31,11 @@ class AlchemyFixtures:
         self._kept: set[str] = set()
         self._undoing = contextlib.ExitStack()
 
-    def commit(self) -> None:
-        """Flush the sessions, as their next query would, and commit each transaction that has written."""
+    def commit(self, *, ends_readers: bool = False) -> None:
+        """Flush the sessions, as their next query would, and commit each transaction that has written.
+
+        With `ends_readers`, the others are committed too, and so give up their locks.
+        """
         for session in sessions():
             if session.autoflush and (session.new or session.dirty or session.deleted):
                 _flush(session)
@@ -41,12 +44,18 @@ class AlchemyFixtures:
             if name not in self.connectors:
                 continue
             with contextlib.closing(self.connectors[name]()) as control:
-                if (connection.info.backend_pid,) not in control.query(_WRITERS):
+                if (connection.info.backend_pid,) in control.query(_WRITERS):
+                    self.keep(control)
+                elif not ends_readers:
                     continue
-                if name not in self._kept:
-                    self._keep(name, set(control.query(_TABLES)))
             # The test still expects to be in its transaction, and to roll back to its savepoints.
             _send(connection, ";".join(["COMMIT AND CHAIN", *(f"SAVEPOINT {quoted(own)}" for own in savepoints)]))
+
+    def keep(self, control: Control) -> None:
+        """Make `put_back` undo what is committed from now on in a database, if it is one of SQLAlchemy."""
+        [(name,)] = control.query("SELECT current_database()")
+        if name in self.connectors and name not in self._kept:
+            self._keep(name, set(control.query(_TABLES)))
 
     def _keep(self, name: str, tables: set[tuple[str]]) -> None:
         def undo() -> None:

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from typing import Final
 
 from quorate.races.finder.actions import JOBS, Role
+from quorate.races.finder.cached_rows import OF_SESSION
 from quorate.races.finder.steps import Rows, Step, comparable
 from quorate.races.finder.targets import (
     CACHE,
@@ -96,13 +97,16 @@ class Analysis:
 
     @functools.cached_property
     def role(self) -> Role | None:
-        """That of its user of Django, or None if it has loaded no user."""
+        """That of its user, or None if it has loaded no user."""
         users = self.recording.users
         if users is None or not self.recording.login:
             return None
-        row = next((step.rows[0] for step in self.steps if step.rows and users.name in step.tables), None)
-        if row is None:
+        # The session of a test may have several users, so a statement tells more.
+        loads = [step for step in self.steps if step.rows and users.name in step.tables]
+        if not loads:
             return None
+        first = min(loads, key=lambda step: step.line == OF_SESSION).rows[0]
+        row = {name.removeprefix(f"{users.name}_"): value for name, value in first.items()}  # a label of SQLAlchemy
         values = {name: row[name] for name in sorted(users.role_columns & row.keys())}
         return {name: value for name, value in values.items() if value is None or isinstance(value, int | str)}
 

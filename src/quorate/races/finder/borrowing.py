@@ -11,8 +11,8 @@ An insert is a host for the changes of the row to which it refers. A request tha
 the reading requests that fill a cache from that table.
 
 All pairs would take quadratic time. So each write that follows a read of its row gets a few rivals of each kind,
-those that the suite sends most often. The first one with a verdict settles the candidate, and the others are further
-witnesses. The rest is counted as not tried.
+those that the suite sends most often, and each further one that changes another column or table. The first one with a
+verdict settles the candidate, and the others are further witnesses. The rest is counted as not tried.
 """
 
 from collections import defaultdict
@@ -27,7 +27,7 @@ from quorate.races.finder.targets import CACHE, Borrowed, RecordedTest, RowChang
 
 _RIVAL_COUNT_MAX: Final = 3
 _ADVICE: Final = "send both in one test"
-_TOO_MANY: Final = f"a write gets at most {_RIVAL_COUNT_MAX} rivals of each kind from other tests; {_ADVICE}"
+_TOO_MANY: Final = f"a write gets at most {_RIVAL_COUNT_MAX} rivals with the same effects from other tests; {_ADVICE}"
 _NO_MESSAGE: Final = f"a client cannot exchange requests, a body has over 16 KiB, or a task has arguments; {_ADVICE}"
 _NO_LOGIN: Final = f"only one of their tests has cookies; {_ADVICE}"
 _NO_KEY: Final = f"the requests name their rows in different ways; {_ADVICE}"
@@ -126,17 +126,28 @@ def _add_pairs(
 ) -> None:
     """Add one pair for each choice of hosts and rivals that run the same code."""
     added_count = 0
+    effects: set[str] = set()
     for hosts, rivals in choices:
         # Many tests send requests of the same form, so one of each form is enough.
         forms = [_by_form(hosts), _by_form(rivals)]
         fitting = ((host, rival) for host in forms[0] for rival in forms[1] if not _obstacle_of(host, rival))
         host, rival = next(fitting, (hosts[0], rivals[0]))
-        obstacle = _obstacle_of(host, rival) or (_TOO_MANY if added_count == _RIVAL_COUNT_MAX else "")
+        is_surplus = added_count >= _RIVAL_COUNT_MAX and _effects_of(host, rival) <= effects
+        obstacle = _obstacle_of(host, rival) or (_TOO_MANY if is_surplus else "")
         if not obstacle:
             added_count += 1
+            effects |= _effects_of(host, rival)
             pairs.targets.append(_pair(host, rival))
         elif frozenset((host.name, rival.name)) not in paired_names:  # otherwise a test follows the advice already
             pairs.blocked.append((_pair(host, rival), obstacle))
+
+
+def _effects_of(host: RowChange, rival: RowChange) -> frozenset[str]:
+    """Return `Borrowed.effects`."""
+    if host.name == rival.name:
+        return frozenset()
+    columns = {f"{change.table}.{column}" for change in (host, rival) for column in change.changed}
+    return frozenset({*columns, *host.target.operations, *rival.target.operations})
 
 
 def _by_form(changes: list[RowChange]) -> list[RowChange]:
@@ -168,6 +179,7 @@ def _pair(host: RowChange, rival: RowChange) -> Target:
     edits = [host.target.name, sorted(host.changed), sorted(rival.changed)] if host.name == rival.name else []
     target.witness = candidate_of("witness", sorted([host.name, rival.name]), edits)
     target.borrowed = Borrowed(_with_gaps(rival, host), host.table, rival.target.test, rival.target.position)
+    target.borrowed.effects = _effects_of(host, rival)
     if host.role and rival.role != host.role:
         target.borrowed.role = rival.role
     if rival.use == "fill":

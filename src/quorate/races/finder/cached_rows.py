@@ -2,9 +2,12 @@
 
 import time
 from collections import defaultdict
-from typing import Any
+from typing import Any, Final
 
 from quorate.races.finder.steps import Rows, Step, comparable
+
+# The line of these steps.
+OF_SESSION: Final = "the session of the test"
 
 
 def reads_in(session: Any) -> list[Step]:
@@ -31,4 +34,4 @@ def _name_of(table: object) -> str:
 
 
 def _read(rows: Rows) -> Step:
-    return Step("the session of the test", "select", [rows], time_s=time.time())
+    return Step(OF_SESSION, "select", [rows], time_s=time.time())

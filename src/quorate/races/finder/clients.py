@@ -10,23 +10,29 @@ import functools
 import importlib
 import io
 import re
-from collections.abc import AsyncIterator, Callable, Collection
+from collections.abc import AsyncIterator, Callable, Mapping
 from typing import Any, Final
 
-from quorate.races.finder.actions import Action, Listener, Role, Send, Series
+from quorate.races.finder.actions import COOKIE, Action, Credentials, Listener, Send, Series
 from quorate.races.finder.messages import (
     Message,
+    as_environ,
     environ_with,
+    headers_of,
     httpx_request_with,
     message_of_environ,
     message_of_httpx,
 )
-from quorate.races.finder.users import after_loading, rows_among, sign_in_copy
+from quorate.races.finder.users import after_loading, rows_among
 from quorate.races.patching import when_imported
 from quorate.races.points import has_django
 
 # REST framework's `force_authenticate` gives these objects of the test to all requests.
 _FORCED: Final = ("_force_user", "_force_token")
+_FORCED_USER: Final = "forced user"
+_OF_LOGIN: Final = re.compile(
+    r"(?!.*(csrf|xsrf|idempot))(authorization|api-?key|token|x-.*(auth|token|key|user|session|customer|account|member).*)"
+)
 
 
 def wrap(owner: object, name: str, hook: Callable[..., Any]) -> None:
@@ -94,10 +100,26 @@ def _forced_rows(client: Any) -> list[Any]:
     return rows_among(getattr(client.handler, name, None) for name in _FORCED)
 
 
+def _credentials_among(headers: Mapping[str, object]) -> dict[str, str]:
+    found = {name: str(value) for name, value in headers.items() if _OF_LOGIN.fullmatch(name)}
+    cookies = (cookie.strip().partition("=") for cookie in str(headers.get("cookie", "")).split(";"))
+    return found | {COOKIE + name: value for name, _, value in cookies if name}
+
+
+def _headers_with(credentials: Credentials) -> dict[str, str]:
+    headers = {name: value for name, value in credentials.items() if _OF_LOGIN.fullmatch(name)}
+    cookies = [f"{name.removeprefix(COOKIE)}={value}" for name, value in credentials.items() if name.startswith(COOKIE)]
+    return headers | {"cookie": "; ".join(cookies)} if cookies else headers
+
+
 def _action_of_django(module: Any, real: Any, client: Any, environ: dict[str, Any]) -> Action:
     def prepare(own: dict[str, Any]) -> Send:
+        def send() -> object:
+            body = {"wsgi.input": copy.deepcopy(own["wsgi.input"])} if "wsgi.input" in own else {}
+            return real(twin, **own | body)
+
         twin = _twin_of(client, is_async=False)
-        return functools.partial(after_loading, _forced_rows(twin), functools.partial(real, twin, **own))
+        return functools.partial(after_loading, _forced_rows(twin), send)
 
     def duplicate() -> Send:
         own = dict(environ)
@@ -108,18 +130,25 @@ def _action_of_django(module: Any, real: Any, client: Any, environ: dict[str, An
     def borrow(message: Message) -> Send:
         return prepare(environ_with(environ, message) | {"wsgi.input": module.FakePayload(message.body)})
 
-    def of_other_user(role: Role, tables: Collection[str]) -> Action:
-        twin, own = _twin_of(client, is_async=False), dict(environ)
-        sign_in_copy(twin, own, role, tables)
-        return _action_of_django(module, real, twin, own)
+    def with_credentials(new: Credentials) -> Action:
+        twin = _twin_of(client, is_async=False)
+        if _FORCED_USER in new:
+            twin.handler._force_user = type(forced[0])._base_manager.get(pk=new[_FORCED_USER])
+            twin.handler._force_token = None
+        for name in twin.cookies:
+            twin.cookies[name] = new[COOKIE + name]
+        headers = {name: value for name, value in _headers_with(new).items() if name in given}
+        return _action_of_django(module, real, twin, environ | as_environ(headers))
 
     action = Action(environ.get("REQUEST_METHOD", "GET"), environ.get("PATH_INFO", "/"), duplicate)
     if isinstance(payload := environ.get("wsgi.input", module.FakePayload(b"")), module.FakePayload):
         message = message_of_environ(client.defaults | environ, copy.deepcopy(payload).read())
         action = action._replace(message=message, borrow=borrow)
-    return action._replace(
-        cookies=client.cookies.output(), handed_rows=_forced_rows(client), of_other_user=of_other_user
-    )
+    given = headers_of(client.defaults | environ)
+    credentials = {COOKIE + name: cookie.value for name, cookie in client.cookies.items()} | _credentials_among(given)
+    if forced := rows_among([getattr(client.handler, "_force_user", None)]):
+        credentials[_FORCED_USER] = str(forced[0].pk)
+    return action._replace(credentials=credentials, handed_rows=_forced_rows(client), with_credentials=with_credentials)
 
 
 def _watch_django(listener: Listener, module: Any) -> None:
@@ -162,30 +191,39 @@ def _watch_webtest(listener: Listener, module: Any) -> None:
     wrap(module.TestApp, "do_request", do_request)
 
 
+def _action_of_werkzeug(module: Any, run: Callable[..., Any], environ: dict[str, Any]) -> Action:
+    def read_body() -> bytes:
+        position = stream.tell()
+        body: bytes = stream.read()
+        stream.seek(position)
+        return body
+
+    def duplicate() -> Send:
+        return functools.partial(send, dict(environ), read_body())
+
+    def borrow(message: Message) -> Send:
+        return functools.partial(send, environ_with(environ, message), message.body)
+
+    def with_credentials(new: Credentials) -> Action:
+        return _action_of_werkzeug(module, run, environ | as_environ(_headers_with(new)))
+
+    def send(given: dict[str, Any], body: bytes) -> object:
+        own = given | {"wsgi.input": io.BytesIO(body)}
+        own.pop("werkzeug.debug.preserve_context", None)
+        parts, status, headers = run(own, buffered=True)
+        return module.TestResponse(parts, status, headers, module.Request(own))
+
+    action = Action(environ["REQUEST_METHOD"], environ.get("PATH_INFO", "/"), duplicate)
+    stream: Any = environ.get("wsgi.input")
+    if not isinstance(stream, io.BytesIO):
+        return action
+    action = action._replace(message=message_of_environ(environ, read_body()), borrow=borrow)
+    return action._replace(credentials=_credentials_among(headers_of(environ)), with_credentials=with_credentials)
+
+
 def _watch_werkzeug(listener: Listener, module: Any) -> None:
     def run(real: Any, app: object, environ: Any, *args: object, **options: object) -> Any:
-        def read_body() -> bytes:
-            position = stream.tell()
-            body: bytes = stream.read()
-            stream.seek(position)
-            return body
-
-        def duplicate() -> Send:
-            return functools.partial(send, {**environ, "wsgi.input": io.BytesIO(read_body())})
-
-        def borrow(message: Message) -> Send:
-            return functools.partial(send, environ_with(environ, message))
-
-        def send(own: dict[str, Any]) -> object:
-            own.pop("werkzeug.debug.preserve_context", None)
-            parts, status, headers = real(app, own, buffered=True)
-            return module.TestResponse(parts, status, headers, module.Request(own))
-
-        action = Action(environ["REQUEST_METHOD"], environ.get("PATH_INFO", "/"), duplicate)
-        if isinstance(stream := environ.get("wsgi.input"), io.BytesIO):
-            message = message_of_environ(environ, read_body())
-            action = action._replace(message=message, borrow=borrow, cookies=environ.get("HTTP_COOKIE", ""))
-        with listener.around(action):
+        with listener.around(_action_of_werkzeug(module, functools.partial(real, app), environ)):
             parts, status, headers = real(app, environ, *args, **options)
             listener.on_status(int(status.partition(" ")[0]))
             return parts, status, headers
@@ -204,6 +242,12 @@ def _watch_flask_routes(listener: Listener, flask: Any) -> None:
 
 def _action_of_httpx(request: Any, prepare: Callable[[Any], Send], series: Series) -> Action:
     """`prepare` returns a function that sends a request through the transport of this one."""
+
+    def with_credentials(new: Credentials) -> Action:
+        headers = dict(request.headers) | _headers_with(new)
+        own = type(request)(request.method, request.url, headers=headers, content=request.content)
+        return _action_of_httpx(own, prepare, series)
+
     return Action(
         request.method,
         request.url.path,
@@ -211,7 +255,8 @@ def _action_of_httpx(request: Any, prepare: Callable[[Any], Send], series: Serie
         series,
         message_of_httpx(request),
         lambda message: prepare(httpx_request_with(request, message)),
-        request.headers.get("cookie", ""),
+        _credentials_among(request.headers),
+        with_credentials=with_credentials,
     )
 
 

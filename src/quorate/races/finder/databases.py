@@ -12,13 +12,16 @@ import secrets
 import socket
 import sys
 import zlib
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from typing import Any, Final, TypeAlias
 
 from quorate.kernel.errors import UsageError
+from quorate.races.finder.actions import NoRival
 from quorate.races.finder.alchemy_fixtures import AlchemyFixtures, call_async
 from quorate.races.finder.clients import wrap
-from quorate.races.finder.drivers import watch_drivers
+from quorate.races.finder.database_statements import watch_database_statements
+from quorate.races.finder.drivers import guard_sqlite, watch_drivers
+from quorate.races.finder.schema import Query, read_tables
 from quorate.races.finder.targets import SESSIONS
 from quorate.races.finder.throwaway import ENGINE_PREFIX, is_throwaway, wrap_create_engine
 from quorate.races.fixtures import instances
@@ -37,6 +40,7 @@ from quorate.sqlbase.core import quoted
 PROCESS_VARIABLE: Final = "QUORATE_RACES_PROCESS"
 # PostgreSQL cuts a name after 63 bytes, which could cut off the suffix.
 _STEM_BYTES_MAX: Final = 30
+_SUFFIX: Final = "_quorate_races"
 _DRIVERS: Final = ("psycopg", "psycopg2")
 # A suite connects to one of these in order to create its database.
 _FOR_MAINTENANCE: Final = ("postgres", "template1")
@@ -50,6 +54,9 @@ _OF_ASYNCPG: Final = (
     "prepared_statement_cache_size",
     "prepared_statement_name_func",
 )
+
+_TABLE_COUNT: Final = "SELECT count(*) FROM pg_class WHERE relkind = 'r'"
+_INDEX: Final = "quorate_races_cure"
 
 _Connector: TypeAlias = Callable[[], Control]
 
@@ -108,7 +115,7 @@ def _separate_name(name: str) -> str:
         name = f"{encoded[:_STEM_BYTES_MAX].decode(errors='ignore')}_{zlib.crc32(encoded):x}"
     # Printed tests may run in several workers at once.
     worker, number = os.environ.get("PYTEST_XDIST_WORKER", ""), os.environ.get(PROCESS_VARIABLE, "1")
-    return f"{name}_quorate_races{worker}" if number == "1" else f"{name}_quorate_races{worker}_{number}"
+    return f"{name}{_SUFFIX}{worker}" if number == "1" else f"{name}{_SUFFIX}{worker}_{number}"
 
 
 def _control(driver: str, parameters: dict[str, Any], name: str) -> Control:
@@ -164,9 +171,15 @@ class SeparateDatabases(contextlib.ExitStack):
         self._is_maintaining = False
         # By host and port: the empty database that stands for those of `_FOR_MAINTENANCE`.
         self._empty_names: dict[tuple[object, object], str] = {}
+        # The driver and the parameters of the latest connection.
+        self._server: tuple[str, dict[str, Any]] = ("", {})
+        # The databases that the suite has asked to create → those that this process has instead.
+        self._created: dict[str, str] = {}
         self.callback(self.put_back)
         _replace_asyncpg()
         watch_drivers(self._choose)
+        watch_database_statements(self._rename)
+        guard_sqlite()
         when_imported(
             "django.db.backends.postgresql.base",
             lambda module: wrap(module.DatabaseWrapper, "_nodb_cursor", self._cursor_for_django),
@@ -181,13 +194,17 @@ class SeparateDatabases(contextlib.ExitStack):
 
     def _choose(self, driver: str, name: str, parameters: dict[str, Any]) -> str:
         """See `drivers.Chooser`."""
+        if not self._is_maintaining:
+            self._server = driver if driver in _DRIVERS else "psycopg", parameters
+        if name in self._created and not self._is_maintaining:
+            return self._created[name]
         if self._is_maintaining or name in self.names or is_throwaway(parameters.get("host")):
             return name
         if name in _FOR_MAINTENANCE and os.getpid() == self._pid:  # it may also have the tables of the application
             server = parameters.get("host"), parameters.get("port")
             if server not in self._empty_names:
                 empty = _separate_name(f"empty_{secrets.token_hex(4)}")
-                self._create(driver if driver in _DRIVERS else "psycopg", parameters, empty, "template0")
+                self._create(*self._server, empty, "template0")
                 self._empty_names[server] = empty
             return self._empty_names[server]
         if name in self._empty_names.values():
@@ -196,6 +213,24 @@ class SeparateDatabases(contextlib.ExitStack):
             f"the search does not connect to the database {name!r}, because it is not a copy; connect through "
             f"Django's test database, or through an engine of SQLAlchemy with --races-database={name}"
         )
+
+    def _rename(self, verb: str, name: str) -> str:
+        """See `database_statements.Renamer`."""
+        if _SUFFIX in name or name.startswith(ENGINE_PREFIX):
+            return name
+        if verb == "template":
+            return self._created.get(name, name)
+        own = _separate_name(name)
+        if verb != "alter" and own in self.names:
+            self.names.remove(own)
+            self._created.pop(name, None)
+            self._engine_connectors.pop(own, None)
+            self._alchemy.connectors.pop(own, None)
+        if verb == "create":
+            self._reserve(*self._server, own, "")
+            self._created[name] = own
+            self.names.append(own)
+        return own
 
     @contextlib.contextmanager
     def _maintaining(self) -> Iterator[None]:
@@ -214,14 +249,21 @@ class SeparateDatabases(contextlib.ExitStack):
 
     def _create(self, driver: str, parameters: dict[str, Any], name: str, template: str) -> None:
         """Create a database that lasts until this object is closed."""
-        # The template must have no connection.
-        maintained = next(other for other in _FOR_MAINTENANCE if other != template)
-        with self._maintaining():
-            control = self.enter_context(contextlib.closing(_control(driver, parameters, maintained)))
-        drop = f"DROP DATABASE IF EXISTS {quoted(name)} WITH (FORCE)"
-        control.query(drop)
-        control.query(f"CREATE DATABASE {quoted(name)} TEMPLATE {quoted(template)}")
-        self.callback(control.query, drop)
+        self._reserve(driver, parameters, name, template)(f"CREATE DATABASE {quoted(name)} TEMPLATE {quoted(template)}")
+
+    def _reserve(self, driver: str, parameters: dict[str, Any], name: str, template: str) -> Callable[[str], None]:
+        """Drop a database now, and when this object is closed. Return a function that runs SQL on its server."""
+
+        def run(sql: str) -> None:
+            # The template must have no connection.
+            maintained = next(other for other in _FOR_MAINTENANCE if other != template)
+            with self._maintaining(), contextlib.closing(_control(driver, own, maintained)) as control:
+                control.query(sql)
+
+        own, drop = dict(parameters), f"DROP DATABASE IF EXISTS {quoted(name)} WITH (FORCE)"
+        run(drop)
+        self.callback(run, drop)
+        return run
 
     def _create_for_django(self, real: Any, creation: Any, *args: object, **options: object) -> Any:
         settings = creation.connection.settings_dict["TEST"]
@@ -238,7 +280,7 @@ class SeparateDatabases(contextlib.ExitStack):
     def _redirect_engine(self, dialect: Any, _record: object, _args: object, parameters: dict[str, Any]) -> None:
         """Connect to a copy of a test database. SQLAlchemy has no common way to create one."""
         name = parameters.get("dbname", "")
-        obstacle = why_not_copied(dialect, name, self._allowed)
+        obstacle = why_not_copied(dialect, name, [*self._allowed, *self._created])
         if dialect.name != "sqlite" and not dialect.driver.startswith(("quorate", "asyncpg", *_DRIVERS)):
             raise NoVerdict(obstacle)  # `_choose` does not see this driver
         if obstacle or dialect.driver == "asyncpg" or name in self.names:
@@ -254,8 +296,8 @@ class SeparateDatabases(contextlib.ExitStack):
                 raise NoVerdict(f"the request is the first to use {name}; connect to it in a fixture")
             self._create(dialect.driver, parameters, copy, name)
             self.names.append(copy)
-            self._engine_connectors[copy] = functools.partial(_control, dialect.driver, dict(parameters), copy)
-            self._alchemy.connectors[copy] = self._engine_connectors[copy]
+        self._engine_connectors[copy] = functools.partial(_control, dialect.driver, dict(parameters), copy)
+        self._alchemy.connectors[copy] = self._engine_connectors[copy]
         parameters["dbname"] = copy
         self.login = Login.of(dialect.driver, "", _of_libpq(parameters))
 
@@ -305,14 +347,42 @@ class SeparateDatabases(contextlib.ExitStack):
         connectors = {wrapper.settings_dict["NAME"]: _connector_of(wrapper) for wrapper in self._django_wrappers()}
         return [*connectors.values(), *self._engine_connectors.values()]
 
-    def query(self, sql: str) -> list[Any]:
-        """Return the rows of a query among the fixtures, from each database in PostgreSQL that has its tables."""
+    @contextlib.contextmanager
+    def editing(self) -> Iterator[Query]:
+        """Yield a function that runs statements among the fixtures, until `put_back`. Raise NoRival if one fails."""
         self.commit_fixtures()
-        rows: list[Any] = []
+        if not (connectors := self._connectors()):
+            raise NoRival("its rows are not in PostgreSQL")
+        with contextlib.ExitStack() as stack:
+            controls = [stack.enter_context(contextlib.closing(connect())) for connect in connectors]
+            control = max(controls, key=lambda own: own.query(_TABLE_COUNT))
+            self._alchemy.keep(control)
+            try:
+                yield control.query
+            except control.error as cause:
+                raise NoRival(f"its rows cannot be made: {describe(cause)}") from None
+        self.commit_fixtures()  # a snapshot of the test would not have the new rows
+
+    @contextlib.contextmanager
+    def with_unique_index(self, table: str, columns: Sequence[str]) -> Iterator[None]:
+        """Surround a search in which some columns are unique. Raise NoRival if the rows or a lock prevent that."""
+        self._alchemy.commit(ends_readers=True)
+        with self.editing() as query:
+            if table not in (tables := read_tables(query)):
+                raise NoRival(f"{table} is not a table")
+            # Without that lock, the index could not be dropped afterwards.
+            names = ", ".join(map(quoted, columns))
+            query(f"LOCK {tables[table].sql} NOWAIT; CREATE UNIQUE INDEX {_INDEX} ON {tables[table].sql} ({names})")
+            try:
+                yield
+            finally:
+                query(f"DROP INDEX {_INDEX}")
+
+    def remove_leftovers(self) -> None:
+        """Drop the index of a process that was killed. With `--reuse-db`, its database is used again."""
         for connect in self._connectors():
-            with contextlib.closing(connect()) as control, contextlib.suppress(control.error):
-                rows += control.query(sql)
-        return rows
+            with contextlib.closing(connect()) as control:
+                control.query(f"DROP INDEX IF EXISTS {_INDEX}")
 
     def begin_action(self) -> None:
         """Handle the start of an action, whose writes `rewind` undoes.

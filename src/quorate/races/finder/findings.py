@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from quorate.races.finder.accepted import Accepted, line_of
 from quorate.races.finder.plans import SearchResult
-from quorate.races.finder.survey import ERROR, RESPONSE, Failure
+from quorate.races.finder.survey import ERROR, RESPONSE, Failure, subject_of
 from quorate.races.finder.targets import CACHE, SESSIONS, Target
 
 # These modules load the session or the user of a request, so unrelated routes share their lines.
@@ -119,9 +119,9 @@ def _rank_of(sighting: Sighting) -> int:
 def sightings_of(results: Iterable[SearchResult], targets: Sequence[Target] = ()) -> list[Sighting]:
     """Return all that has turned out wrong, with its aliases among some targets."""
     return [
-        Sighting(result, subject, failure, _aliases_of(result.target, failure, targets))
+        Sighting(result, subject_of(key), failure, _aliases_of(result.target, failure, targets))
         for result in results
-        for subject, failure in (result.card.failures.items() if result.card else ())
+        for key, failure in (result.card.failures.items() if result.card else ())
     ]
 
 

@@ -1,7 +1,7 @@
 """Starts the second process, with the hooks that must come before any module of the project.
 
-Those give it databases of its own, and note its usage. Django imports the settings and the models before it creates a
-test runner, and pytest may load a plugin of the project before ours.
+Those give it databases of its own, and note its usage and its tokens. Django imports the settings and the models before
+it creates a test runner, and pytest may load a plugin of the project before ours.
 """
 
 import os
@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from quorate.races.finder.logins import watch_signatures
 from quorate.races.finder.plans import separate_databases
 from quorate.races.finder.usage import usage_log
 
@@ -33,6 +34,7 @@ def _main() -> None:
     [directory] = [Path(word.removeprefix(_PLAN_OPTION)) for word in sys.argv if word.startswith(_PLAN_OPTION)]
     usage_log(directory)
     separate_databases(directory)
+    watch_signatures()
     del sys.argv[0]
     if sys.argv[0] == "-m":
         del sys.argv[0]

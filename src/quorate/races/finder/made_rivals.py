@@ -1,86 +1,138 @@
 """Makes the rivals that `rivals` has predicted, in the second process."""
 
-import functools
-from collections.abc import Callable, Sequence
-from typing import Any
+from collections.abc import Callable, Collection, Iterator, Mapping
 
-from quorate.races.card import Card
-from quorate.races.finder.actions import Action, NoRival, Send
+from quorate.races.finder.actions import Action, NoRival, Role, Send
 from quorate.races.finder.databases import SeparateDatabases
+from quorate.races.finder.logins import values_in, with_values
+from quorate.races.finder.other_users import OtherUsers
+from quorate.races.finder.row_copies import Database, Row, fresh, numbers
+from quorate.races.finder.schema import Table
 from quorate.races.finder.targets import Made
-from quorate.races.interleaving import Plan
-from quorate.races.outcomes import CLIENT_ERROR_MIN
-from quorate.races.real.access import Login
-from quorate.races.requests import _Proof, prove_requests
-from quorate.races.source import Scenario
-from quorate.sqlbase.core import quoted
-from quorate.sqlbase.syntax.reader import literal
 
 
-def rival_of(made: Made, action: Action, databases: SeparateDatabases) -> Send:
-    """Return the request that races with an action. Raise NoRival."""
-    if made.kind == "the limit":
-        return action.duplicate()
-    if made.kind == "another user":
-        if action.of_other_user is None:
-            raise NoRival("only the test clients of Django and REST framework can sign in another user")
-        return action.of_other_user({}, made.copied).duplicate()
+class Rivals:
+    """Makes requests that are like one action of a test. Each method may raise NoRival."""
+
+    def __init__(self, action: Action, databases: SeparateDatabases) -> None:
+        self._action = action
+        self._databases = databases
+
+    def attempts(self, made: Made) -> Iterator[Send]:
+        """Yield the request that races with the action; and another one, in case the application refuses that."""
+        action = self._action
+        if made.kind == "another user":
+            yield self.of_copies({}, made.copied, 1)[0].duplicate()
+        elif made.kind == "the other order":
+            yield _with(action, dict(zip(made.places, reversed(self._values_at(made.places)), strict=True)))
+        else:
+            yield from self._for_sibling(made)
+
+    def repetitions(self, made: Made) -> Iterator[tuple[str, Callable[[int], list[Send]]]]:
+        """Yield each way to reach a limit: its words, and a function that returns a number of further requests."""
+        yield "", lambda count: [self._action.duplicate() for _ in range(count)]
+        if made.parent:
+            yield "for other rows", lambda count: self._for_copies(made, count)
+        if made.texts:
+            yield "with other texts", lambda count: [self._with_texts(made) for _ in range(count)]
+        if made.has_users:
+            yield "by other users", lambda count: [own.duplicate() for own in self.of_copies({}, made.copied, count)]
+
+    def of_copies(self, role: Role, tables: Collection[str], count: int) -> list[Action]:
+        """Return the action as copies of its user send it; see `OtherUsers.copy`."""
+        with self._databases.editing() as query:
+            users = self._users(Database(query))
+            logins = [users.copy(role, tables) for _ in range(count)]
+        return list(map(self._signed_in, logins))
+
+    def _users(self, database: Database) -> OtherUsers:
+        if self._action.with_credentials is None:
+            raise NoRival("the client of this request cannot sign in another user")
+        return OtherUsers(database, values_in(self._action.credentials))
+
+    def _signed_in(self, new: Mapping[str, str]) -> Action:
+        credentials = with_values(self._action.credentials, new)
+        if self._action.with_credentials is None or credentials == self._action.credentials:
+            raise NoRival("the login of the other user is not known")
+        return self._action.with_credentials(credentials)
+
+    def _values_at(self, places: Collection[str]) -> list[str]:
+        values = self._action.message.values() if self._action.message else {}
+        if not values.keys() >= set(places):
+            raise NoRival("run alone, the test names its rows in another way")
+        return [str(values[place]) for place in places]
+
+    def _with_texts(self, made: Made) -> Send:
+        texts = zip(made.texts, self._values_at(made.texts), strict=True)
+        return _with(self._action, {place: fresh(text, next(numbers)) for place, text in texts})
+
+    def _for_copies(self, made: Made, count: int) -> list[Send]:
+        with self._databases.editing() as query:
+            database = Database(query)
+            table = _table_of(database, made.parent)
+            row = _first(database.rows_with(table, {made.key: self._values_at(made.places)[0]}), table)
+            unique = [column for column in table.columns if column.unique_count]
+            copies = [database.copy(table, row, {}, next(numbers), unique) for _ in range(count)]
+        return [_with(self._action, {made.places[0]: str(own[made.key])}) for own in copies]
+
+    def _for_sibling(self, made: Made) -> Iterator[Send]:
+        """A sibling is named in place of the row. Or its own user sends the request, as when a member leaves."""
+        with self._databases.editing() as query:
+            database = Database(query)
+            table = _table_of(database, made.table)
+            users = None if made.places else self._users(database)
+            if users is None:
+                [key] = self._values_at(made.places)
+            else:
+                parents = [own.parent_column for own in users.keys if (own.table, own.name) == (table.name, made.key)]
+                key = str(users.user.get(parents[0] or "" if parents else made.key))
+            sibling = _sibling_of(made, database, table, key)
+        named = dict.fromkeys(made.places, str(sibling[made.key]))
+        if named:
+            yield _with(self._action, named)
+        try:
+            with self._databases.editing() as query:
+                users = self._users(Database(query))
+                owners = [users.owner_of(sibling, key) for key in users.keys if key.table == table.name]
+                owners = [sibling] if table.name == users.table.name else owners
+                if not (others := [owner for owner in owners if owner and owner != users.user]):
+                    raise NoRival(f"the second row of {made.table} has no other user")
+                login = users.switch_to(others[0])
+            sender = self._signed_in(login)
+        except NoRival:
+            if named:
+                return
+            raise
+        yield _with(sender, named) if named else sender.duplicate()
+
+
+def _with(action: Action, values: Mapping[str, str]) -> Send:
     if action.message is None or action.borrow is None:
         raise NoRival("the client of this request cannot send another one")
-    values = action.message.values()
-    if not values.keys() >= set(made.places):
-        raise NoRival("run alone, the test names its rows in another way")
-    own = [values[place] for place in made.places]
-    new = own[::-1] if made.kind == "the other order" else [_sibling_of(made, own[0], databases)]
-    return action.borrow(action.message.with_values(dict(zip(made.places, new, strict=True))))
+    return action.borrow(action.message.with_values(values))
 
 
-def _sibling_of(made: Made, key: str | int, databases: SeparateDatabases) -> str:
-    table = quoted(made.table)
-    same = " AND ".join(f"own.{quoted(column)} = other.{quoted(column)}" for column in made.columns)
-    rows = databases.query(
-        f"SELECT other.id::text FROM {table} own JOIN {table} other ON {same} AND other.id != own.id "
-        f"WHERE own.id::text = {literal(str(key))} ORDER BY other.id LIMIT 1"
-    )
+def _table_of(database: Database, name: str) -> Table:
+    if name not in database.tables:
+        raise NoRival(f"{name} is not a table")
+    return database.tables[name]
+
+
+def _first(rows: list[Row], table: Table) -> Row:
     if not rows:
-        raise NoRival(f"the test has no second row of {made.table} with the same {', '.join(made.columns)}")
-    return str(rows[0][0])
+        raise NoRival(f"run alone, the request names no row of {table.name}")
+    return rows[0]
 
 
-def send_all(requests: Sequence[Send]) -> None:
-    """Send some requests in turn, until one is refused."""
-    for send in requests:
-        if getattr(send(), "status_code", 0) >= CLIENT_ERROR_MIN:
-            return
-
-
-def allowed_count(made: Made, duplicate: Callable[[], Send], scenario: Scenario, login: Login | None) -> int:
-    """Return how often a request takes effect in a row, up to `Made.count_max`. Raise NoRival.
-
-    A refusal may have any status, such as a redirect with a message. So this counts the commits to the table. The runs
-    are those of a search: they reach no file or network, and their writes are undone.
-    """
-    requests = [functools.partial(send_all, [duplicate() for _ in range(count)]) for count in (1, made.count_max)]
-    make_proof = functools.partial(_Count, made.table)
-    card = prove_requests("", requests, scenario, None, make_proof=make_proof, likely_login=login)
-    if card.obstacle:
-        raise NoRival(f"the request cannot be repeated: {card.obstacle}")
-    return card.run_count
-
-
-class _Count(_Proof):
-    """Runs each of its two requests alone. The `run_count` of its card is the ratio of their commits."""
-
-    def __init__(self, table: str, *args: Any) -> None:
-        super().__init__(*args)
-        self._table = table
-
-    def search(self, _plan: Plan | None) -> Card:
-        once, repeated = self._commit_count(absent="2"), self._commit_count(absent="1")
-        self._card.run_count = repeated // once if once else 0
-        return self._card
-
-    def _commit_count(self, absent: str) -> int:
-        points = self._timed(Plan(is_serial=True, absent=(absent,))).points
-        places = [place for point in points for place in point.committed]
-        return sum(1 for place in places if isinstance(place, tuple) and place[1] == self._table)
+def _sibling_of(made: Made, database: Database, table: Table, key: str) -> Row:
+    """Return the one that is most like the row, such as the second owner among the members."""
+    pairs = [
+        (row, other)
+        for row in database.rows_with(table, {made.key: key})
+        for other in database.rows_with(table, {column: row[column] for column in made.columns})
+        if other[made.key] != key
+    ]
+    if not pairs:
+        same = f" with the same {', '.join(made.columns)}" if made.columns else ""
+        raise NoRival(f"the test has no second row of {made.table}{same}")
+    return max(pairs, key=lambda pair: len(pair[0].items() & pair[1].items()))[1]

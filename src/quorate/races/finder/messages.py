@@ -107,15 +107,24 @@ def _message(method: str, path: str, query: str, headers: Mapping[str, object], 
     return Message(method, path, query, kept, body)
 
 
-def message_of_environ(environ: Mapping[str, Any], body: bytes) -> Message | None:
-    """Read a request of WSGI. Return None if it is too large to keep."""
-    headers = {
+def headers_of(environ: Mapping[str, Any]) -> dict[str, Any]:
+    """Return those of a request of WSGI, with names in lower case."""
+    return {
         name.removeprefix("HTTP_").replace("_", "-").lower(): value
         for name, value in environ.items()
         if name.startswith("HTTP_") or name == "CONTENT_TYPE"
     }
+
+
+def as_environ(headers: Mapping[str, str]) -> dict[str, str]:
+    """Return some headers with their names in WSGI."""
+    return {f"HTTP_{name.replace('-', '_').upper()}": value for name, value in headers.items()}
+
+
+def message_of_environ(environ: Mapping[str, Any], body: bytes) -> Message | None:
+    """Read a request of WSGI. Return None if it is too large to keep."""
     method, path = environ.get("REQUEST_METHOD", "GET"), environ.get("PATH_INFO", "/")
-    return _message(str(method), str(path), str(environ.get("QUERY_STRING", "")), headers, body)
+    return _message(str(method), str(path), str(environ.get("QUERY_STRING", "")), headers_of(environ), body)
 
 
 def message_of_httpx(request: Any) -> Message | None:
@@ -126,8 +135,7 @@ def message_of_httpx(request: Any) -> Message | None:
 
 def environ_with(environ: Mapping[str, Any], message: Message) -> dict[str, Any]:
     """Return a request of WSGI that sends a message. Its own headers win, because they have the right credentials."""
-    headers = {f"HTTP_{name.replace('-', '_').upper()}": value for name, value in message.headers.items()}
-    merged = {**headers, **environ}
+    merged = {**as_environ(message.headers), **environ}
     merged.pop("HTTP_CONTENT_TYPE", None)
     return merged | {
         "REQUEST_METHOD": message.method,

@@ -6,6 +6,7 @@ A verdict depends on:
 - each function that has run during an import or a fixture of the session, since those leave state behind;
 - the skeleton of each module that is loaded (see `outlines`), which modules are loaded, and those beside them;
 - each name that any of this code uses, also the fact that a file does not have it;
+- each model of which it has made an object, or which its own code names; a name in a test or a skeleton is not enough;
 - the templates that it has rendered, and the other files that its process has read until then;
 - the whole of each module without markers, such as a conftest, and of the file of its test, with the files of tests
   that this imports. Of the other files of tests only `Outline.effects` counts.
@@ -61,13 +62,15 @@ class Usage(NamedTuple):
 
 
 class Collector:
-    """Gathers some code, and all that it uses."""
+    """Gathers some code, and all that it uses. `is_own` says whether that is the code of one search."""
 
-    def __init__(self, sources: Sources) -> None:
+    def __init__(self, sources: Sources, *, is_own: bool) -> None:
         self._sources = sources
+        self._is_own = is_own
         self._files: dict[str, Need] = {}
         self._attributes: set[str] = set()
-        self._waiting: list[tuple[str, Reference]] = []
+        # Each with whether a model counts if the reference leads to one.
+        self._waiting: list[tuple[str, Reference, bool]] = []
 
     def add_file(self, path: str, part: _Part) -> None:
         """Add a part of a file. Of a whole one, the uses are followed only by `add_code`."""
@@ -90,7 +93,9 @@ class Collector:
         self.add_file(path, "whole")
         outline = self._sources.outline(path)
         references = outline.skeleton_references.union(*outline.references.values())
-        self._follow(path, [own._replace(use="read") if own.use == "call" else own for own in references])
+        references.update(*(definition.references for definition in outline.definitions.values()))
+        reads = [own._replace(use="read") if own.use == "call" else own for own in references]
+        self._follow(path, reads, has_models=False)
 
     def add_function(self, path: str, name: str) -> None:
         """Add a function with its body."""
@@ -111,21 +116,24 @@ class Collector:
             self.add_file(path, "names")
         return self._files[path]
 
-    def _follow(self, path: str, references: Iterable[Reference]) -> None:
-        self._waiting += [(path, reference) for reference in references]
+    def _follow(self, path: str, references: Iterable[Reference], *, has_models: bool = True) -> None:
+        self._waiting += [(path, reference, has_models and self._is_own) for reference in references]
 
-    def _add_lookup(self, path: str, name: str, use: str) -> None:
+    def _add_lookup(self, path: str, name: str, use: str, *, has_models: bool) -> None:
         outline, need = self._sources.outline(path), self._need(path)
         need.names[name] = self._sources.name_digest(path, name)
         if name == ALL:
-            self._follow(path, [Reference("", (own,)) for own in {*outline.names, *outline.imports} - {ALL}])
-            self._follow(path, outline.imports.get(ALL, ()))
+            names = {*outline.names, *outline.imports, *outline.definitions} - {ALL}
+            self._follow(path, [Reference("", (own,)) for own in names], has_models=has_models)
+            self._follow(path, outline.imports.get(ALL, ()), has_models=has_models)
         if name in outline.definitions:
-            need.names[f"{name}="], references = outline.definitions[name]
-            self._follow(path, references)
+            is_model = self._sources.is_model(path, name)
+            if has_models or not is_model:
+                need.names[f"{name}="] = outline.definitions[name].digest
+                self._follow(path, outline.definitions[name].references, has_models=has_models and not is_model)
         if name in outline.headers and use != "route":  # a search notes the views of its own requests
             need.names[f"{name}()"] = outline.headers[name].digest
-            self._follow(path, outline.headers[name].references)
+            self._follow(path, outline.headers[name].references, has_models=has_models)
         if name in outline.functions and use == "call":  # its caller may have kept its result from an earlier test
             self.add_function(path, name)
 
@@ -133,14 +141,14 @@ class Collector:
         """Return the result."""
         seen = set()
         while self._waiting:
-            path, reference = self._waiting.pop()
+            path, reference, has_models = entry = self._waiting.pop()
             if reference.use == "attribute":
                 self._attributes.update(reference.names)
-            elif (path, reference) not in seen:
-                seen.add((path, reference))
+            elif entry not in seen:
+                seen.add(entry)
                 for file, name in self._sources.lookups(path, reference):
                     if file:
-                        self._add_lookup(file, name, reference.use)
+                        self._add_lookup(file, name, reference.use, has_models=has_models)
         return Needs(dict(sorted(self._files.items())), sorted(self._attributes), list(self._sources.roots))
 
 

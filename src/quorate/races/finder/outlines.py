@@ -1,8 +1,9 @@
 """Splits a source file into its functions, its names and the rest, so that an edit outdates only what it can change.
 
 Three kinds of statements only give a name its value: an import at the top, a constant, and a plain function. They
-matter only to the code that uses that name. Any other statement may act on the whole program, as a class of a model
-or a receiver of a signal does, and belongs to the *skeleton*. So does a name that the file binds twice.
+matter only to the code that uses that name. Any other statement may act on the whole program, as a receiver of a signal
+does, and belongs to the *skeleton*. So does a name that the file binds twice. Whether a class or another assignment
+acts depends on what makes it, which `sources` finds out.
 
 A route that only names its view belongs to neither. The recording of a request shows which view it has reached.
 """
@@ -25,6 +26,9 @@ _ROUTE_METHODS: Final = ("route", "api_route", "get", "post", "put", "patch", "d
 _DEFINITIONS: Final = (ast.FunctionDef, ast.AsyncFunctionDef)
 _SCOPES: Final = (*_DEFINITIONS, ast.ClassDef, ast.Lambda, ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
 _LITERALS: Final = (ast.Constant, ast.Tuple, ast.List, ast.Set, ast.Dict, ast.BinOp, ast.UnaryOp)
+_REGISTRATIONS: Final = ("__init_subclass__", "receiver", "listens_for", "connect")
+# As a setting names a class.
+_PATH_OF_CLASS: Final = re.compile(r"([a-z_][\w.]*)\.([A-Z]\w*)")
 _PRIVATE: Final = re.compile(r"_(?!.*__$)\w+")
 _Definition: TypeAlias = ast.FunctionDef | ast.AsyncFunctionDef
 _Use: TypeAlias = Literal["read", "call", "route", "attribute"]
@@ -63,6 +67,17 @@ class Header(NamedTuple):
     references: set[Reference]
     # All but those that register a route. None stands for one that is not a name, or a call of a name.
     decorators: list[Reference | None]
+    has_route: bool
+
+
+class Definition(NamedTuple):
+    """A class, without the bodies of its methods; or an assignment to one name."""
+
+    digest: str
+    references: set[Reference]
+    # Its bases and decorators, or what its value calls. None stands for anything else that may register it.
+    makers: list[Reference | None]
+    is_class: bool
 
 
 @dataclass
@@ -79,8 +94,7 @@ class Outline:
     # The digest of what each name outside of the skeleton is, and the headers of those that are functions.
     names: dict[str, str] = field(default_factory=dict)
     headers: dict[str, Header] = field(default_factory=dict)
-    # The classes and the assigned names of the skeleton: the digest of each, and what it uses.
-    definitions: dict[str, tuple[str, set[Reference]]] = field(default_factory=dict)
+    definitions: dict[str, Definition] = field(default_factory=dict)
     # By their names: the digest of the headers of the private methods that their own classes use.
     helpers: dict[str, str] = field(default_factory=dict)
     functions: dict[str, Function] = field(default_factory=dict)
@@ -150,23 +164,28 @@ class _Splitter:
                     self._outline.names[name] = _digest(node)
                 case ast.FunctionDef() | ast.AsyncFunctionDef() if self._is_plain(node.name) and not _keeps_state(node):
                     self._add_function(node)
-                case ast.Assign([ast.Name("urlpatterns")], ast.List(routes)) | ast.AugAssign(
-                    ast.Name("urlpatterns"), ast.Add(), ast.List(routes)
+                case ast.Assign([ast.Name("urlpatterns")], value) | ast.AugAssign(
+                    ast.Name("urlpatterns"), ast.Add(), value
                 ):
-                    for route in itertools.filterfalse(_only_names_view, routes):
+                    for route in itertools.filterfalse(_only_names_view, _routes_in(value)):
                         self._add_to_skeleton(ast.Expr(route), "")
+                case ast.Expr(value) if _only_names_view(value):
+                    pass
+                case ast.ClassDef(name) | ast.Assign([ast.Name(name)]) | ast.AnnAssign(ast.Name(name)):
+                    self._add_definition(name, node)
                 case _:
-                    self._add_definition(node)
+                    self._add_to_skeleton(node, "")
 
-    def _add_definition(self, node: ast.stmt) -> None:
+    def _add_definition(self, name: str, node: ast.stmt) -> None:
         outline = self._outline
-        start, others = len(outline.skeleton), outline.skeleton_references
-        outline.skeleton_references = set()
+        skeleton, references = outline.skeleton, outline.skeleton_references
+        outline.skeleton, outline.skeleton_references = [], set()
         self._add_to_skeleton(node, "")
-        match node:
-            case ast.ClassDef(name) | ast.Assign([ast.Name(name)]) | ast.AnnAssign(ast.Name(name)):
-                outline.definitions[name] = digest_of(repr(outline.skeleton[start:])), outline.skeleton_references
-        outline.skeleton_references = others | outline.skeleton_references
+        digest, is_class = digest_of(repr(outline.skeleton)), isinstance(node, ast.ClassDef)
+        outline.definitions[name] = Definition(digest, outline.skeleton_references, _makers_of(node), is_class)
+        if not self._is_plain(name):
+            skeleton, references = [*skeleton, digest], references | outline.skeleton_references
+        outline.skeleton, outline.skeleton_references = skeleton, references
 
     def _is_plain(self, name: str) -> bool:
         return self._binding_counts[name] == 1 and not name.startswith("__")
@@ -192,7 +211,7 @@ class _Splitter:
         decorators = [_reference_to(_callee_of(own)) for own in node.decorator_list if own not in routes]
         parts = _header_of(node)
         outline.names[node.name] = "a function"
-        outline.headers[node.name] = Header(_digest(*parts), set(_references_in(parts)), decorators)
+        outline.headers[node.name] = Header(_digest(*parts), set(_references_in(parts)), decorators, bool(routes))
         if _only_wraps(node):
             outline.wrappers.add(node.name)
 
@@ -260,6 +279,29 @@ def _is_route(decorator: ast.expr) -> bool:
     return False
 
 
+def _makers_of(node: ast.stmt) -> list[Reference | None]:
+    """Return `Definition.makers`."""
+    if not isinstance(node, ast.ClassDef):
+        value = getattr(node, "value", None)
+        return [_reference_to(_maker_of(value)) if isinstance(value, ast.Call | ast.Subscript) else None]
+    methods = [part for part in ast.walk(node) if isinstance(part, _DEFINITIONS)]
+    names = {ast.unparse(_callee_of(own)).rpartition(".")[2] for method in methods for own in method.decorator_list}
+    names.update(method.name for method in methods)
+    registers = not names.isdisjoint(_REGISTRATIONS) or any(keyword.arg == "metaclass" for keyword in node.keywords)
+    makers = [*node.bases, *itertools.filterfalse(_is_route, node.decorator_list)]
+    return [None] if registers else [_reference_to(_maker_of(own)) for own in makers]
+
+
+def _maker_of(value: ast.expr) -> ast.expr:
+    return value.value if isinstance(value, ast.Subscript) else _callee_of(value)
+
+
+def _routes_in(value: ast.expr) -> list[ast.expr]:
+    if isinstance(value, ast.BinOp):
+        return [*_routes_in(value.left), *_routes_in(value.right)]
+    return value.elts if isinstance(value, ast.List) else [value]
+
+
 def _only_names_view(route: ast.expr) -> bool:
     """Return whether a route of Django has a plain view or class, whose own code a search notes."""
     match route:
@@ -267,6 +309,8 @@ def _only_names_view(route: ast.expr) -> bool:
             return _reference_to(view) is not None and all(keyword.arg == "name" for keyword in route.keywords)
         case ast.Call(ast.Name("path" | "re_path"), [ast.Constant(), view]):
             return _reference_to(view) is not None and all(keyword.arg == "name" for keyword in route.keywords)
+        case ast.Call(ast.Attribute(ast.Name(router), "register"), [ast.Constant(str()), view]) if "router" in router:
+            return _reference_to(view) is not None and all(keyword.arg == "basename" for keyword in route.keywords)
     return False
 
 
@@ -378,6 +422,8 @@ def _references_in(nodes: Iterable[ast.AST]) -> Iterator[Reference]:
             uses[node.value] = None
             if _PRIVATE.fullmatch(node.attr):
                 yield Reference("", (node.attr,), "attribute")
+        elif isinstance(node, ast.Constant) and (path := _PATH_OF_CLASS.fullmatch(str(node.value))):
+            yield Reference(path[1], (path[2],))
         yield from _quoted_names(getattr(node, "annotation", None))
         use = uses.get(node, "read")
         if use and isinstance(node, ast.Name | ast.Attribute) and (reference := _reference_to(node, use)):

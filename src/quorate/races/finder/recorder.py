@@ -12,11 +12,13 @@ from collections.abc import Collection, Iterator, Sequence
 from types import CodeType
 from typing import Any, Final, NamedTuple
 
-from quorate.races.finder.actions import TASK, Action, Listener, Position
+from quorate.races.finder.actions import COOKIE, TASK, Action, Listener, Position
 from quorate.races.finder.cached_rows import reads_in
 from quorate.races.finder.clients import watch_clients, without_ids, wrap
+from quorate.races.finder.database_statements import watch_database_statements
 from quorate.races.finder.databases import why_not_copied, why_not_postgresql
 from quorate.races.finder.prediction import predict
+from quorate.races.finder.schema import UserTable, read_tables, rows_of, user_tables
 from quorate.races.finder.steps import ANY_TABLE, Rows, Shape, Step, comparable, shape_of
 from quorate.races.finder.surroundings import schema_digests, settings_digest
 from quorate.races.finder.targets import CACHE, RecordedTest, Recording
@@ -69,9 +71,7 @@ class _HiddenCode(NamedTuple):
     @classmethod
     def of(cls, connection: Any) -> "_HiddenCode":
         """Ask the driver's own connection, so that a test which counts queries does not notice."""
-        with connection.cursor() as cursor:
-            cursor.execute(_HIDDEN_CODE)
-            rows = [tuple(row.values()) if isinstance(row, dict) else row for row in cursor.fetchall()]
+        rows = rows_of(connection, _HIDDEN_CODE)
         kinds = ("trigger", "view", "function")
         return cls(*({name.lower() for own, name in rows if own == kind} for kind in kinds))
 
@@ -92,7 +92,7 @@ class Recorder(Listener):
 
     def __init__(self, databases: Collection[str] = ()) -> None:
         super().__init__()
-        self._databases = databases
+        self._databases = list(databases)
         self._recordings: list[Recording] = []
         self._current: Recording | None = None
         self._has_outside_effect = False
@@ -104,6 +104,7 @@ class Recorder(Listener):
         # By the name of a database. Each is read at its first use after a change of a schema.
         self._hidden_code: dict[object, _HiddenCode] = {}
         self._schema_digests: dict[object, dict[str, str]] = {}
+        self._user_tables: dict[object, list[UserTable]] = {}
         # For each connection: how many transactions the actions have ended, and how many blocks of `atomic` are open.
         self._ended_counts: Counter[object] = Counter()
         self._depths: Counter[object] = Counter()
@@ -113,6 +114,7 @@ class Recorder(Listener):
         self._views = DirectViews(self)
         watch_clients(self)
         watch_tasks(self)
+        watch_database_statements(self._note_database)
         watch_native_clients(lambda package: self._on_outside_effect(f"uses the network through {package}"))
         sys.addaudithook(self._on_audit)
         installers = {
@@ -153,9 +155,9 @@ class Recorder(Listener):
         """See `Listener`."""
         recording = Recording(position, action.method, without_ids(action.path))
         recording.message = action.message
-        recording.has_cookies = bool(action.cookies)
-        header = action.message.headers.get("authorization", "") if action.message else ""
-        recording.login = action.cookies + header + "".join(str(row.pk) for row in action.handed_rows)
+        recording.has_cookies = any(name.startswith(COOKIE) for name in action.credentials)
+        recording.has_token = not all(name.startswith(COOKIE) for name in action.credentials)
+        recording.login = "".join([*action.credentials.values(), *(str(row.pk) for row in action.handed_rows)])
         if self._has_outside_effect:
             recording.obstacle = "an earlier request of the test uses the network or a child process; mock that call"
         if has_django():
@@ -340,13 +342,22 @@ class Recorder(Listener):
 
     def _note_schema(self, step: Step, database: object, connection: Any) -> None:
         if database not in self._schema_digests:
-            with contextlib.closing(connection.cursor()) as cursor:
-                self._schema_digests[database] = schema_digests(cursor)
+            self._schema_digests[database] = schema_digests(functools.partial(rows_of, connection))
         if self._current is not None:
             digests = self._schema_digests[database]
             hides_tables = step.is_opaque or ANY_TABLE in step.tables
             self._current.schemas.update(digests[table] for table in step.tables & digests.keys())
             self._current.surroundings.update(digests.values() if hides_tables else [digests[""]])
+            if self._current.login and self._current.users is None:
+                if database not in self._user_tables:
+                    self._user_tables[database] = user_tables(read_tables(functools.partial(rows_of, connection)))
+                self._current.users = next(iter(self._user_tables[database]), None)
+
+    def _note_database(self, verb: str, name: str) -> str:
+        """A database that the suite creates is one for tests, whatever its name."""
+        if verb == "create":
+            self._databases.append(name)
+        return name
 
     def _set_obstacle(self, obstacle: str) -> None:
         if self._current is not None and obstacle:
@@ -358,6 +369,7 @@ class Recorder(Listener):
         if text.lstrip()[:6].lower().startswith(("create", "alter", "drop")):
             self._hidden_code.clear()
             self._schema_digests.clear()
+            self._user_tables.clear()
         if self._current is None:
             return None
         shape = shape_of(text, has_parameters=parameters is not None)

@@ -274,8 +274,8 @@ def pytest_replay(shown: Shown, options: Options) -> list[str]:
     if target.borrowed is not None:
         message = msgspec.to_builtins(target.borrowed.message, builtin_types=[bytes])
         arguments.append(f"other_request={message!r}")
-        if result.card is not None and result.card.has_own_login:
-            arguments.append(f"other_role={target.borrowed.role!r}")
+        if result.card is not None and result.card.other_role:
+            arguments.append(f"other_role={result.card.other_role!r}")
     if target.kind == "race" and options.switch_count_max != 1:
         arguments.append(f"switches={options.switch_count_max}")
     if shown.sighting.failure.is_conflict:

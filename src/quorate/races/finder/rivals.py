@@ -4,13 +4,14 @@ A double click is the only rival that each test has by itself. But many races ne
 
 another user     The request reads rows that it also writes, and that it does not choose by its user.
 the limit        It counts rows and adds one, or checks a number and changes it with an expression.
-a sibling row    It changes the row that it names, and reads the other rows of the same parent.
+a sibling row    It changes the row that it names, or that of its user, and reads the other rows of the same parent.
 the other order  It names two rows of a table, and locks one after the other.
 
 Each is a request that a client could send, in a state that the application could reach. So a limit is reached by real
-requests, and a sibling is a row that the test already has. Only the user is a copy.
+requests, and a sibling is a row that the test already has. Only users and the rows below a limit are copies.
 """
 
+import re
 from collections.abc import Iterator
 from itertools import combinations
 from typing import Final
@@ -18,11 +19,14 @@ from typing import Final
 from quorate.races.finder.analysis import INCIDENTAL, Analysis
 from quorate.races.finder.steps import ANY_TABLE, Rows, Step, comparable
 from quorate.races.finder.targets import Made, RivalKind, Target, candidate_of
-from quorate.races.interleaving import STEP_COUNT_MAX
 
-_REPETITION_COUNT_MAX: Final = 50
-# A request also has steps that no recording shows, such as the begin and the end of a transaction.
-_HIDDEN_STEP_COUNT: Final = 6
+USUAL_REPETITION_COUNT: Final = 50
+# For a request that counts or sums its rows, or that has read a number up to this one.
+_REPETITION_COUNT_MAX: Final = 1_000
+_SUMMARY: Final = re.compile(r"\b(count|sum)\(", re.IGNORECASE)
+_LOOKUP: Final = re.compile(r"\b(limit|exists|max)\b", re.IGNORECASE)
+_EXCLUSION: Final = re.compile(r"\bNOT \(|!=|<>")
+_STATES: Final = frozenset(("role", "state", "status"))
 _SUFFIXES: Final[dict[RivalKind, str]] = {
     "another user": "by another user",
     "a sibling row": "for a sibling row",
@@ -47,9 +51,7 @@ def made_targets(test: str, analysis: Analysis, candidates: set[str]) -> Iterato
 def why_not_made(analysis: Analysis, made: Made) -> str:
     """Return why a rival cannot be made, as far as the recording shows; or ""."""
     if made.kind == "another user" and analysis.recording.users is None:
-        return "only a user of Django can be copied"
-    if made.kind == "the limit" and any(step.is_deferred for step in analysis.steps):
-        return "the request starts tasks or callbacks, so it is not repeated"
+        return "no table of PostgreSQL looks like that of the users"
     return ""
 
 
@@ -60,39 +62,116 @@ def _stale_queries(analysis: Analysis) -> Iterator[tuple[int, Rows, Step]]:
             yield index, rows, write
 
 
-def _other_user(analysis: Analysis) -> Made | None:
+def _is_of_user(analysis: Analysis, table: str, column: str) -> bool:
     users = analysis.recording.users
-    if not analysis.recording.login or (users is not None and analysis.role is None):
+    return users is not None and (table, column) in users.references
+
+
+def _other_user(analysis: Analysis) -> Made | None:
+    recording, users = analysis.recording, analysis.recording.users
+    if not recording.login or (users is not None and analysis.role is None and not recording.has_token):
         return None
-    for _, rows, _ in _stale_queries(analysis):
-        if users is not None and (
-            rows.table == users.name or any((rows.table, column) in users.references for column in rows.equal)
-        ):
-            continue
-        unchanged = {read.table for _, _, read in analysis.reads} - analysis.tables - {*INCIDENTAL}
-        return Made("another user", rows.table, copied=sorted(unchanged))
+    for index, rows, _ in _stale_queries(analysis):
+        # A query that finds no user asks whether a name is free.
+        is_login = _is_table_of_users(analysis, rows.table) and bool(analysis.steps[index].rows)
+        if not is_login and not any(_is_of_user(analysis, rows.table, column) for column in rows.equal):
+            unchanged = {read.table for _, _, read in analysis.reads} - analysis.tables - {*INCIDENTAL}
+            return Made("another user", rows.table, copied=sorted(unchanged))
     return None
 
 
 def _limit(analysis: Analysis) -> Made | None:
-    if not analysis.recording.status:
+    checks = [
+        (analysis.steps[index], rows, write)
+        for index, rows, write in _stale_queries(analysis)
+        if (write.verb == "insert" or _is_relative(write))
+        and analysis.steps[index].verb == "select"
+        and any(step is write for step in analysis.steps[index:])
+    ]
+    if not checks or not analysis.recording.status:
         return None
-    for index, rows, write in _stale_queries(analysis):
-        is_relative = write.verb == "update" and any(isinstance(value, tuple) for value in write.assigned.values())
-        is_later = any(step is write for step in analysis.steps[index:])
-        if (write.verb == "insert" or is_relative) and is_later and analysis.steps[index].verb == "select":
-            count_max = min(_REPETITION_COUNT_MAX, STEP_COUNT_MAX // (len(analysis.steps) + _HIDDEN_STEP_COUNT))
-            return Made("the limit", rows.table, count_max=count_max)
-    return None
+    # A query for one row may well stop a repetition, but it is no limit for requests that differ.
+    counts = [(query, rows, write) for query, rows, write in checks if _is_relative(write) or _may_count(query)]
+    _, rows, _ = (counts or checks)[0]
+    made = Made("the limit", rows.table, count_max=USUAL_REPETITION_COUNT)
+    if not counts:
+        return made
+    if any(_SUMMARY.search(query.text) for query, _, _ in counts):
+        made.count_max = _REPETITION_COUNT_MAX
+    else:
+        numbers = [number for query, _, _ in counts for number in query.numbers if number <= _REPETITION_COUNT_MAX]
+        made.count_max = max([made.count_max, *numbers])
+    if (other := _other_user(analysis)) and not why_not_made(analysis, other):
+        made.has_users, made.copied = True, other.copied
+    inserts = [step.assigned for _, step, _ in analysis.writes if step.verb == "insert"]
+    inserted = {name: comparable(value) for values in inserts for name, value in values.items()}
+    made.texts = _texts_of(analysis, {value for name, value in inserted.items() if not name.endswith("id")})
+    parents = [{value} for name, value in inserted.items() if name.endswith("_id") and name not in rows.equal]
+    for _, _, parent in analysis.reads:
+        place = analysis.keys.get(f"{parent.table}.id")
+        is_other = parent.table != rows.table and not _is_table_of_users(analysis, parent.table)
+        if place and is_other and parent.equal.get("id") in parents:
+            made.parent, made.places = parent.table, [place]
+    return made
+
+
+def _is_table_of_users(analysis: Analysis, table: str) -> bool:
+    users = analysis.recording.users
+    return users is not None and users.name == table
+
+
+def _is_relative(write: Step) -> bool:
+    """An expression without a constant, such as `now()`, counts nothing."""
+    return write.verb == "update" and any(isinstance(value, tuple) and value for value in write.assigned.values())
+
+
+def _may_count(query: Step) -> bool:
+    """Return whether a query counts or sums rows, or loads all those of a parent."""
+    columns = {column for rows in query.reads for column in rows.equal} - _STATES
+    is_list = not _LOOKUP.search(query.text) and all(column.endswith("_id") for column in columns)
+    return bool(query.text) and (is_list or bool(_SUMMARY.search(query.text)))
+
+
+def _texts_of(analysis: Analysis, inserted: set[str]) -> list[str]:
+    """Return the places of the texts that may have to be new: those that it looks up and inserts, or else the first."""
+    message = analysis.recording.message
+    values = {place: comparable(value) for place, value in (message.values() if message else {}).items()}
+    texts = {place: value for place, value in values.items() if value and value in inserted and not value.isdecimal()}
+    looked_up = {value for _, rows, _ in _stale_queries(analysis) for own in rows.equal.values() for value in own}
+    return [place for place, value in texts.items() if value in looked_up] or list(texts)[:1]
 
 
 def _sibling(analysis: Analysis) -> Made | None:
-    for _, rows, write in _stale_queries(analysis):
+    for index, rows, write in _stale_queries(analysis):
         parents = sorted(column for column in rows.equal if column.endswith("_id"))
-        place = analysis.keys.get(f"{rows.table}.id")
-        if place and parents and "id" not in rows.equal and write.verb in ("update", "delete"):
-            return Made("a sibling row", rows.table, places=[place], columns=parents)
+        if write.verb not in ("update", "delete") or "id" in rows.equal:
+            continue
+        is_before = any(step is write for step in analysis.steps[index:])
+        if not parents and not (is_before and _has_counted_others(analysis.steps[index])):
+            continue
+        choices = {name for _, _, read in analysis.reads if read.table == rows.table for name in read.equal}
+        keys = choices - {*parents}
+        is_user = _is_table_of_users(analysis, rows.table)
+        of_user = [key for key in keys if _is_of_user(analysis, rows.table, key) or (is_user and key == "id")]
+        of_user = sorted(of_user) if analysis.recording.login else []
+        of_parents = {analysis.keys.get(f"{rows.table}.{column}") for column in parents}
+        for key in ["id", *of_user]:
+            # The id of a row may be equal to that of its parent, which the request names.
+            place = analysis.keys.get(f"{rows.table}.{key}")
+            if place and not (of_user and place in of_parents):
+                return Made("a sibling row", rows.table, places=[place], key=key, columns=parents)
+        if of_user:
+            return Made("a sibling row", rows.table, key=of_user[0], columns=parents)
     return None
+
+
+def _has_counted_others(query: Step) -> bool:
+    """Return whether a query without a parent has found rows by their state, such as the doctors who are on call."""
+    if not query.text or not query.rows or any(rows.equal.keys() - _STATES for rows in query.reads):
+        return False
+    if _SUMMARY.search(query.text):
+        return any(query.numbers[1:])
+    return len(query.rows) > 1 or bool(_EXCLUSION.search(query.text))
 
 
 def _other_order(analysis: Analysis) -> Made | None:

@@ -13,24 +13,26 @@ import os
 import signal
 import sys
 import traceback
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
 from quorate.kernel.errors import UsageError
 from quorate.races.django_templates import compile_templates
-from quorate.races.finder.actions import JOBS, Action, Listener, NoRival, Position, Send
+from quorate.races.finder.actions import JOBS, Action, Listener, NoRival, Position, Role, Send
 from quorate.races.finder.clients import run_async, watch_clients
 from quorate.races.finder.cure_checks import Cure, send_with
-from quorate.races.finder.made_rivals import allowed_count, rival_of, send_all
+from quorate.races.finder.limits import allowed_count, limit_of, send_all
+from quorate.races.finder.logins import watch_signatures
+from quorate.races.finder.made_rivals import Rivals
 from quorate.races.finder.messages import Message
 from quorate.races.finder.needs import Usage
 from quorate.races.finder.plans import Ending, SearchResult, SharedAgenda, read_plan, separate_databases
-from quorate.races.finder.survey import Extent, SurveyCard, real_time_s, survey
+from quorate.races.finder.survey import Extent, SurveyCard, real_time_s, subject_of, survey
 from quorate.races.finder.targets import CACHE, SESSIONS, Borrowed, Made, Target
 from quorate.races.finder.tasks import job_of, watch_tasks
 from quorate.races.finder.usage import usage_log
-from quorate.races.finder.users import clear_local_caches, store_roles
+from quorate.races.finder.users import clear_local_caches, store_roles, user_table
 from quorate.races.finder.views import DirectViews
 from quorate.races.forks import NoVerdict
 from quorate.races.points import has_django
@@ -40,6 +42,7 @@ from quorate.sim.own_code import is_own_code
 
 # These cannot commit with the rows of a view, so a crash can always lose them.
 _LOST_IN_CRASHES: Final = ("mail", "mock", "cache", SESSIONS)
+_LACK_OF_RIGHTS: Final = (401, 403)
 
 
 class Searcher(Listener):
@@ -64,6 +67,7 @@ class Searcher(Listener):
         self._is_interrupted = False
         watch_clients(self)
         watch_tasks(self)
+        watch_signatures()
         shared_sessions.watch(lambda: self.fixture)
         if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
             signal.signal(signal.SIGINT, self._interrupt)
@@ -150,6 +154,7 @@ class Searcher(Listener):
     def _search(self, number: int, target: Target, action: Action) -> None:
         if self._began_s is None:
             self._load_modules()
+            self._databases.remove_leftovers()
             self._began_s = real_time_s()
         deadline_s = math.inf if number in self.plan.uncut else self._began_s + self.plan.budget_s
         extent = Extent(deadline_s, self.plan.needs_one_failure, not target.is_pair)
@@ -179,15 +184,20 @@ class Searcher(Listener):
             self._end(_ending_of(card), card.obstacle, card)
 
     def _survey(self, members: list[tuple[Send, str]], scenario: Scenario, extent: Extent) -> SurveyCard:
-        def search(cure: Cure | None) -> SurveyCard:
+        def search(cure: Cure | None, *, needs_one_failure: bool) -> SurveyCard:
             own = [(functools.partial(send_with, cure, send) if cure else send, name) for send, name in requests]
-            with shared_sessions.lent():
-                return survey(own, scenario, extent._replace(needs_one_failure=True) if cure else extent, login)
+            with contextlib.ExitStack() as stack:
+                if cure is not None and cure.unique:
+                    stack.enter_context(self._databases.with_unique_index(cure.table, cure.unique))
+                stack.enter_context(shared_sessions.lent())
+                # A finding is remembered with its cure, so the budget does not cut that check.
+                whole = extent._replace(deadline_s=math.inf) if cure else extent
+                return survey(own, scenario, whole._replace(needs_one_failure=needs_one_failure), login)
 
         self._databases.commit_fixtures()
         self._databases.rewind()
         requests, login = [(_as_request(send), name) for send, name in members], self._databases.login
-        card = search(None)
+        card = search(None, needs_one_failure=extent.needs_one_failure)
         _import_all(card.modules)
         compile_templates(card.templates)
         if not self.plan.needs_one_failure:
@@ -200,34 +210,56 @@ class Searcher(Listener):
             members = [_borrowed(borrowed.message, target.earlier_name, sender), own]
             return self._survey(members, self._scenario(target), extent._replace(first_table=borrowed.table))
 
-        if not borrowed.role or action.of_other_user is None:
-            return attempt(action)
-        # A printed test names no table, and has a role only if it needs one.
-        if borrowed.table and not (card := attempt(action)).is_refused:
+        def attempt_as(role: Role) -> SurveyCard:
+            card = attempt(Rivals(action, self._databases).of_copies(role, (), 1)[0])
+            card.other_role = role
             return card
-        card = attempt(action.of_other_user(borrowed.role, ()))
-        card.has_own_login = True
+
+        if not borrowed.table:  # a printed test has a role only if it needs one
+            return attempt_as(borrowed.role) if borrowed.role else attempt(action)
+        card = attempt(action)
+        if card.is_refused and borrowed.role and action.with_credentials is not None:
+            card = attempt_as(borrowed.role)
+        # The rights of the other user may be in groups or permissions, all of which a superuser of Django has.
+        users = user_table() if has_django() and action.credentials else None
+        if card.refusal_status in _LACK_OF_RIGHTS and users is not None and "is_superuser" in users.role_columns:
+            with contextlib.suppress(NoRival):
+                card = attempt_as(borrowed.role | {"is_superuser": True})
         return card
 
     def _search_made(self, target: Target, made: Made, action: Action, extent: Extent) -> None:
         """A rival that the application does not allow cannot race, which is a verdict too."""
-        scenario = self._scenario(target)
-        if made.kind == "the limit":
-            self._databases.commit_fixtures()
-            with shared_sessions.lent():
-                count = allowed_count(made, lambda: _as_request(action.duplicate()), scenario, self._databases.login)
-            if count == made.count_max or count <= 1:
-                self._end(Ending.NO_EFFECT, "the same as its double click" if count <= 1 else f"none below {count}")
-                return
-            earlier = [_as_request(action.duplicate()) for _ in range(count - 1)]
-            scenario = dataclasses.replace(scenario, setup=functools.partial(send_all, earlier))
+        scenario, rivals = self._scenario(target), Rivals(action, self._databases)
+        extent = extent._replace(first_table=made.table)
         name = target.name or f"{action.method} {action.path}"
-        members = [(rival_of(made, action, self._databases), target.earlier_name or name), (action.duplicate(), name)]
-        card = self._survey(members, scenario, extent._replace(first_table=made.table))
+        if made.kind == "the limit":
+            limit = limit_of(made, action.duplicate(), rivals, functools.partial(self._allowed_count, made, scenario))
+            if not limit.requests:
+                self._end(Ending.NO_EFFECT, limit.remark)
+                return
+            *earlier, first, second = limit.requests
+            scenario = dataclasses.replace(scenario, setup=functools.partial(send_all, list(map(_as_request, earlier))))
+            card = self._survey([(first, name), (second, name)], scenario, extent)
+            for own in {id(failure.card): failure.card for failure in card.failures.values()}.values():
+                own._remarks.insert(
+                    0, ("limit", f"the last two of {len(limit.requests)} requests {limit.remark}".strip())
+                )
+        else:
+            for rival in rivals.attempts(made):
+                card = self._survey(
+                    [(rival, target.earlier_name or name), (action.duplicate(), name)], scenario, extent
+                )
+                if not card.is_refused:
+                    break
         if card.is_refused:
             self._end(Ending.NO_EFFECT, "refused")
         else:
             self._end(_ending_of(card), card.obstacle, card)
+
+    def _allowed_count(self, made: Made, scenario: Scenario, requests: Sequence[Send]) -> tuple[int, bool]:
+        self._databases.commit_fixtures()
+        with shared_sessions.lent():
+            return allowed_count(made.table, list(map(_as_request, requests)), scenario, self._databases.login)
 
     def _load_modules(self) -> None:
         """Do once what the first run of each search would otherwise do."""
@@ -267,20 +299,32 @@ class Searcher(Listener):
         return self.usage_log.usage([files[test] for test in tests], set(files.values()))
 
 
-def _check_cures(whole: SurveyCard, search: Callable[[Cure], SurveyCard]) -> None:
-    """Add to the card of each finding the first cure with which the whole search finds nothing."""
-    endings: dict[str, Ending] = {}
-    cards = {id(failure.card): failure.card for failure in whole.failures.values() if not failure.is_harmless}
-    for card in cards.values():
+def _check_cures(whole: SurveyCard, search: Callable[..., SurveyCard]) -> None:
+    """Add to the card of each finding the first cure with which the search finds only those of other stale reads."""
+    results: dict[tuple[str, bool], SurveyCard | None] = {}
+    serious = [failure for failure in whole.failures.values() if not failure.is_harmless]
+    for failure in {id(failure.card): failure for failure in serious}.values():
+        card, read = failure.card, failure.cause[:1]
         assert isinstance(card, SurveyCard)
+        others = _symptoms_in(whole) - _symptoms_in(whole, read) if card.kind == "race" else set()
         for cure in card.cures:
-            if cure.text not in endings:
-                endings[cure.text] = Ending.UNKNOWN
-                with contextlib.suppress(NoVerdict, UsageError):
-                    endings[cure.text] = _ending_of(search(cure))
-            if endings[cure.text] is Ending.HELD:
+            if (key := (cure.text, not others)) not in results:
+                results[key] = None
+                with contextlib.suppress(NoRival, NoVerdict, UsageError):
+                    results[key] = search(cure, needs_one_failure=not others)
+            if (cured := results[key]) is not None and not cured.obstacle and _symptoms_in(cured) <= others:
                 card._remarks = [row for row in card._remarks if row[0] != "cure"] + [("cure", f"checked: {cure.text}")]
                 break
+
+
+def _symptoms_in(card: SurveyCard, read: tuple[str, ...] | None = None) -> set[tuple[str, str]]:
+    """Return the subject and the symptom of all that does harm, or only of what follows from one stale read."""
+    return {
+        (subject_of(key), symptom)
+        for key, failure in card.failures.items()
+        if not failure.is_harmless and read in (None, failure.cause[:1])
+        for symptom in failure.symptoms or [""]
+    }
 
 
 def _as_request(send: Send) -> Send:

@@ -179,10 +179,12 @@ class Session:
         if agenda.peek() and left_s > 0:
             request_count = sum(len(test.requests) for test in tests)
             say(f"find-races: searching {counted(request_count, 'writing request')} for up to {left_s:g} s")
+            progress.tell_of_waiting()
         failures: list[SearchResult] = []
 
         def add(result: SearchResult) -> None:
             progress.add(result)
+            progress.tell_of_waiting()
             if result.ending.is_verdict or (failures and failures[-1].reason != result.reason):
                 failures.clear()
             if result.ending is Ending.UNKNOWN and not result.target.is_pair and not demands.is_accepted(result.target):
@@ -285,6 +287,12 @@ class _Progress:
         self._began_s = real_time_s()
         self._said_s = self._began_s
         self._saved_s = self._began_s
+        self._has_told_of_waiting = False
+
+    def tell_of_waiting(self) -> None:
+        if not self._has_told_of_waiting and self._memory.waiting and self._agenda.only_waiting_are_left:
+            self._has_told_of_waiting = True
+            self._say("find-races: the new and changed code has been searched; other outdated verdicts follow")
 
     def add(self, result: SearchResult) -> None:
         agenda = self._agenda

@@ -1,7 +1,9 @@
 """Follows the names of the project from one file to another, by reading its source."""
 
 import ast
+import builtins
 import os
+import re
 import sys
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
@@ -21,6 +23,20 @@ _WRAPPERS: Final = (
     "flask_login.",
     "rest_framework.decorators.",
 )
+# The ends of the names from which a model derives.
+_MODELS: Final = ("Model", "AbstractUser", "AbstractBaseUser", "DeclarativeBase", "declarative_base", "SQLAlchemy")
+# What these make matters only to the code that uses it. Any other library may keep a list of it.
+_DESCRIBERS: Final = (
+    *("abc.", "dataclasses.", "enum.", "logging.getLogger", "typing."),
+    *("django.contrib.auth.base_user.", "django.contrib.auth.models.", "django.db.models."),
+    *("flask_sqlalchemy.", "sqlalchemy.orm.", "sqlmodel."),
+    *("django.contrib.auth.get_user_model", "django.contrib.auth.forms.", "django.contrib.auth.mixins."),
+    *("django.contrib.auth.views.", "django.core.exceptions.", "django.forms.", "django.utils.decorators."),
+    *("django.views.", "django_filters.", "rest_framework.", "ninja.Schema", "ninja.ModelSchema"),
+    *("fastapi.HTTPException", "pydantic.", "flask.views.", "flask_login.", "flask_wtf.", "marshmallow.", "wtforms."),
+)
+_MIGRATION: Final = re.compile(rb"^(class Migration\(|down_revision\b)", re.MULTILINE)
+_CHANGE_OF_ROWS: Final = re.compile(rb"RunPython|RunSQL|execute|bulk_insert|get_bind")
 _PACKAGE: Final = "__init__.py"
 
 
@@ -34,6 +50,7 @@ class Sources:
         self._contents: dict[str, bytes | None] = {}
         self._outlines: dict[str, Outline | None] = {}
         self._places: dict[tuple[str, str], str] = {}
+        self._libraries: dict[tuple[str, str], set[str] | None] = {}
 
     def add(self, path: str, source: bytes, tree: ast.Module) -> None:
         """Note a file as it is imported. It may be edited before the search ends."""
@@ -55,14 +72,22 @@ class Sources:
         return self._digests[path]
 
     def modules_in(self, folder: str) -> set[str]:
-        """Return the paths of the modules and packages in a folder, without tests."""
+        """Return the paths of the modules and packages in a folder.
+
+        Tests do not count. Nor do migrations that only change the schema, because a recording has that of its tables.
+        """
         try:
             names = os.listdir(self._directory / folder)
         except OSError:
             return set()
         names = [name for name in names if not name.startswith("test") and not name.endswith("_test.py")]
         paths = [os.path.join(folder, name if name.endswith(".py") else f"{name}/{_PACKAGE}") for name in names]
-        return {os.path.normpath(path) for path in paths if os.path.exists(self._directory / path)}
+        contents = {path: self._content(path) for path in map(os.path.normpath, paths)}
+        return {
+            path
+            for path, content in contents.items()
+            if content is not None and (not _MIGRATION.search(content) or _CHANGE_OF_ROWS.search(content))
+        }
 
     def is_python(self, path: str) -> bool:
         """Return whether a file exists, and is valid Python."""
@@ -116,7 +141,7 @@ class Sources:
     def name_digest(self, path: str, name: str) -> str:
         """Return what a name is outside of the skeleton, or "". "name()" gives the header of a function.
 
-        "name=" gives a class or an assignment of the skeleton.
+        "name=" gives a class or an assignment.
         """
         outline = self.outline(path)
         if name == ALL:
@@ -124,23 +149,62 @@ class Sources:
         if name.endswith("()"):
             return header.digest if (header := outline.headers.get(name[:-2])) else ""
         if name.endswith("="):
-            return outline.definitions[name[:-1]][0] if name[:-1] in outline.definitions else ""
+            return outline.definitions[name[:-1]].digest if name[:-1] in outline.definitions else ""
         return outline.names.get(name, "")
 
     def registered(self, path: str) -> list[str]:
-        """Return the functions whose headers may act on other code, and so belong to the skeleton."""
-        return [
+        """Return the functions, classes and assignments that may act on other code, and so belong to the skeleton."""
+        outline = self.outline(path)
+        functions = [
             name
-            for name, header in self.outline(path).headers.items()
-            if not all(own is not None and self._only_wraps(path, own) for own in header.decorators)
-            or any(own.use == "call" and self._may_act(path, own) for own in header.references)
+            for name, header in outline.headers.items()
+            if not all(own and self._only_wraps(path, own, is_view=header.has_route) for own in header.decorators)
+            or self._calls_project(path, header.references)
         ]
+        return functions + [name for name in outline.definitions if self._libraries_of(path, name) is None]
 
-    def _only_wraps(self, path: str, decorator: Reference) -> bool:
+    def is_model(self, path: str, name: str) -> bool:
+        """Return whether a name is a class that Django or SQLAlchemy maps to rows."""
+        libraries = self._libraries_of(path, name) or ()
+        is_mapped = any(own.endswith(_MODELS) and not own.startswith("pydantic.") for own in libraries)
+        return is_mapped and self.outline(path).definitions[name].is_class
+
+    def _libraries_of(self, path: str, name: str) -> set[str] | None:
+        """Return the describers that make a definition, or None if it may act on other code."""
+        if (path, name) in self._libraries:
+            return self._libraries[path, name]
+        self._libraries[path, name] = None  # also for one that is its own base
+        definition = self.outline(path).definitions[name]
+        if self._calls_project(path, definition.references):
+            return None
+        found: set[str] = set()
+        for maker in definition.makers:
+            if maker is None:
+                return None
+            lookups = self.lookups(path, maker)
+            ends = ((file, own) for file, own in lookups if not file or own in self.outline(file).definitions)
+            file, own = next(ends, (path, maker.names[0]))
+            if not file:
+                libraries = {own} if own.startswith(_DESCRIBERS) else None
+            elif own in self.outline(file).definitions:
+                libraries = self._libraries_of(file, own) if definition.is_class else None
+            else:
+                libraries = set() if definition.is_class and hasattr(builtins, own) else None
+            if libraries is None:
+                return None
+            found |= libraries
+        self._libraries[path, name] = found
+        return found
+
+    def _only_wraps(self, path: str, decorator: Reference, *, is_view: bool) -> bool:
+        """A library's decorator of a view only makes that view."""
         return any(
-            name in self.outline(file).wrappers if file else name.startswith(_WRAPPERS)
+            name in self.outline(file).wrappers if file else is_view or name.startswith(_WRAPPERS)
             for file, name in self.lookups(path, decorator)
         )
+
+    def _calls_project(self, path: str, references: Iterable[Reference]) -> bool:
+        return any(own.use == "call" and self._may_act(path, own) for own in references)
 
     def _may_act(self, path: str, call: Reference) -> bool:
         """A header calls libraries only to describe its function, as with `Depends`."""
@@ -150,7 +214,9 @@ class Sources:
     def skeleton(self, path: str) -> str:
         """Return the digest of all that may act on other code when a file is imported."""
         outline = self.outline(path)
-        headers = [(name, outline.headers[name].digest) for name in self.registered(path)]
+        headers = [
+            (name, (outline.headers.get(name) or outline.definitions[name]).digest) for name in self.registered(path)
+        ]
         return digest_of(repr((outline.skeleton, headers, sorted(outline.features))))
 
     def is_inert(self, path: str) -> bool:

@@ -156,7 +156,8 @@ class Shape:
             return
         if tree.verb == "insert":
             self._assigned = _inserted_values(tree)
-            self._write = _Pattern(str(tree.target.origin).lower(), self._assigned, None)
+            # An upsert may change a row with other values.
+            self._write = _Pattern(str(tree.target.origin).lower(), {} if tree.conflicts else self._assigned, None)
             names = tree.target.column_names
             self._has_generated_ids = not tree.conflicts and "id" not in names and bool(names or not tree.rows)
             if tree.conflicts:
@@ -259,6 +260,6 @@ def _patterns_of(
 
 def _inserted_values(insert: nodes.Change) -> dict[str, list[nodes.Term]]:
     names = insert.target.column_names
-    if insert.rows and isinstance(insert.rows.body, nodes.ValueRows) and names and not insert.conflicts:
+    if insert.rows and isinstance(insert.rows.body, nodes.ValueRows) and names:
         return dict(zip(names, map(list, zip(*insert.rows.body.rows, strict=False)), strict=False))
     return {}

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 import quorate
 from quorate.races.finder.outlines import digest_of
+from quorate.races.finder.schema import Query
 
 # These differ between two shells or two jobs of a CI, and tell the application nothing. All others count.
 _VOLATILE: Final = re.compile(
@@ -41,14 +42,13 @@ UNION ALL SELECT '', current_setting(name) FROM unnest(ARRAY['server_version', '
     'lock_timeout', 'statement_timeout']) name"""
 
 
-def schema_digests(cursor: Any) -> dict[str, str]:
+def schema_digests(query: Query) -> dict[str, str]:
     """Return a digest for each table or view of PostgreSQL, with its constraints, indexes and triggers.
 
     The empty name has that of the functions, the version and the isolation level.
     """
-    cursor.execute(_SCHEMA)
     parts = defaultdict(list)
-    for table, text in [tuple(row.values()) if isinstance(row, dict) else row for row in cursor.fetchall()]:
+    for table, text in query(_SCHEMA):
         parts[table.lower()].append(str(text))
     return {table: digest_of("\n".join(sorted(texts))) for table, texts in parts.items()}
 

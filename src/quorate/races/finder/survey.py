@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 from quorate.races.card import Card
 from quorate.races.comparison import Difference, Mismatch
 from quorate.races.cures import RacingPair, crash_cure, find_race, title_of
+from quorate.races.finder.actions import Role
 from quorate.races.finder.cure_checks import Cure, cures_of_crash, cures_of_race
 from quorate.races.finder.harmless import (
     is_harmless,
@@ -62,7 +63,8 @@ class Failure(NamedTuple):
 class SurveyCard(Card):
     """The card of a whole search. Its own `refuted` stays empty."""
 
-    # For each subject, such as a table or "response", the first run in which it is wrong.
+    # For each subject, such as a table or "response", the first run in which it is wrong. If another stale read makes
+    # it wrong in another way, that run has a further key; see `subject_of`.
     failures: dict[str, Failure] = field(default_factory=dict)
     is_out_of_time: bool = False
     has_no_effect: bool = False
@@ -70,8 +72,9 @@ class SurveyCard(Card):
     undone_status: int = 0
     # Whether the borrowed or made rival does nothing to the rows of this test.
     is_refused: bool = False
-    # Whether a user with `Borrowed.role` has sent the rival.
-    has_own_login: bool = False
+    refusal_status: int = 0
+    # The role of the copy of the user that has sent a borrowed rival, if one has.
+    other_role: Role = field(default_factory=dict)
     # For a failure: the cures to check.
     cures: Sequence[Cure] = ()
     # What its first run had to import and compile.
@@ -90,6 +93,11 @@ class Extent(NamedTuple):
     are_equal: bool
     # A table to which the first request must write when it runs first, or "".
     first_table: str = ""
+
+
+def subject_of(key: str) -> str:
+    """Return the subject of a key of `SurveyCard.failures`."""
+    return key.partition("\t")[0]
 
 
 def real_time_s() -> float:
@@ -126,6 +134,7 @@ class _Survey(_Proof):
         self._with_waits: set[str] = set()
         self._symptoms: defaultdict[str, set[str]] = defaultdict(set)
         super().__init__(self._whole, *args)
+        self._stage.deliveries.clear()  # the tasks of the requests that have reached a limit still wait
 
     def _warm_up(self) -> Trace:
         trace = super()._warm_up()
@@ -138,6 +147,7 @@ class _Survey(_Proof):
             tables.add(CACHE)
         if (table := self._extent.first_table) and table not in tables:
             self._whole.is_refused = True
+            self._whole.refusal_status = max(point.status for point in first)
             raise NoVerdict(f"the rival from another test does not write to {table} here: it {first[-1].text}")
         return trace
 
@@ -189,13 +199,33 @@ class _Survey(_Proof):
         trace.violation = ""
         if wrong is not None and wrong.differences:
             differences = _without_effects_of_exhausted_mocks(trace, wrong.differences)
-            self._add_failures(trace, wrong._replace(differences=differences), schedule)
+            self._add_failures(trace, wrong := wrong._replace(differences=differences), schedule)
             failures = self._whole.failures
             for subject, symptoms in _symptoms_of(trace, differences).items():
-                self._symptoms[subject] |= symptoms
                 if subject in failures:
-                    failures[subject] = failures[subject]._replace(symptoms=frozenset(self._symptoms[subject]))
+                    key = self._key_for(subject, symptoms, trace, wrong, schedule)
+                    others = [
+                        own.symptoms for name, own in failures.items() if subject_of(name) == subject and name != key
+                    ]
+                    known = self._symptoms[subject] if key == subject else failures[key].symptoms
+                    failures[key] = failures[key]._replace(symptoms=frozenset(known | symptoms).difference(*others))
+                self._symptoms[subject] |= symptoms
         return super()._judge(trace, Mismatch({}, trace.outcome), schedule)
+
+    def _key_for(self, subject: str, symptoms: set[str], trace: Trace, wrong: Mismatch, schedule: str) -> str:
+        """Return the failure that tells of a run. Other symptoms after another stale read get one of their own."""
+        failures, known = self._whole.failures, self._symptoms[subject]
+        if self._card.kind != "race" or failures[subject].is_harmless or not known or not known.isdisjoint(symptoms):
+            return subject
+        told = {name: text for name, text in wrong.differences.items() if _subject(name, trace) in (subject, RESPONSE)}
+        if (pair := find_race(trace, told)) is None or self._incidental({subject}, trace, wrong.expected):
+            return subject
+        read = _cause_of([pair.first.point])
+        keys = [key for key in failures if subject_of(key) == subject]
+        key = next((key for key in keys if failures[key].cause[:1] == read), f"{subject}\t{len(keys)}")
+        if key not in failures:
+            failures[key] = self._failure(trace, wrong._replace(differences=told), schedule)
+        return key
 
     def _add_failures(self, trace: Trace, wrong: Mismatch, schedule: str) -> None:
         """Keep a run for each subject that has none yet, or only a harmless one.

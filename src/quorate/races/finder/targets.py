@@ -8,8 +8,8 @@ import msgspec
 
 from quorate.races.finder.actions import Position, Role
 from quorate.races.finder.messages import Message
+from quorate.races.finder.schema import UserTable
 from quorate.races.finder.steps import Step
-from quorate.races.finder.users import UserTable
 from quorate.races.finder.witnesses import Operation
 
 Kind: TypeAlias = Literal["race", "crash"]
@@ -38,8 +38,9 @@ class Recording:
     # See `Action`.
     message: Message | None = None
     has_cookies: bool = False
-    # All with which its client may have signed in, or ""; and the users of Django if the project has those.
+    # All with which its client may have signed in, or ""; whether that is more than cookies; and the table of users.
     login: str = ""
+    has_token: bool = False
     users: UserTable | None = None
     # Whether it has sent a mail or called a mock.
     has_sent: bool = False
@@ -68,6 +69,8 @@ class Borrowed(msgspec.Struct):
     position: Position | None = None
     # If the user of the target is refused, a copy of that user with this role sends it.
     role: Role = {}
+    # The tables that either action writes, and the columns that it changes. Two edits through one view have none.
+    effects: frozenset[str] = frozenset()
 
 
 RivalKind: TypeAlias = Literal["another user", "the limit", "a sibling row", "the other order"]
@@ -81,12 +84,19 @@ class Made(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
     table: str
     # Another user gets copies of the user's rows in these tables.
     copied: list[str] = []
-    # The place in the message that names the row, or the two that are exchanged.
+    # The place in the message that names the row, or the two that are exchanged. Without one, its user names a row.
     places: list[str] = []
+    # The column by which the row is named.
+    key: str = "id"
     # Those in which a sibling is equal to the row.
     columns: list[str] = []
     # How often the request is repeated to find its limit.
     count_max: int = 0
+    # If it is refused when it is repeated, it may name copies of its row of this table, have other texts at these
+    # places, or come from other users.
+    parent: str = ""
+    texts: list[str] = []
+    has_users: bool = False
 
 
 class Target(msgspec.Struct):
@@ -140,8 +150,13 @@ class Target(msgspec.Struct):
         self.statements = candidate_of(sorted([self.statements, other.statements]))
 
     def repeats(self, found: "Target") -> bool:
-        """Return whether it only tries a further rival for the reads at which a borrowed one has shown a race."""
-        return self.borrowed is not None and self.candidates <= found.candidates
+        """Return whether it only tries a further rival for the reads at which a borrowed one has shown a race.
+
+        A rival that changes something else may do other harm, which an accepted finding must not hide.
+        """
+        if self.borrowed is None or found.borrowed is None:
+            return False
+        return self.candidates <= found.candidates and self.borrowed.effects <= found.borrowed.effects
 
     @property
     def is_pair(self) -> bool:

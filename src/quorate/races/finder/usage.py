@@ -28,7 +28,7 @@ USAGE_FILE: Final = "usage"
 _NOT_DATA: Final = (".py", ".pyc", ".log")
 _CACHE_FOLDERS: Final = (".git", ".pytest_cache", ".hypothesis", "__pycache__")
 # The kinds of lines that count only for the present test, unless they come from an import or a fixture of the session.
-_OF_TEST: Final = ("function", "view", "template")
+_OF_TEST: Final = ("function", "name", "template")
 
 
 class UsageLog:
@@ -55,6 +55,8 @@ class UsageLog:
         sys.addaudithook(self._on_audit)
         when_imported("django.template.loader_tags", self._watch_django_templates)
         when_imported("jinja2.environment", self._watch_jinja)
+        when_imported("django.db.models.base", self._watch_django_models)
+        when_imported("sqlalchemy.orm", self._watch_mappers)
 
     # -- in any process --------
 
@@ -116,10 +118,30 @@ class UsageLog:
 
     def note_view(self, view: object) -> None:
         """Note the view of a request. A decorator or a dependency may refuse it before its marker."""
-        view = getattr(view, "view_class", view)
-        path = getattr(sys.modules.get(getattr(view, "__module__", "")), "__file__", None)
+        self._note_name(getattr(view, "view_class", view))
+
+    def _note_name(self, owner: object) -> None:
+        path = getattr(sys.modules.get(getattr(owner, "__module__", "")), "__file__", None)
         if path and is_own_code(path):
-            self._note(f"view\t{self._relative(path)}\t{getattr(view, '__name__', '')}")
+            self._note(f"name\t{self._relative(path)}\t{getattr(owner, '__name__', '')}")
+
+    def _note_model(self, row: object, *_: object) -> None:
+        """Code may reach an object through a relation, and so never name its class."""
+        if (line := f"model {id(type(row))}") not in self._noted:
+            self._noted.add(line)
+            for kind in type(row).__mro__:
+                self._note_name(kind)
+
+    def _watch_django_models(self, module: Any) -> None:
+        def create(real: Any, row: object, /, *args: object, **options: object) -> None:
+            self._note_model(row)
+            real(row, *args, **options)
+
+        wrap(module.Model, "__init__", create)
+
+    def _watch_mappers(self, orm: Any) -> None:
+        for event in ("init", "load"):
+            sys.modules["sqlalchemy"].event.listen(orm.Mapper, event, self._note_model)
 
     @contextlib.contextmanager
     def for_all_tests(self) -> Iterator[None]:
@@ -165,7 +187,7 @@ class UsageLog:
         read = self._paths["read"] - self._paths["written"] - self._paths["template"]
         if self._latest[0] != (state := (loaded, read, len(self._common))):
             self._latest = state, self._common_needs(loaded, tests, read)
-        own = Collector(self._sources)
+        own = Collector(self._sources, is_own=True)
         # A module of tests may also have helpers for a conftest or for other tests.
         for path in self._with_imported({*map(self._relative, own_files), *whole}, tests) - whole:
             own.add_code(path)
@@ -180,7 +202,7 @@ class UsageLog:
         return [self._relative(folder) for folder in dict.fromkeys(folders) if is_own_code(f"{folder}/__init__.py")]
 
     def _common_needs(self, loaded: set[str], tests: set[str], read: set[str]) -> Needs:
-        common = Collector(self._sources)
+        common = Collector(self._sources, is_own=False)
         for path in loaded:
             if path in tests:
                 common.add_file(path, "effects")
@@ -199,7 +221,7 @@ class UsageLog:
         for kind, path, name in lines:
             if kind == "function":
                 collector.add_function(path, name)
-            elif kind == "view":
+            elif kind == "name":
                 collector.add_name(path, name)
             elif self._is_data(path) and path not in self._paths["written"]:
                 collector.add_file(path, "whole")
