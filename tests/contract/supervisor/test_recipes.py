@@ -44,6 +44,33 @@ require("readline").createInterface({input: process.stdin})
   .on("line", () => Promise.all([request(), request(), request()]).then(() => "ok", String).then(console.log))
   .on("close", () => process.exit());
 """
+JAVA = """import com.zaxxer.hikari.*;
+class Client {
+  public static void main(String[] arguments) throws Exception {
+    %s
+    for (var input = new java.util.Scanner(System.in); input.hasNextLine(); input.nextLine()) {
+      for (int number = 0; number < 3; number++) {
+        try (var connection = pool.getConnection()) {
+          connection.setAutoCommit(false);
+          connection.createStatement().execute("INSERT INTO visits VALUES ('java')");
+          Thread.sleep(50);
+          connection.commit();
+        }
+      }
+      System.out.println("ok");
+    }
+  }
+}
+"""
+JARS = {"postgresql": "libpostgresql-jdbc-java", "HikariCP": "libhikaricp-java", "slf4j-api": "libslf4j-java"}
+
+
+def class_path():
+    paths = {Path(f"/usr/share/java/{name}.jar"): package for name, package in JARS.items()}
+    for path, package in paths.items():
+        if not path.exists():
+            raise NotInstalled(f"{path} is missing", package=package)
+    return ":".join(map(str, paths))
 
 
 class Clients:
@@ -64,6 +91,7 @@ class Clients:
             "pgbouncer": self._pgbouncer_visitor,
             "asyncpg": self._asyncpg_visitor,
             "node": self._node_visitor,
+            "java": self._java_visitor,
         }
 
     def _write(self, name, text):
@@ -135,17 +163,24 @@ class Clients:
             yield lambda: runner.run(visit())
             runner.run(pool.close())
 
-    @contextlib.contextmanager
     def _node_visitor(self):
+        script = self._write("client.js", NODE % RECIPES["node's pg"])
+        return self._visitor_in(program("node", package="nodejs"), script)
+
+    def _java_visitor(self):
+        source = self._write("Client.java", JAVA % RECIPES["JDBC with HikariCP"])
+        return self._visitor_in(program("java", package="default-jdk-headless"), "-cp", class_path(), source)
+
+    @contextlib.contextmanager
+    def _visitor_in(self, *command):
         def visit():
-            node.stdin.write("\n")
-            assert node.stdout.readline() == "ok\n"
+            process.stdin.write("\n")
+            assert process.stdout.readline() == "ok\n"
             return 3
 
-        script = self._write("client.js", NODE % RECIPES["node's pg"])
         variables = os.environ | {"PGPASSWORD": self.password}
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True, "bufsize": 1}
-        with self._start(program("node", package="nodejs"), script, env=variables, **pipes) as node:
+        with self._start(*command, env=variables, **pipes) as process:
             yield visit
 
     def row_counts(self):
@@ -170,6 +205,7 @@ def module_clients(module_rig):
         patch.setenv("NODE_PATH", "/usr/share/nodejs", prepend=os.pathsep)  # where Debian puts pg
         if subprocess.run([program("node", package="nodejs"), "-e", "require('pg')"], check=False).returncode:
             raise NotInstalled("node does not find pg", package="node-pg")
+        class_path()
         module_rig.heal()
         yield Clients(module_rig, stack)
 
@@ -217,13 +253,13 @@ def test_no_recipe_fails_a_request_in_maintenance(rig, primary, clients, event, 
         if event == "stop":
             primary.stop()
         else:
-            assert rig.cli("quorate postgresql switchover").count("had to end") == has_slow_statement
+            assert rig.cli("quorate postgresql switchover --wait 0").count("had to end") == has_slow_statement
 
 
 def test_each_recipe_serves_before_and_after_the_loss_of_the_first_machine(rig, clients):
     rig.make_primary(first := rig.machines[1])
     with contextlib.ExitStack() as stack:
-        lasting = {name: stack.enter_context(clients.visitors[name]()) for name in ("haproxy", "pgbouncer", "node")}
+        lasting = {name: stack.enter_context(start()) for name, start in clients.visitors.items() if name != "asyncpg"}
 
         def visit_with_each():
             with clients.visitors["asyncpg"]() as visit:
