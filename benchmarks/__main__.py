@@ -520,6 +520,15 @@ def moves(
 
 
 @app.command()
+def move_costs(topic: Literal["wal", "lag"]) -> None:
+    """Measure the WAL of a live import against that of a plain one, or the lag of the way back."""
+    from benchmarks.postgresql.moves import measure_lag, measure_wal
+
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are stopped
+    (measure_wal if topic == "wal" else measure_lag)(typer.echo)
+
+
+@app.command()
 def shop_soak(
     output: Annotated[Path, typer.Argument(help="A new directory for the samples, the books and the logs.")],
     minutes: Annotated[float, typer.Option(min=1)] = 120,

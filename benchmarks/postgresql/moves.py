@@ -1,4 +1,7 @@
-"""A move in and back under writes. The writers have the URL of `--redirect`, so they find each side by themselves."""
+"""A move in and back under writes, the WAL of its copy, and the lag of its way back.
+
+The writers of the first have the URL of `--redirect`, so they find each side by themselves.
+"""
 
 import contextlib
 import itertools
@@ -9,14 +12,15 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from pathlib import Path
 
 import psycopg
 
 from benchmarks.postgresql.servers import HOST, Cluster, wait_for
-from quorate.kernel import errors
+from quorate.kernel import NodeId, errors
 from quorate.lab.processes import free_address
+from quorate.postgresql.moves.link import batches
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.server import Server
 
@@ -27,6 +31,17 @@ _IMPORT_GAP_S = 0.2
 _ROW_BYTES = 1_000
 _PASSWORD = "benchmark"
 _SETTINGS = {"wal_level": "logical", "max_locks_per_transaction": "256"}
+# With this little memory, the table stands for one of 80 GB on a server with 16 GB of each.
+_SCALED_DOWN = {"shared_buffers": "64MB", "max_wal_size": "64MB", "min_wal_size": "32MB"}
+_INDEXED = """CREATE TABLE events (id bigint, at timestamptz, token uuid, session uuid, address text, account int,
+  amount int, body text);
+INSERT INTO events SELECT n, now() + n * interval '1 s', gen_random_uuid(), gen_random_uuid(), md5(n::text),
+  1e6 * random(), 1e6 * random(), repeat('x', 100) FROM generate_series(1, 750000) AS n;
+ALTER TABLE events ADD PRIMARY KEY (id), ADD UNIQUE (token); CREATE INDEX ON events (at);
+CREATE INDEX ON events (session); CREATE INDEX ON events (address); CREATE INDEX ON events (account);
+CREATE INDEX ON events (amount)"""
+_COMMITS_PER_S = 600
+_LAG_S = 60
 
 
 class _Writers:
@@ -82,12 +97,12 @@ def _is_usable(connection: psycopg.Connection[tuple[object, ...]]) -> bool:
 
 
 @contextlib.contextmanager
-def _source(directory: Path, size_mb: int, table_count: int) -> Iterator[str]:
+def _source(directory: Path, size_mb: int, table_count: int, **settings: str) -> Iterator[str]:
     """Yield the URL of its owner, which is a superuser only before version 16."""
     programs, port = Programs(), free_address().port
     directory.mkdir()
     programs.give(directory)
-    settings = _SETTINGS | {"listen_addresses": HOST, "port": str(port), "unix_socket_directories": str(directory)}
+    settings |= _SETTINGS | {"listen_addresses": HOST, "port": str(port), "unix_socket_directories": str(directory)}
     programs.create_throwaway(directory / "data", "".join(f"{name} = '{value}'\n" for name, value in settings.items()))
     (directory / "data/pg_hba.conf").write_text("local all all trust\nhost all all all scram-sha-256\n", "utf-8")
     server = Server(programs, directory / "data", directory / "log")
@@ -128,11 +143,7 @@ def _found(pattern: str, text: str) -> str:
 
 def measure_moves(echo: Callable[[str], None], *, size_mb: int, table_count: int, round_count: int) -> bool:
     """Print the times, and return whether both sides have exactly the acknowledged orders."""
-    with tempfile.TemporaryDirectory(prefix="quorate-moves-") as name, contextlib.ExitStack() as stack:
-        directory = Path(name)
-        directory.chmod(0o711)
-        old_url = stack.enter_context(_source(directory / "source", size_mb, table_count))
-        cluster = Cluster(directory / "cluster", stack, _SETTINGS)
+    with _sides({}, size_mb, table_count) as (cluster, old_url), contextlib.ExitStack() as stack:
         echo(f"PostgreSQL {cluster.whole().version}, {size_mb:,} MB in {table_count:,} tables")
         writers, began_s = _Writers(old_url, table_count), time.monotonic()
         stack.callback(writers.stop)
@@ -170,3 +181,65 @@ def _has_exact_orders(echo: Callable[[str], None], writers: _Writers, *urls: str
     is_exact = all(tokens == sorted(writers.acknowledged) for tokens in sides)
     echo(f"{len(writers.acknowledged):,} orders were acknowledged; both sides have exactly those: {is_exact}")
     return is_exact
+
+
+def measure_wal(echo: Callable[[str], None]) -> None:
+    """Print the WAL that the cluster writes for both kinds of import. Five of the seven indexes are in random order."""
+    with _sides(_SCALED_DOWN) as (cluster, old_url):
+        with psycopg.connect(old_url, autocommit=True) as sql:
+            sql.execute(_INDEXED)
+            [(size,)] = sql.execute("SELECT pg_size_pretty(pg_total_relation_size('events'))")
+        echo(f"PostgreSQL {cluster.whole().version}, {size} in one table with seven indexes")
+        sizes_bytes = []
+        for name, options in (("plain", ()), ("live", ("--live",))):
+            first_bytes, began_s = _wal_position(cluster), time.monotonic()
+            _run(cluster, "import", old_url, "--name", name, *options)
+            sizes_bytes.append(_wal_position(cluster) - first_bytes)
+            echo(f"{name} import: {sizes_bytes[-1] >> 20:,} MiB of WAL, {time.monotonic() - began_s:.0f} s")
+        echo(f"live / plain: {sizes_bytes[1] / sizes_bytes[0]:.2f}")
+
+
+def measure_lag(echo: Callable[[str], None]) -> None:
+    """Print how far a source is behind after a switch. Its commits take 2 ms longer, as they would with a standby."""
+    with _sides({}, commit_delay="2000", commit_siblings="0") as (cluster, old_url):
+        with psycopg.connect(old_url, autocommit=True) as sql:
+            sql.execute("ALTER TABLE orders ADD at timestamptz DEFAULT now(); INSERT INTO orders DEFAULT VALUES")
+        new_url = _found(r'(?m)^DATABASE_URL="(.*)"', _run(cluster, "import", "--live", old_url))
+        _run(cluster, "move", "switch", "shop")
+        (script := cluster.directory / "order.sql").write_text("INSERT INTO orders DEFAULT VALUES", "utf-8")
+        options = ["-n", "-Mprepared", "-c16", f"-R{_COMMITS_PER_S}", f"-T{_LAG_S}", f"--file={script}", new_url]
+        newest, lags_s = "SELECT at FROM orders ORDER BY id DESC LIMIT 1", []
+        with (
+            subprocess.Popen([Programs().path("pgbench"), *options], stdout=subprocess.PIPE, text=True) as pgbench,
+            psycopg.connect(old_url, autocommit=True) as old,
+            psycopg.connect(new_url, autocommit=True) as new,
+        ):
+            [(last_earlier,)] = old.execute(newest)
+            while pgbench.poll() is None:
+                [(written,)], [(followed,)] = new.execute(newest), old.execute(newest)
+                if followed != last_earlier:
+                    lags_s.append(max(0.0, (written - followed).total_seconds()))
+                time.sleep(0.2)
+            rate = float(_found(r"tps = ([\d.]+)", pgbench.communicate()[0]))
+        echo(f"PostgreSQL {cluster.whole().version}, {rate:.0f} commits a second for {_LAG_S} s")
+        echo(f"lag: median {statistics.median(lags_s):.2f} s, highest {max(lags_s):.2f} s, last {lags_s[-1]:.2f} s")
+        echo("highest in each tenth: " + " ".join(f"{max(part):.1f}" for part in batches(lags_s, len(lags_s) // 10)))
+
+
+def _wal_position(cluster: Cluster) -> int:
+    with cluster.superuser(NodeId(cluster.whole().primary)) as session:
+        return int(session.value("SELECT pg_current_wal_lsn() - '0/0'"))
+
+
+@contextlib.contextmanager
+def _sides(
+    of_cluster: Mapping[str, str], size_mb: int = 0, table_count: int = 1, **of_source: str
+) -> Iterator[tuple[Cluster, str]]:
+    """Yield a cluster and the URL of a source, each with some further settings."""
+    with tempfile.TemporaryDirectory(prefix="quorate-moves-") as name, contextlib.ExitStack() as stack:
+        directory = Path(name)
+        directory.chmod(0o711)
+        old_url = stack.enter_context(_source(directory / "source", size_mb, table_count, **of_source))
+        cluster = Cluster(directory / "cluster", stack, {**_SETTINGS, **of_cluster})
+        cluster.whole()
+        yield cluster, old_url
