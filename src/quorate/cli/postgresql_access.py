@@ -13,6 +13,7 @@ from urllib.parse import quote
 import msgspec
 
 from quorate.base.common.backend import PostgresqlInfo
+from quorate.base.common.backup_spans import GAP_FOUND
 from quorate.base.env import parse_address
 from quorate.cli.access import KNOCK_TIMEOUT_S, Access
 from quorate.cli.output import echo
@@ -96,18 +97,21 @@ def wait_for_standbys(
     return wait_for(check, timeout_s)
 
 
-def wait_for_tested_backup(access: Access, timeout_s: float) -> str:
-    """Return the state of the backups once they have the present PostgreSQL, and a test has passed or has no room."""
+def wait_for_tested_backup(access: Access, timeout_s: float, *, accepts_gaps: bool = False) -> str:
+    """Return the state of the backups once they have the present PostgreSQL, and a test has passed or has no room.
+
+    With `accepts_gaps`, an earlier gap is only a warning, because no waiting would close it.
+    """
 
     def check() -> str:
         status = json.loads(access.ask(b"STATUS", timeout=KNOCK_TIMEOUT_S))
-        if status.get("is_restore_untestable"):
-            return f"{status['backups']}\nwarning: {status['backup_problems'][0]}"
-        if status["backup_problems"]:
-            raise Refused(f"backups: {'; '.join(status['backup_problems'])}")
-        if not status.get("is_restore_tested"):
-            raise Refused("the first backup has not been taken and tested yet")
-        return str(status["backups"])
+        problems = status["backup_problems"]
+        if not status.get("is_restore_untestable"):
+            if any(not (accepts_gaps and text.startswith(GAP_FOUND)) for text in problems):
+                raise Refused(f"backups: {'; '.join(problems)}")
+            if not status.get("is_restore_tested"):
+                raise Refused("the first backup has not been taken and tested yet")
+        return "\nwarning: ".join([status["backups"], *problems])
 
     return wait_for(check, timeout_s)
 

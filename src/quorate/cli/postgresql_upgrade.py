@@ -133,7 +133,7 @@ def _finish(access: Access, timeout_s: float) -> None:
     if isinstance(in_place, InPlace):
         wait_for_indexes(access, timeout_s)
     if any(status["backups"] for status in ask_all(access).values()):
-        echo(f"backups: {wait_for_tested_backup(access, timeout_s)}")
+        echo(f"backups: {wait_for_tested_backup(access, timeout_s, accepts_gaps=True)}")
     if kept:
         echo(f"Node {kept} keeps the old version until you run `quorate postgresql upgrade --delete-old` or --go-back.")
     elif _ask(access).has_former_copies:
@@ -175,7 +175,7 @@ def _delete_old(access: Access, timeout_s: float) -> None:
         return
     wait_for_standbys(access, _NOTICE_S)
     if any(status["backups"] for status in ask_all(access).values()):
-        wait_for_tested_backup(access, _ASK_S)
+        wait_for_tested_backup(access, _ASK_S, accepts_gaps=True)
     _ask(access, b"DISCARD")
     echo("the nodes now delete the files of the former versions")
 

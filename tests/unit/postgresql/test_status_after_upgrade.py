@@ -5,6 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from quorate.base.common.backup_spans import GAP_FOUND
+from quorate.cli.postgresql_access import wait_for_tested_backup
+from quorate.kernel.errors import Refused
 from quorate.node.server import backup_duty
 from quorate.node.server.config import Backups
 from quorate.node.store import NodeInfo
@@ -48,3 +51,12 @@ def test_a_new_version_without_a_base_backup_is_a_problem_and_a_gap_at_once(stat
     assert "PostgreSQL 18 has no backup yet" in before.backup_problems[0]
     assert ("gap up to now" in before.backup_spans[-1], before.is_restore_tested) == (True, False)
     assert ("with PostgreSQL;" in after.backups, after.backup_problems, len(after.backup_spans)) == (True, [], 1)
+
+
+def test_an_upgrade_does_not_wait_for_an_earlier_gap_to_be_forgotten():
+    answer = json.dumps({"backups": "tested", "backup_problems": [GAP_FOUND], "is_restore_tested": True})
+    access = SimpleNamespace(ask=lambda *_words, **_options: answer)
+
+    assert wait_for_tested_backup(access, -1, accepts_gaps=True) == f"tested\nwarning: {GAP_FOUND}"
+    with pytest.raises(Refused, match=GAP_FOUND):
+        wait_for_tested_backup(access, -1)

@@ -8,6 +8,8 @@ import msgspec
 
 SPANS_KEY: Final = b"backup:spans"
 """The system key with the `RestorableSpans` of the last archiver, as JSON."""
+GAP_FOUND: Final = "a gap in the archived log was found"
+"""How that problem begins. It stays for a while after a new backup has closed the gap."""
 _Time = Annotated[int, msgspec.Meta(ge=0, le=1 << 57)]
 
 

@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from quorate.base.common.backup_spans import SPANS_KEY, RestorableSpans
+from quorate.base.common.backup_spans import GAP_FOUND, SPANS_KEY, RestorableSpans
 from quorate.base.common.exposure import is_beyond_loopback
 from quorate.base.common.restore_tests import RESTORE_DURATION, UNRESTORED, duration_text
 from quorate.kernel import MILLISECOND, NodeId
@@ -45,7 +45,7 @@ _FAILURES: Final = {"log": "the log is not archived", "backup": "a backup failed
 _SIDE_PROBLEMS: Final = b"backup:side-problems"
 _SIDE_FAILURES: Final = {
     "prune": "old backups were not removed",
-    "gap": "a gap in the archived log was found",
+    "gap": GAP_FOUND,
     "damage": "a damaged backup was reported",
     "postgresql": "PostgreSQL is not archived",
 }
@@ -284,7 +284,8 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
             if isinstance(problems := members.query([b"HVALS", key]), list):
                 info.backup_problems += [one.decode() for one in problems if isinstance(one, bytes)]
         info.counters["backup_problems"] = len(info.backup_problems)
-        lacks_only_room = info.counters["backup_is_unrestored"] == len(info.backup_problems) == 1
+        present = [text for text in info.backup_problems if not text.startswith(GAP_FOUND)]
+        lacks_only_room = info.counters["backup_is_unrestored"] == len(present) == 1
         info.is_restore_untestable = is_included and lacks_only_room
     if forks := fork_report(members):
         info.backup_problems.append(FORKED + forks)
