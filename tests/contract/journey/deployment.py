@@ -51,9 +51,9 @@ def wait_for_tested_backup(rig):
 
 
 class Shop:
-    def __init__(self, rig):
+    def __init__(self, rig, options=""):
         self.folder = shutil.copytree(Path(__file__).with_name("project"), rig.directory / "project")
-        printed = rig.cli("quorate postgresql create shop")
+        printed = rig.cli(f"quorate postgresql create shop {options}")
         self.url = printed.splitlines()[0]
         self.timed_url = re.search(r"postgresql://\S*connect_timeout[^\s'\"]*", printed)[0]
         password = (rig.directory / "password").read_text()

@@ -48,7 +48,7 @@ class Stopped:
         old, new, settings = self.original.old, self.original.new, {"max_connections": "10"}
         converter = SkeletonConverter(self.original.directory / "work", old, new, settings, lambda: True)
         converter.convert(copy, self.original.version)
-        return converter.pack(self.kit)
+        return converter.pack(self.kit)[1]
 
     def assemble(self, digest, name="new"):
         new = self.original.directory / name

@@ -31,7 +31,7 @@ from quorate.postgresql.steps import Halted, Part
 from quorate.postgresql.supervisor import skeleton
 from quorate.postgresql.supervisor.checkpoints import shorten_stop
 from quorate.postgresql.supervisor.conversion import remove_folder
-from quorate.postgresql.supervisor.home import Note, system_id_in
+from quorate.postgresql.supervisor.home import Note
 from quorate.postgresql.supervisor.index_rebuilds import IndexRebuilds
 from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.kit import SkeletonConverter, assemble
@@ -106,8 +106,8 @@ class InPlaceParts:
                 assert record.in_place is not None and record.in_place.checkpoint is not None, "it has halted"
                 lsn = record.in_place.checkpoint.lsn
                 copy = partial(skeleton.copy_stopped, relations=self._relations, checkpoint_lsn=lsn)
-                digest = self._make_kit(copy, record.upgrade.version, old, new)
-                return replace(part, system_id=system_id_in(self._folder / "schema/new"), kit=digest)
+                system_id, digest = self._make_kit(copy, record.upgrade.version, old, new)
+                return replace(part, system_id=system_id, kit=digest)
             case Stage.LINKING:
                 self._link_copy(record, new)
             case Stage.SWITCHED:
@@ -148,7 +148,9 @@ class InPlaceParts:
     def _rehearse(self, version: int, old: Programs, new: Programs) -> float:
         """Return the time of the work that the pause will have. The links lead to the holes of the skeleton."""
         began_s = self._instance.clock.now_s
-        digest = self._make_kit(partial(skeleton.copy_running, login=self._instance.login), version, old, new)
+        _system_id, digest = self._make_kit(
+            partial(skeleton.copy_running, login=self._instance.login), version, old, new
+        )
         holes, data = self._folder / "schema/old", self._folder / "data"
         assemble(self._kit, digest, old=holes, new=data, programs=new, is_wanted=self._is_wanted)
         duration_s = self._instance.clock.since(began_s)
@@ -176,8 +178,8 @@ class InPlaceParts:
             shutil.chown(self._folder, group=programs.account.group_id)
             self._folder.chmod(0o710)
 
-    def _make_kit(self, copy: Callable[..., None], version: int, old: Programs, new: Programs) -> str:
-        """Return its digest. `copy` is one of the functions that make a skeleton."""
+    def _make_kit(self, copy: Callable[..., None], version: int, old: Programs, new: Programs) -> tuple[int, str]:
+        """Return the result of `pack`. `copy` is one of the functions that make a skeleton."""
 
         def make_skeleton(target: Path) -> None:
             copy(self._home.data, target, is_wanted=self._is_wanted)

@@ -24,7 +24,7 @@ from quorate.postgresql.outdated_indexes import MARK
 from quorate.postgresql.programs import Programs
 from quorate.postgresql.server import run_while
 from quorate.postgresql.supervisor.conversion import Converter
-from quorate.postgresql.supervisor.home import control_in
+from quorate.postgresql.supervisor.home import control_in, system_id_in
 from quorate.postgresql.supervisor.skeleton import relation_of
 from quorate.postgresql.supervisor.wal_files import SEGMENT_BYTES, end_of_wal, segment_name
 
@@ -49,7 +49,7 @@ class SkeletonConverter(Converter):
 
     def _configure(self, programs: Programs, data: Path, settings: Mapping[str, str]) -> None:
         # Only the unpacked kit must be on disk. A few records of WAL name a page without changing it, and find a hole.
-        own = {"fsync": "off", "ignore_invalid_pages": "on"}
+        own = {"fsync": "off", "ignore_invalid_pages": "on", "min_wal_size": "32MB"}
         if int((data / "PG_VERSION").read_bytes()) >= 17:  # a trigger of logins would find holes too
             own["event_triggers"] = "off"
         super()._configure(programs, data, {**settings, **own})
@@ -58,7 +58,8 @@ class SkeletonConverter(Converter):
         super()._upgrade("--no-sync", *options)
 
     def _release_old_files(self) -> None:
-        """Their links tell which files belong to the members."""
+        """The others stay, because their links tell which files belong to the members."""
+        shutil.rmtree(self._old_data / "pg_wal")
 
     def _finish(self, collations: Mapping[str, str], _version: int) -> None:
         for database, former in collations.items():
@@ -70,8 +71,8 @@ class SkeletonConverter(Converter):
                 )
             self._run_script(database, MARK)
 
-    def pack(self, kit: Path) -> str:
-        """Write the kit of the result, and return its digest."""
+    def pack(self, kit: Path) -> tuple[int, str]:
+        """Replace the result by its kit. Return its system identifier, and the digest of the kit."""
         folders, sources, relations = [], {}, set[str]()
         segments = _last_segments(self.result)
         for folder, _folders, names in os.walk(self.result):
@@ -94,7 +95,9 @@ class SkeletonConverter(Converter):
             for path in sources.values():
                 with path.open("rb") as file:
                     shutil.copyfileobj(file, stream, _PIECE_BYTES)
-        return _digest_of(kit)
+        system_id = system_id_in(self.result)
+        shutil.rmtree(self.result)
+        return system_id, _digest_of(kit)
 
 
 def _last_segments(data: Path) -> set[str]:
