@@ -23,6 +23,7 @@ secretGenerator:
       quorate-0.toml=cluster/node-1.toml, cluster/node-1.pem, cluster/node-1.key,
       quorate-1.toml=cluster/node-2.toml, cluster/node-2.pem, cluster/node-2.key,
       quorate-2.toml=cluster/node-3.toml, cluster/node-3.pem, cluster/node-3.key,
+      # cluster/postgresql.pem, cluster/postgresql.key,  # with --run-postgresql
       cluster/ca.pem, cluster/backup-key]
   - {name: quorate-client, files: [cluster/ca.pem]}
   - {name: quorate-backup, envs: [cluster/s3-env]}  # the AWS_* variables

@@ -6,16 +6,17 @@ spec:
     matchLabels: {app.kubernetes.io/name: quorate}
   policyTypes: [Ingress, Egress]
   ingress:
-    - ports: [{port: 7100}, {port: 6380}, {port: 7180}]  # the last two for commands in `kubectl exec`
+    # 6380 and 7180 are for commands in `kubectl exec`.
+    - ports: [{port: 7100}, {port: 6380}, {port: 7180}, {port: 5432}, {port: 7280}]
       from: [{podSelector: {matchLabels: {app.kubernetes.io/name: quorate}}}]
-    - ports: [{port: 6380}]
+    - ports: [{port: 6380}, {port: 5432}]
       from:
         - podSelector: {matchLabels: {quorate-client: "true"}}
         - namespaceSelector: {matchLabels: {quorate-client: "true"}}
     - ports: [{port: 7180}]
       from: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}}]
   egress:  # add your collector if the nodes export traces
-    - ports: [{port: 7100}, {port: 6380}, {port: 7180}]
+    - ports: [{port: 7100}, {port: 6380}, {port: 7180}, {port: 5432}, {port: 7280}]
       to: [{podSelector: {matchLabels: {app.kubernetes.io/name: quorate}}}]
     - ports: [{port: 443}]  # backups to S3
     # Only for S3 without keys: the role of the instance, and EKS Pod Identity.

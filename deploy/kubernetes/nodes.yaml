@@ -11,7 +11,12 @@ spec:
   clusterIP: None
   publishNotReadyAddresses: true  # nodes become ready only after they have found each other
   selector: {app.kubernetes.io/name: quorate}
-  ports: [{name: redis, port: 6380}, {name: peer, port: 7100}, {name: https, port: 7180}]
+  ports:
+    - {name: redis, port: 6380}
+    - {name: peer, port: 7100}
+    - {name: https, port: 7180}
+    - {name: postgresql, port: 5432}
+    - {name: replication, port: 7280}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -42,6 +47,7 @@ spec:
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
+        fsGroupChangePolicy: OnRootMismatch  # otherwise each start walks all files of PostgreSQL
         seccompProfile: {type: RuntimeDefault}
       affinity:
         podAntiAffinity:
@@ -63,10 +69,13 @@ spec:
             - {name: redis, containerPort: 6380}
             - {name: peer, containerPort: 7100}
             - {name: https, containerPort: 7180}
+            - {name: postgresql, containerPort: 5432}
+            - {name: replication, containerPort: 7280}
           # /live does not depend on a quorum, because a restart cannot restore one.
           startupProbe: {httpGet: {scheme: HTTPS, port: https, path: /live}, periodSeconds: 2, failureThreshold: 300}
           livenessProbe: {httpGet: {scheme: HTTPS, port: https, path: /live}, timeoutSeconds: 5, failureThreshold: 6}
-          readinessProbe: {httpGet: {scheme: HTTPS, port: https, path: /ready}, timeoutSeconds: 3, periodSeconds: 5}
+          # An update or a drain stops the next pod only when this pod's copy of PostgreSQL counts again.
+          readinessProbe: {httpGet: {scheme: HTTPS, port: https, path: /in-sync}, timeoutSeconds: 3, periodSeconds: 5}
           resources:  # no CPU limit: throttling causes elections
             requests: {cpu: "1", memory: 4Gi}
             limits: {memory: 4Gi}
@@ -76,9 +85,11 @@ spec:
             - {name: notes, mountPath: /var/cache/quorate}
             - {name: config, mountPath: /etc/quorate, readOnly: true}
             - {name: tmp, mountPath: /tmp}
+            - {name: shared-memory, mountPath: /dev/shm}
       volumes:
         - {name: config, secret: {secretName: quorate-nodes, defaultMode: 0440}}
         - {name: tmp, emptyDir: {}}
+        - {name: shared-memory, emptyDir: {medium: Memory, sizeLimit: 1Gi}}  # for parallel queries
   volumeClaimTemplates:
     - metadata: {name: data}
       spec:

@@ -7,6 +7,7 @@
     curl http://127.0.0.1:8000/orders
 
 It keeps its data in the directory `data`. For a cluster, set SHOP_DATABASE=quorate://host:port,host:port/shop.
+For a real PostgreSQL, see compose.yaml.
 """
 
 import os

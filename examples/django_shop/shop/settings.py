@@ -20,6 +20,20 @@ SESSION_ENGINE = "django.contrib.sessions.backends.cache"
 SESSION_CACHE_ALIAS = "sessions"
 TASKS = {"default": {"BACKEND": "quorate.django.tasks.QuorateBackend"}}
 
+# With a real PostgreSQL, such as that of compose.yaml.
+if url := os.environ.get("SHOP_POSTGRESQL"):
+    from psycopg.conninfo import conninfo_to_dict
+
+    options = conninfo_to_dict(url)
+    DATABASES["default"] = {
+        "ENGINE": "django.db.backends.postgresql",
+        "NAME": options.pop("dbname"),
+        "OPTIONS": options,
+    }
+    for cache in CACHES.values():
+        cache["LOCATION"] = os.environ["SHOP_CLUSTER"]
+    TASKS["default"]["OPTIONS"] = {"LOCATION": os.environ["SHOP_CLUSTER"]}
+
 INSTALLED_APPS = ["quorate.django", "shop"]
 MIDDLEWARE = ["django.contrib.sessions.middleware.SessionMiddleware"]
 ROOT_URLCONF = "shop.urls"

@@ -225,6 +225,12 @@ def _is_refused(access: Access) -> bool:
     return False
 
 
+def by_name(addresses: list[str], dns_name: str) -> list[str]:
+    """Return what applications should list for one port of all nodes: the cluster's name, if that can stand for it."""
+    ports = {text.rpartition(":")[2] for text in addresses}
+    return [f"{dns_name}:{ports.pop()}"] if dns_name and len(ports) == 1 else addresses
+
+
 def is_wrong_login(cause: QuorateError) -> bool:
     """Return whether a node has refused the password. While that is being changed, other nodes may accept it."""
     return "invalid username-password pair" in str(cause)

@@ -248,7 +248,7 @@ def restore(
     echo(heading(point.backup, wanted_us, time_of(timeline, point)))
     if base is not None:
         point = point._replace(backup=timeline.archive.with_base_of(point.backup, base))
-    run = functools.partial(_restore, timeline, point, skipped_count=skip_ids, programs=postgresql_programs)
+    run = functools.partial(restore_into, timeline, point, skipped_count=skip_ids, programs=postgresql_programs)
     run = functools.partial(run, keeps_subscriptions=keep_subscriptions)
     if directory and embedded:
         _restore_embedded(run, point, directory)
@@ -313,7 +313,7 @@ def _report_new_nodes(nodes: "list[Config]") -> None:
     echo("this is a new cluster: point your backups and restore tests to a new repository")
 
 
-def _restore(
+def restore_into(
     timeline: "backups.Timeline",
     point: "backups.Point",
     nodes: "list[Config]",
@@ -324,6 +324,7 @@ def _restore(
     successor: "backups.Successor | None" = None,
     purpose: "backups.Purpose | None" = None,
 ) -> None:
+    """Run `backups.restore` for a command: it ends at a signal, and prints its progress and warnings."""
     from quorate.node import backups
     from quorate.node.backups.founding import has_attempt
 

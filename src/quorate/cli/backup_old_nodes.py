@@ -44,7 +44,7 @@ def deal_with_old_nodes(
         for line in leave_notices(successor.succession, [location, nodes[0].backups.repository], key_file):
             echo(line)
     old, new = point.backup.cluster.members, {node.node: node.redis.get(node.node, "") for node in nodes}
-    for line in steps_against_old_nodes(old, new, has_postgresql=point.moment is not None, is_declared=is_declared):
+    for line in steps_against_old_nodes(old, new, is_declared=is_declared):
         echo(line)
 
 
@@ -76,14 +76,13 @@ def leave_notices(succession: "Succession", locations: Iterable[str], key_file: 
 
 
 def steps_against_old_nodes(
-    old: Mapping[int, str], new: Mapping[int, str], *, has_postgresql: bool, is_declared: bool = False
+    old: Mapping[int, str], new: Mapping[int, str], *, is_declared: bool = False
 ) -> Iterator[str]:
     """Yield lines if the old nodes whose places the new cluster does not take are a majority.
 
     Args:
         old: The Redis address of each former member. A backup of stopped nodes has only empty ones.
         new: The same for the new cluster.
-        has_postgresql: Whether the old cluster has run one.
         is_declared: Whether the restore had --stop-old-nodes.
     """
     left = [node for node in old if node not in new]
@@ -102,10 +101,5 @@ def steps_against_old_nodes(
         "start your applications:"
     )
     yield "  1. Give the applications only the addresses of the new nodes, also in DNS and load balancers."
-    yield "  2. Give each login of an application a new password, which the old nodes refuse:"
-    if has_postgresql:
-        yield "       quorate postgresql shell -c '\\password ROLE'"
-    yield "       quorate security users set USER resetpass --new-password"
-    yield "     An application that logs in as `default` needs a new user instead."
-    yield "  3. Keep each old machine away from the applications until you have run there:"
+    yield "  2. Keep each old machine away from the applications until you have run there:"
     yield "       sudo systemctl disable --now quorate-node@ID && sudo mv /var/lib/quorate /var/lib/quorate.old"

@@ -8,7 +8,7 @@ import shutil
 import sys
 import time
 from pathlib import Path
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final, Literal, NamedTuple
 
 import typer
 
@@ -20,6 +20,14 @@ _S3_PLACE: Final = (
     *("AWS_REGION", "AWS_DEFAULT_REGION", "AWS_ENDPOINT_URL", "AWS_ENDPOINT", "AWS_ALLOW_HTTP"),
     "AWS_VIRTUAL_HOSTED_STYLE_REQUEST",
 )
+
+
+class _Additions(NamedTuple):
+    """What `init` can give a new cluster, and also one that exists."""
+
+    postgresql_port: int | None = None
+    read_port: int | None = None
+    dns_name: str = ""
 
 
 def init(
@@ -50,47 +58,60 @@ def init(
         int | None,
         typer.Option(help="Its port for reports on standbys; 0: none. It can be added later.", min=0, max=64_000),
     ] = None,
+    dns_name: Annotated[
+        str, typer.Option(help="One name for all hosts, for applications. It can be added later.")
+    ] = "",
 ) -> None:
     """Write configurations, certificates and passwords for a secure cluster."""
     from quorate.kernel.errors import UsageError
-    from quorate.node.backups import open_objects
-    from quorate.node.process.provisioning import check_read_port, rewrite_for_restore, write_cluster, write_next_node
+    from quorate.node.process.provisioning import rewrite_for_restore, write_next_node
 
     is_new = not (add or for_restore)
     if sum(map(bool, (hosts, nodes, add, for_restore))) > 1:
         raise UsageError("give only one of --hosts, --nodes, --add and --for-restore")
     if replace is not None and not add:
         raise UsageError("--replace needs --add with the host of the new node")
+    additions = _Additions(postgresql_port if run_postgresql else None, postgresql_read_port, dns_name)
     if not is_new:
-        has_backups = bool(backups or keep or copy_s3_keys)
-        _refuse_new_options(mount, postgresql_read_port, has_backups=has_backups, run_postgresql=run_postgresql)
+        _refuse_new_options(mount, additions, has_backups=bool(backups or keep or copy_s3_keys))
     is_change = any(directory.glob("node-*.toml")) and not (hosts or nodes or backups or keep or mount)
-    if is_change and (run_postgresql or postgresql_read_port is not None):
-        _add_postgresql(directory, postgresql_port if run_postgresql else None, postgresql_read_port)
-        _print_steps_for_postgresql(directory, is_new=run_postgresql)
-        return
-    if for_restore:
+    if is_change and additions != _Additions():
+        _add(directory, additions)
+        _print_steps_for_additions(directory, additions)
+    elif for_restore:
         ids = for_restore.split(",")
         _print_steps_for_restore(directory, ids, rewrite_for_restore(directory, ids, time.time()))
-        return
-    if add:
+    elif add:
         node, commands = write_next_node(directory, add, replace)
-        placed = {node: add}
+        _print_next_steps(directory, {node: add}, commands, is_new=False)
     else:
         names = [host.strip() for host in hosts.split(",")] if hosts else ["127.0.0.1"] * (nodes or 3)
-        if postgresql_read_port:
-            check_read_port(names, port, postgresql_port if run_postgresql else None, postgresql_read_port)
+        _check_additions(names, port, additions)
         if not backups and sys.stdin and sys.stdin.isatty() and sys.stdout.isatty():
             backups, keep, mount = _ask_for_storage(directory, keep, mount, is_local=not hosts)
         s3_variables = _s3_variables(backups, has_keys=copy_s3_keys)
-        if backups and "://" not in backups:  # once it is a full path, a misspelled one is no longer refused
-            open_objects(str(Path(backups).expanduser()))
-        write_cluster(directory, names, port, backups=backups, keep=keep or "7d", mount=mount)
-        if run_postgresql:
-            _add_postgresql(directory, postgresql_port, postgresql_read_port)
+        _write_cluster(directory, names, port, backups=backups, keep=keep or "7d", mount=mount)
+        _add(directory, additions if run_postgresql else additions._replace(read_port=None))
         _advise_on_storage(directory, backups, s3_variables, lacks_mount=bool(hosts) and not mount)
-        placed, commands = dict(enumerate(names, 1)), ["quorate status", LOGIN_STEP]
-    _print_next_steps(directory, placed, commands, is_new=is_new)
+        _print_next_steps(directory, dict(enumerate(names, 1)), ["quorate status", LOGIN_STEP], is_new=True)
+
+
+def _check_additions(hosts: list[str], port: int, additions: _Additions) -> None:
+    from quorate.node.process.provisioning import check_dns_name, check_read_port
+
+    if additions.read_port:
+        check_read_port(hosts, port, additions.postgresql_port, additions.read_port)
+    if additions.dns_name:
+        check_dns_name(additions.dns_name, hosts)
+
+
+def _write_cluster(directory: Path, hosts: list[str], port: int, *, backups: str, keep: str, mount: str) -> None:
+    from quorate.node.backups import open_objects
+    from quorate.node.process.provisioning import write_cluster
+
+    if backups and "://" not in backups:  # once it is a full path, a misspelled one is no longer refused
+        open_objects(str(Path(backups).expanduser()))
+    write_cluster(directory, hosts, port, backups=backups, keep=keep, mount=mount)
 
 
 def _advise_on_storage(directory: Path, backups: str, s3_variables: dict[str, str], *, lacks_mount: bool) -> None:
@@ -126,23 +147,28 @@ def _keep_s3_login(directory: Path, variables: dict[str, str]) -> None:
         echo(f"Add {' and '.join(_S3_KEYS)} for the backups to {file}, unless the hosts have a role.")
 
 
-def _add_postgresql(directory: Path, port: int | None, read_port: int | None) -> None:
-    from quorate.node.process.provisioning import add_postgresql, set_read_port
+def _add(directory: Path, additions: _Additions) -> None:
+    from quorate.node.process.provisioning import add_postgresql, set_dns_name, set_read_port
 
-    if port is not None:
-        add_postgresql(directory, port)
-    if read_port is not None:
-        set_read_port(directory, read_port)
+    if additions.dns_name:
+        set_dns_name(directory, additions.dns_name)
+    if additions.postgresql_port is not None:
+        add_postgresql(directory, additions.postgresql_port)
+    if additions.read_port is not None:
+        set_read_port(directory, additions.read_port)
 
 
-def _print_steps_for_postgresql(directory: Path, *, is_new: bool) -> None:
+def _print_steps_for_additions(directory: Path, additions: _Additions) -> None:
     shown = shlex.quote(str(directory))
     echo(f"If `quorate deploy` has installed this cluster, run `quorate deploy {shown}` again. Otherwise:")
-    if is_new:
+    if additions.dns_name:
+        echo(f"Give {additions.dns_name} the address of each host. Copy the changed .pem files in {shown} there too.")
+    if additions.postgresql_port is not None:
         echo(f"Install PostgreSQL on each host, and copy {shown}/postgresql.* and its node-ID.toml there. Then run:")
     else:
         echo(f"Copy {shown}/node-ID.toml to each host. Then run:")
-    echo(f"  . {shown}/env\n  quorate rollout restart\n  quorate postgresql status")
+    group = "postgresql " if additions.postgresql_port or additions.read_port is not None else ""
+    echo(f"  . {shown}/env\n  quorate rollout restart\n  quorate {group}status")
 
 
 def _print_steps_for_restore(directory: Path, ids: list[str], repository: str | None) -> None:
@@ -154,23 +180,25 @@ def _print_steps_for_restore(directory: Path, ids: list[str], repository: str | 
     if not is_local:  # otherwise all nodes would be written to the data directory of this machine
         command += " --dir out"
     echo("The cluster has a new name, and a repository of its own. The previous files end in .old.")
+    if not is_local:
+        echo(f"To replace production from the hosts themselves, run:\n  quorate deploy {shown} --restore\nOtherwise:")
     echo(f"For a copy, such as a drill, run:\n  . {shown}/env\n  {command}")
     echo(f"To replace production, run:\n  . {shown}/env\n  {command} --stop-old-nodes")
     if not is_local:
         echo(f"Copy out/node-ID to the empty data directory of each host, and run `quorate deploy {shown}`.")
 
 
-def _refuse_new_options(mount: str, read_port: int | None, *, has_backups: bool, run_postgresql: bool) -> None:
+def _refuse_new_options(mount: str, additions: _Additions, *, has_backups: bool) -> None:
     from quorate.kernel.errors import UsageError
 
     if has_backups:
         raise UsageError("--backups, --keep and --copy-s3-keys are for a new cluster; edit the files of this one")
     if mount:
         raise UsageError("--mount is for a new cluster; set `mount` under [storage] in the files of this one")
-    if run_postgresql:
-        raise UsageError("--run-postgresql is for all nodes; run it alone, and --add copies its settings")
-    if read_port is not None:
-        raise UsageError("--postgresql-read-port is for all nodes; run it alone, and --add copies its settings")
+    options = ("--run-postgresql", "--postgresql-read-port", "--dns-name")
+    for option, given, default in zip(options, additions, _Additions(), strict=True):
+        if given != default:
+            raise UsageError(f"{option} is for all nodes; run it alone, and --add copies its settings")
 
 
 def _ask_for_storage(directory: Path, keep: str, mount: str, *, is_local: bool) -> tuple[str, str, str]:
@@ -199,6 +227,7 @@ def _print_next_steps(directory: Path, placed: dict[int, str], commands: list[st
     echo(f"The files are in {shown}; prometheus.yml there is for Prometheus.")
     if not {"127.0.0.1", "localhost"} & {*placed.values()}:
         echo(f"To install and start the nodes through ssh, run:\n  quorate deploy {shown}")
+        echo("To run a node in a container instead, use its node-ID.compose.yaml.")
     echo(f"A node needs only its {needed}. To start the nodes yourself:")
     for node, host in placed.items():
         echo(f"  quorate serve --config {shown}/node-{node}.toml    # on {host}")
@@ -231,7 +260,8 @@ def serve(
 def health(
     url: Annotated[str, typer.Argument(help="The node's HTTP port.", envvar="QUORATE_HTTP")] = "https://127.0.0.1:7180",
     check: Annotated[
-        Literal["live", "ready", "health"], typer.Option(help="live: it runs; ready: it serves; health: it can write.")
+        Literal["live", "ready", "health", "in-sync", "postgresql/primary"],
+        typer.Option(help="live: it runs; ready: it serves; health: it can write; in-sync: its copies count."),
     ] = "health",
     wait: Annotated[int, typer.Option(help="Repeat a failed check for this many seconds.", min=0)] = 0,
 ) -> None:

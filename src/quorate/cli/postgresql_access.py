@@ -14,7 +14,7 @@ import msgspec
 
 from quorate.base.common.backend import PostgresqlInfo
 from quorate.base.env import parse_address
-from quorate.cli.access import KNOCK_TIMEOUT_S, Access
+from quorate.cli.access import KNOCK_TIMEOUT_S, Access, by_name
 from quorate.cli.output import echo
 from quorate.client.standby_check import StandbyCheck, newest_info, successor_with_slots
 from quorate.kernel.errors import IndefiniteError, QuorateError, Refused, Unreachable, UsageError
@@ -40,6 +40,7 @@ def ask_info(access: Access) -> tuple[dict[str, Any], PostgresqlInfo]:
     status = json.loads(access.ask(b"STATUS", timeout=KNOCK_TIMEOUT_S))
     if not status.get("postgresql"):
         raise Refused("this cluster runs no PostgreSQL; add --run-postgresql to `quorate up` or `quorate init`")
+    status["postgresql"]["dns_name"] = status.get("dns_name", "")
     return status, parsed_info(status["postgresql"])
 
 
@@ -160,7 +161,7 @@ def print_settings(info: PostgresqlInfo, name: str, owner: str, password: str, a
 
     Scripts take the first line as a URL, and the rest as Python. The line with DATABASE_URL suits a shell too.
     """
-    ports, password = list(info.ports.values()), _password_to_print(owner, password)
+    ports, password = by_name(list(info.ports.values()), info.dns_name), _password_to_print(owner, password)
     place, options = (f"{owner}:{password}", ports, name), _options(authority)
     _print_urls("DATABASE_URL", *place, authority)
     echo('\n# Django\nDATABASES = {\n    "default": {')

@@ -9,7 +9,7 @@ from typing import Annotated, Final
 
 import typer
 
-from quorate.cli.access import Access, for_new_database
+from quorate.cli.access import Access, by_name, for_new_database
 from quorate.cli.output import echo
 from quorate.cli.postgresql_access import (
     ask_all,
@@ -90,7 +90,8 @@ def reader(
             session.rows(f"ALTER ROLE {quoted_name(name)} LOGIN PASSWORD '{stored_password(password)}'")
     if missing := [node for node in info.ports if node not in ports]:
         echo(f"The settings lack the nodes {missing}, which have no read port or do not answer.", err=True)
-    print_reader_settings(list(ports.values()), database, name, password, authority_of(access, info))
+    addresses = by_name(list(ports.values()), "" if missing else info.dns_name)
+    print_reader_settings(addresses, database, name, password, authority_of(access, info))
 
 
 def _is_reader(session: Session, name: str) -> bool:

@@ -1,12 +1,13 @@
 """`quorate security login`."""
 
+import json
 import re
 import secrets
 from typing import Annotated, Final
 
 import typer
 
-from quorate.cli.access import Access, for_admin
+from quorate.cli.access import Access, by_name, for_admin
 from quorate.cli.output import echo
 from quorate.cli.users import warn_of_overrides
 from quorate.kernel.errors import UsageError
@@ -51,6 +52,7 @@ def login(
             f"django; got {project!r}"
         )
     rules = [*rules_of_project(project), *(f"workflow={name}" for name in workflow or ())]
+    addresses = by_name(access.at.split(","), json.loads(access.ask(b"STATUS")).get("dns_name", ""))
     is_new = access.ask(b"ACL", b"GETUSER", project.encode()) is None
     password = secrets.token_hex(24) if is_new or new_password else None
     if is_new:
@@ -59,7 +61,7 @@ def login(
         rules.append(f">{password}")
     access.ask(b"ACL", b"SETUSER", project.encode(), *(rule.encode() for rule in rules))
     warn_of_overrides(access, b"SETUSER", project)
-    _print_settings(access, project, password)
+    _print_settings(access._replace(at=",".join(addresses)), project, password)
 
 
 def _print_settings(access: Access, project: str, password: str | None) -> None:

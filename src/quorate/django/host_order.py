@@ -17,7 +17,14 @@ from django.db.backends.signals import connection_created
 
 from quorate.client import binding
 from quorate.kernel.errors import UsageError
-from quorate.postgresql.host_order import EPOCH_PARAMETER, PRIMARY_PARAMETER, SILENCE_OPTIONS, HostOrder, order_of
+from quorate.postgresql.host_order import (
+    EPOCH_PARAMETER,
+    PRIMARY_PARAMETER,
+    SILENCE_OPTIONS,
+    HostOrder,
+    order_of,
+    peer_of,
+)
 from quorate.postgresql.lost_primaries import watch_session
 
 _OWN_MACHINE: Final = ("localhost", "127.0.0.1", "::1")
@@ -61,7 +68,9 @@ def _learn(connection: BaseDatabaseWrapper, **_signal: object) -> None:
     before, info = order.known(), connection.connection.info
     pool = getattr(connection, "pool", None)
     if pool is None or connection.connection not in _pooled:
-        order.learn(info.host, info.port, info.parameter_status(PRIMARY_PARAMETER))
+        order.learn(
+            info.host, info.port, info.parameter_status(PRIMARY_PARAMETER), peer_of(connection.connection.fileno())
+        )
         with contextlib.suppress(UsageError):  # no thread may run before such a fork
             binding.refuse_unsafe_fork()
             on_change = functools.partial(_follow_change, order, pool)
@@ -88,8 +97,8 @@ def _maybe_reorder(database: dict[str, Any]) -> bool:
     own = {
         name.upper(): changes.pop(name) for name in ("host", "port") if name in changes and database.get(name.upper())
     }
-    database.update(own)  # in one step, so that no thread combines new hosts with old ports
-    database.get("OPTIONS", {}).update(changes)
+    # In one step, so that no thread combines new hosts with old ports. Another entry may share the old OPTIONS.
+    database.update({**own, "OPTIONS": database.get("OPTIONS", {}) | changes} if changes else own)
     return True
 
 

@@ -95,7 +95,7 @@ class _Watch:
         for endpoint in reversed(waiting.order.known()):  # the first one is probably that of the session
             cluster, epoch, primary = self._answer_of(endpoint)
             if cluster == waiting.cluster and epoch > waiting.epoch:
-                waiting.order.learn(endpoint.host, endpoint.address[1], primary)
+                waiting.order.learn(endpoint.host, endpoint.address[1], primary, endpoint.hostaddr)
                 for session in sessions:
                     if session.cluster == cluster and session.epoch < epoch:
                         self._end(session)
@@ -133,7 +133,7 @@ def watch_session(descriptor: int, told: str | None, order: HostOrder, on_change
         on_change: is called from another thread when the order has changed, before the connection is ended.
     """
     is_simulated = hooks.state is not None and hooks.state() is not None  # the thread would be a simulated one
-    if not told or is_simulated:
+    if not told or is_simulated or not order.known():
         return
     cluster, epoch = told.split(" ")
     session = _Session(descriptor, os.fstat(descriptor).st_ino, cluster, int(epoch), order, on_change)

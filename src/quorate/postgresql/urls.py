@@ -34,7 +34,9 @@ def libpq_url(login: str, ports: Sequence[str], database: str, options: Mapping[
 
 
 def sqlalchemy_url(login: str, ports: Sequence[str], database: str, options: Mapping[str, object]) -> str:
-    """Return a URL in SQLAlchemy's form for several hosts."""
+    """Return a URL for SQLAlchemy, which has a form of its own for several hosts."""
+    if len(ports) == 1:
+        return f"postgresql+psycopg://{login}@{ports[0]}/{database}?{_query(list(options.items()))}"
     parameters = [*(("host", text) for text in ports), *options.items()]
     return f"postgresql+psycopg://{login}@/{database}?{_query(parameters)}"
 

@@ -2,6 +2,8 @@
 
 import asyncio
 import contextlib
+import os
+import ssl
 from typing import Any, Final
 from urllib.parse import urlencode
 
@@ -15,9 +17,13 @@ from quorate.postgresql.host_order import (
     CONNECT_TIMEOUT_S,
     EPOCH_PARAMETER,
     PRIMARY_PARAMETER,
+    AddressOrder,
+    Endpoint,
     HostOrder,
+    addresses_of,
     endpoints_of,
     order_of,
+    peer_of,
 )
 from quorate.postgresql.lost_primaries import watch_session
 from quorate.sqlalchemy import internals
@@ -76,7 +82,8 @@ def _learn(_connection: Any, record: Any) -> None:
     if _ORDER in record.info:
         order, is_async = record.info.pop(_ORDER)
         info = record.driver_connection.info
-        found = (info.host, info.port, info.parameter_status(PRIMARY_PARAMETER))
+        address = peer_of(record.driver_connection.fileno())
+        found = (info.host, info.port, info.parameter_status(PRIMARY_PARAMETER), address)
         if is_async:
             await_only(asyncio.to_thread(order.learn, *found))
         else:
@@ -101,23 +108,31 @@ async def _connect_with_asyncpg(**parameters: Any) -> Any:
     order, endpoints = order_of(parameters), endpoints_of(parameters)
     if "connect_timeout" in parameters:
         parameters["timeout"] = float(parameters.pop("connect_timeout")) or None
+    pinning = _pinning(order.name, parameters) if isinstance(order, AddressOrder) else None
     if of_url := {name: parameters.pop(name) for name in _OF_URL if name in parameters}:
         first = parameters.get("dsn") or "postgresql://"
         parameters["dsn"] = f"{first}{'&' if '?' in first else '?'}{urlencode(of_url)}"
     of_socket = {name: int(parameters.pop(name)) for name in _OF_SOCKET if name in parameters}
     if order is None:
         return _with_socket_options(await asyncpg.connect(**parameters), of_socket)
-    parameters.setdefault("timeout", CONNECT_TIMEOUT_S)
+    if not isinstance(order, AddressOrder):
+        endpoints = order.known() or endpoints
+    elif pinning is not None:
+        endpoints = await asyncio.to_thread(_at_each_address, order)
+    if len(endpoints) > 1:
+        parameters.setdefault("timeout", CONNECT_TIMEOUT_S)
     errors: list[Exception] = []
-    for host, port, _address in order.known() or endpoints:
+    for host, port, address in endpoints:
+        place = {"host": address, **pinning} if address and pinning is not None else {"host": host}
         try:
-            connection = await asyncpg.connect(**parameters | {"host": host, "port": int(port) if port else None})
+            connection = await asyncpg.connect(**parameters | place | {"port": int(port) if port else None})
         except (OSError, asyncpg.CannotConnectNowError, asyncpg.PostgresConnectionError) as error:
             errors.append(error)
             continue
         try:
-            primary = getattr(connection.get_settings(), PRIMARY_PARAMETER, None)
-            await asyncio.to_thread(order.learn, host, port or 5432, primary)
+            if primary := getattr(connection.get_settings(), PRIMARY_PARAMETER, None):
+                reached = peer_of(internals.socket_of(connection).fileno())
+                await asyncio.to_thread(order.learn, host, port or 5432, primary, reached)
             if told := getattr(connection.get_settings(), EPOCH_PARAMETER, None):
                 _watch(internals.socket_of(connection).fileno(), told, order)
             return _with_socket_options(connection, of_socket)
@@ -125,6 +140,37 @@ async def _connect_with_asyncpg(**parameters: Any) -> Any:
             connection.terminate()
             raise
     raise errors[-1]
+
+
+class _ContextOfName(ssl.SSLContext):
+    """Checks the certificate against one name, because asyncpg has no `hostaddr`."""
+
+    name = ""
+
+    def wrap_bio(self, incoming: ssl.MemoryBIO, outgoing: ssl.MemoryBIO, *_args: Any, **_options: Any) -> ssl.SSLObject:
+        return super().wrap_bio(incoming, outgoing, server_hostname=self.name)
+
+
+def _pinning(name: Endpoint, parameters: dict[str, Any]) -> dict[str, Any] | None:
+    """Return the arguments with which an address can take the place of a name; None if asyncpg needs the name."""
+    own = {key for key in parameters if key.startswith("ssl") or key == "dsn"}
+    if "password" not in parameters or any(key.startswith("PGSSL") for key in os.environ):  # .pgpass goes by the name
+        return None
+    if own == {"sslmode"} and parameters["sslmode"] == "disable":
+        return {}
+    if own != {"sslmode", "sslrootcert"} or parameters["sslmode"] != "verify-full":
+        return None
+    context = _ContextOfName(ssl.PROTOCOL_TLS_CLIENT)
+    context.name = name.host
+    context.load_verify_locations(parameters["sslrootcert"])
+    return {"ssl": context}
+
+
+def _at_each_address(order: AddressOrder) -> list[Endpoint]:
+    """Return the present addresses of a name, in the known order."""
+    known = order.known()
+    present = [order.name._replace(hostaddr=address) for address in addresses_of(order.name.host)] or known
+    return [*dict.fromkeys([*(one for one in known if one in present), *present])] if len(present) > 1 else [order.name]
 
 
 def _with_socket_options(connection: Any, given: dict[str, int]) -> Any:

@@ -15,12 +15,13 @@ from pathlib import Path
 
 from quorate.lab.processes.children import die_with_parent
 from quorate.lab.processes.programs import program
-from tests.contract.supervisor.network import Host
+from tests.contract.supervisor.network import Host, host_of
 
 ROOT = Path(__file__).parents[3]
 # Those after Python are the large dependencies of PostgreSQL, which the hosts would all unpack at the same time.
 INSTALLED = "systemd,dbus,procps,openssh-server,sudo,python3,libllvm14,libicu72,perl,locales,libxslt1.1"
-OFFERED = ("postgresql-15", "python3-venv")
+# The last three are for the image of `deploy/Dockerfile`, whose base this is too.
+OFFERED = ("postgresql-15", "python3-venv", "ca-certificates", "tini", "postgresql-15-ip4r")
 SETUP = """useradd --create-home --password '*' admin
 echo 'admin ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/admin
 rm -f /etc/apt/sources.list.d/* /usr/sbin/policy-rc.d; rm -rf /var/lib/apt/lists/*
@@ -60,10 +61,16 @@ def build_image(image):
     (image / "srv/complete").touch()
 
 
+def image_in(directory):
+    """Return the image, which is built in a directory unless DEPLOY_IMAGE keeps it."""
+    build_image(image := Path(os.environ.get("DEPLOY_IMAGE", directory / "image")))
+    return image
+
+
 class Machine:
     """It boots at once. Its changes to the image are in memory."""
 
-    def __init__(self, node, image, directory, public_key):
+    def __init__(self, node, image, directory, public_key, *, has_name_server=False):
         self.host, self.name, self.directory = Host(node), f"db{node}", directory / f"db{node}"
         self.root = self.directory / "root"
         self.directory.mkdir()
@@ -76,6 +83,8 @@ class Machine:
         (inside / "etc/ssh/authorized_keys").write_text(public_key)
         (inside / "etc/hostname").write_text(self.name)
         (inside / "etc/hosts").write_text(f"127.0.0.1 localhost\n127.0.1.1 {self.name}\n")
+        if has_name_server:
+            (inside / "etc/resolv.conf").write_text(f"nameserver {host_of(100)}\n")
         # Each systemd needs a control group of its own, which is made below that of this process.
         self._groups = [group / f"quorate-test-{os.getpid()}-{node}" for group in _own_groups()]
         for group in self._groups:

@@ -4,74 +4,31 @@ It needs root, and the packages mmdebstrap, apt-utils, systemd-container and min
 """
 
 import contextlib
-import os
 import re
-import subprocess
-import sys
 import tempfile
 from pathlib import Path
 
 import psycopg
 import pytest
 
-from quorate.lab.processes.children import die_with_parent
-from quorate.lab.processes.programs import program
-from tests.acceptance.deploy.machines import Machine, build_image, run
+from tests.acceptance.deploy.machines import Machine, image_in
+from tests.acceptance.deploy.shell import Operator, bucket
 from tests.contract.supervisor.network import host_of, own_network
 from tests.contract.supervisor.rig import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.real]
 
 HOSTS = [host_of(node) for node in (1, 2, 3)]
-SECRET = "only-for-tests"
-
-
-class Operator:
-    """A shell in an empty directory, whose ssh logs in as an ordinary user with sudo."""
-
-    def __init__(self, directory):
-        self.directory, self.url = directory, ""
-        run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", directory / "key")
-        options = f"User admin\nIdentityFile {directory}/key\nIdentitiesOnly yes\nIdentityAgent none\nLogLevel error\n"
-        options += f"UserKnownHostsFile {directory}/known\nStrictHostKeyChecking accept-new\nBatchMode yes\n"
-        (directory / "ssh-config").write_text(options)
-        self.ssh = f"ssh -F {directory}/ssh-config"
-        self.deploy = f"quorate deploy cluster --ssh '{self.ssh}'"
-        self.variables = {
-            name: value for name, value in os.environ.items() if not name.startswith(("AWS_", "QUORATE_"))
-        }
-        self.variables |= {"AWS_ACCESS_KEY_ID": SECRET, "AWS_SECRET_ACCESS_KEY": SECRET, "AWS_ALLOW_HTTP": "true"}
-        self.variables |= {"AWS_ENDPOINT_URL": f"http://{host_of(100)}:9000", "AWS_REGION": "us-east-1"}
-        self.variables["PATH"] = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
-
-    def begin(self, command):
-        options = {"stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True, "start_new_session": True}
-        return subprocess.Popen(["bash", "-c", command], cwd=self.directory, env=self.variables, **options)
-
-    def run(self, command, status=0):
-        print(f"$ {command}", flush=True)
-        with self.begin(command) as process:
-            lines = [print(line, end="", flush=True) or line for line in process.stdout]
-        assert status in (None, process.returncode)
-        return "".join(lines)
-
-    def on(self, node, command, status=0):
-        return self.run(f"{self.ssh} {host_of(node)} sudo sh <<'END'\n{command}\nEND", status)
 
 
 @pytest.fixture(scope="module")
 def operator():
-    minio = program("minio", package="minio-server")
     with contextlib.ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="quorate-deploy-")))
-        build_image(image := Path(os.environ.get("DEPLOY_IMAGE", directory / "image")))
+        image = image_in(directory)
         stack.enter_context(own_network())
         operator = Operator(directory)
-        (directory / "s3/acme").mkdir(parents=True)
-        variables = {"MINIO_ROOT_USER": SECRET, "MINIO_ROOT_PASSWORD": SECRET, "MINIO_BROWSER": "off"}
-        variables |= {"MINIO_UPDATE": "off", "HOME": str(directory)}
-        command = [minio, "server", "--quiet", "--address", f"{host_of(100)}:9000", directory / "s3"]
-        stack.callback(stack.enter_context(subprocess.Popen(command, env=variables, preexec_fn=die_with_parent)).kill)
+        stack.enter_context(bucket(directory))
         for node in (1, 2, 3):
             stack.callback(Machine(node, image, directory, (directory / "key.pub").read_text()).close)
         try:

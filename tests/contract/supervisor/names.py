@@ -24,6 +24,8 @@ class NameServer:
         self._server = server
         # For some addresses of clients: how many seconds their answers take, or None if they get none.
         self.delays_s = {}
+        # For some names: the numbers of their addresses. Otherwise `dbN` has the address of node N.
+        self.records = {}
 
     def serve(self):
         while (received := self._server.recvfrom(512))[0]:
@@ -35,12 +37,13 @@ class NameServer:
                 threading.Timer(delay_s, self._answer, [query, client]).start()
 
     def _answer(self, query, client):
-        """Source: RFC 1035, section 4.1. A name has one address of IPv4, and none of IPv6."""
+        """Source: RFC 1035, section 4.1. A name has only addresses of IPv4."""
         question = query[12 : query.index(b"\0", 12) + 5]
-        found, record = re.fullmatch(rb"db(\d+)\0", question[1:-4]), b""
-        if found and question[-4:-2] == TYPE_A:
-            record = struct.pack("!HHHIH", 0xC00C, 1, 1, 0, 4) + socket.inet_aton(host_of(int(found[1])))
-        header = query[:2] + struct.pack("!5H", 0x8580 if found else 0x8583, 1, 1 if record else 0, 0, 0)
+        name = re.sub(rb"[\0-\x1f]", b".", question[1:-5]).decode()
+        found = self.records.get(name) or [int(number) for number in re.findall(r"^db(\d+)$", name)]
+        addresses = [socket.inet_aton(host_of(number)) for number in found if question[-4:-2] == TYPE_A]
+        record = b"".join(struct.pack("!HHHIH", 0xC00C, 1, 1, 0, 4) + address for address in addresses)
+        header = query[:2] + struct.pack("!5H", 0x8580 if found else 0x8583, 1, len(addresses), 0, 0)
         with contextlib.suppress(OSError):  # the test has ended
             self._server.sendto(header + question + record, client)
 

@@ -18,21 +18,19 @@ STOPPED = dict.fromkeys(RUNNING, "")
     ],
 )
 def test_the_nodes_that_could_form_a_majority_are_named(old, new, names):
-    warning, *steps = steps_against_old_nodes(old, new, has_postgresql=True)
+    warning, *steps = steps_against_old_nodes(old, new)
 
     assert f"the old nodes {names} run" in warning
-    assert "\\password ROLE" in "".join(steps)
+    assert "also in DNS" in steps[0]
 
 
-@pytest.mark.parametrize("has_postgresql", [True, False])
-def test_the_login_of_the_workers_is_replaced_with_and_without_postgresql(has_postgresql):
-    """Without `resetpass`, the old password stays valid, so nothing reveals a worker that can still use old nodes."""
-    steps = "\n".join(steps_against_old_nodes(RUNNING, {3: "db3:6380"}, has_postgresql=has_postgresql))
+def test_the_applications_keep_their_passwords():
+    _warning, *steps = steps_against_old_nodes(RUNNING, {3: "db3:6380"})
 
-    assert "users set USER resetpass --new-password" in steps
-    assert ("\\password ROLE" in steps) == has_postgresql
+    assert steps
+    assert "password" not in "".join(steps)
 
 
 @pytest.mark.parametrize("new", [RUNNING, {1: "db1:6380", 2: "db2:6380"}, RUNNING | {3: "db4:6380"}])
 def test_a_minority_that_is_left_needs_no_step(new):
-    assert list(steps_against_old_nodes(RUNNING, new, has_postgresql=True)) == []
+    assert list(steps_against_old_nodes(RUNNING, new)) == []

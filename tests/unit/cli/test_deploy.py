@@ -135,14 +135,14 @@ def test_a_node_may_write_to_its_test_directory(directory, tmp_path):
     assert b"ReadWritePaths=/mnt/scratch\n" in files["/etc/systemd/system/quorate-node@.service.d/paths.conf"]
 
 
-@pytest.mark.parametrize("has_backups", [False, True])
-def test_empty_hosts_found_no_cluster_beside_its_backups(tmp_path, monkeypatch, has_backups):
+@pytest.mark.parametrize(("has_backups", "is_rewritten"), [(False, False), (True, False), (True, True)])
+def test_empty_hosts_found_no_cluster_beside_its_backups(tmp_path, monkeypatch, has_backups, is_rewritten):
     """The hosts are pretended, except for the program that looks into the repository."""
 
-    def run(host, action, _inputs, _files=None):
+    def run(host, action, inputs, _files=None):
         actions.append(action)
-        if action == "count_backups":
-            module = ["-m", "quorate.cli.deploy.backup_count", directory / f"node-{host.wanted.node}.toml"]
+        if action == "as_node":
+            module = ["-m", "quorate.cli.deploy.on_host", inputs["task"], directory / f"node-{host.wanted.node}.toml"]
             return subprocess.check_output([sys.executable, *module], text=True)
         if action == "start":
             raise UsageError("it would start now")
@@ -153,11 +153,13 @@ def test_empty_hosts_found_no_cluster_beside_its_backups(tmp_path, monkeypatch, 
     if has_backups:
         open_objects(str(repository)).create("backups/00000001", b"")
     CliRunner().invoke(app, ["init", str(directory), "--hosts", "a,b,c", "--backups", str(repository)])
+    if is_rewritten:
+        CliRunner().invoke(app, ["init", str(directory), "--for-restore", "1,2,3"])
     monkeypatch.setattr(Host, "_run", run)
 
     error = CliRunner().invoke(app, ["deploy", str(directory)]).exception
 
-    assert ("--for-restore" in str(error), "start" in actions) == (has_backups, not has_backups)
+    assert ("--restore" in str(error), "start" in actions) == (has_backups, not has_backups)
 
 
 def test_the_directory_knows_which_node_a_new_one_replaces(directory, tmp_path):

@@ -13,11 +13,14 @@ from typer.testing import CliRunner
 
 from quorate import __version__
 from quorate.cli import app
+from quorate.node.doors.http.gate import _PUBLIC
 from quorate.node.doors.http.metrics import _JOB_STATES
 from quorate.node.process.config_file import load_config
 
 ROOT = Path(__file__).parents[3]
-PAGE = "".join((ROOT / "docs" / "operations" / name).read_text() for name in ("deployment.md", "kubernetes.md"))
+PAGE = "".join(
+    (ROOT / "docs" / "operations" / name).read_text() for name in ("deployment.md", "containers.md", "kubernetes.md")
+)
 
 
 @pytest.fixture(scope="module")
@@ -48,8 +51,8 @@ def test_commands_variables_and_versions_are_current(files):
 @pytest.mark.slow
 def test_each_pod_gets_the_files_address_and_ports_of_its_node(files, tmp_path):
     hosts = re.search(r"--hosts (quorate-0\S+)", PAGE)[1]
-    CliRunner().invoke(app, ["init", str(tmp_path / "cluster"), "--hosts", hosts, "--backups=none"])
-    kustomization = yaml.safe_load(files["kustomization.yaml"])
+    CliRunner().invoke(app, ["init", str(tmp_path / "cluster"), "--hosts", hosts, "--backups=none", "--run-postgresql"])
+    kustomization = yaml.safe_load(files["kustomization.yaml"].replace("# cluster/postgresql", "cluster/postgresql"))
     for secret in kustomization["secretGenerator"]:
         (tmp_path / secret["name"]).mkdir()
         for name, _, source in (entry.rpartition("=") for entry in secret.get("files", ())):
@@ -61,10 +64,10 @@ def test_each_pod_gets_the_files_address_and_ports_of_its_node(files, tmp_path):
         pod = f"{nodes['metadata']['name']}-{index}"
         config = load_config(tmp_path / "quorate-nodes" / f"{pod}.toml")
         assert config.peers[config.node] == f"{pod}.{spec['serviceName']}.{kustomization['namespace']}.svc:7100"
-        assert all(Path(file).exists() for file in (*config.tls.files, config.backups.key))
+        assert all(Path(file).exists() for file in (*config.tls.files, config.backups.key, config.postgresql.key))
         assert config.data == container["volumeMounts"][0]["mountPath"]
         ports = [f"0.0.0.0:{port['containerPort']}" for port in container["ports"]]
-        assert ports == [config.listen.redis, config.listen.peer, config.listen.http]
+        assert ports == [config.listen.redis, config.listen.peer, config.listen.http, *config.postgresql.addresses[:2]]
         assert f"QUORATE_AT={','.join(config.redis.values())}\n" in files["kustomization.yaml"]
 
 
@@ -95,14 +98,15 @@ def test_a_pod_reaches_all_ports_of_the_nodes_and_its_bucket(files):
     def ports(kind, side):
         return {port["port"] for rule in policy[kind] if own in rule.get(side, [own]) for port in rule["ports"]}
 
-    assert ports("ingress", "from") == {6380, 7100, 7180}
-    assert ports("egress", "to") == {6380, 7100, 7180, 443, 53}
+    assert ports("ingress", "from") == {5432, 6380, 7100, 7180, 7280}
+    assert ports("egress", "to") == {5432, 6380, 7100, 7180, 7280, 443, 53}
 
 
 def test_probes_and_the_autoscaler_ask_for_what_the_http_port_serves(files):
     source = "".join(path.read_text() for path in (ROOT / "src/quorate/node/doors/http").glob("*.py"))
     metric, states = re.search(r'quorate_(\w+)\{.*state=~"(.*)"', files["workers.yaml"]).groups()
-    assert all(f'"{name}"' in source for name in [metric, *re.findall(r"path: (/\w+)", files["nodes.yaml"])])
+    assert all(f'"{name}"' in source for name in [metric, *re.findall(r"path: (/[\w-]+)", files["nodes.yaml"])])
+    assert set(re.findall(r"path: /([\w-]+)", files["nodes.yaml"])) <= set(_PUBLIC)
     assert set(states.split("|")) <= set(_JOB_STATES)
 
 

@@ -205,6 +205,8 @@ class PostgresqlInfo(msgspec.Struct, frozen=True, kw_only=True):
     is_read_only: bool = False
     # Only on the primary, sorted by name.
     slots: list[SlotInfo] = []
+    # That of `NodeInfo`. Only the commands fill it in.
+    dns_name: str = ""
 
     @property
     def endangered_slots(self) -> list[SlotInfo]:
@@ -300,6 +302,8 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     missing_login_keys: dict[NodeId, list[str]] | None = None
     # Says that the cluster is a restored copy, and whether it runs its jobs; empty if it is not one.
     restored_copy: str = ""
+    # The name by which applications reach all nodes; empty if there is none.
+    dns_name: str = ""
     # Where the files of other nodes prevail over this one.
     overruled_settings: list[str] = []
     # Certificates and revocation lists that expire soon, limits that are nearly reached, and refused files.

@@ -2,14 +2,13 @@
 
 import asyncio
 import contextlib
-import json
 import shlex
 import sys
 from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Annotated, Any, Final, cast
+from typing import Annotated, Final, cast
 
 import msgspec
 import typer
@@ -17,34 +16,44 @@ import typer
 from quorate.base.common.backend import NodeInfo
 from quorate.base.env import Address
 from quorate.base.runtime import shared_files
-from quorate.cli.access import KNOCK_TIMEOUT_S, Access, access_of_directory
+from quorate.cli.access import Access, access_of_directory
 from quorate.cli.arguments import AllowSlotLoss
-from quorate.cli.deploy import plan, wheel
-from quorate.cli.deploy.hosts import Found, Host
+from quorate.cli.backup_options import TIME
+from quorate.cli.deploy import draft, members, naming, plan, restoring, wheel
+from quorate.cli.deploy.hosts import Found, Host, together
 from quorate.cli.deploy.nodes import Wanted, read_nodes
+from quorate.cli.deploy.restoring import Restore
 from quorate.cli.deployment import LOGIN_STEP
 from quorate.cli.output import echo
-from quorate.cli.postgresql_access import (
-    current_info,
-    require_slots_without,
-    wait_for,
-    wait_for_standbys,
-    wait_for_tested_backup,
-)
+from quorate.cli.postgresql_access import require_slots_without, wait_for_tested_backup
 from quorate.client import RemoteExecutor, Rollout
 from quorate.kernel import seconds
 from quorate.kernel.errors import QuorateError, Refused, Unreachable, UsageError
-from quorate.node.process.provisioning import predecessors_of
-from quorate.postgresql.record import MEMBER_COUNT_MAX
 from quorate.postgresql.versions import SUPPORTED_VERSIONS
 
-# Nodes that have started form a cluster within seconds, unless a firewall is in the way.
-_FORMING_S_MAX: Final = 120.0
+_HOSTS: Final = "All hosts from now on, separated by commas. A new one replaces the one that is left out."
+_RESTORE: Final = "Replace the lost cluster by its latest backup, which the hosts fetch themselves. Its old nodes stop."
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Options:
+    directory: Path
+    ssh: list[str]
+    wheel_files: dict[str, bytes]
+    postgresql_version: int | None
+    may_overwrite: bool
+    allows_downtime: bool
+    allows_slot_loss: bool
+    timeout_s: float
 
 
 def deploy(
     directory: Annotated[Path, typer.Argument(help="The directory that `quorate init --hosts` has written.")],
     ssh: Annotated[str, typer.Option(help="The command that logs in, such as 'ssh -l admin'.")] = "ssh",
+    hosts: Annotated[str, typer.Option(help=_HOSTS)] = "",
+    restore: Annotated[bool, typer.Option("--restore", help=_RESTORE)] = False,
+    before: Annotated[str | None, typer.Option(help=f"With --restore: the state before {TIME}.")] = None,
+    skip_ids: Annotated[int, typer.Option(help="With --restore: move the ids of SQL this far ahead.", min=0)] = 0,
     postgresql_version: Annotated[
         int | None,
         typer.Option(
@@ -66,41 +75,113 @@ def deploy(
     ] = False,
     timeout: Annotated[float, typer.Option(help="Seconds that each wait may take.", min=1, max=86_400)] = 900,
 ) -> None:
-    """Install and start the nodes on their hosts through ssh, and wait for a tested backup. It can be repeated."""
-    wheel_files = wheel.wheel_files()
-    nodes = read_nodes(directory, build=wheel.record_of(wheel_files))
-    hosts = [Host(wanted, _words_of(ssh)) for wanted in nodes]
-    found = _examine(hosts, postgresql_version)
-    changes = dict(zip(hosts, _plan(nodes, found, postgresql_version, may_overwrite=overwrite), strict=True))
-    for host, own in changes.items():
-        echo(
-            f"{host.wanted.host}:" + "".join(f"\n  {line}" for line in own.lines(host.wanted) or ["nothing to change"])
+    """Install, replace or restore the nodes through ssh, and wait for a tested backup. It can be repeated."""
+    if not restore and (before is not None or skip_ids):
+        raise UsageError("--before and --skip-ids need --restore")
+    options = _Options(
+        directory=directory,
+        ssh=_words_of(ssh),
+        wheel_files=wheel.wheel_files(),
+        postgresql_version=postgresql_version,
+        may_overwrite=overwrite,
+        allows_downtime=allow_downtime,
+        allows_slot_loss=allow_slot_loss,
+        timeout_s=timeout,
+    )
+    names, build = [host.strip() for host in hosts.split(",")] if hosts else [], wheel.record_of(options.wheel_files)
+    nodes = read_nodes(directory, build=build)
+    with draft.drafted(directory) as changed:
+        begun = restoring.begin(changed, nodes, names, before, skip_ids) if restore else _continued(directory)
+        lines = [] if restore else draft.replace_host(changed, names)
+        machines = [Host(wanted, options.ssh) for wanted in read_nodes(changed, build=build)]
+        found = _examine(machines, postgresql_version)
+        changes = _plan(machines, found, options, begun)
+        has_work = _announce(changes, begun, lines)
+        _check_restarts(changes, options)
+        if dry_run:
+            return
+        if has_work and not yes and sys.stdin and sys.stdin.isatty() and sys.stdout.isatty():
+            typer.confirm("Go on?", default=True, abort=True)
+        draft.adopt(changed, directory)
+    _carry_out(changes, found, options, begun)
+
+
+def _continued(directory: Path) -> Restore | None:
+    """Return a restore whose nodes only need to start. Raise Refused for one that has not come as far."""
+    if (begun := restoring.pending(directory)) is not None and not begun.is_copied:
+        raise Refused(
+            f"a restore has begun; continue it with --restore. To give it up, delete {directory / restoring.NOTE}"
         )
-    access = access_of_directory(directory)
+    return begun
+
+
+def _announce(changes: dict[Host, plan.Changes], begun: Restore | None, lines: list[str]) -> bool:
+    """Print what will happen, and return whether that is anything."""
+    if begun is not None and not begun.is_copied:
+        state = "the latest state" if begun.before is None else f"the state before {begun.before}"
+        lines = [*lines, f"restore {state} from {begun.source}, and stop the nodes of the old cluster"]
+    for line in lines:
+        echo(line)
+    of_hosts = {host.wanted.host: own.lines(host.wanted) for host, own in changes.items()}
+    for name, own in of_hosts.items():
+        echo("\n  ".join([f"{name}:", *(own or ["nothing to change"])]))
+    dns_name = next(iter(changes)).wanted.config.dns_name
+    if lines and dns_name and (problem := naming.record_problem(dns_name, list(of_hosts))):
+        echo(f"meanwhile, change your DNS: {problem}")
+    return bool(lines) or any(of_hosts.values())
+
+
+def _check_restarts(changes: dict[Host, plan.Changes], options: _Options) -> None:
+    access = access_of_directory(options.directory)
     restarted = [host.wanted for host, own in changes.items() if own.action is plan.Action.RESTART]
-    if not allow_downtime:
+    if not options.allows_downtime:
         _check_releases(restarted, access)
-    if restarted and not allow_slot_loss:
+    if restarted and not options.allows_slot_loss:
         require_slots_without(access, [wanted.node for wanted in restarted])
-    if dry_run:
-        return
-    changed = [host for host, own in changes.items() if own.lines(host.wanted)]
-    if changed and not yes and sys.stdin and sys.stdin.isatty() and sys.stdout.isatty():
-        typer.confirm("Go on?", default=True, abort=True)
+
+
+def _carry_out(changes: dict[Host, plan.Changes], found: list[Found], options: _Options, begun: Restore | None) -> None:
+    directory, hosts, nodes = options.directory, list(changes), [host.wanted for host in changes]
+    access, backups = access_of_directory(directory), nodes[0].config.backups
     try:
-        _install({host: changes[host] for host in changed}, wheel_files)
-        if nodes[0].config.backups.repository and not any(own.has("data") for own in found):
+        _install(changes, options.wheel_files)
+        if begun is not None and not begun.is_copied:
+            version = restoring.survey(begun, hosts, found)
+            changes = _plan(hosts, _examine(hosts, version), replace(options, postgresql_version=version), begun)
+            _install({host: own for host, own in changes.items() if own.packages}, options.wheel_files)
+        elif backups.repository and not any(own.has("data") for own in found):
+            restoring.forget(directory)
             _require_no_backups(hosts[0], directory)
-        _start(changes, access, timeout, allows_downtime=allow_downtime, allows_slot_loss=allow_slot_loss)
-        _replace_members(directory, nodes, access, timeout, allows_slot_loss=allow_slot_loss)
-        _wait(nodes, access, timeout)
+        if begun is not None:
+            restoring.fill(begun, hosts, directory)
+        _start(changes, access, options)
+        members.replace_members(directory, nodes, access, options.timeout_s, allows_slot_loss=options.allows_slot_loss)
+        _check_name(members.wait_for_cluster(nodes, access, options.timeout_s), access, is_restored=begun is not None)
+        if backups.repository and backups.test_every:
+            echo(f"backups: {wait_for_tested_backup(access, options.timeout_s)}")
     except QuorateError as cause:
-        raise Refused(f"{cause}\nNo data was changed. Repair that, and run this command again") from cause
+        outcome = "No data was changed" if begun is None else "What has been restored stays"
+        raise Refused(f"{cause}\n{outcome}. Repair that, and run this command again") from cause
+    restoring.forget(directory)
     shown = shlex.quote(str(directory))
     echo(f"The cluster is ready. Keep a copy of {shown} elsewhere, because it has the keys. Next:")
-    echo(f"  . {shown}/env\n  quorate status\n  {LOGIN_STEP}")
-    if nodes[0].config.postgresql.listen:
-        echo("  quorate postgresql create NAME    # or: quorate postgresql import URL")
+    echo(f"  . {shown}/env\n  quorate status")
+    if begun is None and not any(own.has("data") for own in found):
+        echo(f"  {LOGIN_STEP}")
+        if nodes[0].config.postgresql.listen:
+            echo("  quorate postgresql create NAME    # or: quorate postgresql import URL")
+
+
+def _check_name(nodes: list[Wanted], access: Access, *, is_restored: bool) -> None:
+    """Raise Refused unless the cluster's name leads to exactly its members. A restored copy has no name."""
+    if name := members.status_of(nodes[0], access).get("dns_name"):
+        if problem := naming.record_problem(name, [wanted.host for wanted in nodes]):
+            raise Refused(f"the cluster serves, but {problem}")
+        echo(f"{name} leads to all members, and to no other machine")
+    elif is_restored:
+        echo(naming.new_settings(nodes))
+    if is_restored:
+        echo("your applications can start now, with the logins that they had at the restored time")
 
 
 def _words_of(ssh: str) -> list[str]:
@@ -130,15 +211,18 @@ def _refuse_for(problems: list[str]) -> None:
         raise Refused("\n  ".join(["nothing was changed, because:", *problems]))
 
 
-def _plan(
-    nodes: list[Wanted], found: list[Found], given_version: int | None, *, may_overwrite: bool
-) -> list[plan.Changes]:
+def _plan(hosts: list[Host], found: list[Found], options: _Options, begun: Restore | None) -> dict[Host, plan.Changes]:
     """Return the changes of each host."""
-    versions = plan.postgresql_versions(found, given_version)
-    _refuse_for(list(plan.objections(nodes, found, versions, may_overwrite=may_overwrite)))
+    versions, nodes = plan.postgresql_versions(found, options.postgresql_version), [host.wanted for host in hosts]
+    formers = begun.former_clusters if begun else []
+    _refuse_for(
+        [*plan.objections(nodes, found, versions, may_overwrite=options.may_overwrite, former_clusters=formers)]
+    )
     if len(systems := sorted({own.text("system") for own in found})) > 1:
         echo(f"note: the hosts run {' and '.join(systems)}; an index with a collation of ICU works on only one of them")
-    return [plan.changes_of(wanted, own, versions) for wanted, own in zip(nodes, found, strict=True)]
+    if begun is not None and not begun.is_copied and not all(own.has("program") for own in found):
+        versions = set()  # the backup names its version, and the program must be there to read it
+    return {host: plan.changes_of(host.wanted, own, versions) for host, own in zip(hosts, found, strict=True)}
 
 
 def _check_releases(running: list[Wanted], access: Access) -> None:
@@ -146,7 +230,7 @@ def _check_releases(running: list[Wanted], access: Access) -> None:
     infos = []
     for wanted in running:
         with contextlib.suppress(QuorateError):  # the rollout waits for that node, and checks it then
-            infos.append(msgspec.convert(_status(wanted, access), NodeInfo, str_keys=True))
+            infos.append(msgspec.convert(members.status_of(wanted, access), NodeInfo, str_keys=True))
     try:
         Rollout.require_rolling_upgrade(infos)
     except Refused as cause:
@@ -155,19 +239,11 @@ def _check_releases(running: list[Wanted], access: Access) -> None:
 
 
 def _on_all(hosts: Sequence[Host], work: Callable[[Host], None], result: str) -> None:
-    """Work on the hosts at the same time. After a failure the others go on, and all errors are raised together."""
-
-    def attempt(host: Host) -> str:
-        try:
-            work(host)
-        except QuorateError as cause:
-            return str(cause)
+    def work_and_tell(host: Host) -> None:
+        work(host)
         echo(f"{host.wanted.host}: {result}")
-        return ""
 
-    with ThreadPoolExecutor(len(hosts) or 1) as pool:
-        if errors := [error for error in pool.map(attempt, hosts) if error]:
-            raise Refused("\n".join(errors))
+    together([partial(work_and_tell, host) for host in hosts])
 
 
 def _install(changes: dict[Host, plan.Changes], wheel_files: dict[str, bytes]) -> None:
@@ -181,106 +257,34 @@ def _install(changes: dict[Host, plan.Changes], wheel_files: dict[str, bytes]) -
         own = changes[host]
         host.prepare(own.packages, [*own.new_paths, *own.replaced_paths], installer if own.installs_program else {})
 
-    _on_all(list(changes), prepare, "installed")
+    _on_all([host for host, own in changes.items() if own.lines(host.wanted)], prepare, "installed")
 
 
 def _require_no_backups(host: Host, directory: Path) -> None:
     """Hosts without data would found an empty cluster, and applications would use it."""
-    if count := host.count_backups():
+    if count := int(host.ask("count_backups").text("backups") or 0):
         raise Refused(
             f"no host has data, but {host.wanted.config.backups.repository} has {count:,} backups, so no node was "
-            f"started. To restore them, run `quorate init {shlex.quote(str(directory))} --for-restore`, and the steps "
-            "that it prints. For a new cluster, give the nodes another repository"
+            f"started. To restore them, run `quorate deploy {shlex.quote(str(directory))} --restore`. For a new "
+            "cluster, give the nodes another repository"
         )
 
 
-def _start(
-    changes: dict[Host, plan.Changes],
-    access: Access,
-    timeout_s: float,
-    *,
-    allows_downtime: bool,
-    allows_slot_loss: bool,
-) -> None:
-    at_once = {plan.Action.START, plan.Action.RESTART} if allows_downtime else {plan.Action.START}
+def _start(changes: dict[Host, plan.Changes], access: Access, options: _Options) -> None:
+    at_once = {plan.Action.START, plan.Action.RESTART} if options.allows_downtime else {plan.Action.START}
     _on_all([host for host, own in changes.items() if own.action in at_once], Host.start, "started")
     running = {host.wanted.node: host for host, own in changes.items() if own.action is plan.Action.RESTART}
-    if allows_downtime or not running:
+    if options.allows_downtime or not running:
         return
-    members = wait_for(lambda: _members(access), min(timeout_s, _FORMING_S_MAX))
-    _on_all([host for node, host in running.items() if node not in members], Host.start, "restarted")
+    present = members.present_members(access, options.timeout_s)
+    _on_all([host for node, host in running.items() if node not in present], Host.start, "restarted")
 
     async def restart(node: int, _address: Address) -> None:
         await asyncio.to_thread(running[node].start)
 
-    if only := [node for node in running if node in members]:
+    if only := [node for node in running if node in present]:
         access.run(
-            lambda db: Rollout(cast("RemoteExecutor", db.executor), echo, seconds(timeout_s)).restart(
-                restart, only=only, allows_slot_loss=allows_slot_loss
+            lambda db: Rollout(cast("RemoteExecutor", db.executor), echo, seconds(options.timeout_s)).restart(
+                restart, only=only, allows_slot_loss=options.allows_slot_loss
             )
         )
-
-
-def _members(access: Access) -> list[int]:
-    return [member[b"node"] for member in access.ask(b"MEMBERS", timeout=KNOCK_TIMEOUT_S)]
-
-
-def _replace_members(
-    directory: Path, nodes: list[Wanted], access: Access, timeout_s: float, *, allows_slot_loss: bool
-) -> None:
-    """Do what `init --add --replace` has prepared. The former node may be dead, so nothing can wait for it first."""
-    for wanted in nodes:
-        if wanted.config.design.name != "raft" or not (former := predecessors_of(directory, wanted.node)):
-            continue
-        members = wait_for(lambda: _members(access), min(timeout_s, _FORMING_S_MAX))
-        for old in [old for old in former if old in members]:
-            if not allows_slot_loss:
-                require_slots_without(access, [old])
-            addresses = (wanted.config.peers[wanted.node], wanted.config.redis[wanted.node])
-            words = [str(word).encode() for word in (old, wanted.node, *addresses)]
-            wait_for(partial(access.ask, b"MEMBERS", b"REPLACE", *words), min(timeout_s, _FORMING_S_MAX))
-            echo(
-                f"node {wanted.node} has replaced node {old}; give your applications {wanted.host} in place of its host"
-            )
-
-
-def _wait(nodes: list[Wanted], access: Access, timeout_s: float) -> None:
-    def check_nodes() -> list[Wanted]:
-        statuses = {wanted.node: _status(wanted, access) for wanted in nodes}
-        members = _members(access) if any(status["leader"] for status in statuses.values()) else list(statuses)
-        for node, status in statuses.items():
-            obstacles = [
-                peer["obstacle"] or f"node {peer['node']} is not reachable"
-                for peer in status["peers"]
-                if not peer["reachable"]
-            ]
-            if node in members and (obstacles or status["leader"] is None):
-                reason = "; ".join(obstacles) or status["why_no_leader"] or "it knows no leader"
-                raise Refused(f"node {node}: {reason}. The hosts must reach each other on the ports {nodes[0].ports}")
-        return [wanted for wanted in nodes if wanted.node in members]
-
-    members = wait_for(check_nodes, min(timeout_s, _FORMING_S_MAX))
-    echo(f"the nodes {' '.join(str(wanted.node) for wanted in members)} form the cluster")
-    for wanted in nodes:
-        if wanted not in members:
-            echo(f"node {wanted.node} runs, but is not a member; run the command that `quorate init --add` has printed")
-    if copy_count := min(len([wanted for wanted in members if wanted.config.postgresql.listen]), MEMBER_COUNT_MAX):
-
-        def check_copies() -> None:
-            if len((info := current_info(access)).members) < copy_count or not info.is_serving:
-                raise Refused(next((problem.text for problem in info.problems), "PostgreSQL is making its copies"))
-
-        wait_for(check_copies, timeout_s)
-        info = wait_for_standbys(access, timeout_s)
-        echo(f"PostgreSQL {info.version} serves, with its primary on node {info.primary}")
-    backups = nodes[0].config.backups
-    if backups.repository and backups.test_every:
-        echo(f"backups: {wait_for_tested_backup(access, timeout_s)}")
-
-
-def _status(wanted: Wanted, access: Access) -> Any:
-    address = wanted.config.redis[wanted.node]
-    try:
-        return json.loads(access._replace(at=address).ask(b"STATUS", timeout=KNOCK_TIMEOUT_S))
-    except Unreachable as cause:
-        raise Unreachable(f"this machine does not reach node {wanted.node} at {address}: {cause}") from cause

@@ -1,5 +1,5 @@
 #!/bin/sh
-# The part of `quorate deploy` that runs on a host, as root. The first argument is examine, prepare, count_backups or start.
+# The part of `quorate deploy` that runs on a host, as root. The first argument is examine, prepare, as_node, disable or start.
 # The file `variables` beside this one has its inputs. Each function can be interrupted and run again.
 set -eu
 here=$(dirname "$0")
@@ -136,10 +136,17 @@ prepare() {
   done
 }
 
-# Prints `backups N`, with the rights and the variables that the node will have.
-count_backups() {
+# Runs a task of on_host.py, with the rights and the variables that the node will have.
+as_node() {
   if [ -e /etc/quorate/s3-env ]; then set -a; . /etc/quorate/s3-env; set +a; fi
-  runuser -u quorate -- "$program/bin/python" -P -m quorate.cli.deploy.backup_count "/etc/quorate/node-$node.toml"
+  umask 077
+  runuser -u quorate -- "$program/bin/python" -P -m quorate.cli.deploy.on_host "$task" "/etc/quorate/node-$node.toml" < "$here/job"
+}
+
+# Keeps a node without data from starting, until `start`.
+disable() {
+  systemctl daemon-reload
+  systemctl disable --quiet --now "$unit"
 }
 
 # Starts the node, or restarts it.

@@ -7,14 +7,19 @@ import shlex
 import subprocess
 import tarfile
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final
+from tempfile import TemporaryFile
+from typing import IO, Final
+
+import msgspec
 
 from quorate.cli.deploy.nodes import Wanted
-from quorate.kernel.errors import Refused, Unreachable, UsageError
+from quorate.cli.output import echo
+from quorate.kernel.errors import QuorateError, Refused, Unreachable, UsageError
 
 _SSH_OPTIONS: Final = ("-T", "-o", "ConnectTimeout=20", "-o", "ServerAliveInterval=15")
 _SSH_FAILED: Final = 255
@@ -83,6 +88,36 @@ def _checksum_line(path: str, content: bytes) -> str:
     return f"{hashlib.sha256(content).hexdigest()}  {path}"
 
 
+class Job(msgspec.Struct, frozen=True, kw_only=True):
+    """What the tasks of `on_host.py` need to know of a restore."""
+
+    source: str
+    before: str | None
+    skipped_count: int
+    nodes: list[int]
+    postgresql_nodes: list[int]
+    # The node whose host reads the repository, and the one to which that host is sending.
+    fetcher: int
+    receiver: int = 0
+    # The arguments of the operator's command.
+    command: list[str]
+
+
+def together(works: Sequence[Callable[[], None]]) -> None:
+    """Do all at the same time. After a failure the others go on, and all errors are raised together."""
+
+    def attempt(work: Callable[[], None]) -> str:
+        try:
+            work()
+        except QuorateError as cause:
+            return str(cause)
+        return ""
+
+    with ThreadPoolExecutor(len(works) or 1) as pool:
+        if errors := [error for error in pool.map(attempt, works) if error]:
+            raise Refused("\n".join(errors))
+
+
 class Host:
     """The host of one node.
 
@@ -105,15 +140,30 @@ class Host:
         inputs = {"packages": " ".join(packages), "changed": " ".join(paths), "checksums": checksums}
         self._run("prepare", inputs, {**files, **installer})
 
-    def count_backups(self) -> int:
-        """Return how many backups the repository has. The host must be prepared."""
-        return int(Found.parse(self._run("count_backups", {})).text("backups") or 0)
+    def ask(self, task: str, job: Job | None = None) -> Found:
+        """Return what a task of `on_host.py` reports. The host must be prepared."""
+        return Found.parse(self._run("as_node", {"task": task}, {"job": msgspec.json.encode(job)}))
+
+    def work(self, task: str, job: Job) -> None:
+        """Run a long task of `on_host.py`, and show its progress."""
+        self._run("as_node", {"task": task}, {"job": msgspec.json.encode(job)}, shows_lines=True)
+
+    def disable(self) -> None:
+        """Keep the node from starting by itself."""
+        self._run("disable", {})
 
     def start(self) -> None:
         """Start or restart the node, and return when its ports are open."""
         self._run("start", {"run_id": self.wanted.run_id})
 
-    def _run(self, action: str, inputs: dict[str, str], files: Mapping[str, bytes] | None = None) -> str:
+    def _run(
+        self,
+        action: str,
+        inputs: dict[str, str],
+        files: Mapping[str, bytes] | None = None,
+        *,
+        shows_lines: bool = False,
+    ) -> str:
         wanted = self.wanted
         inputs |= {"node": str(wanted.node), "program": wanted.program, "extras": wanted.extras}
         inputs |= {"data": wanted.config.data, "mount": wanted.config.storage.mount, "backups": wanted.backup_directory}
@@ -122,18 +172,33 @@ class Host:
         script = Path(__file__).with_name("host.sh").read_bytes()
         archive = _archive_of({"host.sh": script, "variables": variables.encode(), **(files or {})})
         remote = shlex.join(["sh", "-c", _AS_ROOT, "sh", _UNPACK, "sh", action])
+        with TemporaryFile() as errors:
+            status, printed = self._log_in(remote, archive, errors, shows_lines=shows_lines)
+            errors.seek(0)
+            lines = (errors.read().decode(errors="replace") or printed).strip().splitlines()[-_SHOWN_LINE_COUNT:]
+        if status == _SSH_FAILED:
+            raise Unreachable(f"{wanted.host}: {' '.join(lines)} (`ssh HOST` must work; --ssh gives it options)")
+        if status:
+            raise Refused(f"{wanted.host}: " + "\n  ".join(lines))
+        return printed
+
+    def _log_in(self, remote: str, archive: bytes, errors: IO[bytes], *, shows_lines: bool) -> tuple[int, str]:
+        """Return the exit status, and the standard output."""
+        command, lines = [*self._ssh, *_SSH_OPTIONS, "--", self.wanted.host, remote], []
         try:
-            command = [*self._ssh, *_SSH_OPTIONS, "--", wanted.host, remote]
-            done = subprocess.run(command, input=archive, capture_output=True, check=False)
+            process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors)
         except FileNotFoundError:
             raise UsageError(f"{self._ssh[0]} is not on the PATH; install the package openssh-client") from None
-        if done.returncode:
-            lines = (done.stderr or done.stdout).decode(errors="replace").strip().splitlines()[-_SHOWN_LINE_COUNT:]
-            if done.returncode == _SSH_FAILED:
-                advice = "`ssh HOST` must work; --ssh gives it options"
-                raise Unreachable(f"{wanted.host}: {' '.join(lines)} ({advice})")
-            raise Refused(f"{wanted.host}: " + "\n  ".join(lines))
-        return done.stdout.decode(errors="replace")
+        with process:
+            assert process.stdin is not None, "it is a pipe"
+            assert process.stdout is not None, "it is a pipe"
+            with suppress(BrokenPipeError), process.stdin:  # the status tells why
+                process.stdin.write(archive)
+            for line in filter(None, (data.decode(errors="replace").rstrip() for data in process.stdout)):
+                lines.append(line)
+                if shows_lines:
+                    echo(f"{self.wanted.host}: {line}")
+        return process.returncode, "\n".join(lines)
 
 
 def _archive_of(files: Mapping[str, bytes]) -> bytes:

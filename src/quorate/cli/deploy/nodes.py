@@ -11,6 +11,7 @@ from quorate.base.env import parse_address
 from quorate.base.runtime import shared_files
 from quorate.kernel.errors import UsageError
 from quorate.node.process.config_file import load_config, read_text
+from quorate.node.process.lineage import first_location
 from quorate.node.process.provisioning import S3_FILE, newest_config
 from quorate.node.server import Config, parse_toml, require_protection
 from quorate.version import __version__
@@ -96,7 +97,7 @@ def _places_of(config: Config) -> dict[str, str]:
 
 
 def _directory_of(repository: str) -> str:
-    return "" if "://" in repository else repository
+    return "" if "://" in repository else first_location(repository)
 
 
 def _extras_of(config: Config) -> Iterator[str]:
@@ -119,7 +120,12 @@ def _own_files(path: Path) -> dict[str, bytes]:
             raise UsageError(f"{path} names {name}, which must stay with the administrator")
         if not re.fullmatch(r"[\w@+-][\w.@+-]*", name) or not (directory / name).is_file():
             raise UsageError(f"{path} names {name}, which is not a file in {directory}")
-    return {f"{CONFIG_DIRECTORY}/{name}": (directory / name).read_bytes() for name in names}
+    return {f"{CONFIG_DIRECTORY}/{name}": _content_of(directory / name) for name in names}
+
+
+def _content_of(path: Path) -> bytes:
+    """A shell reads the variables, and would take a carriage return for a part of a key."""
+    return re.sub(rb"\r\n?", b"\n", path.read_bytes()) if path.name == S3_FILE else path.read_bytes()
 
 
 def _texts_in(value: Any) -> Iterator[str]:

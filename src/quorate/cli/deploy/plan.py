@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from quorate.cli.deploy.hosts import Found
 from quorate.cli.deploy.nodes import CONFIG_DIRECTORY, Wanted
+from quorate.node.process.local_configs import UNFINISHED_RESTORE
 from quorate.postgresql.versions import SUPPORTED_VERSIONS
 from quorate.version import __version__
 
@@ -107,12 +108,21 @@ def _is_running(wanted: Wanted, found: Found) -> bool:
 
 
 def objections(
-    nodes: Sequence[Wanted], hosts: Sequence[Found], versions: set[int], *, may_overwrite: bool = False
+    nodes: Sequence[Wanted],
+    hosts: Sequence[Found],
+    versions: set[int],
+    *,
+    may_overwrite: bool = False,
+    former_clusters: Sequence[str] = (),
 ) -> Iterator[str]:
-    """Yield each reason not to deploy, with its host. With `may_overwrite`, changes on a host are not a reason."""
+    """Yield each reason not to deploy, with its host. With `may_overwrite`, changes on a host are not a reason.
+
+    `former_clusters` are the earlier names of a cluster that is being restored.
+    """
     first_names: dict[str, str] = {}
     for wanted, found in zip(nodes, hosts, strict=True):
-        texts = [*_of_system(wanted, found, versions), *_of_occupants(wanted, found), *_of_disks(wanted, found)]
+        texts = [*_of_system(wanted, found, versions), *_of_data(wanted, found, is_restore=bool(former_clusters))]
+        texts += [*_of_occupants(wanted, found, former_clusters), *_of_disks(wanted, found)]
         if not may_overwrite:
             texts += _of_edited_files(wanted, found)
         if (other := first_names.setdefault(found.text("machine"), wanted.host)) != wanted.host:
@@ -141,13 +151,24 @@ def _of_system(wanted: Wanted, found: Found, versions: set[int]) -> Iterator[str
         yield "/opt/quorate is not a link, so it cannot lead to a new version; move it away"
 
 
-def _of_occupants(wanted: Wanted, found: Found) -> Iterator[str]:
+def _of_data(wanted: Wanted, found: Found, *, is_restore: bool) -> Iterator[str]:
     config, owner = wanted.config, found.owner_of_data()
-    if owner is not None and owner != (config.cluster, wanted.node):
-        yield f"{config.data} has the data of node {owner[1]} of the cluster {owner[0]}; move that away first"
-    elif owner is None and found.has("data") and config.cluster not in found.all("cluster"):
+    if owner == (UNFINISHED_RESTORE, wanted.node):
+        if not is_restore:
+            yield f"{config.data} has an unfinished restore; continue that, or move it away"
+    elif owner is not None and owner != (config.cluster, wanted.node):
+        yield (
+            f"{config.data} has the data of node {owner[1]} of the cluster {owner[0]}; run `systemctl disable --now "
+            f"quorate-node@{owner[1]}`, and move that away first"
+        )
+    elif owner is None and found.has("data") and (is_restore or config.cluster not in found.all("cluster")):
         yield f"{config.data} is not empty, and is not the data of this node; move that away first"
-    for cluster in sorted(set(found.all("cluster")) - {config.cluster}):
+
+
+def _of_occupants(wanted: Wanted, found: Found, former_clusters: Sequence[str]) -> Iterator[str]:
+    config, clusters = wanted.config, found.all("cluster")
+    has_only_own_file = len(clusters) == 1 and found.has_path(f"{CONFIG_DIRECTORY}/node-{wanted.node}.toml")
+    for cluster in sorted(set(clusters) - {config.cluster, *(former_clusters if has_only_own_file else ())}):
         yield f"/etc/quorate has the files of the cluster {cluster}, with the key of its backups; move them away first"
     for unit in found.all("active"):
         if unit != f"quorate-node@{wanted.node}.service":

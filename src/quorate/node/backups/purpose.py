@@ -13,6 +13,8 @@ class Purpose(NamedTuple):
     location: str
     is_copy: bool
     holds_jobs: bool
+    # Only the first node gets PostgreSQL. The caller copies its folder to the other members before any node starts.
+    shares_postgresql: bool = False
 
     def origin(self, point: Point, *, has_stopped_cron: bool = False, has_succession: bool = False) -> Origin:
         """Return the origin of a cluster that is restored to a point."""

@@ -92,8 +92,8 @@ async def restore(
     postgresql = _postgresql_of(timeline, point, configs, report, programs, allowance or Allowance(), is_test=is_test)
     report(f"restoring {backup}")
     holds_jobs = purpose is not None and purpose.holds_jobs
-    if postgresql is not None and purpose is not None and not purpose.is_copy:
-        postgresql.used_values = read_used_values(timeline.archive, purpose.origin(point), floor, report)
+    if postgresql is not None and purpose is not None:
+        _fit_to_purpose(postgresql, purpose, point, floor)
 
     async def load(image: Image, base: Base) -> KeyValueStore:
         state = await timeline.load_group(point, image, base)
@@ -132,6 +132,12 @@ async def restore(
         report(
             f"the nodes started and their digests match; locks are released, and new fencing tokens are above {floor}"
         )
+
+
+def _fit_to_purpose(postgresql: PostgresqlFounding, purpose: Purpose, point: Point, now_us: int) -> None:
+    postgresql.is_shared = purpose.shares_postgresql
+    if not purpose.is_copy:
+        postgresql.used_values = read_used_values(postgresql.archive, purpose.origin(point), now_us, postgresql.report)
 
 
 def _pairs_of(timeline: Timeline, point: Point, image: Image, now_us: int) -> Iterator[Pair]:

@@ -28,6 +28,13 @@ def successor_location(location: str, time_s: float) -> str:
     return f"{location.rstrip('/')}/{SUCCESSORS}/{datetime.fromtimestamp(time_s, UTC):{_TIME}}-{secrets.token_hex(3)}"
 
 
+def first_location(location: str) -> str:
+    """Return the repository below which `successor_location` has put this one, over any number of restores."""
+    while (ancestor := ancestor_of(location)) and ancestor.until_us:
+        location = ancestor.location
+    return location
+
+
 def ancestor_of(location: str) -> Ancestor | None:
     """Undo `successor_location`."""
     if (match := _LOCATION.fullmatch(location)) is None:

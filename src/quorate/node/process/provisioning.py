@@ -8,7 +8,7 @@ import json
 import re
 import secrets
 import shlex
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -19,6 +19,7 @@ from quorate.base.runtime import make_certificates, shared_files, write_secret
 from quorate.base.runtime.encryption import add_key
 from quorate.kernel.errors import UsageError
 from quorate.node.doors.access import hash_password
+from quorate.node.process.compose_file import compose_text
 from quorate.node.process.config_file import read_text
 from quorate.node.process.lineage import successor_location
 from quorate.node.process.local_postgresql import NO_POSTGRESQL, check_read_ports, with_read_port
@@ -27,13 +28,17 @@ from quorate.postgresql.scram import stored_password
 from quorate.postgresql.urls import hosts_of_url
 
 _LOOPBACK: Final = ("127.0.0.1", "localhost")
+_HOST: Final = r"[\w-]{1,63}(\.[\w-]{1,63})*"
 _PORT_OFFSETS: Final = {"redis": 0, "peer": 720, "http": 800}
 _ADDRESS_KEYS: Final = ("listen", "server", "read_listen")
 _SERVER_PORT_OFFSET: Final = 900
+# If an editor has changed the line ends, the first line is all that a shell reads correctly. So it runs the rest.
+# Its first word takes a byte order mark, and its comment takes a carriage return.
 _FIND_DIRECTORY: Final = """\
-# bash and zsh know where this file is. For other shells, correct the path after you copy or rename the directory.
-quorate_dir=%s
-if [ -n "${BASH_VERSION-}" ]; then quorate_dir=$BASH_SOURCE; elif [ -n "${ZSH_VERSION-}" ]; then quorate_dir=$0; fi
+: 2>/dev/null; quorate_dir=%s; \
+if [ -n "${BASH_VERSION-}" ]; then quorate_dir=$BASH_SOURCE; elif [ -n "${ZSH_VERSION-}" ]; then quorate_dir=$0; fi; \
+if grep -qs "$(printf '\\r')" "$quorate_dir"; then eval "$(tr '\\r' '\\n' < "$quorate_dir" | sed 1d)"; return; fi #
+# bash and zsh know where this file is. For other shells, correct the path above after you copy or rename the directory.
 quorate_dir=$(realpath -- "$quorate_dir") || return
 quorate_dir=${quorate_dir%%/*}
 """
@@ -41,7 +46,7 @@ S3_FILE: Final = "s3-env"
 """The variables for S3, in a form that both a shell and systemd read."""
 _READ_S3_FILE: Final = f"""\
 if [ -z "${{AWS_ACCESS_KEY_ID-}}${{AWS_PROFILE-}}" ] && [ -f "$quorate_dir/{S3_FILE}" ]; then
-  eval "$(sed -n 's/^AWS_/export &/p' "$quorate_dir/{S3_FILE}")"
+  eval "$(tr '\\r' '\\n' < "$quorate_dir/{S3_FILE}" | sed -n 's/^AWS_/export &/p')"
 fi
 """
 _PROMETHEUS: Final = """\
@@ -100,7 +105,7 @@ def write_cluster(
     write_secret(directory / ".gitignore", "*\n")
     write_secret(directory / "prometheus.yml", _PROMETHEUS % config["cluster"])
     write_secret(directory / "alerts.yml", read_text(shared_files() / "monitoring" / "alerts.yml"))
-    _write_env(directory, config)
+    write_env(directory, config)
 
 
 def write_s3_variables(directory: Path, variables: Mapping[str, str]) -> None:
@@ -143,12 +148,16 @@ def newest_config(directory: Path) -> Table:
 
 
 def predecessors_of(directory: Path, node: int) -> list[int]:
-    """Return the nodes that `write_next_node` has replaced by a node: the file before its own still names them."""
+    """Return the nodes that `write_next_node` has replaced by a node: the file before its own still names them.
+
+    Their own predecessors follow, because a node may be replaced before it has become a member.
+    """
     paths = [directory / f"node-{number}.toml" for number in (node - 1, node)]
     if not paths[0].exists():
         return []
     before, after = (parse_toml(read_text(path), str(path))["peers"] for path in paths)
-    return [int(old) for old in before if old not in after]
+    replaced = [int(old) for old in before if old not in after]
+    return [one for old in replaced for one in (old, *predecessors_of(directory, old))]
 
 
 def write_next_node(directory: Path, host: str, replaced_node: int | None = None) -> tuple[int, list[str]]:
@@ -166,6 +175,8 @@ def write_next_node(directory: Path, host: str, replaced_node: int | None = None
     try:
         config = parse_toml(read_text(newest), str(newest)) | {"join": True}
         _check_hosts(list({host, *(parse_address(text, "peers").host for text in config["peers"].values())}))
+        if name := config.get("dns_name"):
+            check_dns_name(name, [host])
         config = _add_node(config, node, host)
     except (KeyError, TypeError) as cause:
         raise UsageError(f"cannot copy {newest} ({cause!r}); correct it, or write the new file by hand") from cause
@@ -179,7 +190,7 @@ def write_next_node(directory: Path, host: str, replaced_node: int | None = None
     _write_node(directory, config, host)
     if "postgresql" in config:
         _certify_postgresql(directory, config)
-    _write_env(directory, config)
+    write_env(directory, config)
     if replaced and peer not in others.values() and config.get("replication", {}).get("by", "raft") == "raft":
         return node, [f"quorate cluster members replace {old} {node} {peer} {redis}" for old in replaced]
     return node, [
@@ -217,7 +228,7 @@ def add_postgresql(directory: Path, port: int) -> None:
     write_secret(directory / "postgresql-password", password)
     for path, text in texts.items():
         write_secret(path, text)
-    _write_env(directory, newest)
+    write_env(directory, newest)
 
 
 def check_read_port(hosts: Sequence[str], redis_port: int, postgresql_port: int | None, read_port: int) -> None:
@@ -246,13 +257,50 @@ def set_read_port(directory: Path, port: int) -> None:
         texts[path] = with_read_port(path, f"{host}:{own_port}" if port else "")
     for path, text in texts.items():
         write_secret(path, text)
-    _write_env(directory, newest_config(directory))
+    write_env(directory, newest_config(directory))
 
 
 def _certify_postgresql(directory: Path, config: Table) -> None:
     """Any port leads to the primary, so its certificate must name all hosts."""
-    hosts = sorted({*(parse_address(text, "peers").host for text in config["peers"].values()), *_LOOPBACK})
+    hosts = _certified(config, *hosts_in(config).values())
     make_certificates(directory, ["postgresql"], hosts=hosts, renews=(directory / "postgresql.pem").exists())
+
+
+def _certified(config: Table, *hosts: str) -> list[str]:
+    return sorted({*hosts, *_LOOPBACK, config.get("dns_name", "")} - {""})
+
+
+def hosts_in(config: Table) -> dict[int, str]:
+    """Return the host of each node that a file names."""
+    return {int(node): parse_address(text, "peers").host for node, text in config["peers"].items()}
+
+
+def check_dns_name(name: str, hosts: Collection[str]) -> None:
+    """Raise UsageError unless a cluster on some hosts can have a name."""
+    if not re.fullmatch(_HOST, name, re.ASCII) or name.rpartition(".")[2].isdecimal() or name in _LOOPBACK:
+        raise UsageError(f"--dns-name must be a name such as db.example.com, got {name!r}")
+    if any(host in _LOOPBACK for host in hosts):
+        raise UsageError("--dns-name needs --hosts, because nodes on one machine have different ports")
+    if name.lower() in map(str.lower, hosts):
+        raise UsageError(f"{name} is the name of one host; the cluster needs a name of its own")
+
+
+def set_dns_name(directory: Path, name: str) -> None:
+    """Give a cluster, new or running, a name for all its nodes. Raise UsageError before any change."""
+    newest = newest_config(directory)
+    check_dns_name(name, (hosts := hosts_in(newest)).values())
+    if (former := newest.get("dns_name", name)) != name:
+        raise UsageError(
+            f"applications may use the name {former}; to give it up, delete `dns_name` from the files first"
+        )
+    newest["dns_name"] = name
+    for node, host in hosts.items():
+        make_certificates(directory, [f"node-{node}"], hosts=_certified(newest, host), renews=True)
+    if "postgresql" in newest:
+        _certify_postgresql(directory, newest)
+    for path in sorted(directory.glob("node-*.toml")):
+        if "dns_name" not in parse_toml(text := read_text(path), str(path)):
+            write_secret(path, re.sub(r"(?m)^(?!#)", f'dns_name = "{name}"\n', text, count=1))
 
 
 def _addresses_like(config: Table, listen: str) -> list[str]:
@@ -291,7 +339,7 @@ def rewrite_for_restore(directory: Path, nodes: Sequence[str], now_s: float) -> 
         if old and "backups" in config:
             config["backups"]["repository"] = new
         _write_config(path, config | tables)
-    _write_env(directory, own[nodes[0]] | tables)
+    write_env(directory, own[nodes[0]] | tables)
     return old.replace("${dir}", str(directory))
 
 
@@ -302,7 +350,7 @@ def is_on_this_machine(directory: Path) -> bool:
 
 def _check_hosts(hosts: Sequence[str]) -> None:
     for host in hosts:
-        if not re.fullmatch(r"[\w-]{1,63}(\.[\w-]{1,63})*", host, re.ASCII) or host == "0.0.0.0":
+        if not re.fullmatch(_HOST, host, re.ASCII) or host == "0.0.0.0":
             raise UsageError(f"expected the name or IPv4 address of a host, without a port, got {host!r}")
     remote = {host for host in hosts if host not in _LOOPBACK}
     if remote and len(remote) < len(hosts):
@@ -332,7 +380,9 @@ def _add_node(config: Table, node: int, host: str) -> Table:
 
 def _write_node(directory: Path, config: Table, host: str) -> None:
     name = f"node-{config['node']}"
-    make_certificates(directory, [name], hosts=sorted({host, *_LOOPBACK}))
+    make_certificates(directory, [name], hosts=_certified(config, host))
+    if host not in _LOOPBACK:
+        write_secret(directory / f"{name}.compose.yaml", compose_text(config, host, S3_FILE))
     _write_config(directory / f"{name}.toml", config)
 
 
@@ -345,7 +395,8 @@ def _percent_encoder(more: str = "") -> str:
     return "sed " + shlex.quote("; ".join(f"s|[{sign}]|%{ord(sign):02X}|g" for sign in "% #&+:=?@[]" + more))
 
 
-def _write_env(directory: Path, config: Table) -> None:
+def write_env(directory: Path, config: Table) -> None:
+    """Write the variables of the administrator, and the targets of Prometheus, for the nodes that a file names."""
     here = '"$quorate_dir"'
     stripped = "sed 's/^[[:space:]]*//; s/[[:space:]]*$//'"  # an editor may add spaces or a carriage return
     values = {

@@ -56,3 +56,4 @@ def describe_copy(members: Members, info: NodeInfo) -> None:
     """Add to a status that the cluster is a copy, if it is."""
     if members.query([b"EXISTS", COPY_KEY]) == 1:
         info.restored_copy = HELD_TEXT if members.query([b"EXISTS", HELD_JOBS_KEY]) == 1 else RELEASED_TEXT
+        info.dns_name = ""  # it leads to production

@@ -95,6 +95,7 @@ def node_info(members: Members) -> NodeInfo:
         tolerated_failure_count=_tolerated_failure_count(members),
         behind=tuple(node for node in first.configuration.voters if _part_of(members, node) == "behind"),
         why_no_leader=_why_no_leader(members) if leader is None else "",
+        dns_name=first.context.config.dns_name,
     )
 
 

@@ -110,6 +110,8 @@ class PostgresqlFounding:
     report: Callable[[str], None]
     # For a cluster that replaces production, whose sequences must move.
     used_values: UsedValues | None = None
+    # Whether only the first member gets a copy.
+    is_shared: bool = False
     # Whether `keep_settings` has turned pg_cron off.
     has_stopped_cron: bool = False
     _settings: dict[str, str] = field(default_factory=dict)
@@ -131,7 +133,7 @@ class PostgresqlFounding:
         """Write PostgreSQL into the directories of new nodes. Yield the part that needs those nodes to run."""
         moment, secret = self.moment, secrets.token_hex(16)
         members = tuple(sorted(self.nodes)[:MEMBER_COUNT_MAX])
-        directories = [Path(config.data) for config in staged if config.node in members]
+        directories = [Path(one.data) for one in staged if one.node in members[: 1 if self.is_shared else None]]
         for directory in directories:
             admit_server(directory)
             if self.is_test:

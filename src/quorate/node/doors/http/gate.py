@@ -14,7 +14,7 @@ from quorate.node.doors.http.request import CONSUL_PATH, HttpRequest, Refusal
 
 # Probes, and the files of the console, which hold no data.
 _PUBLIC: Final = (
-    *("live", "health", "ready", "postgresql"),
+    *("live", "health", "ready", "in-sync", "postgresql"),
     *("", "console.css", "console.js", "application.js", "postgresql.js", "runbook.md"),
 )
 _REGISTRY: Final = (b"quorate:service:", b"quorate:service;")

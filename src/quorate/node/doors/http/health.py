@@ -13,9 +13,12 @@ from typing import Final
 
 from quorate.base.common.backend import Problem
 from quorate.node.store import NodeInfo
+from quorate.postgresql.record import MEMBER_COUNT_MAX
 
 _LAG_COUNT_MAX: Final = 10_000
 """A node that is more entries behind is not ready."""
+_LAG_BYTES_MAX: Final = 16 << 20
+"""Commits would wait noticeably for a standby that is further behind."""
 _STOPPED: Final = "this node has stopped; its log has the reason"
 
 
@@ -29,13 +32,9 @@ def probe(path: str, info: NodeInfo) -> tuple[int, str] | None:
         risks = _joined([*_risks(info), *_refusing_port(info), *_failing_backups(info)])
         fine += risks and f", but {risks}"
     elif path == "/ready":
-        lag_count = info.commit_index - info.applied_index
-        slow = f"{lag_count} entries behind" if lag_count > _LAG_COUNT_MAX else None
-        # The commit index of such a node is as old as its state.
-        late = "it is receiving a snapshot" if info.counters.get("snapshots_receiving") else None
-        # With a full disk, this node misses committed entries, and linearizable reads wait for them.
-        full = info.write_refusal if info.counters.get("disk_is_full") else None
-        problem = "; ".join(info.ailments) or _problem(info) or full or late or slow
+        problem = _readiness_problem(info)
+    elif path == "/in-sync":
+        problem = _readiness_problem(info) or _copy_problem(info)
     elif path.startswith("/ready/"):
         problem = _keyspace_problem(info, path.removeprefix("/ready/"))
     elif path == "/postgresql/ready":
@@ -116,6 +115,36 @@ def _refusing_port(info: NodeInfo) -> Iterator[Problem]:
     """The node's other ports work meanwhile. `health_findings` leaves this to the problems of PostgreSQL."""
     if info.postgresql is not None and info.postgresql.port_refusal:
         yield Problem(f"the port of PostgreSQL refuses connections, because {info.postgresql.port_refusal}")
+
+
+def _readiness_problem(info: NodeInfo) -> str | None:
+    lag_count = info.commit_index - info.applied_index
+    slow = f"{lag_count} entries behind" if lag_count > _LAG_COUNT_MAX else None
+    # The commit index of such a node is as old as its state.
+    late = "it is receiving a snapshot" if info.counters.get("snapshots_receiving") else None
+    # With a full disk, this node misses committed entries, and linearizable reads wait for them.
+    full = info.write_refusal if info.counters.get("disk_is_full") else None
+    return "; ".join(info.ailments) or _problem(info) or full or late or slow
+
+
+def _copy_problem(info: NodeInfo) -> str | None:
+    """Return why commits could not rely on this node's PostgreSQL if another node stopped now."""
+    own = info.postgresql
+    if own is None or not (own.is_listening or own.port_refusal):  # the node has no [postgresql]
+        return None
+    if not own.activity:
+        return "the supervisor of its PostgreSQL is starting"
+    # An update that adds PostgreSQL must reach a majority before that is created.
+    needs_no_copy = not own.version or info.standing == "spare" or len(own.members) == MEMBER_COUNT_MAX
+    if info.node not in own.members:
+        return None if needs_no_copy else f"its copy of PostgreSQL does not count yet ({own.activity})"
+    if not own.is_serving or own.load is None:
+        return "PostgreSQL has no primary that answers this node"
+    if own.primary == info.node:
+        return _primary_problem(info)
+    if (lag_bytes := own.load.replay_lag_bytes.get(info.node)) is None or own.activity != "standby":
+        return f"its copy of PostgreSQL does not stream ({own.activity})"
+    return f"its copy of PostgreSQL is {lag_bytes:,} bytes behind" if lag_bytes > _LAG_BYTES_MAX else None
 
 
 def _port_problem(info: NodeInfo) -> str | None:

@@ -42,8 +42,8 @@ _POLICY: Final = (
     "frame-ancestors 'none'; require-trusted-types-for 'script'"
 )
 _NOT_FOUND: Final = (
-    "not found; available: /, /live, /ready[/KEYSPACE], /health, /postgresql/ready, /postgresql/primary, /status, "
-    "/metrics, /services"
+    "not found; available: /, /live, /ready[/KEYSPACE], /in-sync, /health, /postgresql/ready, /postgresql/primary, "
+    "/status, /metrics, /services"
 )
 _NO_RUNBOOK: Final = "this installation has no runbook; see docs/operations/runbook.md in the manual"
 _DRILL_DURATION_S: Final = 30

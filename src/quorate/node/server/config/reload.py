@@ -25,6 +25,7 @@ RELOADABLE: Final = (
     "backups.test_every",
     "backups.wanted",
     "compress",
+    "dns_name",
     "eviction.databases",
     "eviction.maxmemory",
     "eviction.maxmemory_cache",

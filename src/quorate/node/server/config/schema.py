@@ -240,6 +240,9 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     listen: Listen = Listen()
     # Redis addresses of all nodes, sent to clients on request: id → host:port.
     redis: dict[int, str] = {}
+    # A [name with the address of each node](../operations/machines.md#one-name-for-the-cluster), for the settings that
+    # commands print. The certificates must have it too.
+    dns_name: str = ""
     # The service names that clients of Redis Sentinel may use, besides the name of the cluster.
     sentinel_names: tuple[str, ...] = ("mymaster", "master", "quorate")
     tls: TLS = TLS()
