@@ -67,10 +67,9 @@ def _learn(connection: BaseDatabaseWrapper, **_signal: object) -> None:
         return
     before, info = order.known(), connection.connection.info
     pool = getattr(connection, "pool", None)
-    if pool is None or connection.connection not in _pooled:
-        order.learn(
-            info.host, info.port, info.parameter_status(PRIMARY_PARAMETER), peer_of(connection.connection.fileno())
-        )
+    primary = info.parameter_status(PRIMARY_PARAMETER)
+    if primary and (pool is None or connection.connection not in _pooled):
+        order.learn(info.host, info.port, primary, peer_of(connection.connection.fileno()))
         with contextlib.suppress(UsageError):  # no thread may run before such a fork
             binding.refuse_unsafe_fork()
             on_change = functools.partial(_follow_change, order, pool)

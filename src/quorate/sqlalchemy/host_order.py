@@ -82,8 +82,9 @@ def _learn(_connection: Any, record: Any) -> None:
     if _ORDER in record.info:
         order, is_async = record.info.pop(_ORDER)
         info = record.driver_connection.info
-        address = peer_of(record.driver_connection.fileno())
-        found = (info.host, info.port, info.parameter_status(PRIMARY_PARAMETER), address)
+        if not (primary := info.parameter_status(PRIMARY_PARAMETER)):
+            return
+        found = (info.host, info.port, primary, peer_of(record.driver_connection.fileno()))
         if is_async:
             await_only(asyncio.to_thread(order.learn, *found))
         else:
