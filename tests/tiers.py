@@ -226,10 +226,13 @@ ROTATION = Places(
         # A second PostgreSQL.
         "tests/contract/postgresql/test_generator.py",
         "tests/contract/supervisor/test_conversion.py",
+        "tests/contract/supervisor/test_in_place_",
+        "tests/contract/supervisor/test_kit.py",
         "tests/contract/supervisor/test_power_cuts.py",
         "tests/contract/supervisor/test_slot_losses.py",
         "tests/contract/supervisor/test_upgrade.py",
-        # Chromium, Prometheus, HAProxy or node-pg.
+        "tests/contract/supervisor/test_upgrade_in_place.py",
+        # Chromium, Prometheus, HAProxy, node-pg or Java.
         "tests/contract/supervisor/test_activity.py",
         "tests/contract/supervisor/test_change_streams.py",
         "tests/contract/supervisor/test_monitoring.py",

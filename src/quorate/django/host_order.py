@@ -17,7 +17,14 @@ from django.db.backends.signals import connection_created
 
 from quorate.client import binding
 from quorate.kernel.errors import UsageError
-from quorate.postgresql.host_order import EPOCH_PARAMETER, PRIMARY_PARAMETER, SILENCE_OPTIONS, HostOrder, order_of
+from quorate.postgresql.host_order import (
+    EPOCH_PARAMETER,
+    PRIMARY_PARAMETER,
+    SILENCE_OPTIONS,
+    HostOrder,
+    order_of,
+    peer_of,
+)
 from quorate.postgresql.lost_primaries import watch_session
 
 _OWN_MACHINE: Final = ("localhost", "127.0.0.1", "::1")
@@ -60,15 +67,16 @@ def _learn(connection: BaseDatabaseWrapper, **_signal: object) -> None:
         return
     before, info = order.known(), connection.connection.info
     pool = getattr(connection, "pool", None)
-    if pool is None or connection.connection not in _pooled:
-        order.learn(info.host, info.port, info.parameter_status(PRIMARY_PARAMETER))
+    primary = info.parameter_status(PRIMARY_PARAMETER)
+    if primary and (pool is None or connection.connection not in _pooled):
+        order.learn(info.host, info.port, primary, peer_of(connection.connection.fileno()))
         with contextlib.suppress(UsageError):  # no thread may run before such a fork
             binding.refuse_unsafe_fork()
             on_change = functools.partial(_follow_change, order, pool)
             watch_session(connection.connection.fileno(), info.parameter_status(EPOCH_PARAMETER), order, on_change)
-    if pool is None:
+    if primary and pool is None:
         vars(connection).setdefault("get_connection_params", functools.partial(_checked_parameters, connection, order))
-    else:
+    if pool is not None:
         _pooled.add(connection.connection)
         pool.kwargs.update(order.changes_to(pool.kwargs))
     # The order may also come from another process, so the settings may be outdated although nothing was learned.
@@ -97,8 +105,8 @@ def _maybe_reorder(database: dict[str, Any]) -> bool:
     own = {
         name.upper(): changes.pop(name) for name in ("host", "port") if name in changes and database.get(name.upper())
     }
-    database.update(own)  # in one step, so that no thread combines new hosts with old ports
-    database.get("OPTIONS", {}).update(changes)
+    # In one step, so that no thread combines new hosts with old ports. Another entry may share the old OPTIONS.
+    database.update({**own, "OPTIONS": database.get("OPTIONS", {}) | changes} if changes else own)
     return True
 
 
