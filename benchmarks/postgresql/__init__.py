@@ -1,5 +1,6 @@
 """`python -m benchmarks postgresql`: the real PostgreSQL that three nodes run.
 
+commands   their command lines
 pauses     the time without commits when the primary fails or changes
 servers    a cluster from `quorate init`, and a plain PostgreSQL to compare it with
 moves      a move in and back under writes, and what the writers see

@@ -5,6 +5,8 @@ from typing import Annotated, Literal
 
 import typer
 
+from quorate.cli.output import echo
+
 app = typer.Typer()
 
 
@@ -24,9 +26,9 @@ def postgresql(
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are stopped
     if only != "rates":
-        uvloop.run(measure_pauses(failovers, typer.echo))
+        uvloop.run(measure_pauses(failovers, echo))
     if only != "pauses":
-        measure_rates(typer.echo, round_count=rounds, span_s=seconds, scale=scale)
+        measure_rates(echo, round_count=rounds, span_s=seconds, scale=scale)
 
 
 @app.command()
@@ -40,7 +42,7 @@ def port(
     from benchmarks.postgresql.port_cost import measure_port_cost
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are stopped
-    measure_port_cost(typer.echo, only=only, relay_count=relays, round_count=rounds, size=size)
+    measure_port_cost(echo, only=only, relay_count=relays, round_count=rounds, size=size)
 
 
 @app.command()
@@ -54,7 +56,7 @@ def backups(
     from benchmarks.postgresql.backups import measure_backups
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are stopped
-    measure_backups(size_mb, typer.echo, delay_ms=delay_ms, has_peer=peer)
+    measure_backups(size_mb, echo, delay_ms=delay_ms, has_peer=peer)
 
 
 @app.command()
@@ -67,7 +69,7 @@ def repairs(
     from benchmarks.postgresql.repairs import drill_repairs
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are stopped
-    if not drill_repairs(typer.echo, size_mb=size_mb, wal_mb_per_s=wal_mb_per_s, slot_mb=slot_mb):
+    if not drill_repairs(echo, size_mb=size_mb, wal_mb_per_s=wal_mb_per_s, slot_mb=slot_mb):
         raise typer.Exit(1)
 
 
@@ -81,7 +83,7 @@ def moves(
     from benchmarks.postgresql.moves import measure_moves
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are stopped
-    if not measure_moves(typer.echo, size_mb=size_mb, table_count=tables, round_count=rounds):
+    if not measure_moves(echo, size_mb=size_mb, table_count=tables, round_count=rounds):
         raise typer.Exit(1)
 
 
@@ -91,4 +93,4 @@ def move_costs(topic: Literal["wal", "lag"]) -> None:
     from benchmarks.postgresql.moves import measure_lag, measure_wal
 
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the servers are stopped
-    (measure_wal if topic == "wal" else measure_lag)(typer.echo)
+    (measure_wal if topic == "wal" else measure_lag)(echo)
