@@ -109,7 +109,8 @@ def test_one_command_restores_to_new_machines_and_can_be_repeated(site):
         return spans and spans[1] > ordered_at
 
     wait_until(is_archived, timeout_s=180, interval_s=2)
-    site.lose(4, 5, 6)
+    lost = ", ".join(f"{number} (db{number}:6380)" for number in site.machines)
+    site.lose(*site.machines)
     site.rent(7, 8, 9)
     site.names.records[NAME] = [7, 8, 9]
     # The disk of one host is too small for its copy.
@@ -121,7 +122,7 @@ def test_one_command_restores_to_new_machines_and_can_be_repeated(site):
     printed = site.deploy("--restore")
 
     assert "has been fetched already" in printed
-    assert "the old nodes 4 (db4:6380), 5 (db5:6380), 6 (db6:6380)" in printed
+    assert f"the old nodes {lost}" in printed
     assert "restore tested at" in printed
     assert operator.on(7, "ls /var/lib/quorate | grep -c restored", status=1) == "0\n"
     site.shop.order("restored")
