@@ -23,6 +23,9 @@ header { margin-bottom: 16px; }
 .steps .blame { background: var(--band); box-shadow: inset 3px 0 var(--invalid); }
 .steps strong { display: block; color: var(--invalid); }
 pre { white-space: pre-wrap; overflow-wrap: anywhere; }
+.ranking a { display: block; padding: 4px 0; color: inherit; text-decoration: none; }
+.ranking a + a { border-top: 1px solid var(--line); }
+.ranking a:hover { text-decoration: underline; }
 """
 
 

@@ -66,8 +66,9 @@ def test_each_kind_of_login_gets_another_user_and_a_limit_other_texts(project):
 @pytest.mark.parametrize("seed", search([0, 1, 2], quick_count=1))
 def test_each_limit_and_sibling_is_found_and_none_in_its_cure(project, seed):
     expected = write_actors(project.path, seed, FURTHER_SHAPES)
+    project.rows = "sqlite://"
 
-    report = project.run(*DJANGO, *OPTIONS, status=1)
+    report = project.run(*DJANGO, *OPTIONS, "--races-postgresql", status=1)
 
     assert titles(report) == expected, report
     limits = set(re.findall(r"(?m)^  limit +the last two of (.*)", report))

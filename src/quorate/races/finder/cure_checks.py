@@ -48,7 +48,7 @@ def _constraints(pair: RacingPair, events: Sequence[Event]) -> list[Cure]:
     retry = "and repeat the whole transaction of a request whose insert at {} raises IntegrityError"
     if failed := next((event.point for event in events if event.point.error == _VIOLATION), None):
         return [Cure(f"keep the constraint, {retry.format(failed.place or failed.line)}", has_retry=True)]
-    columns = looked_up_columns(query.bound_text) if query.subjects == insert.subjects else []
+    columns = list(dict.fromkeys(looked_up_columns(query.bound_text))) if query.subjects == insert.subjects else []
     # A query for `EXISTS` always has a row.
     if not columns or (query.has_rows and "exists" not in query.text.lower()):
         return []

@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from quorate.races.finder.accepted import Accepted, line_of
@@ -97,11 +97,23 @@ class Finding:
     """Sightings of one `Sighting.group`. Those of the first search have the symptoms of all others."""
 
     sightings: list[Sighting]
+    # Those of the pairs that only repeat a double click.
+    implied: list[Sighting] = field(default_factory=list)
 
     @property
     def most_telling(self) -> Sighting:
         """The sighting by which it is told."""
         return min(self.sightings, key=_rank_of)
+
+    def share_cure(self) -> None:
+        """Give a double click the cure of the same race with another user. A lock of one user's row cures only one."""
+        route = self.most_telling.result.target.name
+        for other in self.implied:
+            target = other.result.target
+            if target.name == route and target.made is not None and target.made.kind == "another user":
+                cures = [row for row in other.failure.card._remarks if row[0] == "cure"]
+                card = self.most_telling.failure.card
+                card._remarks = [row for row in card._remarks if row[0] != "cure"] + cures
 
     @property
     def rank(self) -> tuple[bool, int]:
@@ -159,7 +171,9 @@ def merged(sightings: Iterable[Sighting]) -> list[Finding]:
         known = next((finding for finding in findings if _symptoms_of(own) <= _symptoms_of(finding.sightings)), None)
         if known is None:
             findings.append(Finding(own))
-        elif not _is_implied(own[0].result.target, known):
+        elif _is_implied(own[0].result.target, known):
+            known.implied += own
+        else:
             known.sightings += own
     return [finding for findings in by_group.values() for finding in findings]
 

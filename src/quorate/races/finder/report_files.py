@@ -18,7 +18,7 @@ def write_html(report: Report, path: Path) -> None:
     parts = ["<header><h1>Races and crashes</h1></header>"]
     links = [f'<a href="#finding-{number}">{escape(line)}</a>' for number, line in enumerate(report.ranking(), 1)]
     if links:
-        parts.append(f'<section class="panel">{"<br>".join(links)}</section>')
+        parts.append(f'<section class="panel ranking">{"".join(links)}</section>')
     parts.append(_panel([*report.totals(), *report.closing_lines]))
     for number, shown in enumerate(report.new, 1):
         parts += [f'<div id="finding-{number}"></div>', shown.sighting.failure.card._html()]

@@ -214,7 +214,7 @@ class Session:
         ]
         for finding in merged(serious):
             if new := [sighting for sighting in finding.sightings if not sighting.is_accepted(self._accepted)]:
-                report.new.append(_shown(Finding(new)))
+                report.new.append(_shown(Finding(new, finding.implied)))
             else:
                 report.accepted.append(_shown(finding))
             for sighting in finding.sightings:
@@ -267,6 +267,7 @@ def _is_answer(sighting: Sighting) -> bool:
 
 
 def _shown(finding: Finding) -> Shown:
+    finding.share_cure()
     return Shown(finding, finding.most_telling)
 
 
