@@ -36,7 +36,7 @@ def reach(rig, stage, *words):
 @pytest.mark.parametrize(
     ("stage", "victim"),
     sized(
-        quick=[("closing", "standby"), ("stopping", "primary"), ("linking", "all")],
+        quick=[*zip(STAGES, ("held", "primary", "standby", "primary", "all"), strict=True)],
         soak=[(stage, victim) for stage in STAGES for victim in VICTIMS],
     ),
 )

@@ -3,6 +3,7 @@
 import json
 import re
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime
 
 import psycopg
 import pytest
@@ -97,7 +98,11 @@ def test_an_upgrade_under_load_copies_no_row_and_keeps_every_commit_also_in_the_
         assert sql.execute("SELECT nextval('people_id_seq') > 2001, count(*) FROM scratch").fetchone() == (True, 0)
         of_old_version = f"FROM numbers WHERE version = {rig.old}"
         [count] = sql.execute(f"SELECT count(*) {of_old_version}").fetchone()
-    end = wait_until(lambda: re.search(r"gap from (\S+)", " ".join(status()["backup_spans"])))[1]
+    gap = wait_until(lambda: re.search(r"gap from (\S+) to (\S+)", " ".join(status()["backup_spans"])))
+    first, last = map(datetime.fromisoformat, gap.groups())
+    in_gap = (first + (last - first) / 2).isoformat()
+    refused = rig.cli(f"! quorate backup open {rig.directory}/backups --database=app --before {in_gap}")
+    end = re.search(r"can be opened up to (\S+),", refused)[1]
     command = quorate_command("backup", "open", rig.directory / "backups", "--database=app", "--before", end)
     with (
         private_copy(["bash", "-c", f'. {rig.directory}/env && exec "$@"', "bash", *command]) as url,
