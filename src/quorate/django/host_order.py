@@ -8,6 +8,7 @@ import contextlib
 import functools
 import os
 import weakref
+from collections.abc import Callable
 from typing import Any, Final
 
 from django.core.exceptions import ImproperlyConfigured
@@ -16,6 +17,7 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.signals import connection_created
 
 from quorate.client import binding
+from quorate.django import internals
 from quorate.kernel.errors import UsageError
 from quorate.postgresql.host_order import (
     EPOCH_PARAMETER,
@@ -30,6 +32,7 @@ from quorate.postgresql.lost_primaries import watch_session
 _OWN_MACHINE: Final = ("localhost", "127.0.0.1", "::1")
 # A pool hands out the same connections again, and what they were told at their login may be outdated by then.
 _pooled: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
+_checking: Final[weakref.WeakSet[BaseDatabaseWrapper]] = weakref.WeakSet()
 
 
 def follow_primaries() -> None:
@@ -74,8 +77,9 @@ def _learn(connection: BaseDatabaseWrapper, **_signal: object) -> None:
             binding.refuse_unsafe_fork()
             on_change = functools.partial(_follow_change, order, pool)
             watch_session(connection.connection.fileno(), info.parameter_status(EPOCH_PARAMETER), order, on_change)
-    if primary and pool is None:
-        vars(connection).setdefault("get_connection_params", functools.partial(_checked_parameters, connection, order))
+    if primary and pool is None and connection not in _checking:
+        _checking.add(connection)
+        internals.wrap_method(connection, "get_connection_params", functools.partial(_check_first, connection, order))
     if pool is not None:
         _pooled.add(connection.connection)
         pool.kwargs.update(order.changes_to(pool.kwargs))
@@ -84,11 +88,11 @@ def _learn(connection: BaseDatabaseWrapper, **_signal: object) -> None:
         _reorder_all()
 
 
-def _checked_parameters(connection: BaseDatabaseWrapper, order: HostOrder) -> dict[str, Any]:
+def _check_first(connection: BaseDatabaseWrapper, order: HostOrder, read_parameters: Callable[[], object]) -> object:
     """Django has no signal before it connects."""
     order.check()
     _maybe_reorder(connection.settings_dict)
-    return type(connection).get_connection_params(connection)
+    return read_parameters()
 
 
 def _follow_change(order: HostOrder, pool: Any) -> None:

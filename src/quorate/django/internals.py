@@ -96,6 +96,19 @@ class TransactionHooks(BaseDatabaseWrapper):
         self.after_rollback_to(sid)
 
 
+def wrap_method(wrapper: BaseDatabaseWrapper, name: str, around: Callable[..., Any]) -> None:
+    """Pass each call of a method of one connection to a function, which gets that method first."""
+    _private(wrapper, name)
+    earlier = vars(wrapper).get(name)
+
+    def method(*args: object, **options: object) -> Any:  # tools for tests patch the class later
+        if earlier is not None:
+            return earlier(*args, **options)
+        return getattr(type(wrapper), name)(wrapper, *args, **options)
+
+    setattr(wrapper, name, functools.partial(around, method))
+
+
 def watch_transactions(
     wrapper: BaseDatabaseWrapper,
     *,
@@ -108,17 +121,6 @@ def watch_transactions(
 ) -> None:
     """Wrap the methods of one connection of Django's own backend, which has no signals for these events."""
 
-    def wrap(name: str, around: Callable[..., Any]) -> None:
-        _private(wrapper, name)
-        earlier = vars(wrapper).get(name)
-
-        def method(*args: object, **options: object) -> Any:  # tools for tests patch the class later
-            if earlier is not None:
-                return earlier(*args, **options)
-            return getattr(type(wrapper), name)(wrapper, *args, **options)
-
-        setattr(wrapper, name, functools.partial(around, method))
-
     def preceded(first: Callable[..., None], method: Callable[..., Any], *args: object) -> Any:
         first(*args)
         return method(*args)
@@ -128,13 +130,13 @@ def watch_transactions(
             before_begin()
         method(autocommit, *args, **options)
 
-    wrap("set_autocommit", set_autocommit)
-    wrap("_commit", around_commit)
-    wrap("run_and_clear_commit_hooks", functools.partial(around_hooks, wrapper))
-    wrap("_rollback", functools.partial(preceded, before_rollback))
-    wrap("_close", functools.partial(preceded, before_rollback))
-    wrap("_savepoint_rollback", functools.partial(preceded, before_rollback_to))
-    wrap("_savepoint", functools.partial(preceded, before_savepoint))
+    wrap_method(wrapper, "set_autocommit", set_autocommit)
+    wrap_method(wrapper, "_commit", around_commit)
+    wrap_method(wrapper, "run_and_clear_commit_hooks", functools.partial(around_hooks, wrapper))
+    wrap_method(wrapper, "_rollback", functools.partial(preceded, before_rollback))
+    wrap_method(wrapper, "_close", functools.partial(preceded, before_rollback))
+    wrap_method(wrapper, "_savepoint_rollback", functools.partial(preceded, before_rollback_to))
+    wrap_method(wrapper, "_savepoint", functools.partial(preceded, before_savepoint))
 
 
 def commit_hooks(wrapper: BaseDatabaseWrapper) -> list[object]:

@@ -108,8 +108,8 @@ class Worker(Stoppable):
         """Return the first time at which a step would find real work, as `due_ms` does."""
         return self.due_ms
 
-    def step_if_free(self, on_done: Callable[[], None]) -> bool:
-        """If it has a free place, ask for jobs in a later turn of the event loop. Return whether it will.
+    def step_if_idle(self, on_done: Callable[[], None]) -> bool:
+        """If one of its places is idle, ask for jobs in a later turn of the event loop. Return whether it will.
 
         `on_done` is called when the handlers of these jobs have begun, or the request has failed.
         """

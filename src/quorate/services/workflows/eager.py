@@ -72,7 +72,7 @@ async def create(records: Records, message: Start) -> EagerRun | None:
             if runner is not None and runner.offered.get(address.id) is run:
                 runner.offered.pop(address.id).settled.set()
 
-        if runner is not None and address.id not in runner.offered and runner.worker.step_if_free(withdraw):
+        if runner is not None and address.id not in runner.offered and runner.worker.step_if_idle(withdraw):
             runner.offered[address.id] = run
         else:
             runner = None
