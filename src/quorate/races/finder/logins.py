@@ -67,8 +67,8 @@ def watch_signatures() -> None:
         if hasattr(owner := operator.attrgetter(kind)(module) if kind else module, name):
             wrap(owner, name, sign)
 
-    for name, *details in _SIGNERS:
-        when_imported(name, functools.partial(install, *details))
+    for name, path, index, keyword in _SIGNERS:
+        when_imported(name, functools.partial(install, path, index, keyword))
 
 
 def _text_of(token: str | bytes) -> str:

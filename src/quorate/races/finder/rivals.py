@@ -106,7 +106,8 @@ def _limit(analysis: Analysis) -> Made | None:
     inserts = [step.assigned for _, step, _ in analysis.writes if step.verb == "insert"]
     inserted = {name: comparable(value) for values in inserts for name, value in values.items()}
     made.texts = _texts_of(analysis, {value for name, value in inserted.items() if not name.endswith("id")})
-    parents = [{value} for name, value in inserted.items() if name.endswith("_id") and name not in rows.equal]
+    keys = [value for name, value in inserted.items() if name.endswith("_id") and name not in rows.equal]
+    parents = [frozenset([key]) for key in keys]
     for _, _, parent in analysis.reads:
         place = analysis.keys.get(f"{parent.table}.id")
         is_other = parent.table != rows.table and not _is_table_of_users(analysis, parent.table)
