@@ -79,7 +79,7 @@ def _learn(connection: BaseDatabaseWrapper, **_signal: object) -> None:
             watch_session(connection.connection.fileno(), info.parameter_status(EPOCH_PARAMETER), order, on_change)
     if primary and pool is None and connection not in _checking:
         _checking.add(connection)
-        internals.wrap_method(connection, "get_connection_params", functools.partial(_check_first, connection, order))
+        internals.wrap_method(connection, "get_connection_params", functools.partial(_check_first, connection))
     if pool is not None:
         _pooled.add(connection.connection)
         pool.kwargs.update(order.changes_to(pool.kwargs))
@@ -88,10 +88,11 @@ def _learn(connection: BaseDatabaseWrapper, **_signal: object) -> None:
         _reorder_all()
 
 
-def _check_first(connection: BaseDatabaseWrapper, order: HostOrder, read_parameters: Callable[[], object]) -> object:
+def _check_first(connection: BaseDatabaseWrapper, read_parameters: Callable[[], object]) -> object:
     """Django has no signal before it connects."""
-    order.check()
-    _maybe_reorder(connection.settings_dict)
+    if (order := order_of(parameters_of(connection.settings_dict))) is not None:
+        order.check()
+        _maybe_reorder(connection.settings_dict)
     return read_parameters()
 
 

@@ -20,6 +20,8 @@ import zlib
 from collections.abc import Mapping
 from typing import Any, Final, NamedTuple, Protocol
 
+from quorate.kernel.processes import hooks
+
 PRIMARY_PARAMETER: Final = "quorate.primary"
 """The name of the ParameterStatus whose value is the primary's port, as HOST:PORT."""
 EPOCH_PARAMETER: Final = "quorate.epoch"
@@ -300,7 +302,8 @@ _orders: Final[dict[frozenset[Endpoint], HostOrder]] = {}
 def order_of(parameters: Mapping[str, Any]) -> HostOrder | None:
     """Return the order that all connections of this process to these hosts share; None if there is no choice."""
     endpoints = endpoints_of(parameters)
-    if parameters.get("load_balance_hosts") == "random":
+    is_simulated = hooks.state is not None and hooks.state() is not None  # its probes and threads would be so too
+    if is_simulated or parameters.get("load_balance_hosts") == "random":
         return None
     if name := _only_name(endpoints):
         key = frozenset([name])

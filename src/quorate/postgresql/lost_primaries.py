@@ -17,7 +17,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from quorate.base.system.tcp_liveness import awaits_answer
-from quorate.kernel.processes import hooks
 from quorate.postgresql.host_order import EPOCH_QUESTION, Endpoint, HostOrder
 
 _LOOK_INTERVAL_S: Final = 0.5
@@ -132,8 +131,7 @@ def watch_session(descriptor: int, told: str | None, order: HostOrder, on_change
         order: that of its hosts.
         on_change: is called from another thread when the order has changed, before the connection is ended.
     """
-    is_simulated = hooks.state is not None and hooks.state() is not None  # the thread would be a simulated one
-    if not told or is_simulated or not order.known():
+    if not told or not order.known():
         return
     cluster, epoch = told.split(" ")
     session = _Session(descriptor, os.fstat(descriptor).st_ino, cluster, int(epoch), order, on_change)
