@@ -70,7 +70,9 @@ class _Options(NamedTuple):
     @property
     def method(self) -> list[bytes]:
         """The last words of a request."""
-        return [b"IN-PLACE"] * self.is_in_place + [b"KEEP"] * self.keeps_old
+        if not self.is_in_place:
+            return []
+        return [b"IN-PLACE", b"KEEP"] if self.keeps_old else [b"IN-PLACE"]
 
 
 @for_admin
