@@ -26,7 +26,7 @@ from quorate.postgresql.steps import Fenced, Following, Halted, Leading, Part, U
 from quorate.postgresql.supervisor.home import Home, Note
 from quorate.postgresql.supervisor.upgrader import KeptCopies, Upgrader
 from tests.unit.postgresql.test_election import END, ENTRY, LEADING, STORED, step_of
-from tests.unit.postgresql.test_upgrade import OLD, Crash, fenced
+from tests.unit.postgresql.test_upgrade import OLD, Crash, fenced, plant_crashes
 
 CHECKPOINT = Position(4, 800)
 HALTED = Halted(4, CHECKPOINT)
@@ -225,19 +225,7 @@ def test_links_to_a_copy_that_an_operator_may_have_run_are_never_used(tmp_path, 
 def test_a_crash_at_any_point_of_an_exchange_leaves_no_old_copy_that_shares_files_with_the_new_one(
     tmp_path, monkeypatch
 ):
-    calls_left = [-1]
-
-    def crashing(function):
-        def call(*args, **options):
-            calls_left[0] -= 1
-            if not calls_left[0]:
-                raise Crash
-            return function(*args, **options)
-
-        return call
-
-    for name in ("rename", "replace"):
-        monkeypatch.setattr(os, name, crashing(getattr(os, name)))
+    calls_left = plant_crashes(monkeypatch, "rename", "replace")
     for call_count in itertools.count(1):
         home = home_with_links(tmp_path / str(call_count))
         calls_left[0] = call_count

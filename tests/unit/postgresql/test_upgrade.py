@@ -3,6 +3,7 @@
 import contextlib
 import itertools
 import os
+import threading
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -115,20 +116,30 @@ class Crash(Exception):
     pass
 
 
+def plant_crashes(monkeypatch, *names):
+    """Return a list with the number of this thread's calls of `os` until a crash. Other threads only delete trash."""
+    calls_left, thread = [-1], threading.current_thread()
+
+    def crashing(function):
+        def call(*args, **options):
+            if threading.current_thread() is thread:
+                calls_left[0] -= 1
+                if not calls_left[0]:
+                    raise Crash
+            return function(*args, **options)
+
+        return call
+
+    for name in names:
+        monkeypatch.setattr(os, name, crashing(getattr(os, name)))
+    return calls_left
+
+
 @pytest.mark.real
 @pytest.mark.slow
 def test_a_crash_at_any_point_of_an_exchange_leaves_each_copy_with_its_own_note(tmp_path, monkeypatch):
     """A half-rewound copy that got the note of a whole one would vote."""
-    calls_left = [0]
-
-    def crashing(function):
-        def call(*args, **options):
-            calls_left[0] -= 1
-            if not calls_left[0]:
-                raise Crash
-            return function(*args, **options)
-
-        return call
+    calls_left = plant_crashes(monkeypatch, "rename", "replace", "mkdir", "unlink", "rmdir")
 
     def exchange(home):
         kept = KeptCopies(home)
@@ -137,8 +148,6 @@ def test_a_crash_at_any_point_of_an_exchange_leaves_each_copy_with_its_own_note(
         if not home.data.exists():
             kept.take_back(88)
 
-    for name in ("rename", "replace", "mkdir", "unlink", "rmdir"):
-        monkeypatch.setattr(os, name, crashing(getattr(os, name)))
     for call_count in itertools.count(1):
         calls_left[0] = -1
         home = Home(Path(tmp_path, str(call_count)))
