@@ -99,7 +99,7 @@ def switch_over_beside_a_second_connection(rig, shop):
     with psycopg.connect(shop.timed_url) as first, ThreadPoolExecutor(1) as threads:
         yield
         first.execute("SELECT 1")
-        command = threads.submit(rig.cli, "quorate postgresql switchover")
+        command = threads.submit(rig.cli, "quorate postgresql switchover --wait 0")
         while not command.done():
             began = time.monotonic()
             with psycopg.connect(shop.timed_url) as second:
