@@ -2,10 +2,12 @@
 
 import asyncio
 import math
+from collections import defaultdict
 from collections.abc import Awaitable, Callable
 from typing import Final
 
 from quorate.client import Database
+from quorate.services.running import RETRY_S
 from quorate.services.tickets import statements
 from quorate.services.tickets.binding import SourceBinding, read_binding
 from quorate.services.tickets.sources import Rows, SourceError, SourceLink, TicketSource
@@ -28,7 +30,7 @@ class _SharedStatement:
         self._run = run
         self._turn = asyncio.Lock()
         self._keys: list[str] = []
-        self._next: asyncio.Task[Rows | SourceError] | None = None
+        self._next: asyncio.Task[dict[str, Rows] | SourceError] | None = None
 
     async def rows_of(self, key: str) -> Rows:
         self._keys.append(key)
@@ -37,9 +39,9 @@ class _SharedStatement:
         rows = await asyncio.shield(self._next)
         if isinstance(rows, SourceError):
             raise rows
-        return [row for row in rows if row[0] == key]
+        return rows.get(key, ())
 
-    async def _run_next(self) -> Rows | SourceError:
+    async def _run_next(self) -> dict[str, Rows] | SourceError:
         async with self._turn:
             if self._gap_s:
                 now = asyncio.get_running_loop().time
@@ -49,9 +51,13 @@ class _SharedStatement:
             self._keys = []
             self._next = None
             try:
-                return await self._run(keys)
+                rows = await self._run(keys)
             except SourceError as error:  # as a result, because all callers may have been cancelled
                 return error
+        by_key = defaultdict(list)
+        for row in rows:
+            by_key[row[0]].append(row)
+        return dict(by_key)
 
 
 class SourceGate:
@@ -74,6 +80,8 @@ class SourceGate:
         self._read_at = -math.inf
         self._failure = ""
         self._failed_at = -math.inf
+        # The tickets for the next call of `_check_later`.
+        self._unchecked_ids: list[str] = []
 
     @property
     def schema(self) -> str:
@@ -96,6 +104,16 @@ class SourceGate:
 
     async def _remove(self, keys: list[str]) -> Rows:
         return await self.fetch(statements.REMOVE_RELEASED, keys)
+
+    def check_soon(self, ticket_id: str) -> None:
+        """Have the relay look at a ticket when the cluster knows its ending, together with those of the same turn."""
+        if not self._unchecked_ids:
+            asyncio.get_running_loop().call_soon(self._check_later)
+        self._unchecked_ids.append(ticket_id)
+
+    def _check_later(self) -> None:
+        asyncio.get_running_loop().call_later(RETRY_S, self.source.wake, self._unchecked_ids)
+        self._unchecked_ids = []
 
     async def binding(self, age_s_max: float = statements.GRACE_S) -> SourceBinding | None:
         """Return the binding, as it was at most this long ago."""

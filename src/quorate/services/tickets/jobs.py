@@ -1,6 +1,5 @@
 """What a worker does around the handler of a job, in a process that has a database with tickets."""
 
-import asyncio
 import contextlib
 import enum
 from collections.abc import Callable
@@ -11,7 +10,7 @@ import msgspec
 from quorate.base.common import queue_messages as messages
 from quorate.client import Transaction
 from quorate.services.queues.lookup import StoredQueue
-from quorate.services.running import OUTAGES, RETRY_S
+from quorate.services.running import OUTAGES
 from quorate.services.tickets import duties, marks, statements
 from quorate.services.tickets.binding import cluster_id_of
 from quorate.services.tickets.calls import JobOwner
@@ -132,8 +131,8 @@ class JobTicket:
         self._gate: SourceGate | None = None
         self._ending = _Ending.NOTHING
         self._is_judged = False
-        # Whether a sweep has already seen its job, and so may not look again for a long time.
-        self._was_swept = False
+        # Whether no sweep may look at its ticket for a long time.
+        self._is_put_off = False
         # The same for all deliveries of the job.
         self.name = f"job {job_id} in {queue.name!r}"
         # Whether the process has databases with tickets, but not that of this job.
@@ -182,8 +181,8 @@ class JobTicket:
         duty = self.duty
         gate = finding.gate
         assert gate is not None, "it has the rows"
-        for _, state, _ in finding.rows:
-            self._was_swept |= state == TicketState.OFFERED
+        for _, state, is_put_off in finding.rows:
+            self._is_put_off |= is_put_off and state == TicketState.OFFERED
             if state is None:
                 await self._confirm_receipt(gate)
             elif state in (TicketState.FAILED, TicketState.ENDED):  # a dead letter is retried
@@ -258,7 +257,7 @@ class JobTicket:
         """Record the ending in the transaction with the acknowledgement."""
         if self._ending == _Ending.RECEIPT:
             tx.put(self._mark, marks.COMMITTED, ttl=self._queue.policy.keep_keys_ms / 1000 + _COMMITTED_KEEP_S)
-            if self._was_swept:
+            if self._is_put_off:
                 self.check_soon()
         elif self._ending == _Ending.OWED_RECEIPT:
             tx.put(self._mark, marks.SUCCEEDED)
@@ -290,7 +289,7 @@ class JobTicket:
     def check_soon(self) -> None:
         """Record a dead letter on its ticket, or remove a finished one. The ticket may not be due for a long time."""
         if self._gate is not None:
-            asyncio.get_running_loop().call_later(RETRY_S, self._gate.source.wake, [self.duty.key])
+            self._gate.check_soon(self.duty.key)
 
     async def judge(self, error: BaseException) -> None:
         """After a failure: set `is_excused` and `wait_s`."""

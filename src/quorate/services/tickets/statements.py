@@ -230,8 +230,9 @@ DELETE_RECEIPTS: Final = f"DELETE FROM quorate_receipts WHERE key = {_ANY}"
 
 # For workers.
 
-LOOK_UP: Final = f"""SELECT id, state, CAST(NULL AS bytea) FROM quorate_tickets WHERE id = {_ANY}
-    UNION ALL SELECT key, NULL, result FROM quorate_receipts WHERE key = {_ANY}"""
+# The last column says whether a sweep has put its next look off.
+LOOK_UP: Final = f"""SELECT id, state, due_at > {_SOON} FROM quorate_tickets WHERE id = {_ANY}
+    UNION ALL SELECT key, NULL, false FROM quorate_receipts WHERE key = {_ANY}"""
 # The parameters are a line, and the least age in seconds.
 READ_UNOFFERED: Final = f"""SELECT id FROM quorate_tickets WHERE state = 'new' AND line > '' AND line = %s
     AND {_AGE} >= CAST(%s AS float8) LIMIT {PAGE_COUNT}"""
