@@ -8,6 +8,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.kernel.errors import Refused
+from quorate.node.replication.greeting import Condition
 from quorate.node.server.postgresql.commands import PostgresqlCommands
 from quorate.node.server.postgresql.stored_record import PostgresqlRecord
 from quorate.postgresql.channel import Report, SlotReport
@@ -41,8 +42,9 @@ def elected(record, node):
     return replace(record.next_epoch(), primary=node, is_serving=True)
 
 
-def switch_over(stored, node=0):
-    commands = PostgresqlCommands(SimpleNamespace())
+def switch_over(stored, node=0, *, slow_disks=()):
+    links = SimpleNamespace(conditions={member: Condition(is_slow=member in slow_disks) for member in NODES})
+    commands = PostgresqlCommands(SimpleNamespace(first=SimpleNamespace(context=SimpleNamespace(links=links))))
     commands.stored = stored
     return asyncio.run(commands.run([b"SWITCHOVER", b"%d" % node]))
 
@@ -55,6 +57,22 @@ def test_a_standby_that_has_a_copy_of_a_slot_comes_before_a_more_current_one():
     stored = StoredInMemory(lambda record: elected(record, record.preferred))
     stored.report = replace(stored.report, slots=(SlotReport(name="feed", copies=(2,)),))
     assert switch_over(stored) == 2
+
+
+@pytest.mark.parametrize(("slow_disks", "successor"), [((3,), 2), ((1, 2, 3), 3)])
+def test_a_standby_is_passed_over_if_its_disk_is_slow_and_that_of_the_primary_is_not(slow_disks, successor):
+    stored = StoredInMemory(lambda record: elected(record, record.preferred))
+    assert switch_over(stored, slow_disks=slow_disks) == successor
+
+
+@pytest.mark.parametrize("wanted", [0, 3])
+def test_no_session_is_ended_for_a_standby_with_a_slow_disk(wanted):
+    stored = StoredInMemory(lambda record: elected(record, record.preferred))
+
+    with pytest.raises(Refused, match=r"node 1 stays the primary; .*the disk of node 3 is slow"):
+        switch_over(stored, wanted, slow_disks=(2, 3))
+
+    assert stored.successors == []
 
 
 def test_the_answer_is_the_node_that_was_elected_and_not_the_one_that_was_asked_for():

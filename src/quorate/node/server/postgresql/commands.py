@@ -100,6 +100,8 @@ class PostgresqlCommands:
         lags = self._replay_lags()
         others = [node for node in before.members if node != before.primary and wanted in (0, node)]
         # A handover that has begun goes on, because a caller may repeat its request.
+        slow = [node for node in others if node != before.preferred and self._has_slower_disk(node, before.primary)]
+        others = [node for node in others if node not in slow]
         others.sort(key=lambda node: (node != before.preferred, -self._copy_count(node), lags.get(node, math.inf)))
         for node in (node for node in others if before.nodes[node].may_succeed(before.nodes[before.primary])):
             drains.begin_switchover(before.epoch, may_end_sessions=may_end_sessions)
@@ -121,8 +123,15 @@ class PostgresqlCommands:
         who = f"node {wanted} cannot take over" if wanted else "no standby can take over"
         lags = self._replay_lags()
         late = [f"node {node} has {lags[node] >> 20:,} MiB to replay" for node in others if lags.get(node, 0) >> 20]
+        late += [f"the disk of node {node} is slow" for node in slow]
         why = ", and ".join(late) or "`quorate postgresql status` says why"
         raise Refused(f"{who}, so node {before.primary} stays the primary; {why}")
+
+    def _has_slower_disk(self, standby: int, primary: int) -> bool:
+        """A promotion makes dozens of syncs in a row, while all clients wait."""
+        conditions = self._members.first.context.links.conditions
+        slow = {node for node, condition in conditions.items() if condition.is_slow}
+        return standby in slow and primary not in slow
 
     def _copy_count(self, node: int) -> int:
         """Return the number of slots that a standby would keep, if this node has the primary."""
