@@ -1,4 +1,6 @@
-from quorate.postgresql.moves.pacing import Marks, Pace, Stall, StreamState, TableCopy
+import pytest
+
+from quorate.postgresql.moves.pacing import Looks, Marks, Pace, Stall, StreamState, TableCopy
 
 RUNNING = StreamState(exists=True, is_enabled=True, table_count=2, copied_count=2, is_connected=True, confirmed_lsn="1")
 
@@ -73,6 +75,29 @@ def test_a_follower_does_not_wait_again_before_the_writes_have_calmed():
             waiting_seconds.append(second)
 
     assert waiting_seconds == [603, 606, 609]
+
+
+@pytest.mark.parametrize(
+    ("earlier_rate", "later_rate", "is_waiting", "expected"),
+    [
+        (0, 600, True, [9, 10.5, 11, 11.5, 14.5, 17.5]),
+        (150, 600, True, [9, 10.5, 11, 11.5, 14.5, 17.5]),
+        (0, 600, False, [9, 12, 15, 18]),
+        (0, 90, True, [9, 12, 15, 18]),
+    ],
+)
+def test_a_move_is_looked_at_sooner_only_if_its_writes_rise_while_commits_wait(
+    earlier_rate, later_rate, is_waiting, expected
+):
+    looks, count, seconds = Looks(), 0, []
+    for half in range(-60, 40):
+        second = half / 2
+        count += (later_rate if second > 10 else earlier_rate) // 2
+        if looks.is_due(second, count, is_waiting=is_waiting and second > 0):
+            looks.rest(second, 0)
+            seconds.append(second)
+
+    assert [second for second in seconds if second >= 9] == expected
 
 
 def test_the_lag_of_a_follower_that_is_never_current_does_not_grow():

@@ -173,4 +173,7 @@ SETTLING_S: Final = 10.0
 """Besides three passes, for a standby to replay a new database. Until then, a lack causes no switchover."""
 MOVES_S: Final = 3.0
 MOVES_REST_FACTOR: Final = 5
-"""Between two looks at the moves, and up to twice that after a slow one. Site: some tenths of a second each."""
+"""Between two looks at the moves, and up to twice that after a slow one; less while the writes rise.
+
+Site: some tenths of a second each.
+"""

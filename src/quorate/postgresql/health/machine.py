@@ -45,7 +45,6 @@ class Health:
         self._watch_count = 0
         # When the votes, the nodes, the preferred member or the stage have last changed.
         self._changed_s = now_s
-        self._moves_due_s = now_s
         # By chore: the beginning of its last round, and its last failure if it has not succeeded since.
         self._begun_s: dict[Chore, float] = {}
         self._failed: dict[Chore, _Failure] = {}
@@ -149,9 +148,6 @@ class Health:
         chore = ended.chore
         if chore in (OfNode.CANCEL_LARGEST_WRITER, OfNode.DELETE_TEMPORARY_FILES):
             self.room.note_relief()
-        elif chore is OwnLane.TEND_MOVES:
-            rest_s = limits.MOVES_REST_FACTOR * (now_s - self._begun_s[chore])
-            self._moves_due_s = now_s + min(max(limits.MOVES_S, rest_s), 2 * limits.MOVES_S)
         if ended.error:
             self._failed[chore] = _Failure(now_s, ended.error, is_repeated=chore in self._failed)
             return
@@ -279,8 +275,8 @@ class Health:
                 if self.needs.is_due(now_s):
                     yield OwnLane.TAKE_INVENTORY, 0
             case Lane.MOVES:
-                if isinstance(self._role, Leading) and self._view.record.is_serving and now_s >= self._moves_due_s:
-                    yield OwnLane.TEND_MOVES, 0
+                if isinstance(self._role, Leading) and self._view.record.is_serving:
+                    yield OwnLane.TEND_MOVES, 0 if self.moves.notes else limits.MOVES_S
             case Lane.MAIN:
                 yield from self._of_main_thread(now_s)
 

@@ -10,6 +10,8 @@ from collections import defaultdict, deque
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from quorate.postgresql.health import limits
+
 # A worker that has failed is started again within 5 s.
 _STALL_S: Final = 20.0
 _STALL_ERROR_COUNT: Final = 3
@@ -19,6 +21,10 @@ _CALM_S_MIN: Final = 5.0
 _CALM_S_MAX: Final = 3_600.0
 # A follower whose commits wait for 10 ms still manages this many.
 _CALM_TRANSACTIONS_PER_S: Final = 100
+# After a smaller rise of the writes, the lag grows by at most 2 s until the next regular look.
+_RISE_FACTOR: Final = 1.5
+# The first looks after a rise may come before the lag has grown.
+_RISE_LOOK_COUNT: Final = 3
 _MARK_COUNT_MAX: Final = 1_000
 
 
@@ -112,6 +118,30 @@ class Pace:
             self._calm_s = _CALM_S_MIN if was_calm else min(4 * self._calm_s, _CALM_S_MAX)
         self._behind_s = now_s
         return False
+
+
+class Looks:
+    """Decides when to look at both sides: after a rest, or at once if the writes rise while commits wait."""
+
+    def __init__(self) -> None:
+        self._due_s = -math.inf
+        self._last_count: tuple[float, int] | None = None
+        # Transactions per second, before each of the last looks.
+        self._rates = deque([0.0], maxlen=_RISE_LOOK_COUNT)
+
+    def is_due(self, now_s: float, transaction_count: int, *, is_waiting: bool) -> bool:
+        """Note how many transactions have ever written to the cluster. If this returns True, the caller looks."""
+        last, self._last_count = self._last_count, (now_s, transaction_count)
+        rate = 0.0 if last is None else (transaction_count - last[1]) / (now_s - last[0])
+        has_risen = rate > max(_CALM_TRANSACTIONS_PER_S, _RISE_FACTOR * min(self._rates))
+        if now_s < self._due_s and not (has_risen and is_waiting):
+            return False
+        self._rates.append(rate)
+        return True
+
+    def rest(self, now_s: float, look_s: float) -> None:
+        """Note the end of a look, and the time that it has taken."""
+        self._due_s = now_s + min(max(limits.MOVES_S, limits.MOVES_REST_FACTOR * look_s), 2 * limits.MOVES_S)
 
 
 class Marks:

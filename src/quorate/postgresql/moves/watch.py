@@ -17,7 +17,7 @@ from quorate.postgresql.health import limits
 from quorate.postgresql.moves import derived, health
 from quorate.postgresql.moves.cluster import Cluster
 from quorate.postgresql.moves.move import Move, is_same_move, open_source
-from quorate.postgresql.moves.pacing import Marks, Pace, Stall, StreamState
+from quorate.postgresql.moves.pacing import Looks, Marks, Pace, Stall, StreamState
 from quorate.postgresql.moves.record import Phase, Step
 from quorate.postgresql.moves.side import Side
 from quorate.postgresql.moves.stream import CURRENT_S, INWARD
@@ -43,6 +43,9 @@ class _Memory:
     stamps: object = None
     of_schema: list[str] = field(default_factory=list)
     sequences_at_s: float = -_SEQUENCES_S
+    looks: Looks = field(default_factory=Looks)
+    # Whether the commits of its stream waited at the last look.
+    is_waiting: bool = False
     stall: Stall = field(default_factory=Stall)
     # Those of the writer with this turn.
     pace: Pace = field(default_factory=Pace)
@@ -79,13 +82,18 @@ class MoveWatch:
     def _look_at_all(self, cluster: Cluster, *, is_space_tight: bool) -> None:
         with Session(self._login, limits.STATEMENT_S) as session:
             self._memories = {name: self._memories.get(name) or _Memory() for (name,) in session.rows(_MOVES)}
+            transaction_count, counted_s = int(session.value(_TRANSACTION_COUNT)), time.monotonic()
         for database, memory in self._memories.items():
-            former = memory.problems
+            if not memory.looks.is_due(counted_s, transaction_count, is_waiting=memory.is_waiting):
+                continue
+            former, began_s = memory.problems, time.monotonic()
             try:
                 memory.problems = _look(cluster, database, memory, is_space_tight=is_space_tight)
             except QuorateError as cause:
                 if time.monotonic() - memory.worked_at_s > _GRACE_S:
                     memory.problems = [f"it cannot be watched: {cause}"]
+            finally:
+                memory.looks.rest(time.monotonic(), time.monotonic() - began_s)
             if len(memory.problems) > len(former):
                 log.warning("the move of %s: %s", database, "; ".join(memory.problems))
 
@@ -115,6 +123,7 @@ def _look(cluster: Cluster, database: str, memory: _Memory, *, is_space_tight: b
         except Refused as cause:
             return [str(cause)]
         state = inward if move.stream is move.inward else move.stream.state()
+        memory.is_waiting = state.is_synchronous
         is_stuck = move.is_wanted(move.stream) and memory.stall.is_stuck(state, time.monotonic())
         # Each attempt of a copy that fails leaves its rows on the disk, and no stream heeds a read-only mode.
         is_filling = is_space_tight or (is_stuck and state.is_copying)
@@ -197,6 +206,7 @@ def _look_at_lag(move: Move, memory: _Memory, state: StreamState) -> None:
     )
     if state.is_connected and should_wait != state.is_synchronous:
         stream.set_synchronous(is_synchronous=should_wait)
+        memory.is_waiting = should_wait
     followed_at = memory.marks.followed_until(lambda mark: stream.has_passed(mark, 0))
     if followed_at is not None and not memory.of_schema:
         derived.note_followed(move.follower, followed_at)
