@@ -5,6 +5,7 @@ It needs root, the packages of `test_deploy.py`, and podman, runc, netavark, aar
 
 import contextlib
 import re
+import subprocess
 import tempfile
 import threading
 import time
@@ -21,12 +22,19 @@ from tests.acceptance.deploy.shell import Operator, bucket
 from tests.acceptance.deploy.shop import Shop
 from tests.contract.supervisor.names import own_names
 from tests.contract.supervisor.network import Host, host_of, ip, own_network
+from tests.releases.trees import PREVIOUS, PREVIOUS_VERSION
 from tests.waiting import wait_until
 
 pytestmark = [pytest.mark.long, pytest.mark.real]
 
 NODES = (1, 2, 3)
 NAME = "db.test"
+EARLIER_IMAGE = f"""FROM {IMAGE}
+COPY . /earlier
+ENV PYTHONPATH=/earlier/src CACHE_DIRECTORY=
+ENTRYPOINT ["quorate"]
+CMD ["serve", "--log-json"]
+"""
 
 
 @pytest.fixture(scope="module")
@@ -90,6 +98,33 @@ def test_three_nodes_on_one_machine_still_run_without_postgresql(images):
         )
 
         assert (printed.count("follower"), "PostgreSQL" in printed) == (2, False)
+
+
+def test_the_volumes_of_the_last_release_keep_their_data(images):
+    """Its own base image is out of reach, so its source runs in ours, as the same user and with the same paths."""
+    with contextlib.ExitStack() as stack:
+        directory = new_place(stack)[0]
+        stack.callback((engine := Engine(directory, images=images)).close)
+        (earlier := directory / "earlier").mkdir(mode=0o755)
+        archive = subprocess.check_output(["git", "archive", PREVIOUS, "src", "monitoring", "deploy"], cwd=ROOT)
+        subprocess.run(["tar", "-x", "-C", earlier], input=archive, check=True)
+        (earlier / "Dockerfile").write_text(EARLIER_IMAGE)
+        tag = IMAGE.replace(__version__, PREVIOUS_VERSION)
+        engine.podman("build", "--format=docker", "--pull=never", "--network=host", "--tag", tag, earlier)
+
+        def start(tree, version):
+            engine.compose(tree / "deploy/compose.yaml", "up", "--detach")
+            for node in NODES:
+                engine.wait_for_health(f"quorate-node-{node}-1")
+            assert version in engine.inside("quorate-node-1-1", "quorate --version")
+            password = engine.inside("quorate-node-1-1", "cat /etc/quorate/password").strip()
+            return redis.Redis("127.0.0.1", password=password, ssl=True, ssl_cert_reqs="none")
+
+        with start(earlier, PREVIOUS_VERSION) as client:
+            assert client.set("key", "value")
+        engine.compose(earlier / "deploy/compose.yaml", "down")
+        with start(ROOT, __version__) as client:
+            assert client.get("key") == b"value"
 
 
 class Writer(threading.Thread):
