@@ -78,21 +78,22 @@ def test_a_follower_does_not_wait_again_before_the_writes_have_calmed():
 
 
 @pytest.mark.parametrize(
-    ("earlier_rate", "later_rate", "is_waiting", "expected"),
+    ("rates", "is_waiting", "expected"),
     [
-        (0, 600, True, [9, 10.5, 11, 11.5, 14.5, 17.5]),
-        (150, 600, True, [9, 10.5, 11, 11.5, 14.5, 17.5]),
-        (0, 600, False, [9, 12, 15, 18]),
-        (0, 90, True, [9, 12, 15, 18]),
+        ((0, 0, 600), True, [9, 10.5, 11, 11.5, 14.5, 17.5]),
+        ((150, 150, 600), True, [9, 10.5, 11, 11.5, 14.5, 17.5]),
+        ((600, 0, 600), True, [9, 10.5, 11, 11.5, 14.5, 17.5]),
+        ((600, 600, 600), True, [9, 12, 15, 18]),
+        ((0, 0, 600), False, [9, 12, 15, 18]),
+        ((0, 0, 90), True, [9, 12, 15, 18]),
     ],
 )
-def test_a_move_is_looked_at_sooner_only_if_its_writes_rise_while_commits_wait(
-    earlier_rate, later_rate, is_waiting, expected
-):
+def test_a_move_is_looked_at_sooner_only_if_its_writes_rise_while_commits_wait(rates, is_waiting, expected):
+    """The rates are those before, at and after the tenth second."""
     looks, count, seconds = Looks(), 0, []
     for half in range(-60, 40):
         second = half / 2
-        count += (later_rate if second > 10 else earlier_rate) // 2
+        count += rates[(second >= 10) + (second > 10)] // 2
         if looks.is_due(second, count, is_waiting=is_waiting and second > 0):
             looks.rest(second, 0)
             seconds.append(second)

@@ -121,12 +121,15 @@ class Pace:
 
 
 class Looks:
-    """Decides when to look at both sides: after a rest, or at once if the writes rise while commits wait."""
+    """Decides when to look at both sides: after a rest, or at once if the writes rise while commits wait.
+
+    They also rise after the pause of a switch, when the other stream has to follow them.
+    """
 
     def __init__(self) -> None:
         self._due_s = -math.inf
         self._last_count: tuple[float, int] | None = None
-        # Transactions per second, before each of the last looks.
+        # Transactions per second, between the last counts.
         self._rates = deque([0.0], maxlen=_RISE_LOOK_COUNT)
 
     def is_due(self, now_s: float, transaction_count: int, *, is_waiting: bool) -> bool:
@@ -134,10 +137,8 @@ class Looks:
         last, self._last_count = self._last_count, (now_s, transaction_count)
         rate = 0.0 if last is None else (transaction_count - last[1]) / (now_s - last[0])
         has_risen = rate > max(_CALM_TRANSACTIONS_PER_S, _RISE_FACTOR * min(self._rates))
-        if now_s < self._due_s and not (has_risen and is_waiting):
-            return False
         self._rates.append(rate)
-        return True
+        return now_s >= self._due_s or (has_risen and is_waiting)
 
     def rest(self, now_s: float, look_s: float) -> None:
         """Note the end of a look, and the time that it has taken."""
