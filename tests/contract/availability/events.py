@@ -65,7 +65,7 @@ def switch_over(rig, _shop):
     former, _info = rig.serving()
     _fill_segment(rig, 14)
     yield
-    rig.cli("quorate postgresql switchover")
+    rig.cli("quorate postgresql switchover", timeout_s=COMMAND_S)
     assert rig.serving()[0] is not former, "the primary has not moved"
     yield
 
@@ -76,7 +76,7 @@ def switch_over_beside_late_replay(rig, _shop):
     with rig.connect() as sql:
         sql.execute(f"{TABLES}; {'; '.join([HEAVY] * 20)}")
     yield
-    rig.cli("quorate postgresql switchover")
+    rig.cli("quorate postgresql switchover", timeout_s=COMMAND_S)
     assert rig.serving()[0] is prompt, "the standby that replays has not taken over"
     yield
     send(replay, signal.SIGCONT)
@@ -88,7 +88,7 @@ def switch_over_without_a_standby(rig, _shop):
     lost.switch_off()
     time.sleep(SILENCE_S)
     yield
-    rig.cli("quorate postgresql switchover")
+    rig.cli("quorate postgresql switchover", timeout_s=COMMAND_S)
     assert rig.serving()[0] is successor, "the primary has not moved"
     yield
 
@@ -338,7 +338,7 @@ def maintain_under_load(rig, shop):
     [count] = shop.column("SHOW max_locks_per_transaction")
     with shop.crowd(CROWD_COUNT, 2 * CROWD_COUNT / order_rate):
         yield
-        rig.cli("quorate postgresql switchover")
+        rig.cli("quorate postgresql switchover", timeout_s=COMMAND_S)
         rig.cli(f"quorate postgresql settings max_locks_per_transaction={int(count) + 1}", timeout_s=COMMAND_S)
         rig.cli("quorate rollout restart", timeout_s=COMMAND_S)
         yield
