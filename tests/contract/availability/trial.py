@@ -111,7 +111,7 @@ def running_site(programs=None, settings=()):
         shop = Shop(rig)
         shop.cure_the_race()
         shop.stock_up()
+        wait_for_tested_backup(rig)  # before the load, to which that test would give way
         with shop.worker(), shop.customers(has_visitors=True):
-            wait_for_tested_backup(rig)
             shop.wait_for_orders()
             yield Site(rig, shop)
