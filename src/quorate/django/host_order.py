@@ -7,6 +7,7 @@ written there.
 import contextlib
 import functools
 import os
+import time
 import weakref
 from collections.abc import Callable
 from typing import Any, Final
@@ -24,6 +25,7 @@ from quorate.postgresql.host_order import (
     PRIMARY_PARAMETER,
     SILENCE_OPTIONS,
     HostOrder,
+    is_detour,
     order_of,
     peer_of,
 )
@@ -72,7 +74,10 @@ def _learn(connection: BaseDatabaseWrapper, **_signal: object) -> None:
     pool = getattr(connection, "pool", None)
     primary = info.parameter_status(PRIMARY_PARAMETER)
     if primary and (pool is None or connection.connection not in _pooled):
-        order.learn(info.host, info.port, primary, peer_of(connection.connection.fileno()))
+        address = peer_of(connection.connection.fileno())
+        order.learn(info.host, info.port, primary, address)
+        if is_detour(order, info.host, info.port, address):
+            connection.close_at = time.monotonic()
         with contextlib.suppress(UsageError):  # no thread may run before such a fork
             binding.refuse_unsafe_fork()
             on_change = functools.partial(_follow_change, order, pool)

@@ -144,6 +144,15 @@ class HostOrder(Protocol):
         """Put a host first whose machine answers. Call it before a new connection; it may block for probes."""
 
 
+def is_detour(order: HostOrder, host: str, port: object, address: str) -> bool:
+    """Return whether a new session, from which the order has learned, passes another port on its way to the primary.
+
+    Such a session should not be kept. The loss of that machine would hold its next request for 10 s, and no later epoch
+    would end it.
+    """
+    return any(not first.is_at(address if first.hostaddr else host, port) for first in order.known()[:1])
+
+
 class _Probes:
     """Finds the hosts for which a connection would wait: a lost machine, or a primary that only other ports reach."""
 

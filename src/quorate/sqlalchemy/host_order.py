@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import os
 import ssl
+import weakref
 from collections.abc import Callable
 from typing import Any, Final
 from urllib.parse import urlencode
@@ -23,6 +24,7 @@ from quorate.postgresql.host_order import (
     HostOrder,
     addresses_of,
     endpoints_of,
+    is_detour,
     order_of,
     peer_of,
 )
@@ -43,6 +45,7 @@ _OF_URL: Final[tuple[str, ...]] = (
 )
 # It lacks these. The values are the defaults of Linux.
 _OF_SOCKET: Final = {"tcp_user_timeout": 0, "keepalives_idle": 7_200, "keepalives_interval": 75, "keepalives_count": 9}
+_detours: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
 
 
 def follow_primary(engine: Any) -> None:
@@ -63,7 +66,7 @@ def follow_primary(engine: Any) -> None:
     listeners: dict[str, Any] = {"do_connect": _reorder, "connect": _learn}
     if engine.driver == "asyncpg":
         listeners = {"do_connect": _replace_connect}
-    for name, listener in listeners.items():
+    for name, listener in (listeners | {"checkin": _retire_detour}).items():
         if not event.contains(engine, name, listener):
             event.listen(engine, name, listener)
 
@@ -87,9 +90,16 @@ def _learn(_connection: Any, record: Any) -> None:
         info = record.driver_connection.info
         if not (primary := info.parameter_status(PRIMARY_PARAMETER)):
             return
-        found = (info.host, info.port, primary, peer_of(record.driver_connection.fileno()))
-        _call_blocking(order.learn, *found, is_async=is_async)
+        address = peer_of(record.driver_connection.fileno())
+        _call_blocking(order.learn, info.host, info.port, primary, address, is_async=is_async)
+        if is_detour(order, info.host, info.port, address):
+            _detours.add(record.driver_connection)
         _watch(record.driver_connection.fileno(), info.parameter_status(EPOCH_PARAMETER), order)
+
+
+def _retire_detour(_connection: Any, record: Any) -> None:
+    if record.driver_connection in _detours:
+        record.invalidate(soft=True)
 
 
 def _call_blocking(function: Callable[..., None], *args: object, is_async: bool) -> None:
@@ -143,6 +153,8 @@ async def _connect_with_asyncpg(**parameters: Any) -> Any:
             if primary := getattr(connection.get_settings(), PRIMARY_PARAMETER, None):
                 reached = peer_of(internals.socket_of(connection).fileno())
                 await asyncio.to_thread(order.learn, host, port or 5432, primary, reached)
+                if is_detour(order, host, port or 5432, reached):
+                    _detours.add(connection)
             if told := getattr(connection.get_settings(), EPOCH_PARAMETER, None):
                 _watch(internals.socket_of(connection).fileno(), told, order)
             return _with_socket_options(connection, of_socket)

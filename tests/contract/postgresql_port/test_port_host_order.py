@@ -10,6 +10,7 @@ import time
 import pytest
 import sqlalchemy
 from sqlalchemy.ext.asyncio import create_async_engine
+from sqlalchemy.util import greenlet_spawn
 
 from quorate.postgresql.urls import sqlalchemy_url
 from quorate.sqlalchemy import follow_primary, internals
@@ -21,16 +22,16 @@ DJANGO = """
 import json, os, sys
 import django
 from django.conf import settings
-from django.db import connection
+from django.db import close_old_connections, connection
 
 settings.configure(DATABASES={"default": json.loads(sys.argv[1])}, INSTALLED_APPS=["quorate.django"])
 django.setup()
 for _child in range(2):
     if os.fork() == 0:
-        for _task in range(2):
+        for _task in range(3):
             connection.ensure_connection()
-            print(connection.connection.info.port, flush=True)
-            connection.close()
+            print(connection.connection.info.port, connection.connection.info.backend_pid, flush=True)
+            close_old_connections()
         os._exit(0)
     os.wait()
 """
@@ -75,11 +76,13 @@ def test_the_children_of_a_django_process_wait_for_a_lost_machine_once(site, is_
     if is_in_options:
         place["OPTIONS"] |= {"port": place.pop("PORT")}
     database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "app", "PASSWORD": PASSWORD}
-    command = [sys.executable, "-c", DJANGO, json.dumps(database | place)]
+    command = [sys.executable, "-c", DJANGO, json.dumps(database | place | {"CONN_MAX_AGE": None})]
 
     done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=True)
 
-    assert [int(port) for port in done.stdout.split()] == [site.standby.port, *[site.primary.port] * 3], done.stderr
+    sessions = dict.fromkeys(done.stdout.splitlines())
+    ports = [int(session.split()[0]) for session in sessions]
+    assert ports == [site.standby.port, site.primary.port, site.primary.port], done.stderr
     assert site.wait_count() == 1
 
 
@@ -95,6 +98,27 @@ def test_an_engine_waits_for_a_lost_machine_once(site, driver):
 
     assert ports == [site.standby.port, site.primary.port, site.primary.port]
     assert site.wait_count() == 1
+
+
+@pytest.mark.parametrize("driver", ["psycopg", "psycopg2", "asyncpg"])
+def test_a_pool_keeps_only_a_connection_that_goes_straight_to_the_primary(site, driver):
+    def backends_of(engine):
+        follow_primary(engine)
+        found = []
+        for _ in range(3):
+            with engine.connect() as connection:
+                found.append(connection.exec_driver_sql("SELECT pg_backend_pid()").scalar())
+        engine.dispose()
+        return found
+
+    if driver == "asyncpg":
+        first, second, third = asyncio.run(
+            greenlet_spawn(backends_of, create_async_engine(site.url(driver)).sync_engine)
+        )
+    else:
+        first, second, third = backends_of(sqlalchemy.create_engine(site.url(driver)))
+
+    assert first != second == third
 
 
 @pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])
