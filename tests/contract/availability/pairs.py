@@ -8,7 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
 from tests.contract.availability.bounds import Bounds
-from tests.contract.availability.events import EVENTS, LOSS, SILENCE_S, Event
+from tests.contract.availability.events import EVENTS, LOSS, SILENCE_S, UNNOTICED, Event
 
 OFFSETS_S = (0, 0.3, 1, 2.5)
 # A fault that is meant for a standby may meet a primary, if the other event moves that.
@@ -50,6 +50,12 @@ def bounds_of(pair):
     return _combined(operator.add, operator.mul, _bounds_beside(first, second), _bounds_beside(second, first))
 
 
+def _disturbs(event):
+    bounds = event.bounds
+    is_slowing = bounds.write_share < UNNOTICED.write_share
+    return event.takes_member or is_slowing or bounds.election_count or bounds.failed_request_count
+
+
 def event_of(pair, notes):
     """An event that disturbs the cluster may cut the other one short, as when a command refuses. `notes` gets that."""
     events = {pair.first: EVENTS[pair.first], pair.second: EVENTS[pair.second]}
@@ -61,7 +67,7 @@ def event_of(pair, notes):
         try:
             next(steps, None)
         except Exception as error:
-            if not (other.takes_member or other.bounds.election_count or other.bounds.failed_request_count):
+            if not _disturbs(other):
                 raise
             notes.append(f"{name} was cut short: {' '.join(str(error).split())[-300:] or type(error).__name__}")
 
