@@ -45,7 +45,9 @@ _OF_URL: Final[tuple[str, ...]] = (
 )
 # It lacks these. The values are the defaults of Linux.
 _OF_SOCKET: Final = {"tcp_user_timeout": 0, "keepalives_idle": 7_200, "keepalives_interval": 75, "keepalives_count": 9}
-_detours: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
+
+detours: Final[weakref.WeakSet[Any]] = weakref.WeakSet()
+"""The connections of the drivers for which `is_detour` holds."""
 
 
 def follow_primary(engine: Any) -> None:
@@ -93,12 +95,12 @@ def _learn(_connection: Any, record: Any) -> None:
         address = peer_of(record.driver_connection.fileno())
         _call_blocking(order.learn, info.host, info.port, primary, address, is_async=is_async)
         if is_detour(order, info.host, info.port, address):
-            _detours.add(record.driver_connection)
+            detours.add(record.driver_connection)
         _watch(record.driver_connection.fileno(), info.parameter_status(EPOCH_PARAMETER), order)
 
 
 def _retire_detour(_connection: Any, record: Any) -> None:
-    if record.driver_connection in _detours:
+    if record.driver_connection in detours:
         record.invalidate(soft=True)
 
 
@@ -154,7 +156,7 @@ async def _connect_with_asyncpg(**parameters: Any) -> Any:
                 reached = peer_of(internals.socket_of(connection).fileno())
                 await asyncio.to_thread(order.learn, host, port or 5432, primary, reached)
                 if is_detour(order, host, port or 5432, reached):
-                    _detours.add(connection)
+                    detours.add(connection)
             if told := getattr(connection.get_settings(), EPOCH_PARAMETER, None):
                 _watch(internals.socket_of(connection).fileno(), told, order)
             return _with_socket_options(connection, of_socket)

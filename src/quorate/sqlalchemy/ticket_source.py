@@ -17,7 +17,7 @@ from quorate.postgresql.host_order import detour_s
 from quorate.services import TicketRelay, tickets
 from quorate.sqlalchemy import internals
 from quorate.sqlalchemy.embedded import EmbeddedDialect
-from quorate.sqlalchemy.host_order import parameters_of
+from quorate.sqlalchemy.host_order import detours, parameters_of
 from quorate.sqlalchemy.ticket_handlers import watch_handlers
 from quorate.sqlalchemy.ticket_outbox import in_style, watch_transactions
 from quorate.workers.app import App
@@ -198,6 +198,9 @@ class _UnpooledConnection:
     def _connect(self) -> None:
         engine = self._engine
         self._connection = internals.connect_beside(engine.pool)
+        if self._connection.driver_connection in detours:
+            self.close()
+            self._connection = internals.connect_beside(engine.pool)
         self._connection.commit()  # what a listener for new connections has begun
         adapted = self._connection.dbapi_connection
         engine.dialect.set_isolation_level(adapted, "AUTOCOMMIT")

@@ -1,6 +1,7 @@
 """Django and SQLAlchemy wait for a silent port once, and then go to the primary's port."""
 
 import asyncio
+import contextlib
 import json
 import socket
 import subprocess
@@ -14,6 +15,7 @@ from sqlalchemy.util import greenlet_spawn
 
 from quorate.postgresql.urls import sqlalchemy_url
 from quorate.sqlalchemy import follow_primary, internals
+from quorate.sqlalchemy.ticket_source import _UnpooledConnection
 from tests.contract.postgresql_port.rig import HOST, PASSWORD, PATIENCE_S, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.long]
@@ -36,6 +38,12 @@ for _child in range(2):
     os.wait()
 """
 
+TICKETS_OF_DJANGO = f"""{DJANGO.partition("for _child")[0]}
+from types import SimpleNamespace
+from quorate.django.tickets.source import _OwnConnection
+print(_OwnConnection(SimpleNamespace(alias="default", is_postgresql=True))._connect().connection.info.port)
+"""
+
 
 class Site:
     """Three hosts: one that never answers, the port of a standby, and that of the primary."""
@@ -51,6 +59,14 @@ class Site:
     def url(self, driver):
         addresses = [f"{HOST}:{port}" for port in self.ports]
         return sqlalchemy_url(f"app:{PASSWORD}", addresses, "postgres", self.options).replace("psycopg", driver)
+
+    def run_django(self, program, *, is_in_options=False):
+        place = {"HOST": ",".join([HOST] * 3), "PORT": ",".join(map(str, self.ports)), "OPTIONS": dict(self.options)}
+        if is_in_options:
+            place["OPTIONS"] |= {"port": place.pop("PORT")}
+        database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "app", "PASSWORD": PASSWORD}
+        command = [sys.executable, "-c", program, json.dumps(database | place | {"CONN_MAX_AGE": None})]
+        return subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=True)
 
     def wait_count(self):
         """Return how many connections have waited for the silent host."""
@@ -72,13 +88,7 @@ def site(make_port):
 
 @pytest.mark.parametrize("is_in_options", [False, True])
 def test_the_children_of_a_django_process_wait_for_a_lost_machine_once(site, is_in_options):
-    place = {"HOST": ",".join([HOST] * 3), "PORT": ",".join(map(str, site.ports)), "OPTIONS": site.options}
-    if is_in_options:
-        place["OPTIONS"] |= {"port": place.pop("PORT")}
-    database = {"ENGINE": "django.db.backends.postgresql", "NAME": "postgres", "USER": "app", "PASSWORD": PASSWORD}
-    command = [sys.executable, "-c", DJANGO, json.dumps(database | place | {"CONN_MAX_AGE": None})]
-
-    done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=True)
+    done = site.run_django(DJANGO, is_in_options=is_in_options)
 
     sessions = dict.fromkeys(done.stdout.splitlines())
     ports = [int(session.split()[0]) for session in sessions]
@@ -119,6 +129,14 @@ def test_a_pool_keeps_only_a_connection_that_goes_straight_to_the_primary(site, 
         first, second, third = backends_of(sqlalchemy.create_engine(site.url(driver)))
 
     assert first != second == third
+
+
+def test_the_connections_for_tickets_go_straight_to_the_primary(site):
+    follow_primary(engine := sqlalchemy.create_engine(site.url("psycopg")))
+    with contextlib.closing(_UnpooledConnection(engine)) as own:
+        own.run("SELECT 1")
+        assert own._connection.driver_connection.info.port == site.primary.port
+    assert int(site.run_django(TICKETS_OF_DJANGO).stdout) == site.primary.port
 
 
 @pytest.mark.parametrize("driver", ["psycopg", "asyncpg"])

@@ -271,11 +271,14 @@ class _OwnConnection:
 
     def _connect(self) -> BaseDatabaseWrapper:
         wrapper = self._wrapper = connections[self._source.alias].copy()
-        wrapper.settings_dict["AUTOCOMMIT"] = True
+        wrapper.settings_dict |= {"AUTOCOMMIT": True, "CONN_MAX_AGE": None}
         wrapper.settings_dict["OPTIONS"].pop("pool", None)  # it would keep a place in the pool
         for name in ("server_side_binding", "cursor_factory"):  # they may refuse several statements in one text
             wrapper.settings_dict["OPTIONS"].pop(name, None)
         wrapper.connect()
+        if wrapper.close_at is not None:  # it has taken a detour; see `host_order.py`
+            wrapper.close()
+            wrapper.connect()
         if self._source.is_postgresql:
             self._run = tickets.in_read_committed(functools.partial(run_on, wrapper))
         return wrapper
