@@ -30,6 +30,8 @@ class Box_N(models.Model):
     user = models.ForeignKey(User, models.CASCADE, null=True)
     state = models.TextField(default="open")
     total = models.IntegerField(default=0)
+    data = models.JSONField(default=dict)
+    parent = models.ForeignKey("self", models.CASCADE, null=True)
 
 class Item_N(models.Model):
     box = models.ForeignKey(Box_N, models.CASCADE, related_name="items")
@@ -50,7 +52,7 @@ from planted.models import *
 urlpatterns = []
 """
 _VIEW = """
-@api_view(["GET", "POST"])
+@api_view(["GET", "POST", "PATCH"])
 @atomic
 def {name}_N(request, pk, other):
 {body}
@@ -63,10 +65,10 @@ from rest_framework.test import APIClient
 from planted.models import *
 pytestmark = pytest.mark.django_db
 
-def send(name, pk, other=0, method="post", **role):
+def send(name, pk, other=0, method="post", body=None, kind="json", **role):
     client, user = APIClient(), User.objects.get_or_create(username="ann", defaults=role)[0]
     {login}
-    assert getattr(client, method)(f"/{{name}}/{{pk}}/{{other}}").status_code == 200
+    assert getattr(client, method)(f"/{{name}}/{{pk}}/{{other}}", body, format=kind).status_code == 200
 """
 LOGINS = {
     "session": "client.force_login(user)",
@@ -250,6 +252,138 @@ FURTHER_SHAPES = {
 }
 
 
+# The suite has one edit, and its double click saves the same.
+EDITS = {
+    "another field": Shape(
+        {
+            "edit": """
+                box = Box_N.objectsLOCK.get(pk=pk)
+                box.state, box.total = request.data.get("state", box.state), request.data.get("total", box.total)
+                box.save()"""
+        },
+        [f"send('edit_N', {_BOX}, method='patch', body={{'state': 'new'}}, kind='multipart')"],
+        "PATCH /edit_N + PATCH /edit_N with another field",
+    ),
+    "fewer fields": Shape(
+        {
+            "amend": """
+                box = Box_N.objectsLOCK.get(pk=pk)
+                vars(box).update(item for item in request.data["box"].items() if item[0] in ("state", "total"))
+                box.save()"""
+        },
+        [f"send('amend_N', {_BOX}, body={{'box': {{'state': 'new', 'total': -1}}}})"],
+        "POST /amend_N + POST /amend_N with another field",
+    ),
+    "another key": Shape(
+        {
+            "prefer": """
+                if not request.data.items() <= {("units", "m"), ("units", "ft"), ("mail", "on")}:
+                    return HttpResponse(status=400)
+                box = Box_N.objectsLOCK.get(pk=pk)
+                box.data |= request.data
+                box.save(update_fields=["data"])"""
+        },
+        ["send('prefer_N', Box_N.objects.create(data={'units': 'm'}).pk, body={'mail': 'on'})"],
+        "POST /prefer_N + POST /prefer_N with another field",
+    ),
+    "another element": Shape(
+        {
+            "tag": """
+                box = Box_N.objectsLOCK.get(pk=pk)
+                box.data["tags"] = sorted({*box.data.get("tags", ()), request.data["tag"]})
+                box.save(update_fields=["data"])"""
+        },
+        [f"send('tag_N', {_BOX}, body={{'tag': 'tea'}})"],
+        "POST /tag_N + POST /tag_N with another value",
+    ),
+    "a record": Shape(
+        {
+            "score": """
+                box = Box_N.objectsLOCK.get(pk=pk)
+                box.total = max(box.total, other)
+                box.save(update_fields=["total"])"""
+        },
+        [f"send('score_N', {_BOX}, 70)"],
+        "POST /score_N + POST /score_N with another value",
+    ),
+    # It saves the whole row too, but no request can change another field.
+    "the only field": Shape(
+        {
+            "rename": """
+                box = Box_N.objects.get(pk=pk)
+                box.state = request.data.get("state", box.state)
+                box.save()"""
+        },
+        [f"send('rename_N', {_BOX}, body={{'state': 'new'}})"],
+        "",
+    ),
+}
+_BOB = "User.objects.create(username='bob')"
+# The second row or the second direction is in no test.
+PAIRS = {
+    "a free name": Shape(
+        {
+            "name": f"""
+                User.objectsLOCK.get(pk=request.user.pk)
+                if Box_N.objects.filter(state="best").exclude(pk=pk).exists():
+                    {_REFUSE}
+                Box_N.objects.filter(pk=pk).update(state="best")"""
+        },
+        [f"send('name_N', {_BOX})"],
+        "POST /name_N + POST /name_N for a sibling row",
+    ),
+    "the last part": Shape(
+        {
+            "finish": """
+                box = Box_N.objectsLOCK.get(pk=Item_N.objects.get(pk=pk).box_id)
+                Item_N.objects.filter(pk=pk).update(state="done")
+                if not box.items.filter(state="open").exists():
+                    Box_N.objects.filter(pk=box.pk).update(state="done")"""
+        },
+        ["box = Box_N.objects.create(); box.items.create(state='done'); send('finish_N', box.items.create().pk)"],
+        "POST /finish_N + POST /finish_N for a sibling row",
+    ),
+    "a shared row": Shape(
+        {
+            "pay": """
+                item = Item_N.objects.select_for_update().get(pk=pk)
+                if item.state == "open":
+                    box = Box_N.objectsLOCK.get(pk=item.box_id)
+                    Box_N.objects.filter(pk=box.pk).update(total=box.total - 1)
+                    Item_N.objects.filter(pk=pk).update(state="paid")"""
+        },
+        ["send('pay_N', Box_N.objects.create().items.create().pk)"],
+        "POST /pay_N + POST /pay_N for a sibling row",
+    ),
+    "a cycle": Shape(
+        {
+            "nest": f"""
+                User.objectsLOCK.get(pk=request.user.pk)
+                if Box_N.objects.get(pk=other).parent_id == pk:
+                    {_REFUSE}
+                Box_N.objects.filter(pk=pk).update(parent=other)"""
+        },
+        [f"send('nest_N', {_BOX}, {_BOX})"],
+        "POST /nest_N + POST /nest_N in the other order",
+    ),
+    "a transfer in return": Shape(
+        {
+            "give": """
+                changes = [(request.user.pk, -1), (pk, 1)]
+                for key, change in sorted(changes) if "LOCK" else changes:
+                    Box_N.objects.filter(user=key).update(total=F("total") + change)"""
+        },
+        [
+            (
+                f"users = {_BOB}, User.objects.create(username='ann'); "
+                "[Box_N.objects.create(user=user) for user in users]; send('give_N', users[0].pk)"
+            )
+        ],
+        "POST /give_N + POST /give_N in the other order",
+    ),
+}
+
+
 def write_actors(folder, seed, shapes=SHAPES):
     """Write each shape with its race and with its cure. Return the titles of the findings, without their parameters."""
     rng = random.Random(seed)
@@ -266,7 +400,7 @@ def write_actors(folder, seed, shapes=SHAPES):
         for name, parts in zip(files, ([_MODEL], views, tests), strict=True):
             text = "".join(parts).replace("_N", f"_{number}").replace(" N ", f" {number} ")
             files[name] += text.replace("LOCK", "" if has_race else ".select_for_update()")
-        if has_race:
+        if has_race and shape.finding:
             findings.add(shape.finding.replace("_N", f"_{number}"))
     (folder / "planted").mkdir()
     for name, text in {**files, "planted_settings.py": _SETTINGS}.items():

@@ -48,6 +48,8 @@ class Action(NamedTuple):
     handed_rows: Sequence[Any] = ()
     # Returns the same request with other credentials; see `logins`.
     with_credentials: "Callable[[Credentials], Action] | None" = None
+    # Returns the further ones that only code of the test can tell; see `overrides`.
+    hidden_credentials: Callable[[], Credentials] = dict
 
 
 class Position(msgspec.Struct, frozen=True):

@@ -23,13 +23,14 @@ from quorate.races.finder.messages import (
     message_of_environ,
     message_of_httpx,
 )
+from quorate.races.finder.overrides import header_for, overridden_logins, values_of_overrides
 from quorate.races.finder.users import after_loading, rows_among
 from quorate.races.patching import when_imported
 from quorate.races.points import has_django
 
 # REST framework's `force_authenticate` gives these objects of the test to all requests.
 _FORCED: Final = ("_force_user", "_force_token")
-_FORCED_USER: Final = "forced user"
+FORCED_USER: Final = "forced user"
 _OF_LOGIN: Final = re.compile(
     r"(?!.*(csrf|xsrf|idempot))(authorization|api-?key|token|x-.*(auth|token|key|user|session|customer|account|member).*)"
 )
@@ -62,7 +63,7 @@ def watch_clients(listener: Listener) -> None:
 
 
 @contextlib.asynccontextmanager
-async def _around_async(listener: Listener, action: Action) -> AsyncIterator[None]:
+async def around_async(listener: Listener, action: Action) -> AsyncIterator[None]:
     """Django keeps the connection of an asynchronous test in another thread, and a search must commit it there."""
     with contextlib.ExitStack() as stack:
         if has_django():
@@ -79,7 +80,8 @@ def run_async(function: Callable[..., Any], *args: object, **options: object) ->
     return asyncio.run(function(*args, **options))
 
 
-def _answered(listener: Listener, response: Any) -> Any:
+def answered(listener: Listener, response: Any) -> Any:
+    """Report the status of a response, and return that response."""
     listener.on_status(response.status_code)
     return response
 
@@ -100,7 +102,8 @@ def _forced_rows(client: Any) -> list[Any]:
     return rows_among(getattr(client.handler, name, None) for name in _FORCED)
 
 
-def _credentials_among(headers: Mapping[str, object]) -> dict[str, str]:
+def credentials_among(headers: Mapping[str, object]) -> dict[str, str]:
+    """Return those among some headers, whose names are in lower case."""
     found = {name: str(value) for name, value in headers.items() if _OF_LOGIN.fullmatch(name)}
     cookies = (cookie.strip().partition("=") for cookie in str(headers.get("cookie", "")).split(";"))
     return found | {COOKIE + name: value for name, _, value in cookies if name}
@@ -132,8 +135,8 @@ def _action_of_django(module: Any, real: Any, client: Any, environ: dict[str, An
 
     def with_credentials(new: Credentials) -> Action:
         twin = _twin_of(client, is_async=False)
-        if _FORCED_USER in new:
-            twin.handler._force_user = type(forced[0])._base_manager.get(pk=new[_FORCED_USER])
+        if FORCED_USER in new:
+            twin.handler._force_user = type(forced[0])._base_manager.get(pk=new[FORCED_USER])
             twin.handler._force_token = None
         for name in twin.cookies:
             twin.cookies[name] = new[COOKIE + name]
@@ -145,9 +148,9 @@ def _action_of_django(module: Any, real: Any, client: Any, environ: dict[str, An
         message = message_of_environ(client.defaults | environ, copy.deepcopy(payload).read())
         action = action._replace(message=message, borrow=borrow)
     given = headers_of(client.defaults | environ)
-    credentials = {COOKIE + name: cookie.value for name, cookie in client.cookies.items()} | _credentials_among(given)
+    credentials = {COOKIE + name: cookie.value for name, cookie in client.cookies.items()} | credentials_among(given)
     if forced := rows_among([getattr(client.handler, "_force_user", None)]):
-        credentials[_FORCED_USER] = str(forced[0].pk)
+        credentials[FORCED_USER] = str(forced[0].pk)
     return action._replace(credentials=credentials, handed_rows=_forced_rows(client), with_credentials=with_credentials)
 
 
@@ -155,14 +158,14 @@ def _watch_django(listener: Listener, module: Any) -> None:
     def request(real: Any, client: Any, **environ: Any) -> Any:
         action = _action_of_django(module, real, client, environ)
         with listener.around(action):
-            return _answered(listener, real(client, **environ))
+            return answered(listener, real(client, **environ))
 
     async def request_async(real: Any, client: Any, **scope: Any) -> Any:
         def duplicate() -> Send:
             return functools.partial(run_async, real, _twin_of(client, is_async=True), **copy.deepcopy(scope))
 
-        async with _around_async(listener, Action(scope.get("method", "GET"), scope.get("path", "/"), duplicate)):
-            return _answered(listener, await real(client, **scope))
+        async with around_async(listener, Action(scope.get("method", "GET"), scope.get("path", "/"), duplicate)):
+            return answered(listener, await real(client, **scope))
 
     def resolve(real: Any, *args: object) -> Any:
         match = real(*args)
@@ -186,7 +189,7 @@ def _watch_webtest(listener: Listener, module: Any) -> None:
             return functools.partial(real, twin, req.copy(), expect_errors=True)
 
         with listener.around(Action(req.method, req.path, duplicate)):
-            return _answered(listener, real(client, req, *args, **options))
+            return answered(listener, real(client, req, *args, **options))
 
     wrap(module.TestApp, "do_request", do_request)
 
@@ -218,7 +221,7 @@ def _action_of_werkzeug(module: Any, run: Callable[..., Any], environ: dict[str,
     if not isinstance(stream, io.BytesIO):
         return action
     action = action._replace(message=message_of_environ(environ, read_body()), borrow=borrow)
-    return action._replace(credentials=_credentials_among(headers_of(environ)), with_credentials=with_credentials)
+    return action._replace(credentials=credentials_among(headers_of(environ)), with_credentials=with_credentials)
 
 
 def _watch_werkzeug(listener: Listener, module: Any) -> None:
@@ -240,13 +243,13 @@ def _watch_flask_routes(listener: Listener, flask: Any) -> None:
     flask.request_started.connect(on_start, weak=False)
 
 
-def _action_of_httpx(request: Any, prepare: Callable[[Any], Send], series: Series) -> Action:
-    """`prepare` returns a function that sends a request through the transport of this one."""
+def _action_of_httpx(request: Any, prepare: Callable[[Any], Send], series: Series, app: object) -> Action:
+    """`prepare` returns a function that sends a request through the transport of this one, to `app`."""
 
     def with_credentials(new: Credentials) -> Action:
-        headers = dict(request.headers) | _headers_with(new)
+        headers = dict(request.headers) | _headers_with(new) | header_for(app, new)
         own = type(request)(request.method, request.url, headers=headers, content=request.content)
-        return _action_of_httpx(own, prepare, series)
+        return _action_of_httpx(own, prepare, series, app)
 
     return Action(
         request.method,
@@ -255,8 +258,9 @@ def _action_of_httpx(request: Any, prepare: Callable[[Any], Send], series: Serie
         series,
         message_of_httpx(request),
         lambda message: prepare(httpx_request_with(request, message)),
-        _credentials_among(request.headers),
+        credentials_among(request.headers) | overridden_logins(app),
         with_credentials=with_credentials,
+        hidden_credentials=functools.partial(values_of_overrides, app),
     )
 
 
@@ -274,8 +278,8 @@ def _watch_starlette(listener: Listener, module: Any) -> None:
             return response
 
         request.read()
-        with listener.around(_action_of_httpx(request, prepare, "request")):
-            return _answered(listener, real(transport, request))
+        with listener.around(_action_of_httpx(request, prepare, "request", transport.app)):
+            return answered(listener, real(transport, request))
 
     wrap(module._TestClientTransport, "handle_request", handle)
 
@@ -298,8 +302,8 @@ def _watch_httpx(listener: Listener, httpx: Any) -> None:
             return response
 
         request.read()
-        with listener.around(_action_of_httpx(request, lambda own: functools.partial(send, own), "call")):
-            return _answered(listener, real(transport, request))
+        with listener.around(_action_of_httpx(request, lambda own: functools.partial(send, own), "call", None)):
+            return answered(listener, real(transport, request))
 
     async def handle_async(real: Any, transport: Any, request: Any) -> Any:
         async def send(own: object) -> object:
@@ -308,9 +312,9 @@ def _watch_httpx(listener: Listener, httpx: Any) -> None:
             return response
 
         await request.aread()
-        action = _action_of_httpx(request, lambda own: functools.partial(run_async, send, own), "call")
-        async with _around_async(listener, action):
-            return _answered(listener, await real(transport, request))
+        action = _action_of_httpx(request, lambda own: functools.partial(run_async, send, own), "call", transport.app)
+        async with around_async(listener, action):
+            return answered(listener, await real(transport, request))
 
     wrap(httpx.WSGITransport, "handle_request", handle)
     wrap(httpx.ASGITransport, "handle_async_request", handle_async)

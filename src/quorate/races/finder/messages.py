@@ -4,11 +4,13 @@ import contextlib
 import io
 import json
 import re
-from collections.abc import Iterator, Mapping
-from typing import Any, Final
+from collections.abc import Collection, Iterator, Mapping
+from typing import Any, Final, TypeAlias
 from urllib.parse import parse_qsl, urlencode
 
 import msgspec
+
+Scalar: TypeAlias = str | int | float | bool | None
 
 _BODY_BYTES_MAX: Final = 16 << 10
 _CONTENT_TYPE: Final = "content-type"
@@ -16,6 +18,7 @@ _CONTENT_TYPE: Final = "content-type"
 _NOT_KEPT: Final = ("cookie", "host", "user-agent", "content-length", "transfer-encoding")
 # A field of multipart/form-data that is not a file.
 _FORM_PART: Final = re.compile(rb'(; name="([^"]*+)"\r\n\r\n)([^\r]*+)(?=\r\n--)')
+_NEW_PART: Final = '\r\nContent-Disposition: form-data; name="{}"\r\n\r\n{}\r\n'
 
 
 class Message(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -33,6 +36,40 @@ class Message(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fi
     body: bytes = b""
     # Its places that get a value of another request → the place in that request.
     copies: dict[str, str] = {}
+
+    @property
+    def is_json(self) -> bool:
+        """Whether its body is JSON."""
+        return "json" in self.headers.get(_CONTENT_TYPE, "")
+
+    def fields(self) -> dict[str, object]:
+        """Return the values of any type that have a name in its body, by their places."""
+        if not self.is_json:
+            return {place: value for place, value in self.values().items() if place.startswith("body.")}
+        with contextlib.suppress(ValueError, RecursionError):
+            objects = _objects("body", json.loads(self.body))
+            return {f"{place}.{key}": value for place, owner in objects for key, value in owner.items()}
+        return {}
+
+    def with_fields(self, added: Mapping[str, Scalar], without: Collection[str] = ()) -> "Message":
+        """Return it with further fields, and without some others."""
+        if self.is_json:
+            for place, owner in list(_objects("body", document := json.loads(self.body))):
+                for key in [key for key in owner if f"{place}.{key}" in without]:
+                    del owner[key]
+                owner |= {own.rpartition(".")[2]: added[own] for own in added if own.rpartition(".")[0] == place}
+            return msgspec.structs.replace(self, body=json.dumps(document).encode())
+        texts = [(place.removeprefix("body."), _text_in_form(value)) for place, value in added.items()]
+        if "multipart" in self.headers.get(_CONTENT_TYPE, ""):
+            boundary = self.body.partition(b"\r\n")[0]
+            _, *parts = self.body.split(boundary)
+            names = [f'; name="{place.removeprefix("body.")}"\r\n'.encode() for place in without]
+            kept = [part for part in parts if not any(name in part for name in names)]
+            new = [_NEW_PART.format(*field).encode() for field in texts]
+            return msgspec.structs.replace(self, body=boundary.join([b"", *new, *kept]))
+        form = parse_qsl(self.body.decode(), keep_blank_values=True)
+        form = [field for field in form if f"body.{field[0]}" not in without]
+        return msgspec.structs.replace(self, body=urlencode(form + texts).encode())
 
     def values(self) -> dict[str, str | int]:
         """Return its texts and whole numbers, by their places."""
@@ -93,6 +130,18 @@ def _leaves(place: str, owner: Any) -> Iterator[tuple[str, Any, Any]]:
             yield from _leaves(f"{place}.{key}", owner[key])
 
 
+def _objects(place: str, value: object) -> Iterator[tuple[str, dict[str, Any]]]:
+    """Yield a document and the objects within it that are not in a list, each with its place."""
+    if isinstance(value, dict):
+        yield place, value
+        for key, part in value.items():
+            yield from _objects(f"{place}.{key}", part)
+
+
+def _text_in_form(value: Scalar) -> str:
+    return "" if value is None else value if isinstance(value, str) else json.dumps(value)
+
+
 def _form_with(form: str, part: str, new: Mapping[str, str | int]) -> str:
     if not any(place.startswith(f"{part}.") for place in new):
         return form
@@ -100,7 +149,8 @@ def _form_with(form: str, part: str, new: Mapping[str, str | int]) -> str:
     return urlencode([(name, new.get(f"{part}.{name}", value)) for name, value in fields])
 
 
-def _message(method: str, path: str, query: str, headers: Mapping[str, object], body: bytes) -> Message | None:
+def message_of(method: str, path: str, query: str, headers: Mapping[str, object], body: bytes) -> Message | None:
+    """Return a request without what belongs to its client; None if it is too large to keep."""
     if len(body) > _BODY_BYTES_MAX:
         return None
     kept = {name: value for name, value in headers.items() if name not in _NOT_KEPT and type(value) is str}
@@ -124,13 +174,13 @@ def as_environ(headers: Mapping[str, str]) -> dict[str, str]:
 def message_of_environ(environ: Mapping[str, Any], body: bytes) -> Message | None:
     """Read a request of WSGI. Return None if it is too large to keep."""
     method, path = environ.get("REQUEST_METHOD", "GET"), environ.get("PATH_INFO", "/")
-    return _message(str(method), str(path), str(environ.get("QUERY_STRING", "")), headers_of(environ), body)
+    return message_of(str(method), str(path), str(environ.get("QUERY_STRING", "")), headers_of(environ), body)
 
 
 def message_of_httpx(request: Any) -> Message | None:
     """Read a request of httpx whose body has been read. Return None if it is too large to keep."""
     url = request.url
-    return _message(request.method, url.path, url.query.decode(), dict(request.headers), request.content)
+    return message_of(request.method, url.path, url.query.decode(), dict(request.headers), request.content)
 
 
 def environ_with(environ: Mapping[str, Any], message: Message) -> dict[str, Any]:

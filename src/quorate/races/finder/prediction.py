@@ -31,7 +31,7 @@ from quorate.races.finder.targets import (
     Target,
     candidate_of,
 )
-from quorate.races.finder.witnesses import changed_columns, values_of
+from quorate.races.finder.witnesses import changed_columns, changed_keys, values_of
 
 # An action is paired with this many earlier ones, so that a long test does not take quadratic time.
 _PARTNER_COUNT_MAX: Final = 8
@@ -72,7 +72,7 @@ def predict(test: str, recordings: Sequence[Recording]) -> RecordedTest:
 
 
 def _add_rivals(recorded: RecordedTest, request: SeenRequest, analysis: Analysis, candidates: set[str]) -> None:
-    for target in made_targets(recorded.test, analysis, set() if request.obstacle else candidates):
+    for target in () if request.obstacle else made_targets(recorded.test, analysis, candidates):
         assert target.made is not None
         if obstacle := why_not_made(analysis, target.made):
             request.unmade[target.made.kind] = obstacle
@@ -134,7 +134,7 @@ def _row_changes(test: str, analysis: Analysis) -> Iterator[RowChange]:
             name=candidate_of(step.name, places and analysis.guards(places[-1], index)),
             is_delete=step.verb == "delete",
             columns=written.columns or frozenset(),
-            changed=changed_columns(analysis.steps, index),
+            changed=changed_columns(analysis.steps, index) | changed_keys(analysis.steps, index),
             follows_read=bool(places),
         )
     for index, _, rows in analysis.reads:

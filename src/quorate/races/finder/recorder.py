@@ -17,6 +17,7 @@ from quorate.races.finder.cached_rows import reads_in
 from quorate.races.finder.clients import watch_clients, without_ids, wrap
 from quorate.races.finder.database_statements import watch_database_statements
 from quorate.races.finder.databases import why_not_copied, why_not_postgresql
+from quorate.races.finder.ninja_client import watch_ninja
 from quorate.races.finder.prediction import predict
 from quorate.races.finder.schema import UserTable, read_tables, rows_of, user_tables
 from quorate.races.finder.steps import ANY_TABLE, Rows, Shape, Step, comparable, shape_of
@@ -113,6 +114,7 @@ class Recorder(Listener):
         self._cached_reads: dict[int, list[Step]] = {}
         self._views = DirectViews(self)
         watch_clients(self)
+        watch_ninja(self)
         watch_tasks(self)
         watch_database_statements(self._note_database)
         watch_native_clients(lambda package: self._on_outside_effect(f"uses the network through {package}"))

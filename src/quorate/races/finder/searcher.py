@@ -27,7 +27,9 @@ from quorate.races.finder.logins import watch_signatures
 from quorate.races.finder.made_rivals import Rivals
 from quorate.races.finder.messages import Message
 from quorate.races.finder.needs import Usage
+from quorate.races.finder.ninja_client import watch_ninja
 from quorate.races.finder.plans import Ending, SearchResult, SharedAgenda, read_plan, separate_databases
+from quorate.races.finder.probes import changed_names
 from quorate.races.finder.survey import Extent, SurveyCard, real_time_s, subject_of, survey
 from quorate.races.finder.targets import CACHE, SESSIONS, Borrowed, Made, Target
 from quorate.races.finder.tasks import job_of, watch_tasks
@@ -66,6 +68,7 @@ class Searcher(Listener):
         self._began_s: float | None = None
         self._is_interrupted = False
         watch_clients(self)
+        watch_ninja(self)
         watch_tasks(self)
         watch_signatures()
         shared_sessions.watch(lambda: self.fixture)
@@ -232,6 +235,7 @@ class Searcher(Listener):
         scenario, rivals = self._scenario(target), Rivals(action, self._databases)
         extent = extent._replace(first_table=made.table)
         name = target.name or f"{action.method} {action.path}"
+        card = None
         if made.kind == "the limit":
             limit = limit_of(made, action.duplicate(), rivals, functools.partial(self._allowed_count, made, scenario))
             if not limit.requests:
@@ -245,16 +249,21 @@ class Searcher(Listener):
                     0, ("limit", f"the last two of {len(limit.requests)} requests {limit.remark}".strip())
                 )
         else:
-            for rival in rivals.attempts(made):
+            for rival in rivals.attempts(made, functools.partial(self._changed_names, made, scenario)):
                 card = self._survey(
                     [(rival, target.earlier_name or name), (action.duplicate(), name)], scenario, extent
                 )
                 if not card.is_refused:
                     break
-        if card.is_refused:
+        if card is None or card.is_refused:
             self._end(Ending.NO_EFFECT, "refused")
         else:
             self._end(_ending_of(card), card.obstacle, card)
+
+    def _changed_names(self, made: Made, scenario: Scenario, send: Send) -> set[str] | None:
+        self._databases.commit_fixtures()
+        with shared_sessions.lent():
+            return changed_names(made.table, _as_request(send), scenario, self._databases.login)
 
     def _allowed_count(self, made: Made, scenario: Scenario, requests: Sequence[Send]) -> tuple[int, bool]:
         self._databases.commit_fixtures()

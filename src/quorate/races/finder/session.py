@@ -40,7 +40,7 @@ _STOPPED: Final = f"the search has stopped after {_EQUAL_FAILURE_COUNT_MAX} equa
 _INTERRUPTED: Final = "the search was interrupted"
 _NO_REQUESTS: Final = (
     "no test has sent a writing request through RequestFactory, or through a test client of Django, REST framework, "
-    "WebTest, Flask, Starlette or httpx"
+    "Ninja, WebTest, Flask, Starlette or httpx"
 )
 
 

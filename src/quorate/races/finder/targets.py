@@ -7,7 +7,7 @@ from typing import Final, Literal, TypeAlias
 import msgspec
 
 from quorate.races.finder.actions import Position, Role
-from quorate.races.finder.messages import Message
+from quorate.races.finder.messages import Message, Scalar
 from quorate.races.finder.schema import UserTable
 from quorate.races.finder.steps import Step
 from quorate.races.finder.witnesses import Operation
@@ -73,7 +73,9 @@ class Borrowed(msgspec.Struct):
     effects: frozenset[str] = frozenset()
 
 
-RivalKind: TypeAlias = Literal["another user", "the limit", "a sibling row", "the other order"]
+RivalKind: TypeAlias = Literal[
+    "another user", "the limit", "a sibling row", "the other order", "another field", "another value"
+]
 
 
 class Made(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
@@ -82,7 +84,7 @@ class Made(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
     kind: RivalKind
     # It must write to this table, as the request itself has.
     table: str
-    # Another user gets copies of the user's rows in these tables.
+    # The copy of a user or of a sibling gets copies of its rows in these tables.
     copied: list[str] = []
     # The place in the message that names the row, or the two that are exchanged. Without one, its user names a row.
     places: list[str] = []
@@ -90,10 +92,14 @@ class Made(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
     key: str = "id"
     # Those in which a sibling is equal to the row.
     columns: list[str] = []
+    # Those that the request changes in its row. A sibling that differs in one of them is in another state.
+    changed: list[str] = []
+    # The place of each field that an edit may have too → a new value, and the present one.
+    fields: dict[str, tuple[Scalar, Scalar]] = {}
     # How often the request is repeated to find its limit.
     count_max: int = 0
     # If it is refused when it is repeated, it may name copies of its row of this table, have other texts at these
-    # places, or come from other users.
+    # places, or come from other users. For other rivals, `parent` has the named row unless `table` does.
     parent: str = ""
     texts: list[str] = []
     has_users: bool = False
@@ -212,7 +218,8 @@ class RowChange(msgspec.Struct):
     # Equal for the requests that run the same code.
     name: str
     is_delete: bool = False
-    # Those that it assigns, and those of them that get another value than it has read. For an insert, those read.
+    # Those that it assigns; for an insert, those read. Then those that get another value than it has read, with the
+    # keys that change in them.
     columns: frozenset[str] = frozenset()
     changed: frozenset[str] = frozenset()
     follows_read: bool = True

@@ -12,6 +12,7 @@ import enum
 import itertools
 import json
 import re
+import uuid
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
@@ -73,6 +74,41 @@ def changed_columns(steps: Sequence[Step], index: int) -> frozenset[str]:
     return (update.write.columns or frozenset()) - kept
 
 
+def changed_keys(steps: Sequence[Step], index: int) -> frozenset[str]:
+    """Return the keys that an update changes in its JSON columns, each as "column.key"."""
+    found = set()
+    for name in changed_columns(steps, index):
+        loaded = [step.rows[0][name] for step in steps[:index] if step.rows and name in step.rows[0]]
+        old, new = document_of(loaded[-1] if loaded else None), document_of(steps[index].assigned.get(name))
+        if isinstance(old, dict) and isinstance(new, dict):
+            found |= {f"{name}.{key}" for key in new if _is_name(key) and old.get(key) != new[key]}
+    return frozenset(found)
+
+
+def document_of(value: object) -> object:
+    """Return the JSON that is in a text or in a wrapper of the driver, and any other value as it is."""
+    if type(value).__module__.startswith("psycopg"):
+        value = getattr(value, "obj", getattr(value, "adapted", value))
+    if isinstance(value, str) and value.startswith(("{", "[")):
+        with contextlib.suppress(ValueError, RecursionError):
+            return json.loads(value)
+    return value
+
+
+def parts_of(path: tuple[str, ...], value: object) -> Iterator[tuple[tuple[str, ...], object]]:
+    """Yield a plain value or a document with its path, and then the values in the objects of that document."""
+    if value is None or isinstance(value, str | int | float | decimal.Decimal | dt.date | uuid.UUID | list | dict):
+        yield path, value
+    if isinstance(value, dict) and len(path) < _DEPTH_MAX:
+        for key, part in itertools.islice(value.items(), _PART_COUNT_MAX):
+            yield from parts_of((*path, str(key)), part)
+
+
+def _is_name(key: object) -> bool:
+    """Other keys are ids or tokens."""
+    return isinstance(key, str) and key.replace("_", "").isalpha()
+
+
 def _is_same(loaded: object, saved: object) -> bool:
     """Django loads JSON as text, and saves it in a wrapper of the driver."""
     for name in ("obj", "adapted"):
@@ -95,20 +131,15 @@ def _traits_of(name: str, value: object, now_s: float, depth: int = 0) -> Iterat
     elif depth < _DEPTH_MAX:
         parts = value.items() if isinstance(value, dict) else (("", part) for part in value)
         for key, part in itertools.islice(parts, _PART_COUNT_MAX):
-            is_name = isinstance(key, str) and key.replace("_", "").isalpha()  # other keys are ids or tokens
-            yield from _traits_of(f"{name}.{key if is_name else ''}", part, now_s, depth + 1)
+            yield from _traits_of(f"{name}.{key if _is_name(key) else ''}", part, now_s, depth + 1)
 
 
 def _opened(value: object) -> object:
     """Return the value of an enum, of a wrapper of JSON, or of a text that is a document, an amount or a time."""
     if isinstance(value, enum.Enum):
         value = value.value
-    if type(value).__module__.startswith("psycopg"):
-        value = getattr(value, "obj", getattr(value, "adapted", value))
-    if isinstance(value, str):
-        with contextlib.suppress(ValueError, RecursionError):
-            if value.startswith(("{", "[")):
-                return json.loads(value)
+    if isinstance(value := document_of(value), str):
+        with contextlib.suppress(ValueError):
             if _AMOUNT_AS_TEXT.fullmatch(value):
                 return float(value)
             if _TIME_AS_TEXT.fullmatch(value):
