@@ -2,7 +2,8 @@
 
     python tools/race_commits.py --count 20 --finder='--races-postgresql' -- pytest -q
 
-Run it in a clone of a project, whose checkout it changes. It searches the whole suite at the commit before the first.
+Run it in a clone of a project, whose checkout it changes. It searches the whole suite at the commit before the first,
+and accepts its findings, as a team does.
 Each later search ends as soon as only the verdicts are left that can wait. Times are those of the processor, for all
 processes of a command.
 """
@@ -54,19 +55,21 @@ def main() -> None:
     parser.add_argument("--count", type=int, default=20, help="the number of commits that change a Python file")
     parser.add_argument("--last", default="HEAD", help="the last of them")
     parser.add_argument("--finder", default="", help="the further arguments of a search")
+    parser.add_argument("--plain", default="", help="those of the plain suite, such as '-p no:quorate'")
     parser.add_argument("--continue", dest="continues", action="store_true", help="use the memory of an earlier call")
     parser.add_argument("suite", nargs="+", help="the command of the plain suite")
     given = parser.parse_args()
     log = ["git", "log", "--first-parent", "--format=%h", f"-{given.count + 1}", given.last, "--", ":/*.py"]
     first, *commits = reversed(subprocess.check_output(log, text=True).split())
     search = [*given.suite, "--find-races", "--races-budget=inf", *shlex.split(given.finder)]
+    plain = [*given.suite, *shlex.split(given.plain)]
     if not given.continues:
         subprocess.check_call(["git", "checkout", "-q", first])
-        sys.stdout.write(f"{first} first search: {_measure([*search, '--races-fresh'])}\n")
+        sys.stdout.write(f"{first} first search: {_measure([*search, '--races-fresh', '--races-accept'])}\n")
     ratios = []
     for commit in commits:
         subprocess.check_call(["git", "checkout", "-q", commit])
-        (plain_s, _), (search_s, totals) = _measure(given.suite), _measure(search)
+        (plain_s, _), (search_s, totals) = _measure(plain), _measure(search)
         ratios.append(search_s / plain_s)
         sys.stdout.write(f"{commit} {search_s:.1f} s / {plain_s:.1f} s = {ratios[-1]:.1f} {totals}\n")
         sys.stdout.flush()

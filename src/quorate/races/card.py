@@ -110,13 +110,13 @@ class Card:
         """Write a page that shows the card, and the requests of the failing run side by side."""
         Path(path).write_text(render_page(self.target, [self._html()]), encoding="utf-8")
 
-    def _html(self) -> str:
+    def _html(self, prefix: str = "", before_run: str = "") -> str:
         rows = self._rows()
         _, schedule, story = next(iter(self.refuted.values()), Refutation("", "", []))
         if schedule:
             rows.append(("replay", f"schedule={schedule!r}"))
         if self._finding:
-            return render_card(self._finding, "found", rows, story, self._marks, self._names)
+            return render_card(prefix + self._finding, "found", rows, story, self._marks, self._names, before_run)
         return render_card(f"{self.target} ({self.kind})", self._full_verdict(), rows, story, {}, {})
 
     def _rows(self) -> list[tuple[str, str]]:

@@ -22,7 +22,9 @@ header { margin-bottom: 16px; }
 .steps small { display: block; color: var(--soft); }
 .steps .blame { background: var(--band); box-shadow: inset 3px 0 var(--invalid); }
 .steps strong { display: block; color: var(--invalid); }
-pre { white-space: pre-wrap; overflow-wrap: anywhere; }
+article, article + header { margin-top: 40px; }
+article h1 { font-size: 18px; overflow-wrap: anywhere; }
+pre { margin: 4px 0; white-space: pre-wrap; overflow-wrap: anywhere; }
 .ranking a { display: block; padding: 4px 0; color: inherit; text-decoration: none; }
 .ranking a + a { border-top: 1px solid var(--line); }
 .ranking a:hover { text-decoration: underline; }
@@ -47,14 +49,15 @@ def render_card(
     story: Story,
     marks: Mapping[int, str],
     names: Mapping[str, str],
+    before_run: str = "",
 ) -> str:
-    """Return a card as a part of a page. See `side_by_side` for the last three arguments."""
+    """Return a card as a part of a page. `before_run` is HTML; see `side_by_side` for the three arguments before it."""
     badge = _BADGES[verdict.partition(" ")[0]]
     lines = [
         f'<header><h1>{escape(title)}</h1><span class="badge {badge}">{verdict}</span></header>',
         '<section class="panel"><table class="card">',
         *(f"<tr><td>{escape(label)}</td><td>{escape(text)}</td></tr>" for label, text in rows),
-        "</table></section>",
+        f"</table></section>{before_run}",
     ]
     if story:
         lines += _steps(story, marks, names)

@@ -87,6 +87,7 @@ def test_a_race_and_a_crash_are_found_and_the_suite_keeps_its_results(project):
     assert '<a href="#finding-1">1. POST /redeem/&lt;int:shop&gt; (shop/views.py:' in page
     assert "checked: put the whole request into one transaction" in crashes.replace("not checked", "")
     assert "<strong>stale read</strong>" in page
+    assert page.index("<h1>1. Race: ") < page.index("The lines of your application") < page.index("The failing run")
 
 
 @pytest.mark.parametrize("budget", search(["0", "1e-9"], quick_count=1))

@@ -17,6 +17,7 @@ FILES = {
 from settings import *
 INSTALLED_APPS, ROOT_URLCONF = ["bank"], "bank.views"
 DATABASES["default"]["ATOMIC_REQUESTS"] = True
+FEE = 1
 TEMPLATES = [{"BACKEND": "django.template.backends.django.DjangoTemplates", "APP_DIRS": True}]
 """,
     "bank/__init__.py": "",
@@ -63,6 +64,7 @@ def on_conflict():
     return None
 """,
     "bank/views.py": """
+from django.conf import settings
 from django.db import transaction
 from django.http import HttpResponse
 from django.shortcuts import render
@@ -72,7 +74,7 @@ from bank.models import *
 
 def deposit(request, pk):
     account = Account.objects.select_for_update().get(pk=pk)
-    account.balance += 1
+    account.balance += settings.FEE
     account.save()
     return render(request, "done.html")
 
@@ -183,6 +185,8 @@ def test_the_run_with_memory_finds_what_a_fresh_run_finds(bank, runner, removal)
 EDITS = [
     ("bank/views.py", "from bank import", "import logging\nfrom django.db.models import F\nfrom bank import", "/none/"),
     ("bank/views.py", "def join", "def more():\n    return F('id')\n\n@transaction.atomic\ndef join", "/join/"),
+    ("bank_settings.py", "FEE = 1", "NEW = [1]\nFEE = 1", "/none/"),
+    ("bank_settings.py", "FEE = 1", "FEE = 2", "/deposit/"),
     ("bank/models.py", "-= 1", "-= 2 - 1", "/withdraw/"),
     ("bank/templates/base.html", "{% block", "<h1>{% block", "/deposit/"),
     ("bank/models.py", "    name = ", "    LIMIT = 3\n    name = ", "/join/"),
@@ -208,6 +212,26 @@ def test_an_ordinary_change_repeats_only_the_searches_that_have_used_that_code(b
         assert all((route in search) != search.endswith("(remembered)") for search in searches), report
 
 
+def install(bank, name, text):
+    folder = bank.path.with_name("site-packages")
+    (folder / f"{name}-1.dist-info").mkdir(parents=True)
+    (folder / f"{name}-1.dist-info/RECORD").write_text(f"{name}.py,sha256=some,1")
+    (folder / f"{name}.py").write_text(text)
+
+
+def test_a_new_package_outdates_only_if_a_search_has_looked_for_it(bank, monkeypatch):
+    optional = "    try:\n        from conflicts import handle\n    except ImportError:\n        return\n    handle()"
+    (bank.path / "bank/helpers.py").write_text(FILES["bank/helpers.py"].replace("    return None", optional))
+    monkeypatch.setenv("PYTHONPATH", str(bank.path.with_name("site-packages")))
+    find(bank, "pytest", status=0)
+
+    install(bank, "linter", "")
+    count, search_count = remembered(find(bank, "pytest", status=0))
+    assert count == search_count
+    install(bank, "conflicts", "def handle(): raise KeyError")
+    assert findings(find(bank, "pytest", status=1)) == {"race POST /join/<int:pk> -> error"}
+
+
 def test_a_remembered_finding_fails_again_at_its_present_line_also_in_another_folder(bank):
     views = FILES["bank/views.py"].replace(".select_for_update()", "", 1)
     (bank.path / "bank/views.py").write_text(views)
@@ -222,9 +246,20 @@ def test_a_remembered_finding_fails_again_at_its_present_line_also_in_another_fo
     assert entries(second) == entries(first) > set()
     assert "races: 5 of 5 writing requests covered" in first
     assert "races: 5 of 5 writing requests covered" in second
-    assert "bank/views.py:10  <-- stale read" in first
-    assert "bank/views.py:12  <-- stale read" in second
-    assert re.search(r"(?m)^::error file=.*bank/views.py,line=12,title=race POST /deposit.*::Race: .*%0A", second)
+    assert "bank/views.py:11  <-- stale read" in first
+    assert "bank/views.py:13  <-- stale read" in second
+    assert re.search(r"(?m)^::error file=.*bank/views.py,line=13,title=race POST /deposit.*::Race: .*%0A", second)
+
+
+def test_an_outdated_finding_waits_only_if_it_is_accepted(bank):
+    (bank.path / "bank/views.py").write_text(FILES["bank/views.py"].replace(".select_for_update()", "", 1))
+    find(bank, "pytest", "--races-accept", status=0)
+    (bank.path / "bank/models.py").write_text(FILES["bank/models.py"] + "\nassert Member\n")
+
+    find(bank, "pytest", "--races-budget=0", status=0)
+    report = find(bank, "pytest", "--races-budget=0", "--races-file=none.txt", status=1)
+
+    assert "no verdict for POST /deposit/<int:pk>: the budget" in report
 
 
 def test_runs_with_a_short_budget_continue_each_other(bank):

@@ -10,9 +10,10 @@ import pytest
 
 from quorate.races.card import Refutation
 from quorate.races.finder.memory import Memory
-from quorate.races.finder.needs import Usage
+from quorate.races.finder.needs import Changes, Collector, Needs, Usage
 from quorate.races.finder.plans import Ending, SearchResult
-from quorate.races.finder.surroundings import surroundings
+from quorate.races.finder.sources import Sources
+from quorate.races.finder.surroundings import libraries_in, surroundings
 from quorate.races.finder.survey import Failure, SurveyCard
 from tests.unit.races.test_finder import READ, TAKE, recorded, step, take
 
@@ -349,6 +350,39 @@ def test_each_variable_and_package_counts_except_those_of_a_job(monkeypatch, tmp
     changed = dict(surroundings({}).items() - before.items())
     assert changed.keys() == {"the variable USE_LOCKS", "the variables", "the package lock"}
     assert "secret" not in repr(changed)
+
+
+@pytest.mark.parametrize(
+    ("record", "plugins", "names"),
+    [
+        ("Lock_It/a.py,,\nfast.abi3.so,,\n../../bin/lock,,", "[console_scripts]", ["fast", "lock", "lock_it"]),
+        ("lock.py,,", "[pytest11]", ["*"]),
+        ("lock.py,,\nlock.pth,,", "", ["*"]),
+    ],
+)
+def test_a_package_acts_through_its_modules_unless_it_is_a_plugin(monkeypatch, tmp_path, record, plugins, names):
+    (tmp_path / "lock-1.dist-info").mkdir()
+    (tmp_path / "lock-1.dist-info/RECORD").write_text(record)
+    (tmp_path / "lock-1.dist-info/entry_points.txt").write_text(plugins)
+    monkeypatch.syspath_prepend(tmp_path)
+
+    assert libraries_in(surroundings({})["the package lock"]) == names
+
+
+def test_a_plain_setting_is_no_part_of_the_code_unless_its_file_uses_it(tmp_path):
+    def changes_after(old, new):
+        (tmp_path / "base.py").write_text(text)
+        collector = Collector(Sources(tmp_path, ["."], "site_settings"), is_own=False)
+        collector.add_file("base.py", "skeleton")
+        needs = collector.needs()
+        (tmp_path / "base.py").write_text(text.replace(old, new))
+        return Changes(Sources(tmp_path, ["."], "site_settings"), needs).first(Needs())
+
+    text = "FEE = 1\nDEBUG = 2\nLOCK = Lock(3)\nif DEBUG:\n    patch()\n"
+    (tmp_path / "site_settings.py").write_text("from base import *")
+
+    assert changes_after("FEE = 1", "FEE = 5\nNEW = os.getenv('NEW')") == ""
+    assert changes_after("2", "0") == changes_after("3", "4") == "base.py"
 
 
 def test_a_finding_is_reported_again_at_the_present_lines(runs):

@@ -1,8 +1,8 @@
 """Keeps the results of searches for later runs, and gives one back only while nothing has changed that it depends on.
 
-Three things must be the same. The *surroundings* of the run: packages, variables, options and settings. The *key* of
-the target: its place, and all that the suite has just recorded of its test, which is the routes, the statements with
-their transactions, and the tables. And the code that its search has used; see `needs`.
+Three things must be the same. The *surroundings* of the run: variables, options, and the packages and settings that
+the search has used. The *key* of the target: its place, and all that the suite has just recorded of its test, which is
+the routes, the statements with their transactions, and the tables. And the code that its search has used; see `needs`.
 
 An outdated verdict stays until a search replaces it. If its key and its own code are the same, it *waits*: a run may
 pass without it. So a new package does not fail a pull request whose budget is too short for the whole suite.
@@ -15,7 +15,7 @@ import contextlib
 import os
 import re
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -25,7 +25,8 @@ from quorate.races.card import Refutation
 from quorate.races.finder.needs import Changes, Needs
 from quorate.races.finder.outlines import digest_of
 from quorate.races.finder.plans import Ending, SearchResult
-from quorate.races.finder.sources import Sources
+from quorate.races.finder.sources import ALL, Sources
+from quorate.races.finder.surroundings import PACKAGE, SETTING, libraries_in
 from quorate.races.finder.survey import Failure, SurveyCard
 from quorate.races.finder.targets import RecordedTest, Target
 
@@ -50,12 +51,14 @@ class _Entry(msgspec.Struct):
     own: Needs
     # Whether a later run may use it in place of a search.
     is_final: bool
-    # `RecordedTest.surroundings`; "" in format 1.
+    # See `_surroundings_of`; "" in format 1.
     surroundings: str = ""
     # What has changed in the surroundings of a later run, or "".
     outdated_by: str = ""
     # Whether the budget has ended the search that should have replaced it.
     is_cut: bool = False
+    # The name of its `Usage.names`.
+    names: str = ""
 
 
 class _Content(msgspec.Struct):
@@ -64,6 +67,10 @@ class _Content(msgspec.Struct):
     # By the place of each target.
     entries: dict[str, _Entry] = {}
     commons: dict[str, Needs] = {}
+    names: dict[str, frozenset[str]] = {}
+
+    def names_of(self, entry: _Entry) -> frozenset[str]:
+        return self.names.get(entry.names, frozenset([ALL]))
 
 
 class Memory:
@@ -96,17 +103,33 @@ class Memory:
         if content.format not in (1, _FORMAT):
             return
         now, then = self._content.surroundings, content.surroundings
-        changed = [name for name in now | then if now.get(name) != then.get(name)]
-        cause = min(changed, default="") if content.format == _FORMAT else "the format of the memory"
+        # Each with the libraries through which it acts.
+        changed = {
+            name: {*libraries_in(now.get(name)), *libraries_in(then.get(name))} if name.startswith(PACKAGE) else {ALL}
+            for name in sorted(now | then)
+            if now.get(name) != then.get(name)
+        }
+        if content.format != _FORMAT:
+            changed = {"the format of the memory": {ALL}}
         for entry in content.entries.values():
-            entry.outdated_by = entry.outdated_by or cause
-        self._content = _Content(_FORMAT, now, content.entries, content.commons)
+            used = content.names_of(entry)
+            causes = (name for name, own in changed.items() if ALL in own or ALL in used or not used.isdisjoint(own))
+            entry.outdated_by = entry.outdated_by or next(causes, "")
+        self._content = msgspec.structs.replace(content, format=_FORMAT, surroundings=now)
 
-    def recall(self, tests: Mapping[str, RecordedTest], targets: Sequence[Target]) -> list[SearchResult]:
-        """Return the results that still hold, and sort the other verdicts into `waiting` and `changed`."""
+    def recall(
+        self,
+        tests: Mapping[str, RecordedTest],
+        targets: Sequence[Target],
+        accepted_among: Callable[[list[SearchResult]], Collection[int]] = lambda _: (),
+    ) -> list[SearchResult]:
+        """Return the results that still hold, and sort the other verdicts into `waiting` and `changed`.
+
+        `accepted_among` returns the numbers of the results that have no new finding.
+        """
         self._tests = tests
         entries = self._content.entries
-        results = []
+        results, outdated_findings = [], []
         for number, target in enumerate(targets):
             if (entry := entries.get(place := _place_of(target))) is None:
                 continue
@@ -116,12 +139,12 @@ class Memory:
                 self.changes[change] += 1
                 if not entry.is_final:
                     del entries[place]
-                # A finding must not pass because its search has to wait.
-                if own_change or entry.ending is Ending.FOUND:
+                if own_change or (entry.ending is Ending.FOUND and not entry.surroundings):
                     self.changed |= target.settles
+                elif entry.ending is Ending.FOUND:
+                    outdated_findings.append(SearchResult(number, target, entry.ending, "", _decoded(entry.card)))
                 elif entry.is_final:
-                    self.waiting |= target.settles
-                    self._waiting_numbers.add(number)
+                    self._let_wait(number, target)
                 if entry.is_cut:
                     self.cut_numbers.add(number)
             elif entry.ending is Ending.OUT_OF_TIME:
@@ -129,7 +152,17 @@ class Memory:
             elif entry.is_final:
                 card = _decoded(self._with_present_lines(entry.card, entry))
                 results.append(SearchResult(number, target, entry.ending, entry.reason, card, is_remembered=True))
+        accepted = accepted_among([*results, *outdated_findings]) if outdated_findings else ()
+        for result in outdated_findings:
+            if result.number in accepted:
+                self._let_wait(result.number, result.target)
+            else:  # a finding must not pass because its search has to wait
+                self.changed |= result.target.settles
         return results
+
+    def _let_wait(self, number: int, target: Target) -> None:
+        self.waiting |= target.settles
+        self._waiting_numbers.add(number)
 
     def waiting_count(self, results: Sequence[SearchResult]) -> int:
         """Return how many verdicts still wait after the searches of this run."""
@@ -151,6 +184,8 @@ class Memory:
         is_refused = result.ending is Ending.NO_RIVAL or (result.card is not None and result.card.is_refused)
         common = digest_of(msgspec.json.encode(result.usage.common, order="sorted"))
         self._content.commons[common] = result.usage.common
+        names = digest_of(repr(sorted(used := frozenset(result.usage.names))))
+        self._content.names[names] = used
         self._content.entries[_place_of(target)] = _Entry(
             self._key_of(target),
             result.ending,
@@ -159,19 +194,22 @@ class Memory:
             common,
             result.usage.own,
             is_final=result.ending.is_verdict or is_repeated or is_refused,
-            surroundings=self._tests[target.test].surroundings,
+            surroundings=self._surroundings_of(target, used),
+            names=names,
         )
 
     def save(self) -> str:
         """Replace the file at once, since another run may read it. Return why that has failed, or ""."""
         entries = dict(list(self._content.entries.items())[-_ENTRY_COUNT_MAX:])
         commons = {entry.common: self._content.commons[entry.common] for entry in entries.values()}
+        names = {entry.names: self._content.names_of(entry) for entry in entries.values()}
+        content = _Content(_FORMAT, self._content.surroundings, entries, commons, names)
         temporary = self._folder / f"{_FILE}.{os.getpid()}"
         try:
             if not self._folder.exists():
                 self._folder.mkdir(parents=True, exist_ok=True)
                 (self._folder / ".gitignore").write_text("*\n")
-            temporary.write_bytes(msgspec.json.encode(_Content(_FORMAT, self._content.surroundings, entries, commons)))
+            temporary.write_bytes(msgspec.json.encode(content))
             temporary.replace(self._folder / _FILE)
         except OSError as error:
             with contextlib.suppress(OSError):
@@ -194,7 +232,14 @@ class Memory:
     def _change_of(self, entry: _Entry, target: Target) -> str:
         """Return what else outdates an entry, or ""."""
         change = entry.outdated_by or self._changes_of(entry).first(entry.own)
-        return change or ("" if entry.surroundings == self._tests[target.test].surroundings else _SETTINGS)
+        is_same = entry.surroundings == self._surroundings_of(target, self._content.names_of(entry))
+        return change or ("" if is_same else _SETTINGS)
+
+    def _surroundings_of(self, target: Target, used: frozenset[str]) -> str:
+        """Return a digest of the functions of the database, and of the present values of the settings among some."""
+        test, uses_all = self._tests[target.test], ALL in used or SETTING + ALL in used
+        settings = [setting for setting in test.settings.items() if uses_all or SETTING + setting[0] in used]
+        return digest_of(repr((test.surroundings, sorted(settings))))
 
     def _changes_of(self, entry: _Entry) -> Changes:
         if entry.common not in self._changes:
@@ -203,7 +248,8 @@ class Memory:
         return self._changes[entry.common]
 
     def _sources_of(self, needs: Needs) -> Sources:
-        return self._sources.setdefault(tuple(needs.roots), Sources(self._directory, needs.roots))
+        sources = Sources(self._directory, needs.roots, needs.settings_module)
+        return self._sources.setdefault((needs.settings_module, *needs.roots), sources)
 
     def _with_present_lines(self, card: str, entry: _Entry) -> str:
         """Renumber the lines of the functions that have moved."""

@@ -7,6 +7,7 @@ A verdict depends on:
 - the skeleton of each module that is loaded (see `outlines`), which modules are loaded, and those beside them;
 - each name that any of this code uses, also the fact that a file does not have it;
 - each model of which it has made an object, or which its own code names; a name in a test or a skeleton is not enough;
+- the packages that its process has imported or looked for, and the settings that it has read; see `surroundings`;
 - the templates that it has rendered, and the other files that its process has read until then;
 - the whole of each module without markers, such as a conftest, and of the file of its test, with the files of tests
   that this imports. Of the other files of tests only `Outline.effects` counts.
@@ -15,7 +16,7 @@ Any of these outdates a verdict. But only the functions that the search has run,
 use, are *its code*. A change of that needs a new verdict in the same run.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal, NamedTuple, TypeAlias
 
 import msgspec
@@ -52,6 +53,7 @@ class Needs(msgspec.Struct):
     attributes: list[str] = []
     # See `Sources`.
     roots: list[str] = []
+    settings_module: str = ""
 
 
 class Usage(NamedTuple):
@@ -59,6 +61,8 @@ class Usage(NamedTuple):
 
     common: Needs
     own: Needs
+    # The libraries and the settings, as `surroundings` names them; `ALL` stands for each one.
+    names: Sequence[str] = (ALL,)
 
 
 class Collector:
@@ -87,6 +91,8 @@ class Collector:
             need.loads = sorted(sources.loads(path))
             self._follow(path, outline.skeleton_references)
             self._follow(path, [Reference("", (name,)) for name in sources.registered(path)])
+            for name in sources.settings_in(path):  # its value may name a class
+                self._follow(path, outline.definitions[name].references - {Reference("", (name,))})
 
     def add_code(self, path: str) -> None:
         """Add a whole module. The functions that it has called have noted that themselves."""
@@ -149,7 +155,8 @@ class Collector:
                 for file, name in self._sources.lookups(path, reference):
                     if file:
                         self._add_lookup(file, name, reference.use, has_models=has_models)
-        return Needs(dict(sorted(self._files.items())), sorted(self._attributes), list(self._sources.roots))
+        files, sources = dict(sorted(self._files.items())), self._sources
+        return Needs(files, sorted(self._attributes), list(sources.roots), sources.settings_module)
 
 
 class Changes:

@@ -29,6 +29,9 @@ _LITERALS: Final = (ast.Constant, ast.Tuple, ast.List, ast.Set, ast.Dict, ast.Bi
 _REGISTRATIONS: Final = ("__init_subclass__", "receiver", "listens_for", "connect")
 # As a setting names a class.
 _PATH_OF_CLASS: Final = re.compile(r"([a-z_][\w.]*)\.([A-Z]\w*)")
+_MAKER_OF_DATA: Final = re.compile(
+    r"(os\.)?(environ\.get|getenv)|env(\.(str|int|bool|float|list))?|config|int|float|(datetime\.)?timedelta"
+)
 _PRIVATE: Final = re.compile(r"_(?!.*__$)\w+")
 _Definition: TypeAlias = ast.FunctionDef | ast.AsyncFunctionDef
 _Use: TypeAlias = Literal["read", "call", "route", "attribute"]
@@ -78,6 +81,8 @@ class Definition(NamedTuple):
     # Its bases and decorators, or what its value calls. None stands for anything else that may register it.
     makers: list[Reference | None]
     is_class: bool
+    # Whether it gives a name in capitals a value that is plain data, perhaps from a variable of the environment.
+    may_be_setting: bool = False
 
 
 @dataclass
@@ -182,7 +187,9 @@ class _Splitter:
         outline.skeleton, outline.skeleton_references = [], set()
         self._add_to_skeleton(node, "")
         digest, is_class = digest_of(repr(outline.skeleton)), isinstance(node, ast.ClassDef)
-        outline.definitions[name] = Definition(digest, outline.skeleton_references, _makers_of(node), is_class)
+        may_be_setting = name.isupper() and self._is_plain(name) and _is_data(getattr(node, "value", None))
+        definition = Definition(digest, outline.skeleton_references, _makers_of(node), is_class, may_be_setting)
+        outline.definitions[name] = definition
         if not self._is_plain(name):
             skeleton, references = [*skeleton, digest], references | outline.skeleton_references
         outline.skeleton, outline.skeleton_references = skeleton, references
@@ -316,6 +323,15 @@ def _only_names_view(route: ast.expr) -> bool:
 
 def _is_literal(value: ast.expr) -> bool:
     return all(isinstance(node, _LITERALS) for node in ast.walk(value) if isinstance(node, ast.expr))
+
+
+def _is_data(value: ast.expr | None) -> bool:
+    if isinstance(value, ast.Call):
+        parts = [*value.args, *(keyword.value for keyword in value.keywords)]
+        return bool(_MAKER_OF_DATA.fullmatch(ast.unparse(value.func))) and all(map(_is_data, parts))
+    if not isinstance(value, _LITERALS):
+        return False
+    return all(_is_data(part) for part in ast.iter_child_nodes(value) if isinstance(part, ast.expr))
 
 
 def _keeps_state(function: _Definition) -> bool:

@@ -19,6 +19,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
+from quorate.races.finder.accepted import Accepted
 from quorate.races.finder.agenda import Agenda
 from quorate.races.finder.databases import PROCESS_VARIABLE, SeparateDatabases
 from quorate.races.finder.needs import Usage
@@ -72,6 +73,8 @@ class SearchPlan(NamedTuple):
     uncut: Collection[int] = ()
     # Whether the further processes begin only after the first search has shown that the suite can be searched.
     has_trial: bool = False
+    # The cures of these findings are not checked.
+    accepted: Accepted = Accepted()
 
 
 class SearchResult(NamedTuple):

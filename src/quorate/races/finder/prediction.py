@@ -41,6 +41,8 @@ def predict(test: str, recordings: Sequence[Recording]) -> RecordedTest:
     """Return the requests of a test with their candidates, and its targets."""
     recorded = RecordedTest(test, digest=candidate_of(*map(_summary_of, recordings)))
     recorded.surroundings = candidate_of([sorted(recording.surroundings) for recording in recordings])
+    for name in {name for recording in recordings for name in recording.settings}:
+        recorded.settings[name] = candidate_of([recording.settings.get(name) for recording in recordings])
     analyses = [Analysis(recording) for recording in recordings]
     recorded.changes += [change for analysis in analyses for change in _cache_uses(test, analysis)]
     analyses = [analysis for analysis in analyses if analysis.may_write]

@@ -17,11 +17,12 @@ from quorate.races.finder.cached_rows import reads_in
 from quorate.races.finder.clients import watch_clients, without_ids, wrap
 from quorate.races.finder.database_statements import watch_database_statements
 from quorate.races.finder.databases import why_not_copied, why_not_postgresql
+from quorate.races.finder.lazy_imports import keep_imports_lazy
 from quorate.races.finder.ninja_client import watch_ninja
 from quorate.races.finder.prediction import predict
 from quorate.races.finder.schema import UserTable, read_tables, rows_of, user_tables
 from quorate.races.finder.steps import ANY_TABLE, Rows, Shape, Step, comparable, shape_of
-from quorate.races.finder.surroundings import schema_digests, settings_digest
+from quorate.races.finder.surroundings import schema_digests, setting_digests
 from quorate.races.finder.targets import CACHE, RecordedTest, Recording
 from quorate.races.finder.tasks import watch_tasks
 from quorate.races.finder.users import read_of, user_table
@@ -116,6 +117,7 @@ class Recorder(Listener):
         watch_clients(self)
         watch_ninja(self)
         watch_tasks(self)
+        keep_imports_lazy()
         watch_database_statements(self._note_database)
         watch_native_clients(lambda package: self._on_outside_effect(f"uses the network through {package}"))
         sys.addaudithook(self._on_audit)
@@ -167,7 +169,7 @@ class Recorder(Listener):
 
             wrappers = sys.modules["django.db"].connections.all(initialized_only=True)
             recording.is_flushed = not any(map(internals.is_in_test_case, wrappers))
-            recording.surroundings.add(settings_digest())
+            recording.settings = setting_digests()
             recording.users = user_table()
         self._recordings.append(recording)
         self._current = recording

@@ -21,8 +21,10 @@ def write_html(report: Report, path: Path) -> None:
         parts.append(f'<section class="panel ranking">{"".join(links)}</section>')
     parts.append(_panel([*report.totals(), *report.closing_lines]))
     for number, shown in enumerate(report.new, 1):
-        parts += [f'<div id="finding-{number}"></div>', shown.sighting.failure.card._html()]
-        parts += [_panel(lines) for lines in (report.code_lines(shown), report.replay(shown, report.options)) if lines]
+        code = _panel([line.strip() for line in report.code_lines(shown)], "The lines of your application")
+        test = _panel(report.replay(shown, report.options), "To search it again")
+        card = shown.sighting.failure.card._html(f"{number}. ", code)
+        parts.append(f'<article id="finding-{number}">{card}{test}</article>')
     if rivals := report.rival_lines():
         parts += ["<header><h1>The rivals of each route</h1></header>", _panel(rivals)]
     if harmless := report.harmless_lines():
@@ -32,9 +34,9 @@ def write_html(report: Report, path: Path) -> None:
     path.write_text(printable(render_page("Races and crashes", parts)), encoding="utf-8", errors="replace")
 
 
-def _panel(lines: list[str]) -> str:
-    text = escape("\n".join(lines))
-    return f'<section class="panel"><pre>{text}</pre></section>'
+def _panel(lines: list[str], title: str = "") -> str:
+    text, head = escape("\n".join(lines)), title and f"<h2>{title}</h2>"
+    return f'<section class="panel">{head}<pre>{text}</pre></section>' if lines else ""
 
 
 def write_junit(report: Report, path: Path) -> None:

@@ -17,11 +17,15 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
+import msgspec
+
 from quorate.kernel.errors import UsageError
 from quorate.races.django_templates import compile_templates
 from quorate.races.finder.actions import JOBS, Action, Listener, NoRival, Position, Role, Send
 from quorate.races.finder.clients import run_async, watch_clients
 from quorate.races.finder.cure_checks import Cure, send_with
+from quorate.races.finder.findings import sightings_of
+from quorate.races.finder.lazy_imports import keep_imports_lazy
 from quorate.races.finder.limits import allowed_count, limit_of, send_all
 from quorate.races.finder.logins import watch_signatures
 from quorate.races.finder.made_rivals import Rivals
@@ -30,7 +34,7 @@ from quorate.races.finder.needs import Usage
 from quorate.races.finder.ninja_client import watch_ninja
 from quorate.races.finder.plans import Ending, SearchResult, SharedAgenda, read_plan, separate_databases
 from quorate.races.finder.probes import changed_names
-from quorate.races.finder.survey import Extent, SurveyCard, real_time_s, subject_of, survey
+from quorate.races.finder.survey import RESPONSE, Extent, SurveyCard, real_time_s, subject_of, survey
 from quorate.races.finder.targets import CACHE, SESSIONS, Borrowed, Made, Target
 from quorate.races.finder.tasks import job_of, watch_tasks
 from quorate.races.finder.usage import usage_log
@@ -71,6 +75,7 @@ class Searcher(Listener):
         watch_ninja(self)
         watch_tasks(self)
         watch_signatures()
+        keep_imports_lazy()
         shared_sessions.watch(lambda: self.fixture)
         if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
             signal.signal(signal.SIGINT, self._interrupt)
@@ -203,9 +208,19 @@ class Searcher(Listener):
         card = search(None, needs_one_failure=extent.needs_one_failure)
         _import_all(card.modules)
         compile_templates(card.templates)
-        if not self.plan.needs_one_failure:
+        if not self.plan.needs_one_failure and not self._is_accepted(card):
             _check_cures(card, search)
         return card
+
+    def _is_accepted(self, card: SurveyCard) -> bool:
+        """Return whether no report will show the cures of a search. A made rival may only repeat a double click."""
+        assert self._pending is not None, "a search has a target"
+        number, target = self._pending
+        alone = {target.name: msgspec.structs.replace(target, earlier_name="")} if target.made else {}
+        sightings = sightings_of([SearchResult(number, target, Ending.FOUND, card=card)])
+        serious = [one._replace(aliases=alone) for one in sightings if not one.failure.is_harmless]
+        rows = [one for one in serious if one.subject not in (RESPONSE, SESSIONS)]
+        return all(one.is_accepted(self.plan.accepted) for one in rows or serious)
 
     def _survey_borrowed(self, target: Target, borrowed: Borrowed, action: Action, extent: Extent) -> SurveyCard:
         def attempt(sender: Action) -> SurveyCard:

@@ -1,5 +1,6 @@
 """Gathers the recorded tests of a suite, has them searched after the last one, and makes the report."""
 
+import functools
 import sys
 from collections import defaultdict
 from collections.abc import Callable
@@ -98,7 +99,7 @@ class Session:
             blocked += test.blocked
             if test.test in self.failed_tests:
                 blocked += [(target, TEST_FAILED) for target in test.targets if target.is_of_suite]
-        self._results += self._memory.recall(self.tests, targets)
+        self._results += self._memory.recall(self.tests, targets, functools.partial(self._accepted_among, targets))
         demands = Demands(tests, targets, self._memory, self._accepted)
         errors = []
         rest = BEYOND_BUDGET
@@ -171,6 +172,7 @@ class Session:
         files = {test.test: test.file for test in tests}
         plan = SearchPlan(agenda, test_ids, modules, options.switch_count_max, options.redis, options.databases)
         plan = plan._replace(files=files, uncut=self._memory.cut_numbers, has_trial=not self._results)
+        plan = plan._replace(accepted=self._accepted)
         if orm := sys.modules.get("sqlalchemy.orm"):
             orm.close_all_sessions()
         close_idle_connections()
@@ -202,16 +204,26 @@ class Session:
                 raise RerunFailed("the process of the search has ended without running a test")
             left_s -= max(result.spent_s for result in self._results[result_count:])
 
-    def _add_findings(self, report: Report, targets: list[Target]) -> None:
-        sightings = sightings_of(self._results, targets)
+    def _accepted_among(self, targets: list[Target], results: list[SearchResult]) -> set[int]:
+        numbers = {result.number for result in results}
+        for finding in merged(self._serious_among(sightings_of(results, targets))):
+            if not all(sighting.is_accepted(self._accepted) for sighting in finding.sightings):
+                numbers -= {sighting.result.number for sighting in [*finding.sightings, *finding.implied]}
+        return numbers
+
+    def _serious_among(self, sightings: list[Sighting]) -> list[Sighting]:
         serious = [sighting for sighting in sightings if self._is_serious(sighting)]
         # A response that differs because rows are wrong is part of that finding.
         wrong_rows = {(sighting.result.number, sighting.group) for sighting in serious if not _is_answer(sighting)}
-        serious = [
+        return [
             sighting
             for sighting in serious
             if not _is_answer(sighting) or (sighting.result.number, sighting.group) not in wrong_rows
         ]
+
+    def _add_findings(self, report: Report, targets: list[Target]) -> None:
+        sightings = sightings_of(self._results, targets)
+        serious = self._serious_among(sightings)
         for finding in merged(serious):
             if new := [sighting for sighting in finding.sightings if not sighting.is_accepted(self._accepted)]:
                 report.new.append(_shown(Finding(new, finding.implied)))

@@ -43,9 +43,11 @@ _PACKAGE: Final = "__init__.py"
 class Sources:
     """The files of a project. Each is read once. Paths start from `directory`, and imports from one of `roots`."""
 
-    def __init__(self, directory: Path, roots: Sequence[str]) -> None:
+    def __init__(self, directory: Path, roots: Sequence[str], settings_module: str = "") -> None:
         self._directory = directory
         self.roots = roots
+        # The import path of Django's settings.
+        self.settings_module = settings_module
         self._digests: dict[str, str] = {}
         self._contents: dict[str, bytes | None] = {}
         self._outlines: dict[str, Outline | None] = {}
@@ -161,7 +163,19 @@ class Sources:
             if not all(own and self._only_wraps(path, own, is_view=header.has_route) for own in header.decorators)
             or self._calls_project(path, header.references)
         ]
-        return functions + [name for name in outline.definitions if self._libraries_of(path, name) is None]
+        settings = self.settings_in(path)
+        names = [name for name in outline.definitions if name not in settings]
+        return functions + [name for name in names if self._libraries_of(path, name) is None]
+
+    def settings_in(self, path: str) -> set[str]:
+        """Return the settings of Django that a file only gives their values. A recording has those."""
+        files = [self._file_of("", self.settings_module)] if self.settings_module else []
+        for file in files:
+            stars = self.outline(file).imports.get(ALL, ()) if file else ()
+            files += {self._file_of(file, star.module) for star in stars}.difference(files)
+        definitions = self.outline(path).definitions if path in files else {}
+        plain = {name: own for name, own in definitions.items() if own.may_be_setting}
+        return {name for name, own in plain.items() if not self._calls_project(path, own.references)}
 
     def is_model(self, path: str, name: str) -> bool:
         """Return whether a name is a class that Django or SQLAlchemy maps to rows."""

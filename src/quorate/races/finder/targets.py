@@ -48,8 +48,9 @@ class Recording:
     view: str = ""
     # The digests of the tables that it has used.
     schemas: set[str] = field(default_factory=set)
-    # Those of the settings, and of the rest of the schema that it may depend on.
+    # Those of the rest of the schema that it may depend on, and of each setting.
     surroundings: set[str] = field(default_factory=set)
+    settings: dict[str, str] = field(default_factory=dict)
 
     @property
     def name(self) -> str:
@@ -247,6 +248,8 @@ class RecordedTest(msgspec.Struct):
     digest: str = ""
     # Of `Recording.surroundings`.
     surroundings: str = ""
+    # For each setting, of its values in all actions.
+    settings: dict[str, str] = {}
 
 
 def candidate_of(*parts: object) -> str:

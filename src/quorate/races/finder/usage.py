@@ -9,6 +9,7 @@ import ast
 import builtins
 import contextlib
 import importlib.machinery
+import importlib.metadata
 import os
 import sys
 from collections import defaultdict
@@ -19,7 +20,8 @@ from typing import Any, Final
 from quorate.races.finder.clients import wrap
 from quorate.races.finder.needs import Collector, Needs, Usage
 from quorate.races.finder.outlines import MARKER, add_markers
-from quorate.races.finder.sources import Sources
+from quorate.races.finder.sources import ALL, Sources
+from quorate.races.finder.surroundings import SETTING, SETTINGS_VARIABLE, library_name
 from quorate.races.patching import when_imported
 from quorate.sim.own_code import is_own_code
 
@@ -28,7 +30,7 @@ USAGE_FILE: Final = "usage"
 _NOT_DATA: Final = (".py", ".pyc", ".log")
 _CACHE_FOLDERS: Final = (".git", ".pytest_cache", ".hypothesis", "__pycache__")
 # The kinds of lines that count only for the present test, unless they come from an import or a fixture of the session.
-_OF_TEST: Final = ("function", "name", "template")
+_OF_TEST: Final = ("function", "name", "template", "setting of a run")
 
 
 class UsageLog:
@@ -40,7 +42,8 @@ class UsageLog:
         self._noted: set[str] = set()
         self._note = _appender(path, self._noted)
         self._sources = Sources(Path(self._root), [])
-        # By the kind of line: the modules with markers, the templates, and the files read and written.
+        # By the kind of line: the modules with markers, the templates, the files read and written, and the
+        # names of libraries and settings.
         self._paths: defaultdict[str, set[str]] = defaultdict(set)
         # The lines of `_OF_TEST`, each as its kind, its path and its name.
         self._common: set[tuple[str, str, str]] = set()
@@ -49,6 +52,12 @@ class UsageLog:
         self._depth = 1
         # The latest result of `_common_needs`, and what it was made of.
         self._latest: tuple[object, Needs] = None, Needs()
+        # What a forked run has read ends with it. This process may keep it for later searches.
+        self._setting_kind = "setting"
+        os.register_at_fork(after_in_child=lambda: setattr(self, "_setting_kind", "setting of a run"))
+        sys.meta_path.insert(0, self)
+        wrap(importlib.metadata, "distribution", self._find_distribution)
+        when_imported("django.conf", self._watch_settings)
         setattr(builtins, MARKER, self._note)
         wrap(importlib.machinery.SourceFileLoader, "get_code", self._compile)
         wrap(importlib.machinery.SourceFileLoader, "exec_module", self._execute)
@@ -77,6 +86,29 @@ class UsageLog:
     def _execute(self, real: Any, loader: Any, module: object) -> None:
         with self.for_all_tests() if is_own_code(loader.path) else contextlib.nullcontext():
             real(loader, module)
+
+    def find_spec(self, name: str, *_: object, **__: object) -> None:
+        """Note a module that is looked for. A library may behave differently once it finds an optional one."""
+        if name.isidentifier():
+            self._note(f"library\t{name}\t")
+
+    def _find_distribution(self, real: Any, distribution_name: str) -> Any:
+        self._note(f"library\t{library_name(str(distribution_name))}\t")
+        return real(distribution_name)
+
+    def _watch_settings(self, module: Any) -> None:
+        def read(settings: object, name: str) -> Any:
+            if name.isupper() and name.isidentifier():
+                self._note(f"{self._setting_kind}\t{name}\t")
+            return real(settings, name)
+
+        def list_all(real: Any, settings: object) -> Any:
+            self._note(f"{self._setting_kind}\t{ALL}\t")
+            return real(settings)
+
+        real = module.LazySettings.__getattribute__
+        module.LazySettings.__getattribute__ = read
+        wrap(module.LazySettings, "__dir__", list_all)
 
     def _on_audit(self, event: str, args: tuple[Any, ...]) -> None:
         if event == "open" and isinstance(args[0], str | os.PathLike):
@@ -181,6 +213,7 @@ class UsageLog:
         """Return what the present test and its search have used. Both arguments are absolute paths of tests."""
         self._read_lines()
         self._sources.roots = self._sources.roots or self._roots()
+        self._sources.settings_module = os.environ.get(SETTINGS_VARIABLE, "")
         loaded = self._paths["module"].union(map(self._relative, _own_modules()))
         tests = loaded.intersection(map(self._relative, test_files))
         whole = loaded - self._paths["module"] - tests
@@ -191,7 +224,14 @@ class UsageLog:
         # A module of tests may also have helpers for a conftest or for other tests.
         for path in self._with_imported({*map(self._relative, own_files), *whole}, tests) - whole:
             own.add_code(path)
-        return Usage(self._latest[1], self._with_lines(own, self._own))
+        return Usage(self._latest[1], self._with_lines(own, self._own), self._names())
+
+    def _names(self) -> list[str]:
+        """Return `Usage.names`."""
+        libraries = self._paths["library"].union(name.partition(".")[0] for name in list(sys.modules))
+        of_runs = {name for kind, name, _ in self._common | self._own if kind == "setting of a run"}
+        settings = [SETTING + name for name in self._paths["setting"] | of_runs]
+        return [*map(library_name, libraries - sys.stdlib_module_names), *settings]
 
     def _roots(self) -> list[str]:
         """Return the folders from which the project is imported. An editable package need not be on `sys.path`."""
@@ -223,7 +263,7 @@ class UsageLog:
                 collector.add_function(path, name)
             elif kind == "name":
                 collector.add_name(path, name)
-            elif self._is_data(path) and path not in self._paths["written"]:
+            elif kind == "template" and self._is_data(path) and path not in self._paths["written"]:
                 collector.add_file(path, "whole")
         return collector.needs()
 
