@@ -384,6 +384,34 @@ PAIRS = {
 }
 
 
+# Each of two users has a right that only the row gives.
+PARTIES = {
+    "two parties": Shape(
+        {
+            "accept": """
+                is_judge = Item_N.objects.filter(box=pk, user=request.user).exists()
+                if not is_judge or not Box_N.objects.filter(pk=pk, state="open").update(state="accepted"):
+                    return HttpResponse(status=403)
+                Item_N.objects.create(box_id=pk)""",
+            "withdraw": """
+                box = Box_N.objectsLOCK.filter(pk=pk, user=request.user).first()
+                if box is None or box.state == "accepted":
+                    return HttpResponse(status=403)
+                box.state = "withdrawn"
+                box.save()""",
+        },
+        [
+            (
+                f"ann, bob = User.objects.create(username='ann'), {_BOB}; "
+                f"box = Box_N.objects.create(user={author}); box.items.create(user={judge}); send('{name}_N', box.pk)"
+            )
+            for name, author, judge in (("accept", "bob", "ann"), ("withdraw", "ann", "bob"))
+        ],
+        "POST /accept_N + POST /withdraw_N",
+    ),
+}
+
+
 def write_actors(folder, seed, shapes=SHAPES):
     """Write each shape with its race and with its cure. Return the titles of the findings, without their parameters."""
     rng = random.Random(seed)

@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.contract.finder.planted_actors import EDITS, PAIRS, SHAPES, write_actors
+from tests.contract.finder.planted_actors import EDITS, PAIRS, PARTIES, SHAPES, write_actors
 from tests.contract.finder.test_find_races import project  # noqa: F401
 from tests.contract.finder.test_made_rivals import DJANGO, OPTIONS, titles
 from tests.contract.races.conftest import url  # noqa: F401
@@ -54,6 +54,17 @@ def test_each_second_edit_row_and_direction_is_found_and_none_in_its_cure(projec
     project.paste_tests(report)
     output = project.run(*DJANGO[:-1], "--races-postgresql", "printed.py", "-k", "edit or give", status=1)
     assert output.count("E       AssertionError: Race: ") == 1, output
+
+
+def test_a_request_of_another_test_is_sent_by_the_user_who_has_the_right(project):
+    expected = write_actors(project.path, 0, PARTIES)
+
+    report = project.run(*DJANGO, *OPTIONS, status=1)
+
+    assert titles(report) == expected, report
+    assert "other_user=0" in report
+    project.paste_tests(report)
+    assert "E       AssertionError: Race: " in project.run(*DJANGO[:-1], "printed.py", status=1)
 
 
 def test_a_user_that_overrides_a_dependency_gets_another_user(project):

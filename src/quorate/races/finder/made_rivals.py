@@ -58,6 +58,17 @@ class Rivals:
             logins = [users.copy(role, tables) for _ in range(count)]
         return list(map(self._signed_in, logins))
 
+    def of_other_user(self, number: int) -> Action:
+        """Return the action as one of the other users of the test sends it. They are numbered from 0."""
+        with self._databases.editing() as query:
+            database = Database(query)
+            users = self._users(database)
+            others = [row for row in database.rows(users.table, "true") if row != users.user]
+            if number >= len(others):
+                raise NoRival("the test has no further user")
+            login = users.switch_to(others[number])
+        return self._signed_in(login)
+
     @functools.cached_property
     def _credentials(self) -> Credentials:
         return {**self._action.credentials, **self._action.hidden_credentials()}

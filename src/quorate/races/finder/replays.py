@@ -38,6 +38,7 @@ class Replays:
         rewind: Sequence[str] = (),
         other_request: Mapping[str, object] | None = None,
         other_role: Role | None = None,
+        other_user: int | None = None,
         rival: Mapping[str, object] | None = None,
         switches: int = 1,
         retry_conflicts: bool = True,
@@ -50,8 +51,9 @@ class Replays:
         `rewind` names the tables that get back the content which they had before the earlier request or call.
         `other_request` has the `method`, `path`, `query`, `headers` and `body` of a request that the same client sends;
         "{2}" in its path stands for the second part of the path of the test's request, and its `copies` take further
-        values from that request. With `other_role`, a copy of the user with those columns sends it. `rival` describes a
-        rival that the search makes, as a report prints it. See `quorate.races.race` for the rest.
+        values from that request. With `other_role`, a copy of the user with those columns sends it; with `other_user`,
+        the user of that number, from 0, among the other ones of the test. `rival` describes a rival that the search
+        makes, as a report prints it. See `quorate.races.race` for the rest.
         """
         target = Target("race", test, _position(request, call, command, fixture), rewound=list(rewind))
         if earlier_request or earlier_call or earlier_command:
@@ -60,7 +62,9 @@ class Replays:
             if target.earlier is not None:
                 raise UsageError("give either other_request or an earlier request or call, got both")
             try:
-                target.borrowed = Borrowed(msgspec.convert(other_request, Message), role=other_role or {})
+                target.borrowed = Borrowed(
+                    msgspec.convert(other_request, Message), role=other_role or {}, user=other_user
+                )
             except msgspec.ValidationError as cause:
                 raise UsageError(f"other_request is not a request: {cause}") from None
         if rival is not None:

@@ -276,6 +276,8 @@ def pytest_replay(shown: Shown, options: Options) -> list[str]:
         arguments.append(f"other_request={message!r}")
         if result.card is not None and result.card.other_role:
             arguments.append(f"other_role={result.card.other_role!r}")
+        if result.card is not None and result.card.other_user is not None:
+            arguments.append(f"other_user={result.card.other_user}")
     if target.kind == "race" and options.switch_count_max != 1:
         arguments.append(f"switches={options.switch_count_max}")
     if shown.sighting.failure.is_conflict:

@@ -49,6 +49,8 @@ from quorate.sim.own_code import is_own_code
 # These cannot commit with the rows of a view, so a crash can always lose them.
 _LOST_IN_CRASHES: Final = ("mail", "mock", "cache", SESSIONS)
 _LACK_OF_RIGHTS: Final = (401, 403)
+_NOT_FOUND: Final = 404
+_OTHER_USER_COUNT_MAX: Final = 3
 
 
 class Searcher(Listener):
@@ -233,9 +235,23 @@ class Searcher(Listener):
             card.other_role = role
             return card
 
+        def attempt_by(number: int) -> SurveyCard:
+            card = attempt(Rivals(action, self._databases).of_other_user(number))
+            card.other_user = number
+            return card
+
+        if borrowed.user is not None:
+            return attempt_by(borrowed.user)
         if not borrowed.table:  # a printed test has a role only if it needs one
             return attempt_as(borrowed.role) if borrowed.role else attempt(action)
         card = attempt(action)
+        # The right may follow from a row, as for its author or for the manager of its team.
+        with contextlib.suppress(NoRival):
+            for number in range(_OTHER_USER_COUNT_MAX if action.credentials else 0):
+                if card.refusal_status not in (*_LACK_OF_RIGHTS, _NOT_FOUND):
+                    break
+                if not (other := attempt_by(number)).is_refused:
+                    return other
         if card.is_refused and borrowed.role and action.with_credentials is not None:
             card = attempt_as(borrowed.role)
         # The rights of the other user may be in groups or permissions, all of which a superuser of Django has.

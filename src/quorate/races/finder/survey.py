@@ -75,6 +75,8 @@ class SurveyCard(Card):
     refusal_status: int = 0
     # The role of the copy of the user that has sent a borrowed rival, if one has.
     other_role: Role = field(default_factory=dict)
+    # Or the number of the other user of the test who has.
+    other_user: int | None = None
     # For a failure: the cures to check.
     cures: Sequence[Cure] = ()
     # What its first run had to import and compile.
@@ -267,13 +269,13 @@ class _Survey(_Proof):
         failures.update({subject: failure._replace(is_harmless=subject in harmless) for subject in new})
 
     def _incidental(self, subjects: set[str], trace: Trace, expected: Outcome) -> set[str]:
-        """Return the subjects whose differences do no harm in a race."""
+        """Return the subjects whose differences do no harm."""
         found = trace.outcome
+        incidental = {subject for subject in subjects if is_harmless(subject, found, expected, trace.points)}
         if self._card.kind != "race":
-            return set()
+            return incidental
         if repeats_oauth_code(found, expected) or mixes_up_answers(trace.events, trace.errors):
             return subjects
-        incidental = {subject for subject in subjects if is_harmless(subject, found, expected, trace.points)}
         if renews_login(self._stage.before, found):
             incidental.update(subject for subject in subjects if lists_further_session(subject, found, expected))
         return incidental

@@ -72,6 +72,8 @@ class Borrowed(msgspec.Struct):
     role: Role = {}
     # The tables that either action writes, and the columns that it changes. Two edits through one view have none.
     effects: frozenset[str] = frozenset()
+    # In a printed test: which of the other users of the test sends it.
+    user: int | None = None
 
 
 RivalKind: TypeAlias = Literal[
