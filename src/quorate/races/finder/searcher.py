@@ -17,18 +17,24 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
+import msgspec
+
 from quorate.kernel.errors import UsageError
 from quorate.races.django_templates import compile_templates
 from quorate.races.finder.actions import JOBS, Action, Listener, NoRival, Position, Role, Send
 from quorate.races.finder.clients import run_async, watch_clients
 from quorate.races.finder.cure_checks import Cure, send_with
+from quorate.races.finder.findings import sightings_of
+from quorate.races.finder.lazy_imports import keep_imports_lazy
 from quorate.races.finder.limits import allowed_count, limit_of, send_all
 from quorate.races.finder.logins import watch_signatures
 from quorate.races.finder.made_rivals import Rivals
 from quorate.races.finder.messages import Message
 from quorate.races.finder.needs import Usage
+from quorate.races.finder.ninja_client import watch_ninja
 from quorate.races.finder.plans import Ending, SearchResult, SharedAgenda, read_plan, separate_databases
-from quorate.races.finder.survey import Extent, SurveyCard, real_time_s, subject_of, survey
+from quorate.races.finder.probes import changed_names
+from quorate.races.finder.survey import RESPONSE, Extent, SurveyCard, real_time_s, subject_of, survey
 from quorate.races.finder.targets import CACHE, SESSIONS, Borrowed, Made, Target
 from quorate.races.finder.tasks import job_of, watch_tasks
 from quorate.races.finder.usage import usage_log
@@ -43,6 +49,8 @@ from quorate.sim.own_code import is_own_code
 # These cannot commit with the rows of a view, so a crash can always lose them.
 _LOST_IN_CRASHES: Final = ("mail", "mock", "cache", SESSIONS)
 _LACK_OF_RIGHTS: Final = (401, 403)
+_NOT_FOUND: Final = 404
+_OTHER_USER_COUNT_MAX: Final = 3
 
 
 class Searcher(Listener):
@@ -66,8 +74,10 @@ class Searcher(Listener):
         self._began_s: float | None = None
         self._is_interrupted = False
         watch_clients(self)
+        watch_ninja(self)
         watch_tasks(self)
         watch_signatures()
+        keep_imports_lazy()
         shared_sessions.watch(lambda: self.fixture)
         if signal.getsignal(signal.SIGINT) is signal.default_int_handler:
             signal.signal(signal.SIGINT, self._interrupt)
@@ -200,9 +210,19 @@ class Searcher(Listener):
         card = search(None, needs_one_failure=extent.needs_one_failure)
         _import_all(card.modules)
         compile_templates(card.templates)
-        if not self.plan.needs_one_failure:
+        if not self.plan.needs_one_failure and not self._is_accepted(card):
             _check_cures(card, search)
         return card
+
+    def _is_accepted(self, card: SurveyCard) -> bool:
+        """Return whether no report will show the cures of a search. A made rival may only repeat a double click."""
+        assert self._pending is not None, "a search has a target"
+        number, target = self._pending
+        alone = {target.name: msgspec.structs.replace(target, earlier_name="")} if target.made else {}
+        sightings = sightings_of([SearchResult(number, target, Ending.FOUND, card=card)])
+        serious = [one._replace(aliases=alone) for one in sightings if not one.failure.is_harmless]
+        rows = [one for one in serious if one.subject not in (RESPONSE, SESSIONS)]
+        return all(one.is_accepted(self.plan.accepted) for one in rows or serious)
 
     def _survey_borrowed(self, target: Target, borrowed: Borrowed, action: Action, extent: Extent) -> SurveyCard:
         def attempt(sender: Action) -> SurveyCard:
@@ -215,9 +235,23 @@ class Searcher(Listener):
             card.other_role = role
             return card
 
+        def attempt_by(number: int) -> SurveyCard:
+            card = attempt(Rivals(action, self._databases).of_other_user(number))
+            card.other_user = number
+            return card
+
+        if borrowed.user is not None:
+            return attempt_by(borrowed.user)
         if not borrowed.table:  # a printed test has a role only if it needs one
             return attempt_as(borrowed.role) if borrowed.role else attempt(action)
         card = attempt(action)
+        # The right may follow from a row, as for its author or for the manager of its team.
+        with contextlib.suppress(NoRival):
+            for number in range(_OTHER_USER_COUNT_MAX if action.credentials else 0):
+                if card.refusal_status not in (*_LACK_OF_RIGHTS, _NOT_FOUND):
+                    break
+                if not (other := attempt_by(number)).is_refused:
+                    return other
         if card.is_refused and borrowed.role and action.with_credentials is not None:
             card = attempt_as(borrowed.role)
         # The rights of the other user may be in groups or permissions, all of which a superuser of Django has.
@@ -232,6 +266,7 @@ class Searcher(Listener):
         scenario, rivals = self._scenario(target), Rivals(action, self._databases)
         extent = extent._replace(first_table=made.table)
         name = target.name or f"{action.method} {action.path}"
+        card = None
         if made.kind == "the limit":
             limit = limit_of(made, action.duplicate(), rivals, functools.partial(self._allowed_count, made, scenario))
             if not limit.requests:
@@ -245,16 +280,21 @@ class Searcher(Listener):
                     0, ("limit", f"the last two of {len(limit.requests)} requests {limit.remark}".strip())
                 )
         else:
-            for rival in rivals.attempts(made):
+            for rival in rivals.attempts(made, functools.partial(self._changed_names, made, scenario)):
                 card = self._survey(
                     [(rival, target.earlier_name or name), (action.duplicate(), name)], scenario, extent
                 )
                 if not card.is_refused:
                     break
-        if card.is_refused:
+        if card is None or card.is_refused:
             self._end(Ending.NO_EFFECT, "refused")
         else:
             self._end(_ending_of(card), card.obstacle, card)
+
+    def _changed_names(self, made: Made, scenario: Scenario, send: Send) -> set[str] | None:
+        self._databases.commit_fixtures()
+        with shared_sessions.lent():
+            return changed_names(made.table, _as_request(send), scenario, self._databases.login)
 
     def _allowed_count(self, made: Made, scenario: Scenario, requests: Sequence[Send]) -> tuple[int, bool]:
         self._databases.commit_fixtures()
