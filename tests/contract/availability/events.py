@@ -19,6 +19,7 @@ import psutil
 import psycopg
 
 from quorate.lab.processes.children import die_with_parent
+from quorate.postgresql.host_order import SILENCE_OPTIONS
 from tests.bounds import check_bound
 from tests.contract.availability.bounds import Bounds
 from tests.contract.supervisor.load import HEAVY, TABLES
@@ -73,7 +74,7 @@ def switch_over(rig, _shop):
 def switch_over_beside_late_replay(rig, _shop):
     late, prompt = rig.others(rig.serving()[0])
     send(replay := late.processes("startup"), signal.SIGSTOP)
-    with rig.connect() as sql:
+    with rig.connect(**SILENCE_OPTIONS) as sql:
         sql.execute(f"{TABLES}; {'; '.join([HEAVY] * 20)}")
     yield
     rig.cli("quorate postgresql switchover", timeout_s=COMMAND_S)
@@ -198,7 +199,7 @@ def interrupt_link(rig, _shop):
 def clone_standby(rig, _shop):
     """The clone takes all of the primary's link for longer than the rates are measured."""
     standby = rig.others(rig.serving()[0])[0]
-    with rig.connect() as sql:
+    with rig.connect(**SILENCE_OPTIONS) as sql:
         sql.execute(TABLES)
         for _ in range(CLONE_MB * 5):
             sql.execute(HEAVY)
@@ -258,7 +259,7 @@ def slow_down_standbys(rig, _shop, *, count, sync_ms):
 
 def build_large_index(rig, _shop):
     primary, _info = rig.serving()
-    with rig.connect() as sql:
+    with rig.connect(**SILENCE_OPTIONS) as sql:
         sql.execute(INDEXED)
         sql.execute("VACUUM events")
         yield
@@ -273,7 +274,7 @@ def build_large_index(rig, _shop):
 def lose_web_server(rig, shop):
     """It is switched off while a reply is on its way, which keepalives do not notice."""
     statements = ["-c", "BEGIN; SELECT pg_advisory_xact_lock(1), pg_sleep(3)", "-c", "SELECT pg_sleep(600)"]
-    with contextlib.closing(Host(9)) as host, psycopg.connect(shop.url, autocommit=True) as sql:
+    with contextlib.closing(Host(9)) as host, psycopg.connect(shop.timed_url, autocommit=True) as sql:
         yield
         command = [*host.prefix, rig.programs.path("psql"), "-X", shop.url, *statements]
         with subprocess.Popen(command, preexec_fn=die_with_parent, stdout=subprocess.DEVNULL) as client:
@@ -289,7 +290,7 @@ def lose_web_server(rig, shop):
 def spoil_other_databases(rig, _shop):
     """An owner creates one with a wrong version of its collation. Another one is as after an update of ICU."""
     yield
-    with rig.connect() as sql:
+    with rig.connect(**SILENCE_OPTIONS) as sql:
         sql.execute("CREATE DATABASE outdated")
         sql.execute("CREATE DATABASE wrong TEMPLATE template0 LOCALE_PROVIDER libc LOCALE 'C' COLLATION_VERSION '1'")
     with rig.serving()[0].superuser("outdated") as sql:
