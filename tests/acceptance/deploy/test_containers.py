@@ -118,7 +118,7 @@ def test_the_volumes_of_the_last_release_keep_their_data(images):
                 engine.wait_for_health(f"quorate-node-{node}-1")
             assert version in engine.inside("quorate-node-1-1", "quorate --version")
             password = engine.inside("quorate-node-1-1", "cat /etc/quorate/password").strip()
-            return redis.Redis("127.0.0.1", password=password, ssl=True, ssl_cert_reqs="none")
+            return redis.Redis("127.0.0.1", 6380, password=password, ssl=True, ssl_cert_reqs="none")
 
         with start(earlier, PREVIOUS_VERSION) as client:
             assert client.set("key", "value")
