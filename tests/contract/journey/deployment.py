@@ -26,6 +26,8 @@ from tests.contract.supervisor.rig import family, kill, wait_until
 SITE = "127.0.0.1:8000"
 WSGI = "django.core.wsgi:get_wsgi_application()"
 STOCK = 1_000_000
+# The search for races takes two minutes of processor time, and shares its cores with other tests.
+_RUN_S = 3 * PATIENCE_S
 PLACED, DECLINED, FAILED = 201, 402, 500
 
 
@@ -102,7 +104,7 @@ class Shop:
 
     def run(self, line, status=0):
         command = [sys.executable, "-m", *line.split()]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE_S, check=False, **self._options)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=_RUN_S, check=False, **self._options)
         assert done.returncode == status, done.stdout + done.stderr
         return done.stdout
 
