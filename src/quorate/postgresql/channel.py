@@ -332,6 +332,10 @@ class BeginDrain(_Message, frozen=True, kw_only=True):
     has_only_readers: bool = False
 
 
+class AbandonDrain(_Message, frozen=True):
+    """Give up the drain of the primary's port, because commits wait for a burst of WAL. It may come too late."""
+
+
 class Drained(_Message, frozen=True, kw_only=True):
     """The end of a drain. The supervisor passes it on to its node.
 
@@ -395,6 +399,7 @@ Message: TypeAlias = (
     | Lease
     | KnownHosts
     | BeginDrain
+    | AbandonDrain
     | Drained
     | PortReport
 )

@@ -302,7 +302,10 @@ class Election:
             if record.stage is Stage.SPREADING and signs.is_examined and signs.entry.lacks:
                 return self._abandon(record, f"with the new version, node {self.node} lacks {signs.entry.lacks}")
             # What every member lacks concerns only some databases. The port closes those that it must.
-            if not signs.is_examined or not self._is_lease_over(record, signs):
+            may_yield = any(record.nodes[node].lack_count < signs.entry.lack_count for node in signs.current)
+            if not signs.is_examined or (may_yield and not signs.are_lacks_settled):
+                return Wait()
+            if not self._is_lease_over(record, signs):
                 return Wait()
             return Change(self._serving(record), "serving")
         for members in self._better_members(record, signs):
@@ -342,8 +345,8 @@ class Election:
             return None
         if record.preferred:
             return Change(replace(record, preferred=0), f"node {record.preferred} cannot take over")
-        # Nodes notice a new or a repaired database at different times, which is no reason to end all sessions.
-        first = 0 if signs.are_lacks_settled or not record.is_serving else 1
+        # Nodes notice a new or a repaired database at different times, which is no reason for an election.
+        first = 0 if signs.are_lacks_settled else 1
         best = max(current, key=lambda node: record.nodes[node].fitness[first:], default=0)
         is_fitter = best != 0 and record.nodes[best].fitness[first:] > signs.entry.fitness[first:]
         if is_fitter or (best and _is_gone(self.node, record, signs)):

@@ -7,6 +7,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from typing import NamedTuple
 
+from quorate.postgresql.election import REPLAY_PATIENCE_S
 from tests.contract.availability.bounds import Bounds
 from tests.contract.availability.events import EVENTS, LOSS, SILENCE_S, UNNOTICED, Event
 
@@ -52,7 +53,7 @@ def bounds_of(pair):
 
 def _disturbs(event):
     bounds = event.bounds
-    is_slowing = bounds.write_share < UNNOTICED.write_share
+    is_slowing = bounds.write_share < UNNOTICED.write_share or bounds.write_s > REPLAY_PATIENCE_S
     return event.takes_member or is_slowing or bounds.election_count or bounds.failed_request_count
 
 

@@ -11,6 +11,7 @@ import sqlalchemy
 from sqlalchemy.ext.asyncio import create_async_engine
 
 from quorate.base.system.operating_system import is_port_taken
+from quorate.postgresql.channel import AbandonDrain
 from quorate.postgresql.host_order import DECLARE_RECONNECTS
 from quorate.postgresql.port.messages import TLS_REQUEST
 from tests.contract.postgresql_port.rig import (
@@ -119,6 +120,26 @@ def test_a_connection_of_our_own_leaves_at_once(make_port):
 
     assert port.begin_drain()().notes == ()
     session.close()
+
+
+def test_a_drain_that_gives_way_ends_no_transaction_and_lets_new_connections_in(make_port, threads):
+    port = make_port(has_tls=False, drain_s=60).route(1)
+    (checked, _), (busy, _) = log_in(port), log_in(port)
+    query(checked, "SELECT 42")
+    query(busy, "BEGIN")
+    outcome = port.begin_drain()
+    query(checked, "SELECT 1", until=None)
+    assert b"57P01" in receive_message(checked)
+    held = threads.submit(port.connect)
+
+    port.send(AbandonDrain())
+
+    assert outcome().is_abandoned
+    assert outcome().notes == ("gave way to commits that waited behind a burst of WAL",)
+    assert b"COMMIT" in query(busy, "COMMIT")
+    assert b"SELECT 1" in query(busy, "SELECT 1")
+    for connection in (held.result(), checked, busy):
+        connection.close()
 
 
 def test_an_abandoned_drain_closes_no_silent_session_and_leaves_no_trace_in_it(make_port, threads):

@@ -287,9 +287,10 @@ def test_what_all_members_lack_stops_no_primary_and_no_switchover():
 
 
 @pytest.mark.parametrize("counts", [(1, 1, 0), (2, 2, 1), (17, 17, 8)])
-def test_a_serving_primary_yields_to_a_member_that_lacks_less_only_when_all_have_looked(counts):
-    record, signs = lacking(*counts), {"streaming": (2, 3), "current": (2, 3)}
+@pytest.mark.parametrize("is_serving", [True, False])
+def test_a_primary_yields_to_a_member_that_lacks_less_only_when_all_have_looked(counts, is_serving):
+    record = replace(lacking(*counts), is_serving=is_serving)
+    signs = {"streaming": (2, 3), "current": (2, 3), "is_examined": True}
 
     assert step_of(1, LEADING, record, **signs) == steps.Wait()
     assert step_of(1, LEADING, record, are_lacks_settled=True, **signs).record.preferred == 3
-    assert step_of(1, LEADING, replace(record, is_serving=False), **signs).record.preferred == 3

@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from quorate.postgresql.channel import DRAIN_S
 from quorate.postgresql.election import REPLAY_PATIENCE_S
 from quorate.postgresql.health.lags import Sender
 from quorate.postgresql.positions import lsn_text
@@ -21,9 +22,10 @@ RECORD = Record(secret="", members=(1, 2, 3), primary=1, preferred=2)
 class Handover(supervisor.Supervisor):
     """The supervisor of node 1, whose server is only the end of its WAL. The standbys advance at a rate."""
 
-    def __init__(self, monkeypatch, *, end_lsn, burst_bytes=0, rate_bytes):
+    def __init__(self, monkeypatch, *, end_lsn, burst_bytes=0, rate_bytes, bursts_in_drains=()):
         self.now_s, self.end_lsn, self.standby_lsn, self._rate_bytes = 0.0, end_lsn, end_lsn, rate_bytes
         self.left_bytes_at_drain, self.has_stopped = None, False
+        self._bursts_in_drains, self.drains = [*bursts_in_drains], []
         self._clock, self._link = self, SimpleNamespace(seen=Seen(RECORD))
         self._router = SimpleNamespace(port=self)
         self._instance = SimpleNamespace(
@@ -37,6 +39,7 @@ class Handover(supervisor.Supervisor):
         )
         self._instance.wait_until = partial(instance.Instance.wait_until, self._instance)
         self._primary = Primary(self._instance, RECORD)
+        self._primary._look_at_standbys = partial(self._do_chores, RECORD, None)
         self._do_chores(RECORD, None)
         monkeypatch.setattr(instance, "time", self)
         monkeypatch.setattr(supervisor, "shorten_stop", lambda *_: self._write(burst_bytes))
@@ -60,9 +63,14 @@ class Handover(supervisor.Supervisor):
         assert statement == "SELECT pg_switch_wal()"
         self.end_lsn += -self.end_lsn % SEGMENT_BYTES
 
-    def drain(self, _order):
-        self.left_bytes_at_drain = self.end_lsn - self.standby_lsn
-        return True
+    def drain(self, _order, is_wanted=None):
+        """A session stays for the whole drain."""
+        self.left_bytes_at_drain, deadline_s = self.end_lsn - self.standby_lsn, self.now_s + DRAIN_S
+        self._write(self._bursts_in_drains.pop(0) if self._bursts_in_drains else 0)
+        while self.now_s < deadline_s and (is_wanted is None or is_wanted()):
+            self.sleep(0.05)
+        self.drains.append("complete" if self.now_s >= deadline_s else "abandoned")
+        return self.now_s >= deadline_s
 
     def _is_epoch(self, _epoch):
         return True
@@ -93,3 +101,21 @@ def test_no_session_is_drained_for_a_successor_that_stays_behind(monkeypatch):
 
     assert (handover.left_bytes_at_drain, handover.has_stopped) == (None, False)
     assert handover.now_s == pytest.approx(REPLAY_PATIENCE_S, abs=0.1)
+
+
+@pytest.mark.parametrize(
+    ("bursts_mib", "drains", "has_stopped"),
+    [
+        ([0.2], ["complete"], True),
+        ([3], ["abandoned", "complete"], True),
+        ([3, 3, 3], ["abandoned", "complete"], True),
+        ([16], ["abandoned"], False),
+    ],
+)
+def test_a_drain_gives_way_to_one_burst_for_which_commits_wait(monkeypatch, bursts_mib, drains, has_stopped):
+    bursts = [int(size_mib * MIB) for size_mib in bursts_mib]
+
+    handover = Handover(monkeypatch, end_lsn=MIB, rate_bytes=MIB, bursts_in_drains=bursts)
+
+    assert (handover.drains, handover.has_stopped) == (drains, has_stopped)
+    assert handover.left_bytes_at_drain <= MIB // 2

@@ -27,6 +27,8 @@ class Lags:
         self.current: tuple[int, ...] = ()
         # The standbys that have flushed all but the newest WAL.
         self.acknowledging: tuple[int, ...] = ()
+        # The standbys for which no commit waits behind a backlog.
+        self.prompt: tuple[int, ...] = ()
         # A primary that stops waits until each sender has sent all WAL. These would take long, or never finish.
         self.slow_senders: tuple[int, ...] = ()
         self._seen_s: dict[int, float] = {}
@@ -47,6 +49,8 @@ class Lags:
         self._seen_s |= {node: now_s for node, lag_bytes in self.lag_bytes.items() if lag_bytes <= limits.LAG_BYTES_MAX}
         self.current = tuple(sender.node for sender in senders if sender.replayed_lsn >= due_lsn)
         self.acknowledging = tuple(sender.node for sender in senders if sender.flushed_lsn >= due_lsn)
+        prompt_lsn = max((lsn for at_s, lsn in ends if now_s - at_s >= limits.BACKLOG_S), default=0)
+        self.prompt = tuple(sender.node for sender in senders if sender.flushed_lsn >= prompt_lsn)
         self.slow_senders = tuple(sender.pid for sender in senders if sender.flushed_lsn < due_lsn)
 
     def streaming(self, now_s: float) -> tuple[int, ...]:

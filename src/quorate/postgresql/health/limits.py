@@ -70,6 +70,8 @@ LAG_BYTES_MAX: Final = 64 << 20
 """One that is further behind would hold up commits as a member, and be slow to take over. Site: 1.3 s of a peak."""
 LAG_S_MAX: Final = 2.0
 """A slow disk needs long also for few bytes, so it must have all older WAL. It may also connect again in this time."""
+BACKLOG_S: Final = 0.5
+"""If commits wait this long for the standbys, requests would miss the deadline of a drain. Site: 60 MB at once."""
 RECEIVER_IDLE_S: Final = 2.0
 """At a fence, for its receiver to finish the last sync."""
 NEW_TIMELINE_S: Final = 0.25

@@ -184,7 +184,7 @@ class Health:
             history=suspicion.history if suspicion and self._is_primary_up(now_s) else None,
             suspects_primary=suspicion is not None and suspicion.needs_failover(now_s) and not self._view.is_cut_off,
             is_examined=self.needs.is_current,
-            are_lacks_settled=self.needs.are_settled(now_s),
+            are_lacks_settled=self.needs.are_settled(now_s, record),
         )
 
     def _is_primary_up(self, now_s: float) -> bool:

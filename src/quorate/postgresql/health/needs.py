@@ -38,9 +38,10 @@ class Needs:
         """Return whether a pass should begin."""
         return self._is_hastened or now_s >= self.due_s
 
-    def are_settled(self, now_s: float) -> bool:
-        """Return whether all nodes have had the time to see the same databases."""
-        return now_s - self._lacks_changed_s > limits.SETTLING_S + 3 * self._pass_s
+    def are_settled(self, now_s: float, record: Record) -> bool:
+        """Return whether all nodes have had the time to see the same databases. Only a serving primary adds any."""
+        replay_s = limits.SETTLING_S if record.is_serving else limits.LAG_S_MAX
+        return now_s - self._lacks_changed_s > replay_s + 3 * self._pass_s
 
     def request(self) -> None:
         """Outdate the findings."""

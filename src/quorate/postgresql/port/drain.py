@@ -5,7 +5,7 @@ check will follow. No session is moved, and no statement is repeated. The others
 Shortly before it, their health checks get no answer, so that they begin no request that the deadline would cut off.
 
 A silence may also be a request that waits for another system. So a silent session is closed only at the last moment. A
-drain that may be abandoned closes none until all sessions are silent. From then on it is not abandoned.
+drain that must not end sessions closes none until all sessions are silent. At its deadline, it is abandoned.
 
 Each relay drains its own *share* of the sessions, so a slow relay delays no other. Only that last rule needs all of
 them, and is a commit in two phases. When each share is quiet, the owner has them prepare: a share that is still quiet
@@ -42,7 +42,7 @@ class Phase(enum.Enum):
     """How far a drain or a share has come."""
 
     RUNNING = enum.auto()
-    # Only for a share of a drain that may be abandoned: all its sessions are silent, and then also suspended.
+    # Only for a drain that must not end sessions: all those of a share are silent, and then also suspended.
     QUIET = enum.auto()
     PREPARED = enum.auto()
     COMPLETE = enum.auto()
@@ -55,7 +55,7 @@ class Phase(enum.Enum):
 
 
 class Step(enum.Enum):
-    """What the owner tells all shares of a drain that may be abandoned."""
+    """What the owner tells all shares."""
 
     PREPARE = enum.auto()
     GO_ON = enum.auto()
@@ -86,10 +86,15 @@ class Drain:
         # None while it is undecided.
         self._outcome = Phase.COMPLETE if may_end_sessions else None
         self._step_count = 0
+        # If this is cleared before the deadline, it is abandoned, even if it may end sessions.
+        self.is_wanted = True
 
     def review(self, shares: Collection[Progress], now: float) -> Step | None:
         """Return what all shares must do now, given those whose relays live."""
         assert self.phase is Phase.RUNNING, "a drain ends once"
+        if not self.is_wanted and self._outcome is not Phase.ABANDONED and now < self._deadline:
+            self._outcome = Phase.ABANDONED
+            return Step.ABANDON
         if self._outcome is not None:
             if now >= self._last_report_at or all(share.phase.is_final for share in shares):
                 self.phase = self._outcome

@@ -33,6 +33,7 @@ class Drains:
     def __init__(self, context: Context, records: Collection[SessionRecord], on_change: Callable[[], None]) -> None:
         self._context, self._records, self._on_change = context, records, on_change
         self._holds_until = -math.inf
+        self._of_all: Drain | None = None
         # The drains that have a slow statement, each with the port whose sessions it drains; None for all sessions.
         self._slow: dict[Drain, str | None] = {}
 
@@ -57,6 +58,11 @@ class Drains:
             self._on_change()
         return drained
 
+    def abandon(self) -> None:
+        """Give up the drain of all sessions, if it is still running."""
+        if self._of_all is not None:
+            self._of_all.is_wanted = False
+
     async def drain_port(self, port: str) -> Drained:
         """Drain the sessions that come through another port, which no longer takes new ones."""
         return await self._run(port, may_end_sessions=True)
@@ -64,6 +70,8 @@ class Drains:
     async def _run(self, port: str | None, *, may_end_sessions: bool) -> Drained:
         number, begun_at = next(_numbers), now_s()
         drain = Drain(self._context.limits, begun_at, may_end_sessions=may_end_sessions)
+        if port is None:
+            self._of_all = drain
         covered: dict[Relay, dict[int, SessionRecord]] = {}
         for record in self._records:
             if port in (None, record.origin.port) and record.client.relay is not None:
@@ -112,6 +120,9 @@ def _settle(
 
 
 def _notes(drain: Drain, remaining: Mapping[SessionRecord, str], silent_count: int) -> Iterator[str]:
+    if drain.phase is Phase.ABANDONED and not drain.is_wanted:
+        yield "gave way to commits that waited behind a burst of WAL"
+        return
     verb = "was prevented by" if drain.phase is Phase.ABANDONED else "had to end"
     sessions = [record for record in remaining if record.key is not None]
     for session in sessions[:_NAMED_COUNT_MAX]:

@@ -19,6 +19,7 @@ from typing import Final, NoReturn
 from quorate.kernel.errors import ConfigError
 from quorate.postgresql.channel import (
     HEADER,
+    AbandonDrain,
     BeginDrain,
     Crashed,
     Drained,
@@ -143,6 +144,8 @@ class _Port:
                     self._relays.set_hosts(hosts)
                 case BeginDrain() as order:
                     self._context.start(self._drain(order))
+                case AbandonDrain() if isinstance(self._target, Primary):
+                    self._target.sessions.drains.abandon()
                 case Interrupt() as order:
                     self._context.start(self._interrupt(order))
 

@@ -88,7 +88,8 @@ class _Relay:
                 self._shares[message.drain] = RunningShare(self._context, message, self._clients, self._wire.send)
                 self._context.start(self._run_share(message.drain))
             case TakeStep():
-                self._shares[message.drain].take(message)
+                if (share := self._shares.get(message.drain)) is not None:
+                    share.take(message)
             case Start():
                 self._start(message)
             case PortSetup():

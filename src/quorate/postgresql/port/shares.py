@@ -38,8 +38,9 @@ class RunningShare:
                 self._review()
 
     def take(self, message: TakeStep) -> None:
-        """Follow a decision of the owner."""
-        self._act(self._share.take(message.step, self._sessions(), now_s()))
+        """Follow a decision of the owner, who may not know yet that this share has ended."""
+        if not self._share.phase.is_final:
+            self._act(self._share.take(message.step, self._sessions(), now_s()))
 
     def _review(self) -> None:
         self._act(self._share.review(self._sessions(), now_s()))

@@ -18,6 +18,7 @@ from collections.abc import Callable
 from quorate.base.system.operating_system import processor_s
 from quorate.postgresql.channel import (
     DRAIN_S,
+    AbandonDrain,
     BeginDrain,
     Crashed,
     Drained,
@@ -132,7 +133,7 @@ class PortProcess:
                 return
             time.sleep(0.002)
 
-    def drain(self, order: BeginDrain) -> bool:
+    def drain(self, order: BeginDrain, is_wanted: Callable[[], bool] | None = None) -> bool:
         """Return whether the port has drained its sessions. If it has ended meanwhile, so have they."""
         with self._lock:
             self._is_drained.clear()
@@ -143,6 +144,9 @@ class PortProcess:
                 return True
             if self._clock.since(began_s) > (self._setup.drain_s or DRAIN_S) + limits.DRAIN_REPORT_S:
                 return False
+            if is_wanted is not None and not is_wanted():
+                with self._lock:
+                    self._send(AbandonDrain())
         return self._drained is not None and not self._drained.is_abandoned
 
     def set_setup(self, setup: PortSetup) -> None:

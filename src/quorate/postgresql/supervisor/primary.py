@@ -1,5 +1,6 @@
 """The server as the primary: its promotion, the standbys that its commits wait for, and their slots."""
 
+import contextlib
 import logging
 import signal
 import time
@@ -238,6 +239,12 @@ class Primary:
                     holders.append(node)
         self.lags.note(instance.clock.now_s, end_lsn, senders)
         return holders
+
+    def are_commits_prompt(self, record: Record) -> bool:
+        """Look at the standbys, and return whether no commit waits behind a backlog of WAL."""
+        with contextlib.suppress(SqlFailed):
+            self._look_at_standbys()
+        return record.is_quorum((self._node, *self.lags.prompt))
 
     # -- chores --------
 

@@ -25,7 +25,7 @@ from quorate.base.system.allocator import return_large_buffers
 from quorate.kernel.errors import QuorateError, Stopped
 from quorate.postgresql import steps
 from quorate.postgresql.channel import BeginDrain, Follow, Waiting
-from quorate.postgresql.election import REPLAY_PATIENCE_S, Election
+from quorate.postgresql.election import Election
 from quorate.postgresql.health import facts, limits
 from quorate.postgresql.health.machine import Health
 from quorate.postgresql.health.room import Space
@@ -41,6 +41,7 @@ from quorate.postgresql.supervisor.checkpoints import shorten_stop
 from quorate.postgresql.supervisor.chores import Chores, look_at_disk
 from quorate.postgresql.supervisor.clock import AwakeClock
 from quorate.postgresql.supervisor.fence import Fence
+from quorate.postgresql.supervisor.handover import Handover, Outcome
 from quorate.postgresql.supervisor.home import Home
 from quorate.postgresql.supervisor.in_place import InPlaceParts
 from quorate.postgresql.supervisor.instance import Instance
@@ -436,13 +437,11 @@ class Supervisor:
 
         shorten_stop(instance, limits.HANDOVER_IDLE_S, goes_on)
         primary.maybe_end_segment(goes_on)
-        # A checkpoint causes a burst of WAL, and may have used up the election's patience.
-        instance.wait_until(lambda: not goes_on() or record.preferred in primary.lags.current, REPLAY_PATIENCE_S)
-        if goes_on() and record.preferred in primary.lags.current:
-            if self._router.port.drain(BeginDrain(may_end_sessions=may_end_sessions)) or may_end_sessions:
-                self._stop_in_order()
-            else:
-                self._is_handover_abandoned = True
+        handover = Handover(instance, primary, record, goes_on)
+        outcome = handover.drain(self._router.port, may_end_sessions=may_end_sessions)
+        self._is_handover_abandoned = outcome is Outcome.ABANDON
+        if outcome is Outcome.STOP:
+            self._stop_in_order()
 
     def _shorten_stop(self) -> None:
         """Write the changed pages while the server still has its place in the epoch."""

@@ -111,8 +111,6 @@ class PostgresqlCommands:
             if after is None:
                 raise TimedOut("the switchover has not completed yet; see `quorate postgresql status`")
             drains.end_switchover()
-            if obstacles := drains.obstacles:
-                raise Refused(f"the switchover is abandoned, and node {after.primary} stays the primary:\n{obstacles}")
             if after.primary != before.primary:
                 return after.primary
             if after.epoch != before.epoch:
@@ -120,6 +118,8 @@ class PostgresqlCommands:
                     f"node {node} has not taken over, and node {after.primary} was elected again. Open sessions have "
                     f"ended, and no commit is lost; the log of node {node} says why"
                 )
+            if obstacles := drains.obstacles:
+                raise Refused(f"the switchover is abandoned, and node {after.primary} stays the primary:\n{obstacles}")
         who = f"node {wanted} cannot take over" if wanted else "no standby can take over"
         lags = self._replay_lags()
         late = [f"node {node} has {lags[node] >> 20:,} MiB to replay" for node in others if lags.get(node, 0) >> 20]

@@ -1,0 +1,61 @@
+"""Chooses the moment at which a primary drains its sessions for a successor.
+
+A commit waits until a majority has all earlier WAL. Behind a burst, as of a checkpoint or a new index, it would miss
+the deadline of the drain. So a drain begins when no commit waits, and gives way to a burst that comes meanwhile. It
+does that only once, or a site with many bursts would be drained again and again.
+"""
+
+import enum
+from collections.abc import Callable
+
+from quorate.postgresql.channel import BeginDrain
+from quorate.postgresql.election import REPLAY_PATIENCE_S
+from quorate.postgresql.record import Record
+from quorate.postgresql.supervisor.instance import Instance
+from quorate.postgresql.supervisor.port_process import PortProcess
+from quorate.postgresql.supervisor.primary import Primary
+
+
+class Outcome(enum.Enum):
+    """What follows the attempt."""
+
+    STOP = enum.auto()
+    # Sessions are busy, and must not be ended.
+    ABANDON = enum.auto()
+    # The successor has fallen behind, or the record has changed.
+    ASK_ELECTION = enum.auto()
+
+
+class Handover:
+    """One attempt. `goes_on` does the chores that are due, and returns whether it is still wanted."""
+
+    def __init__(self, instance: Instance, primary: Primary, record: Record, goes_on: Callable[[], bool]) -> None:
+        self._instance, self._primary, self._record, self._goes_on = instance, primary, record, goes_on
+
+    def drain(self, port: PortProcess, *, may_end_sessions: bool) -> Outcome:
+        """Wait for the standbys, and drain the sessions."""
+        if not self._wait_for_standbys():
+            return Outcome.ASK_ELECTION
+        order = BeginDrain(may_end_sessions=may_end_sessions)
+        if port.drain(order, is_wanted=self._are_commits_prompt if self._are_commits_prompt() else None):
+            return Outcome.STOP
+        if not may_end_sessions:
+            return Outcome.ABANDON
+        if not self._wait_for_standbys():
+            return Outcome.ASK_ELECTION
+        port.drain(order)
+        return Outcome.STOP
+
+    def _wait_for_standbys(self) -> bool:
+        """Return whether the successor can take over. Commits that are always slow only delay that."""
+        self._instance.wait_until(
+            lambda: not self._goes_on() or (self._are_commits_prompt() and self._is_successor_current()),
+            REPLAY_PATIENCE_S,
+        )
+        return self._goes_on() and self._is_successor_current()
+
+    def _are_commits_prompt(self) -> bool:
+        return self._primary.are_commits_prompt(self._record)
+
+    def _is_successor_current(self) -> bool:
+        return self._record.preferred in self._primary.lags.current
