@@ -147,6 +147,14 @@ def test_a_second_session_of_a_user_who_was_signed_in_is_harmless(project):
 
 
 @long
+def test_a_crash_that_loses_only_the_time_of_a_login_is_harmless(project):
+    serious, harmless = project.find_in("Stamps", "-vv", status=1).split("differences that are probably harmless")
+
+    crashes = re.compile(r"(?m)^  listed as crash POST (\S+)")
+    assert (crashes.findall(serious), crashes.findall(harmless)) == (["/join"], ["/arrive"]), serious + harmless
+
+
+@long
 def test_equal_requests_need_one_search(project):
     report = project.find_in("Repeated", status=0, PYTHONPYCACHEPREFIX="bytecode", PYTHONDONTWRITEBYTECODE="")
 

@@ -7,7 +7,7 @@ from django.db import connection
 from django.test import AsyncRequestFactory, RequestFactory, TestCase, override_settings
 from rest_framework.test import APIRequestFactory, force_authenticate
 from shop import bookings, views
-from shop.models import Booking, Coupon, Gift, Token, Wallet
+from shop.models import Booking, Coupon, Gift, Member, Token, Wallet
 
 
 class Case(TestCase):
@@ -186,6 +186,16 @@ class Login(WithSession):
 class RenewedLogin(WithSession):
     def test_a_user_who_is_signed_in(self):
         assert self.finish("/new_key", _auth_user_id="1") == 200
+
+
+class Stamps(Case):
+    def test_a_time_alone(self):
+        Member.objects.create()
+        assert self.client.post("/arrive").status_code == 200
+
+    def test_a_time_and_a_state(self):
+        Member.objects.create()
+        assert self.client.post("/join").status_code == 200
 
 
 class SharedLines(WithSession):

@@ -14,7 +14,7 @@ from django.db.models import F
 from django.http import HttpResponse, JsonResponse
 from django.shortcuts import get_object_or_404
 from django.urls import path
-from shop.models import Booking, Change, Gift, Token, Wallet
+from shop.models import Booking, Change, Gift, Member, Token, Wallet
 
 app = Celery(broker="memory://")
 app.conf.task_always_eager = True
@@ -252,11 +252,23 @@ def book(request):
     return HttpResponse()
 
 
+def arrive(request):
+    Change.objects.create()
+    Member.objects.update(last_login="today")
+    return HttpResponse()
+
+
+def join(request):
+    Gift.objects.create()
+    Member.objects.update(last_login="today", state="active")
+    return HttpResponse()
+
+
 urlpatterns = [
     *(path(f"{view.__name__}/<int:pk>", view) for view in (edit, cancel, pay, close, revise, like, remove, purge)),
     *(path(view.__name__, view) for view in (claim, give, book, rename, spend)),
     *(path(f"{view.__name__}/<int:pk>", view) for view in (reopen, settle, wait, withdraw, remind)),
-    *(path(view.__name__, view) for view in (resend, new_key, amend, operate)),
+    *(path(view.__name__, view) for view in (resend, new_key, amend, operate, arrive, join)),
     *(path(f"{view.__name__}/<key>", view) for view in (approve, sign_in, set_up_otp)),
     *(path(view.__name__, view) for view in (log_in_with_provider, last_step_of_gift, last_step_of_booking, visit)),
     path("enter/<key>", enter),

@@ -42,3 +42,8 @@ class Token(models.Model):
     status = models.TextField(default="new")
     secret = models.TextField(default="")
     booking = models.ForeignKey(Booking, models.DO_NOTHING, null=True)
+
+
+class Member(models.Model):
+    last_login = models.TextField(default="never")
+    state = models.TextField(default="invited")
