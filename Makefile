@@ -83,7 +83,7 @@ test-all: $(STAMP)
 
 # Five minutes of the files with long tests, in an order that the commit chooses. A part of `.ci/run`.
 rotation: $(STAMP)
-	@$(BIN)/python -m tests.gate rotation --fresh --minutes 5
+	@$(BIN)/python -m tests.gate rotation --fresh --minutes $(or $(MINUTES),5)
 
 # `make bounds`, `acceptance` and `soak` continue where they stopped: [ONLY="tests/sim tests/unit"] [MINUTES=30] [FRESH=1] [STATUS=1]
 GATE_OPTIONS = $(if $(ONLY),--only $(ONLY)) $(if $(MINUTES),--minutes $(MINUTES)) \
