@@ -72,32 +72,35 @@ class SkeletonConverter(Converter):
             self._run_script(database, MARK)
 
     def pack(self, kit: Path) -> tuple[int, str]:
-        """Replace the result by its kit. Return its system identifier, and the digest of the kit."""
-        folders, sources, relations = [], {}, set[str]()
+        """Write the kit of the result. Return its system identifier, and the digest of the kit."""
+        folders, statuses = [], {}
         segments = _last_segments(self.result)
+        # These loops are part of the pause, and `Path` would double their time.
         for folder, _folders, names in os.walk(self.result):
             folders.append(place := os.path.relpath(folder, self.result))
-            for name in (os.path.normpath(f"{place}/{name}") for name in names):
-                path = self.result / name
-                if path.stat().st_nlink == 1:
-                    if place != "pg_wal" or path.name in segments:
-                        sources[name] = path
-                elif not relation_of(name) or not path.samefile(self._old_data / name):
-                    raise UsageError(f"pg_upgrade has given a file the other name {name}; leave out --in-place")
-                elif (first_state := self.result / f"{relation_of(name)}_init").exists():
-                    sources[relation_of(name)] = first_state  # an unlogged relation, whose rows no standby has
-                else:
-                    relations.add(relation_of(name))
-        files = {name: path.stat().st_size for name, path in sources.items()}
+            for name in names:
+                if place != "pg_wal" or name in segments:
+                    statuses[f"{place}/{name}".removeprefix("./")] = os.stat(f"{folder}/{name}")
+        sources, relations = {}, set[str]()
+        for name, status in statuses.items():
+            relation = relation_of(name)
+            if status.st_nlink == 1:
+                sources[name] = name
+            elif not relation or not os.path.samestat(status, os.stat(f"{self._old_data}/{name}")):
+                raise UsageError(f"pg_upgrade has given a file the other name {name}; leave out --in-place")
+            elif (first_state := f"{relation}_init") in statuses:
+                sources[relation] = first_state  # an unlogged relation, whose rows no standby has
+            else:
+                relations.add(relation)
+        files = {name: statuses[source].st_size for name, source in sources.items()}
         contents = msgspec.msgpack.encode(_Contents(folders, files, sorted(relations)))
         with zstd.open(kit, "wb", level=1) as stream:
             stream.write(HEADER.pack(len(contents)) + contents)
-            for path in sources.values():
-                with path.open("rb") as file:
+            for source in sources.values():
+                with open(f"{self.result}/{source}", "rb", buffering=0) as file:
                     shutil.copyfileobj(file, stream, _PIECE_BYTES)
-        system_id = system_id_in(self.result)
-        shutil.rmtree(self.result)
-        return system_id, _digest_of(kit)
+        shutil.rmtree(self.result / "pg_wal")  # the rest is small, and its many files are deleted after the pause
+        return system_id_in(self.result), _digest_of(kit)
 
 
 def _last_segments(data: Path) -> set[str]:
@@ -128,7 +131,7 @@ def assemble(
         for name, size_bytes in contents.files.items():
             if not is_wanted():
                 raise Stopped("the upgrade was interrupted")
-            with open(os.open(new / name, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            with open(os.open(f"{new}/{name}", os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
                 starts = range(0, size_bytes, _PIECE_BYTES)
                 file.writelines(stream.read(min(_PIECE_BYTES, size_bytes - start)) for start in starts)
     programs.give(new)

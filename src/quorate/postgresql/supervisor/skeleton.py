@@ -90,6 +90,8 @@ def _copy_files(
         if entry.is_dir():
             copy_folder(name)
         elif relation_of(name) in relations:
+            if name.endswith(("_fsm", "_vm")):  # a server does without these maps
+                return
             size_bytes = entry.stat().st_size
             with open(f"{target}/{name}", "wb", buffering=0) as hole:
                 hole.truncate(size_bytes)
