@@ -240,8 +240,9 @@ class Election:
         """Any candidate is safe. This only gives the best one a head start."""
 
         def merit(node: int) -> tuple[object, ...]:
+            """A primary that has stopped may only seem fitter than its successor, because it no longer looks."""
             vote = record.votes[node]
-            return record.nodes[node].fitness, node == record.preferred, vote.readiness, vote.position, -node
+            return node == record.preferred, record.nodes[node].fitness, vote.readiness, vote.position, -node
 
         best, successor = max(candidates, key=merit), record.preferred
         if successor not in (0, self.node) and (successor == best or successor not in record.votes):
@@ -341,7 +342,8 @@ class Election:
             return Change(replace(record, preferred=0), "the switchover is abandoned, because sessions are busy")
         if record.preferred in current:
             return HandOver()
-        if record.preferred in successors and signs.waited_s < REPLAY_PATIENCE_S:
+        may_qualify = record.preferred in (successors if signs.are_lacks_settled else signs.streaming)
+        if may_qualify and signs.waited_s < REPLAY_PATIENCE_S:
             return None
         if record.preferred:
             return Change(replace(record, preferred=0), f"node {record.preferred} cannot take over")

@@ -286,6 +286,17 @@ def test_what_all_members_lack_stops_no_primary_and_no_switchover():
     assert step_of(1, LEADING, replace(record, preferred=2), **signs) == steps.HandOver()
 
 
+def test_a_successor_that_is_the_first_to_notice_a_lack_keeps_its_place():
+    record, signs = replace(lacking(0, 1, 0), preferred=2), {"streaming": (2, 3), "current": (2, 3)}
+    votes = dict.fromkeys((1, 2, 3), Vote(FENCED.copy.position, Readiness.READY, record.system_id))
+    voted = replace(record.next_epoch(), votes=votes, preferred=2)
+
+    assert step_of(1, LEADING, record, **signs) == steps.Wait()
+    assert step_of(1, LEADING, record, are_lacks_settled=True, **signs).record.preferred == 0
+    assert step_of(1, FENCED, voted) == steps.Wait()
+    assert step_of(2, FENCED, voted).record.primary == 2
+
+
 @pytest.mark.parametrize("counts", [(1, 1, 0), (2, 2, 1), (17, 17, 8)])
 @pytest.mark.parametrize("is_serving", [True, False])
 def test_a_primary_yields_to_a_member_that_lacks_less_only_when_all_have_looked(counts, is_serving):
