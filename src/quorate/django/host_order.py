@@ -78,6 +78,8 @@ def _learn(connection: BaseDatabaseWrapper, **_signal: object) -> None:
         order.learn(info.host, info.port, primary, address)
         if is_detour(order, info.host, info.port, address):
             connection.close_at = time.monotonic()
+            if pool is not None:  # it replaces an expired connection that comes back, without a warning
+                connection.connection._expire_at = 0
         with contextlib.suppress(UsageError):  # no thread may run before such a fork
             binding.refuse_unsafe_fork()
             on_change = functools.partial(_follow_change, order, pool)

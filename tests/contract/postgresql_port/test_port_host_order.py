@@ -38,6 +38,15 @@ for _child in range(2):
     os.wait()
 """
 
+POOL_OF_DJANGO = f"""{DJANGO.partition("for _child")[0]}
+connection.settings_dict["CONN_MAX_AGE"] = 0
+connection.settings_dict["OPTIONS"]["pool"] = {{"min_size": 1, "max_size": 1}}
+for _request in range(3):
+    connection.ensure_connection()
+    print(connection.connection.info.port, connection.connection.info.backend_pid)
+    close_old_connections()
+"""
+
 TICKETS_OF_DJANGO = f"""{DJANGO.partition("for _child")[0]}
 from types import SimpleNamespace
 from quorate.django.tickets.source import _OwnConnection
@@ -94,6 +103,14 @@ def test_the_children_of_a_django_process_wait_for_a_lost_machine_once(site, is_
     ports = [int(session.split()[0]) for session in sessions]
     assert ports == [site.standby.port, site.primary.port, site.primary.port], done.stderr
     assert site.wait_count() == 1
+
+
+def test_the_pool_of_django_keeps_only_a_connection_that_goes_straight_to_the_primary(site):
+    done = site.run_django(POOL_OF_DJANGO)
+
+    sessions = dict.fromkeys(done.stdout.splitlines())
+    assert [int(session.split()[0]) for session in sessions] == [site.standby.port, site.primary.port]
+    assert not done.stderr
 
 
 @pytest.mark.parametrize("driver", ["psycopg", "psycopg2"])
