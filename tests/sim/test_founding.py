@@ -1,7 +1,9 @@
 """A cluster is founded once, and its clients stay with it."""
 
+import asyncio
 import itertools
 import json
+from types import SimpleNamespace
 
 import pytest
 
@@ -13,6 +15,7 @@ from quorate.node.replication import Origin
 from quorate.node.server.founding import _read_founding
 from quorate.node.storage import MemoryDisk, replace_all
 from quorate.races.cluster import SimCluster
+from quorate.services.tickets.binding import cluster_id_of
 from quorate.sim import Atlas, FaultSchedule, Mix, Nemesis, World, make_env
 from tests.searches import search
 
@@ -265,3 +268,22 @@ def test_a_client_follows_a_restore_and_never_returns():
     for cluster_id in (b"a", b"restored-b", b"d", b""):
         with pytest.raises(Unreachable, match="joined the cluster with the id restored-c"):
             identity.check(None, cluster_id)
+
+
+def test_tickets_that_name_another_cluster_make_a_client_look_for_a_restore():
+    class Idle(RemoteExecutor):
+        """Its last request was before the restore."""
+
+        def __init__(self):
+            self._identity, self.request_count = ClusterIdentity(), 0
+            self._identity.check(None, b"a")
+
+        async def admin(self, _command):
+            self.request_count += 1
+            self._identity.check(None, b"restored-b")
+
+    db = SimpleNamespace(executor=Idle())
+
+    found = [asyncio.run(cluster_id_of(db, stored)) for stored in ("", "a", "restored-b", "restored-b")]
+
+    assert (found, db.executor.request_count) == (["a", "a", "restored-b", "restored-b"], 1)

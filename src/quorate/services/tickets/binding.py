@@ -86,9 +86,12 @@ class _Tables(NamedTuple):
     database: str | None
 
 
-async def cluster_id_of(db: Database) -> str:
-    """Return the id of a cluster. An embedded store has "0", as a cluster that was founded before format 4."""
-    if not known_cluster_id(db):
+async def cluster_id_of(db: Database, expected: str = "") -> str:
+    """Return the id of a cluster. An embedded store has "0", as a cluster that was founded before format 4.
+
+    A client that knows another id than `expected` asks again, because it may not have noticed a restore yet.
+    """
+    if not (known := known_cluster_id(db)) or expected not in ("", known):
         with contextlib.suppress(Denied):  # the greeting has the id
             await db.executor.admin([b"STATUS"])
     return known_cluster_id(db)
@@ -131,7 +134,7 @@ async def read_binding(
         return None
     stored_id, *home = rows[0]
     stored = TicketHome(*home)
-    actual = TicketHome(await cluster_id_of(db), source.name, tables.database or stored.database)
+    actual = TicketHome(await cluster_id_of(db, stored.cluster), source.name, tables.database or stored.database)
     source_id = stored_id if stored.cluster else _derived_id(stored_id, actual.database, tables.schema)
     found = SourceBinding(source_id, stored, actual, tables.is_writable, tables.schema, stored_id)
     server = await _server_of(source, link, db, found)
