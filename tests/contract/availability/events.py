@@ -339,10 +339,12 @@ def maintain_under_load(rig, shop):
     [count] = shop.column("SHOW max_locks_per_transaction")
     with shop.crowd(CROWD_COUNT, 2 * CROWD_COUNT / order_rate):
         yield
-        rig.cli("quorate postgresql switchover", timeout_s=COMMAND_S)
-        rig.cli(f"quorate postgresql settings max_locks_per_transaction={int(count) + 1}", timeout_s=COMMAND_S)
-        rig.cli("quorate rollout restart", timeout_s=COMMAND_S)
-        yield
+        try:
+            rig.cli("quorate postgresql switchover", timeout_s=COMMAND_S)
+            rig.cli(f"quorate postgresql settings max_locks_per_transaction={int(count) + 1}", timeout_s=COMMAND_S)
+            rig.cli("quorate rollout restart", timeout_s=COMMAND_S)
+        finally:  # the rates are compared under the same load, also if a command has refused
+            yield
 
 
 UNNOTICED = Bounds()
