@@ -203,6 +203,7 @@ def clone_standby(rig, _shop):
         sql.execute(TABLES)
         for _ in range(CLONE_MB * 5):
             sql.execute(HEAVY)
+        sql.execute("VACUUM")  # during the clone, autovacuum would write each page to the WAL, and commits would wait
     yield
     clone_count = standby.count_in_log("cloning")
     shutil.rmtree(standby.home.rename(standby.home.with_name("deleted")), ignore_errors=True)
