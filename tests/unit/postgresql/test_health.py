@@ -182,6 +182,30 @@ def test_a_late_answer_of_an_earlier_watch_counts_for_nothing(standby):
     assert standby.signs().suspects_primary
 
 
+LACKING = replace(RECORD, nodes={2: Entry("", "", lacks="the extension vector")})
+
+
+def test_a_standby_looks_soon_for_what_another_node_lacks_although_its_server_was_stopped(standby):
+    standby.results[OwnLane.TAKE_INVENTORY] = facts.InventoryFailed("", has_lost_shared_memory=False)
+    standby.note(facts.View(LACKING))
+
+    assert [bool(standby.round(after_s, Lane.INVENTORY)) for after_s in (0.05, 0.5, 0.6)] == [True, False, True]
+    standby.note(facts.Became(Following(RECORD.epoch)))
+    assert standby.round(0.05, Lane.INVENTORY)
+
+
+@pytest.mark.parametrize(("is_serving", "wait_s"), [(True, limits.SETTLING_S), (False, limits.LAG_S_MAX)])
+def test_a_standby_that_returns_gets_the_time_to_look_for_what_the_primary_lacks(is_serving, wait_s):
+    primary, record = Node(Leading(RECORD.epoch, RECORD.members)), replace(LACKING, is_serving=is_serving)
+    settled = []
+    for after_s, current in [(0, (2,)), (60, (2,)), (1, (3, 2)), (wait_s - 0.1, (2, 3)), (0.2, (3,))]:
+        primary.now_s += after_s
+        primary.note(facts.View(record, current=current))
+        settled.append(primary.signs().are_lacks_settled)
+
+    assert settled == [False, True, False, False, True]
+
+
 def test_a_new_primary_serves_only_after_an_inventory_that_has_begun_since_its_promotion(standby):
     assert standby.health.take_chore(9, Lane.INVENTORY, 9) is OwnLane.TAKE_INVENTORY
     standby.now_s = 9

@@ -24,6 +24,8 @@ class View(NamedTuple):
     run: int = 0
     # What each streaming standby has not replayed; None if the primary of this epoch has not said.
     lag_bytes: Mapping[int, int] | None = None
+    # Only at the primary: the standbys that could take over at once.
+    current: tuple[int, ...] = ()
 
 
 class Became(NamedTuple):

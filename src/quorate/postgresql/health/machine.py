@@ -98,7 +98,7 @@ class Health:
         former, self._view, record = self._view, view, view.record
         if _shape(record) != _shape(former.record):
             self._changed_s = now_s
-        self.needs.note_record(now_s, record)
+        self.needs.note_view(now_s, view)
         # The silence that a node has seen while it was cut off may be its own, and two members that return together
         # would depose a primary that works. A watch with former certificates would distrust those of a new authority.
         is_outdated = (former.is_cut_off and not view.is_cut_off) or former.certificate_count != view.certificate_count
@@ -123,6 +123,8 @@ class Health:
             self._failed.pop(chore, None)
         if isinstance(role, Leading):
             self.needs.request()
+        elif isinstance(role, Following):
+            self.needs.note_following()
 
     def _note_watch(self, now_s: float, fact: facts.Asked | facts.HistoryRead | facts.OthersTried) -> None:
         if (suspicion := self.suspicion) is None or suspicion.number != fact.watch:

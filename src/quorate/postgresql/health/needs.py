@@ -3,7 +3,7 @@
 from typing import Final
 
 from quorate.postgresql.health import limits
-from quorate.postgresql.health.facts import Findings, InventoryFailed
+from quorate.postgresql.health.facts import Findings, InventoryFailed, View
 from quorate.postgresql.record import Record
 
 NEEDS_RESTART: Final = "a restart for its updated library"
@@ -27,7 +27,9 @@ class Needs:
         self._began_s, self._run, self._count = now_s, 0, 0
         self._pass_s, self._was_refused, self._is_hastened = 0.0, False, False
         self._lacks_of_all: list[str] = []
-        self._lacks_changed_s = now_s
+        self._current: tuple[int, ...] = ()
+        # When what the nodes lack has last changed, or a standby has caught up.
+        self._changed_s = now_s
 
     @property
     def is_current(self) -> bool:
@@ -41,17 +43,24 @@ class Needs:
     def are_settled(self, now_s: float, record: Record) -> bool:
         """Return whether all nodes have had the time to see the same databases. Only a serving primary adds any."""
         replay_s = limits.SETTLING_S if record.is_serving else limits.LAG_S_MAX
-        return now_s - self._lacks_changed_s > replay_s + 3 * self._pass_s
+        return now_s - self._changed_s > replay_s + 3 * self._pass_s
 
     def request(self) -> None:
         """Outdate the findings."""
         self.request_count += 1
         self._is_hastened = True
 
-    def note_record(self, now_s: float, record: Record) -> None:
-        """What one node has noticed may concern this one too."""
-        if (lacks := [entry.lacks for entry in record.nodes.values() if entry.lacks]) != self._lacks_of_all:
-            self._lacks_of_all, self._lacks_changed_s, self._is_hastened = lacks, now_s, True
+    def note_view(self, now_s: float, view: View) -> None:
+        """What one node has noticed may concern this one too, and a standby that was behind could not see it."""
+        if (lacks := [entry.lacks for entry in view.record.nodes.values() if entry.lacks]) != self._lacks_of_all:
+            self._lacks_of_all, self._changed_s, self._is_hastened = lacks, now_s, True
+        if {*view.current} - {*self._current}:
+            self._changed_s = now_s
+        self._current = view.current
+
+    def note_following(self) -> None:
+        """A new primary that lacks something hands over unless its standbys soon say that they lack it too."""
+        self._is_hastened |= bool(self._lacks_of_all)
 
     def begin(self, now_s: float, run: int) -> None:
         """Note that a pass begins."""
@@ -71,4 +80,5 @@ class Needs:
         if failure.has_lost_shared_memory and self._run:
             self.memoryless_run = self._run
         self.refusal, self._was_refused = failure.error if self._was_refused else "", bool(failure.error)
-        self.due_s = now_s + (limits.INVENTORY_S if self.is_current else limits.ASK_S)
+        interval_s = limits.RETRY_S if self._lacks_of_all else limits.INVENTORY_S
+        self.due_s = now_s + (interval_s if self.is_current else limits.ASK_S)

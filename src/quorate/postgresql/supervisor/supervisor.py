@@ -203,8 +203,9 @@ class Supervisor:
     def _observe(self, record: Record, seen: Seen) -> Signs:
         instance, setup, primary = self._instance, self._setup, self._primary
         run = instance.start_count if instance.was_started else 0
+        current = primary.lags.current if primary else ()
         self._monitor.note(
-            facts.View(record, seen.is_cut_off, instance.logins.certificate_count, run, self._meter.lag_bytes)
+            facts.View(record, seen.is_cut_off, instance.logins.certificate_count, run, self._meter.lag_bytes, current)
         )
         self._follow_suspicion(record)
         self._is_handover_abandoned &= record.preferred != 0
@@ -227,7 +228,7 @@ class Supervisor:
             awaits_restart=instance.settings.tuned is not None and bool(instance.settings.tuned.awaiting_restart),
             sightings=instance.high_water.sightings(record.system_id),
             streaming=primary.streaming if primary else (),
-            current=primary.lags.current if primary else (),
+            current=current,
             is_handover_abandoned=self._is_handover_abandoned,
             has_lease_ended=primary is not None and self._clock.since(primary.claimed_s) > limits.LEASE_WAIT_S,
             is_pause_over=record.is_pause_over(time.time()),
