@@ -344,6 +344,24 @@ def test_a_switchover_avoids_a_standby_that_has_not_replayed_its_wal(rig, primar
 
 
 @pytest.mark.long
+def test_a_failover_avoids_a_standby_whose_replay_stands_still(rig, primary):
+    """Both have the same WAL, and little to replay. The lower number would win."""
+    late, current = sorted(rig.others(primary), key=lambda machine: machine.node)
+    epoch = rig.serving()[1].epoch
+    send(replay := late.processes(": startup"), signal.SIGSTOP)
+    with primary.superuser() as sql:
+        sql.execute("SELECT pg_logical_emit_message(true, 'test', 'unreplayed')")
+        flushed = "SELECT count(*) = 2 FROM pg_stat_replication WHERE flush_lsn = pg_current_wal_flush_lsn()"
+        wait_until(lambda: sql.execute(flushed).fetchone()[0])
+
+    primary.kill()
+
+    successor, info = rig.serving(after=epoch)
+    send(replay, signal.SIGCONT)
+    assert (successor.node, info.epoch) == (current.node, epoch + 1)
+
+
+@pytest.mark.long
 def test_a_rewind_needs_neither_a_session_nor_wal_that_a_slot_has_kept(rig, primary):
     """Both servers refuse sessions as standbys, because of the savepoints. The last checkpoint is far before the fork."""
     counts = [primary.count_in_log(word) for word in ("rewinding", "cloning")]

@@ -25,8 +25,8 @@ class Fence:
 
     def __init__(self, instance: Instance) -> None:
         self._instance, self._home = instance, instance.home
-        # What a running server had left to replay at the last one; 0 if it did not say.
-        self.unreplayed_bytes = 0
+        # Whether a running server was far from having replayed its WAL at the last one.
+        self.is_replay_late = False
         self._control: Control | None = None
 
     def is_untouched(self) -> bool:
@@ -49,7 +49,8 @@ class Fence:
             self._end_readers()
         self._control = self._home.control()
         copy = self._home.examine(replayed_lsn := self._replayed_lsn())
-        self.unreplayed_bytes = copy.position.lsn - replayed_lsn if copy and copy.position and replayed_lsn else 0
+        end_lsn = copy.position.lsn if copy and copy.position else 0
+        self.is_replay_late = 0 < replayed_lsn < end_lsn and not self._will_catch_up(replayed_lsn, end_lsn)
         if copy is not None and (finding := self._why_untrusted(copy)):
             if is_only_member:
                 log.warning("this copy %s, but it is used, because there is no other", finding)
@@ -99,6 +100,12 @@ class Fence:
         with contextlib.suppress(SqlFailed, ValueError), Session(self._instance.login, limits.BRIEF_S) as session:
             return parse_lsn(session.value("SELECT pg_last_wal_replay_lsn()"))
         return 0
+
+    def _will_catch_up(self, replayed_lsn: int, end_lsn: int) -> bool:
+        """Even a few bytes take long if the replay stands still."""
+        if end_lsn - replayed_lsn > limits.LAG_BYTES_MAX:
+            return False
+        return self._instance.wait_until(lambda: self._replayed_lsn() > replayed_lsn, limits.BRIEF_S)
 
     def _end_readers(self) -> None:
         """A reader would delay the replay, and could write after a promotion. The port ends them too, unless it hangs.

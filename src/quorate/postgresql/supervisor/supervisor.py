@@ -250,9 +250,9 @@ class Supervisor:
             self._watch = self._begin_watch(record)
 
     def _readiness(self) -> Readiness:
-        """A standby with much to replay is promoted as slowly as a server after a crash."""
+        """A standby whose replay is late is promoted as slowly as a server after a crash."""
         readiness = self._instance.readiness()
-        if isinstance(self._role, Fenced) and self._fence.unreplayed_bytes > limits.LAG_BYTES_MAX:
+        if isinstance(self._role, Fenced) and self._fence.is_replay_late:
             return min(readiness, Readiness.RECOVERING)
         return readiness
 
