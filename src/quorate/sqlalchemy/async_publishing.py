@@ -14,7 +14,12 @@ from sqlalchemy import Connection, Engine, event
 from sqlalchemy.orm import Session, SessionTransaction
 
 _READ: Final = re.compile(r"[\s(]*(SELECT|WITH|VALUES|TABLE|SHOW|SET)\b", re.IGNORECASE)
-_WRITE: Final = re.compile(r"\b(INSERT|UPDATE|DELETE|MERGE)\b", re.IGNORECASE)
+# Within a query, a change is a part of WITH or follows it. A lock on rows counts, as for other engines.
+_WRITE: Final = re.compile(
+    r"[();]\s*(INSERT\s+INTO|DELETE\s+FROM|MERGE\s+INTO|UPDATE\s[^();]*\bSET)\b|\bFOR\s+(NO\s+KEY\s+)?UPDATE\b",
+    re.IGNORECASE,
+)
+_QUOTED_OR_COMMENT: Final = re.compile(r"""'[^']*'|"[^"]*"|--[^\n]*|/\*.*?\*/""", re.DOTALL)
 # In `Connection.info`: a reference to the latest transaction with a statement that may write.
 _WRITER: Final = "quorate writer"
 
@@ -67,7 +72,8 @@ def _note_statement(connection: Connection, _cursor: object, statement: str, *_e
     transaction = connection.get_transaction()
     if transaction is None or has_written(connection):
         return
-    if not _READ.match(statement) or _WRITE.search(statement):
+    words = _QUOTED_OR_COMMENT.sub(" ", statement)
+    if not _READ.match(words) or _WRITE.search(words):
         connection.info[_WRITER] = weakref.ref(transaction)
 
 

@@ -144,11 +144,11 @@ class EngineTransactions:
         return [user.get_transaction() for user in users.users_of_context()]
 
     def find_transactions(self, choice: object, ignored: Sequence[object]) -> list[_Transaction]:
-        """See `Framework`. The transactions of the caller's own context hide the others of its request."""
+        """See `Framework`. The transactions of the caller's own context hide those of its dependencies."""
         if choice is not None:
             return self._transactions_among([user] if (user := self._user_of(choice)) else [])
         is_in_handler = running_rows(self._engine.dialect) is not None
-        for candidates in (users.users_of_context(), users.users_of_request()):
+        for candidates in (users.users_of_context(), users.users_of_awaited_calls()):
             counted = (user for user in reversed(candidates) if self._is_counted(user, ignored))
             # The sessions of a handler share one transaction.
             if found := self._transactions_among(itertools.islice(counted, 1 if is_in_handler else None)):

@@ -1,7 +1,8 @@
 """The sessions and connections that the calling code uses. SQLAlchemy has no current transaction.
 
-Each use is noted in the context of its caller. That is not enough for Starlette and FastAPI, which run each dependency
-and the view in another copy of the context. So a use is also noted in an object that all copies of one request share.
+Each use is noted in the context of its caller. That is not enough for Starlette and FastAPI, which run a dependency in
+a thread, with a copy of the context. So when such a call returns, the coroutine that has awaited it notes its uses too.
+Other coroutines of the request do not: a task must not be lost with the transaction of concurrent work.
 """
 
 import contextlib
@@ -17,28 +18,20 @@ from sqlalchemy.orm import ORMExecuteState, Session
 User: TypeAlias = Session | Connection
 _References: TypeAlias = tuple["weakref.ref[User]", ...]
 
-# In the scope of ASGI, which a mounted application shares.
-_SCOPE_KEY: Final = "quorate.sessions"
-
-
-class _Request:
-    """Its users, by `id`. Its threads may add some at the same time."""
-
-    def __init__(self) -> None:
-        self.users: weakref.WeakValueDictionary[int, User] = weakref.WeakValueDictionary()
-
+# In the scope of ASGI, which a mounted application shares: an object that identifies the request.
+_SCOPE_KEY: Final = "quorate.request"
 
 # The one that was used last comes last.
 _users: Final[contextvars.ContextVar[_References]] = contextvars.ContextVar("sessions", default=())
-_request: Final[contextvars.ContextVar[_Request | None]] = contextvars.ContextVar("request", default=None)
+_awaited_users: Final[contextvars.ContextVar[_References]] = contextvars.ContextVar("awaited sessions", default=())
+_request: Final[contextvars.ContextVar[object]] = contextvars.ContextVar("request", default=None)
 # A scoped session belongs to a thread of the pool, so it passes from request to request.
-_latest_requests: Final[weakref.WeakKeyDictionary[User, _Request | None]] = weakref.WeakKeyDictionary()
+_latest_requests: Final[weakref.WeakKeyDictionary[User, object]] = weakref.WeakKeyDictionary()
 
 
 def _note_use(user: User, *_event: object) -> None:
-    request = _latest_requests[user] = _request.get()
-    if request is not None:
-        request.users[id(user)] = user
+    if (request := _request.get()) is not None:
+        _latest_requests[user] = request
     references = _users.get()
     if not references or references[-1]() is not user:
         others = [weakref.ref(other) for other in users_of_context() if other is not user]
@@ -52,7 +45,7 @@ def _note_statement(state: ORMExecuteState) -> None:
 def _open_among(references: Iterable["weakref.ref[User]"]) -> list[User]:
     request = _request.get()
     users = (user for reference in references if (user := reference()) is not None)
-    return [user for user in users if user.in_transaction() and (request is None or _latest_requests[user] is request)]
+    return [user for user in users if user.in_transaction() and request in (None, _latest_requests.get(user))]
 
 
 def users_of_context() -> list[User]:
@@ -60,10 +53,9 @@ def users_of_context() -> list[User]:
     return _open_among(_users.get())
 
 
-def users_of_request() -> list[User]:
-    """Return those with an open transaction that any thread or coroutine of the caller's request has used."""
-    request = _request.get()
-    return [] if request is None else _open_among(request.users.valuerefs())
+def users_of_awaited_calls() -> list[User]:
+    """Return those with an open transaction that Starlette's threads have used for the caller or its callers."""
+    return _open_among(_awaited_users.get())
 
 
 def watch_engine(engine: Engine) -> None:
@@ -85,8 +77,10 @@ def _watch_sessions() -> None:
 @functools.cache
 def _watch_requests() -> None:
     with contextlib.suppress(ImportError):
+        from anyio import to_thread
         from starlette.applications import Starlette
 
+        to_thread.run_sync = _with_uses_noted(to_thread.run_sync)  # type: ignore[assignment]
         Starlette.__call__ = _as_request(Starlette.__call__)  # type: ignore[method-assign, assignment]
 
 
@@ -94,10 +88,29 @@ def _as_request(serve: Callable[..., Awaitable[None]]) -> Callable[..., Awaitabl
     @functools.wraps(serve)
     async def call(application: object, scope: dict[str, Any], receive: object, send: object) -> None:
         # The tasks that a lifespan starts have nothing to do with each other.
-        token = _request.set(None if scope["type"] == "lifespan" else scope.setdefault(_SCOPE_KEY, _Request()))
+        token = _request.set(None if scope["type"] == "lifespan" else scope.setdefault(_SCOPE_KEY, object()))
         try:
             await serve(application, scope, receive, send)
         finally:
             _request.reset(token)
+
+    return call
+
+
+def _with_uses_noted(run_sync: Callable[..., Awaitable[object]]) -> Callable[..., Awaitable[object]]:
+    @functools.wraps(run_sync)
+    async def call(func: Callable[..., object], *arguments: object, **options: object) -> object:
+        used: list[weakref.ref[User]] = []
+
+        def run() -> object:
+            try:
+                return func(*arguments)
+            finally:
+                used.extend(_users.get())
+
+        try:
+            return await run_sync(run, **options)
+        finally:
+            _awaited_users.set(tuple(dict.fromkeys(map(weakref.ref, _open_among([*_awaited_users.get(), *used])))))
 
     return call

@@ -10,6 +10,7 @@ import httpx
 import pytest
 import sqlalchemy as sa
 from fastapi import Depends, FastAPI
+from fastapi.concurrency import run_in_threadpool
 from sqlalchemy import orm
 from sqlalchemy.ext.asyncio import async_sessionmaker, create_async_engine
 
@@ -116,7 +117,7 @@ def test_a_task_follows_a_session_that_only_a_dependency_has_used(site, form, is
 
 
 @pytest.mark.parametrize("driver", ["asyncpg", "psycopg"])
-@pytest.mark.parametrize("form", ["begun", "added", "executed", "named", "savepoints"])
+@pytest.mark.parametrize("form", ["begun", "added", "executed", "within a query", "named", "savepoints"])
 def test_a_task_follows_an_asynchronous_session(site, driver, form):
     sessions = site.async_sessions(driver)
 
@@ -131,6 +132,8 @@ def test_a_task_follows_an_asynchronous_session(site, driver, form):
             session.add(Order(id=2, state="new"))
         if form == "executed":
             await session.execute(sa.text("UPDATE orders SET state = 'paid'"))
+        if form == "within a query":
+            await session.execute(sa.text("WITH paid AS (UPDATE orders SET state = 'it''s paid') SELECT 1"))
         if form == "savepoints":
             for _with_and_without_a_connection in range(2):
                 undone = await session.begin_nested()
@@ -144,14 +147,18 @@ def test_a_task_follows_an_asynchronous_session(site, driver, form):
     site.check_that_tasks_follow()
 
 
-def test_a_task_does_not_wait_for_an_asynchronous_session_that_has_only_read(site):
+@pytest.mark.parametrize(
+    "query",
+    ["SELECT 1", 'SELECT rights.delete FROM (SELECT 1 AS "delete") AS rights', "/* view */ SELECT '(delete from x'"],
+)
+def test_a_task_does_not_wait_for_an_asynchronous_session_that_has_only_read(site, query):
     sessions = site.async_sessions("asyncpg")
 
     async def view():
         async with sessions() as session:
             await session.execute(sa.update(Order).values(state="paid"))
             await session.commit()
-            await session.get(Order, 1)
+            await session.execute(sa.text(query))
             site.ship.delay()
             return site.ticket_count()
 
@@ -169,6 +176,41 @@ def test_a_task_follows_a_session_that_was_passed_to_its_thread(site):
         thread.join()
         assert site.ticket_count() == 0
     assert site.ticket_count() == 1
+
+
+def test_a_task_follows_a_session_that_its_view_has_lent_to_a_thread(site):
+    sessions = site.sessions()
+
+    @site.api.get("/")
+    async def view(fails: bool):
+        with sessions.begin() as session:
+            await asyncio.get_running_loop().run_in_executor(None, session.get, Order, 1)
+            site.publish(fails=fails)
+
+    site.check_that_tasks_follow()
+
+
+@pytest.mark.parametrize("in_thread", [asyncio.to_thread, run_in_threadpool])
+def test_a_task_does_not_follow_concurrent_work_of_its_request(site, in_thread):
+    sessions = site.sessions()
+    has_begun, has_published = threading.Event(), threading.Event()
+
+    def undo():
+        with sessions.begin() as session:
+            has_begun.set()
+            has_published.wait(40)
+            session.rollback()
+
+    def publish():
+        has_begun.wait(40)
+        site.ship.delay()
+        has_published.set()
+
+    @site.api.get("/")
+    async def view():
+        await asyncio.gather(in_thread(undo), in_thread(publish))
+
+    assert (site.get("/"), site.ticket_count()) == ([200], 1)
 
 
 def test_the_transaction_of_another_request_is_neither_followed_nor_a_reason_to_refuse(site):
