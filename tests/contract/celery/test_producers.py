@@ -23,10 +23,12 @@ def test_the_tests_of_a_project_count_only_its_own_hooks(shop):
 
 
 @pytest.mark.long
-def test_a_hook_that_only_publishes_survives_its_producer_also_as_its_first_task(shop):
+@pytest.mark.parametrize("end", ["os._exit", "sys.exit"])
+def test_a_hook_that_only_publishes_survives_its_producer_also_as_its_first_task(shop, end):
     shop.call(
+        "import sys\n"
         "with transaction.atomic():\n"
-        "    transaction.on_commit(lambda: os._exit(0))\n"
+        f"    transaction.on_commit(lambda: {end}(0))\n"
         "    transaction.on_commit(lambda: record.delay('proved'))\n"
         "    record.delay_on_commit('declared')"
     )

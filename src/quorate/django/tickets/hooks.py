@@ -114,13 +114,9 @@ def prepare_all(wrapper: BaseDatabaseWrapper) -> None:
 
 def run_hooks(wrapper: BaseDatabaseWrapper, run: Callable[[], None]) -> None:
     """Run the hooks of a commit. After an error Django drops the later ones, so their tickets are withdrawn."""
-    publishing = _publishing_hooks(wrapper)
-    try:
-        with _running_for(wrapper.alias):
-            run()
-    finally:
-        for hook in publishing:
-            hook.withdraw()
+    withdrawals = [hook.withdraw for hook in _publishing_hooks(wrapper)]
+    with tickets.unless_killed(*withdrawals), _running_for(wrapper.alias):
+        run()
 
 
 def report_if_in_hook(task_name: str, replacement: str) -> None:

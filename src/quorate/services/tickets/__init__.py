@@ -46,7 +46,7 @@ if TYPE_CHECKING or not maybe_defer_imports(__name__):
     from quorate.services.tickets.duties import Duty, current_duty, warn_once
     from quorate.services.tickets.gates import needs_sweeps
     from quorate.services.tickets.grants import Access, grant_for, probe_session
-    from quorate.services.tickets.holds import Settlement, TicketHold, collected_tickets, hold_for
+    from quorate.services.tickets.holds import Settlement, TicketHold, collected_tickets, hold_for, unless_killed
     from quorate.services.tickets.interruptions import (
         READ_ONLY,
         Interruption,
@@ -122,5 +122,6 @@ __all__ = [
     "sqlstate_of",
     "statements",
     "summarize",
+    "unless_killed",
     "warn_once",
 ]

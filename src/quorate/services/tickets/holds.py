@@ -16,7 +16,7 @@ import contextlib
 import contextvars
 import threading
 import weakref
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from quorate.services.tickets import statements
@@ -29,6 +29,19 @@ collected_tickets: Final[contextvars.ContextVar[list[NewTicket] | None]] = conte
 """While this is a list, Celery's transport appends the tickets of its tasks to it, and publishes nothing."""
 
 _running_hold: Final[contextvars.ContextVar["TicketHold | None"]] = contextvars.ContextVar("hold", default=None)
+
+
+@contextlib.contextmanager
+def unless_killed(*withdrawals: Callable[[], None]) -> Iterator[None]:
+    """Call functions after a block, also after its error. Gunicorn kills by `SystemExit`, which counts as a crash."""
+    try:
+        yield
+    except Exception:
+        for withdraw in withdrawals:
+            withdraw()
+        raise
+    for withdraw in withdrawals:
+        withdraw()
 
 
 class Settlement(NamedTuple):
@@ -73,10 +86,10 @@ class TicketHold:
         """Run the hook in a block. The tickets that it does not take over are withdrawn."""
         token = _running_hold.set(self)
         try:
-            yield
+            with unless_killed(self.withdraw):
+                yield
         finally:
             _running_hold.reset(token)
-            self.withdraw()
 
     def take_over(self, ticket: NewTicket) -> None:
         """Replace the first held ticket by one with the same id."""
