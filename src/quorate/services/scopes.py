@@ -6,7 +6,7 @@ the cluster, the owner, keeps those plain names, and shares them with its proces
 no name. The cluster records the owner when the first process of any project asks for it:
 
 projects with queues of tasks     the owner
-none, or only the one that asks   the one that asks
+none, or only the one that asks   the one that asks, whichever of its names the queues have
 only another one                  that one; but undecided if an `App` asks, which may have got its name only now
 several                           undecided: all projects use the plain names, until `quorate cluster owner` chooses
 
@@ -92,14 +92,15 @@ class Project:
         self.cluster = cluster
         self.name = name
         self._run_apart = run_apart
-        self._own_prefixes = tuple(f"{own}:" for own in (name, *task_names))
+        self._names = (name, *task_names)
+        self._own_prefixes = tuple(f"{own}:" for own in self._names)
         self._is_name_new = is_name_new
         self._ownership: Ownership | None = None
 
     async def learn(self, db: Database) -> None:
         """Ask any client of the cluster for the owner. Call it before the project makes its first queue of tasks."""
         if self._ownership is None and self._has_real_name():
-            ownership = await _find_ownership(db, self.name, is_name_new=self._is_name_new)
+            ownership = await _find_ownership(db, self._names, is_name_new=self._is_name_new)
             self._ownership = self._ownership or ownership  # another thread may have been first
 
     def name_for(self, service: str) -> str:
@@ -116,7 +117,7 @@ class Project:
         scope = self.scope_of_tests()
         if scope is None and project and not hooks.redirect(self.cluster):
             if self._ownership is None:
-                self._ownership = await _find_ownership(db, project, is_name_new=True)
+                self._ownership = await _find_ownership(db, [project], is_name_new=True)
             scope = self._ownership.scope_of(project)
         return service if scope is None else _stored_in(scope, service)
 
@@ -185,22 +186,22 @@ def project_of(db: object) -> Project:
     return getattr(db, "_project", None) or NO_PROJECT
 
 
-async def _find_ownership(db: Database, project: str, *, is_name_new: bool) -> Ownership:
+async def _find_ownership(db: Database, names: Sequence[str], *, is_name_new: bool) -> Ownership:
     """Read the owner, and record it by the table of this module if there is no record."""
     try:
         owner = await db.get(OWNER_KEY)
         status = json.loads(await db.executor.admin([b"STATUS"]))
         if owner is None and (projects := status.get("projects")) is not None:  # a node of 0.6.0 cannot tell
-            chosen = _choose_owner(projects, digest_of_project(project), is_name_new=is_name_new)
+            chosen = _choose_owner(projects, [*map(digest_of_project, names)], is_name_new=is_name_new)
             owner = await db.execute("SET", OWNER_KEY, chosen, "NX", "GET") or chosen
     except Denied:  # its own rules name the keys that this login uses
         return Ownership(None, 1)
     return Ownership(None if owner in (None, UNDECIDED) else owner.decode(), status["counters"].get("groups", 1))
 
 
-def _choose_owner(projects: list[str], own: str, *, is_name_new: bool) -> bytes:
-    if projects in ([], [own]):
-        return own.encode()
+def _choose_owner(projects: list[str], own: list[str], *, is_name_new: bool) -> bytes:
+    if {*projects} <= {*own}:
+        return own[0].encode()
     if len(projects) == 1 and not is_name_new:
         return projects[0].encode()
     return UNDECIDED
