@@ -41,6 +41,18 @@ def test_a_worker_discards_what_was_revoked_before_its_start(shop):
     assert states.split() == ["REVOKED", "REVOKED", "FAILURE"]
 
 
+def test_a_stored_revocation_reaches_the_callback_of_a_chord_that_is_polled(shop, tmp_path):
+    shop.environment["RESULTS"] = f"db+sqlite:///{tmp_path}/results"
+    shop.call(
+        "import celery\n"
+        "chord = celery.chord([record.s('part'), record.s('part')], record.si('callback')).delay()\n"
+        "app.control.revoke(chord.id)"
+    )
+    with shop.worker():
+        wait_until(lambda: len(shop.calls()) == 3)
+    assert shop.calls() == ["part", "part", "discarded callback"]
+
+
 def test_a_stored_revocation_reaches_the_later_retry_of_its_task(shop):
     """The revocation is only stored, as if the worker that gets the retry had started after it."""
     task_id = shop.call("print(retry_at_go.delay('retried').id)")
