@@ -34,6 +34,7 @@ _RECORD_BYTES_MAX: Final = 128
 _FILE: Final = struct.Struct("=4xII")
 _VALUE: Final = struct.Struct("=q")
 _MARGIN_COUNT_MIN: Final = 1_000
+_SAMPLE_US_MIN: Final = 60_000_000
 # A column has the sequence as its identity or its serial, or in its default.
 _SEQUENCES: Final = """SELECT seqrelid::regclass, (SELECT oid FROM pg_database WHERE datname = current_database()),
   pg_relation_filenode(seqrelid), seqincrement, CASE WHEN seqincrement > 0 THEN seqmax ELSE seqmin END,
@@ -59,6 +60,8 @@ class UsedValues:
     spans: dict[_File, tuple[int, int]] = field(default_factory=dict)
     # The time since the end of the archive, divided by the time of that WAL.
     unarchived_ratio: float = 0
+    # False if that WAL is too short for an estimate, as after a base backup without an archive.
+    shows_rates: bool = True
 
     def add(self, content: bytes) -> None:
         """Note the values in some WAL without the headers of its pages."""
@@ -80,7 +83,11 @@ def read_used_values(archive: Archive, origin: Origin, now_us: int, report: Call
     start_us, start_lsn = origin.time_us, origin.lsn
     if first.system.id == origin.system_id:
         start_us, start_lsn = min(recent, (start_us, start_lsn))
-    used = UsedValues(unarchived_ratio=max(0, now_us - end_us) / max(end_us - start_us, 1_000_000))
+    archived_us, unarchived_us = end_us - start_us, max(0, now_us - end_us)
+    used = UsedValues(
+        unarchived_ratio=unarchived_us / max(archived_us, 1_000_000),
+        shows_rates=archived_us >= min(unarchived_us, _SAMPLE_US_MIN),
+    )
     # A major upgrade keeps the numbers of the files.
     pieces = [
         piece
@@ -141,7 +148,12 @@ def move_sequences(connect: Callable[[str], Session], databases: Iterable[str], 
                 moved_count += 1
                 if not move.is_far_enough:
                     yield f"{warning}: it has too little room, so it was moved only to {move.value}"
-    yield f"sequences of PostgreSQL that were moved beyond the numbers of the old cluster: {moved_count:,}"
+    yield f"sequences of PostgreSQL that were moved beyond the numbers in the archive: {moved_count:,}"
+    if moved_count and not used.shows_rates:
+        yield (
+            "warning: the archive has too little WAL to show how fast the sequences were used. If the old cluster has "
+            f"given out over {_MARGIN_COUNT_MIN:,} numbers of one since its end, they may repeat; --skip-ids adds more"
+        )
 
 
 def _move(session: Session, name: str, numbers: list[int], used: UsedValues) -> Move:
