@@ -91,17 +91,30 @@ def open_timeline(location: str, key_file: str, before_us: int | None = None) ->
 
 
 def location_for(location: str, before_us: int | None = None) -> str:
-    """Return a location, or its ancestor if it has no cluster yet, or had none at a time."""
+    """Return a location, or its ancestor if it has no backup yet, or had no cluster at a time."""
     from quorate.node import backups
-    from quorate.node.backups.histories import is_used
+    from quorate.node.backups.histories import has_backups
     from quorate.node.process.lineage import ancestor_of
 
     while ancestor := ancestor_of(location):
         is_earlier = before_us is not None and before_us < ancestor.until_us
-        if not is_earlier and is_used(backups.open_objects(location)):
+        if not is_earlier and has_backups(backups.open_objects(location)):
             break
         location = ancestor.location
     return location
+
+
+def replacement_of(location: str, until_us: int) -> str:
+    """Return the repository of the cluster that has replaced that of a location before a time; empty for none."""
+    from quorate.node import backups
+    from quorate.node.process.lineage import ancestor_of
+    from quorate.node.process.succession_notices import FOLDER, newest_notices
+
+    times_us = map(int, newest_notices(backups.open_objects(location).names(FOLDER)))
+    replaced_us = max((time_us for time_us in times_us if time_us < until_us), default=-1)
+    # A drill leaves no notice, and the place of a successor is chosen before its restore.
+    earlier = [one for one in _successors_of(location) if (own := ancestor_of(one)) and own.until_us <= replaced_us]
+    return earlier[-1] if earlier else ""
 
 
 def _successors_of(location: str) -> Iterator[str]:

@@ -14,12 +14,14 @@ from typer.testing import CliRunner
 
 from quorate.base.runtime import free_address, lock_directory, read_identity
 from quorate.cli import app
+from quorate.cli.backup_options import replacement_of
 from quorate.cli.deploy import draft, naming, on_host, plan, restoring, transfer
 from quorate.cli.deploy.hosts import Found, Host, Job
 from quorate.cli.deploy.nodes import read_nodes
-from quorate.kernel.errors import ForeignData, UsageError
+from quorate.kernel.errors import ForeignData, Refused, UsageError
+from quorate.node.backups import open_objects
 from quorate.node.process.config_file import load_config
-from quorate.node.process.lineage import first_location
+from quorate.node.process.lineage import ancestor_of, first_location, successor_location
 from quorate.node.process.local_configs import UNFINISHED_RESTORE
 from quorate.node.process.provisioning import predecessors_of
 from tests.unit.cli.test_deploy import FRESH, init
@@ -169,6 +171,43 @@ def test_a_restore_accepts_only_empty_hosts_and_its_own_unfinished_work(director
     assert "has the data of node 1" in objections(files + data_of(formers[0]))[0]
     assert "is not empty" in objections(f"cluster {nodes[0].config.cluster}\nhas data")[0]
     assert "unfinished restore" in objections(data_of(UNFINISHED_RESTORE), [])[0]
+
+
+def with_repository(directory, location):
+    config = load_config(directory / "node-1.toml")
+    return replace(config, backups=replace(config.backups, repository=location))
+
+
+def put(location, *names):
+    for name in names:
+        open_objects(str(location)).create(name, b"x")
+
+
+def test_until_its_first_backup_a_restored_cluster_has_those_of_its_ancestor(directory, tmp_path, capsys):
+    """Otherwise emptied hosts would found an empty cluster."""
+    put(lost := tmp_path / "lost", "backups/1", "backups/2")
+    put(restored := successor_location(str(lost), 1e9), "cluster/identity")
+
+    on_host.count_backups(with_repository(directory, restored))
+    put(restored, "backups/1")
+    on_host.count_backups(with_repository(directory, restored))
+
+    assert capsys.readouterr().out == "backups 2\nbackups 1\n"
+
+
+def test_an_old_copy_of_the_directory_does_not_restore_a_cluster_that_was_replaced(directory, tmp_path):
+    lost = str(tmp_path / "lost")
+    drill, production, later_drill, own = (successor_location(lost, 1e9 + time_s) for time_s in (0, 100, 200, 300))
+    for location in (drill, production, later_drill):
+        put(location, "backups/1")
+    put(lost, "replaced/1000000350000000")  # the notice of this restore, which is being repeated
+    assert replacement_of(lost, ancestor_of(own).until_us) == ""
+
+    put(lost, "replaced/1000000150000000")
+    job = Job(source=lost, before=None, skipped_count=0, nodes=[1], postgresql_nodes=[], fetcher=1, command=[])
+
+    with pytest.raises(Refused, match=f"the latest state is in {production}"):
+        on_host.survey(with_repository(directory, own), job)
 
 
 class Pair:

@@ -26,16 +26,18 @@ import msgspec
 from quorate.base.runtime import has_identity, lock_directory, raise_file_limit, replace_file, sync_directory
 from quorate.cli.backup import restore_into
 from quorate.cli.backup_old_nodes import check_stop_old_nodes, leave_notices
-from quorate.cli.backup_options import location_for, open_timeline, parse_time
+from quorate.cli.backup_options import location_for, open_timeline, parse_time, replacement_of
 from quorate.cli.backup_reach import command_with, heading, point_before, with_postgresql
 from quorate.cli.deploy import transfer
 from quorate.cli.deploy.hosts import Job
+from quorate.cli.deploy.restoring import NOTE
 from quorate.cli.output import echo
 from quorate.kernel.errors import QuorateError, Refused
 from quorate.node import backups
 from quorate.node.backups.founding import is_unfinished, require_empty
 from quorate.node.backups.reach import time_of
 from quorate.node.process.config_file import load_config
+from quorate.node.process.lineage import ancestor_of
 from quorate.node.process.local_configs import UNFINISHED_RESTORE, is_being_restored
 from quorate.node.server import Config
 from quorate.postgresql.record import MEMBER_COUNT_MAX
@@ -57,6 +59,13 @@ def count_backups(config: Config) -> None:
 
 def survey(config: Config, job: Job) -> None:
     """Print what the restore will reach, and what it needs."""
+    own = ancestor_of(config.backups.repository)
+    if own and not job.before and (newer := replacement_of(job.source, own.until_us)):
+        raise Refused(
+            f"a restore has already replaced the cluster of {job.source}, so the latest state is in {newer}. Use the "
+            f"directory of that restore. Or delete {NOTE}, and make that the `repository` in the files of the nodes. "
+            "For a state of the replaced cluster, give --before"
+        )
     timeline, point = _point_of(config, job)
     echo(f"heading {heading(point.backup, parse_time(job.before) or inf, time_of(timeline, point))}")
     if point.moment is not None and point.backup.postgresql is not None:
