@@ -19,7 +19,9 @@ from quorate.postgresql.session import Session, SqlFailed
 IS_COMPUTED: Final = r"""indexprs IS NOT NULL OR pg_get_expr(indpred, indrelid) ~ '[\w"]\('
   OR EXISTS (SELECT FROM pg_opclass o WHERE o.oid = ANY (indclass) AND opcname LIKE '%trgm_ops')
     AND (SELECT datlocprovider <> 'c' FROM pg_database WHERE datname = current_database())"""
-IS_MARKED: Final = "NOT indisvalid AND indcheckxmin"
+# An interrupted DROP INDEX CONCURRENTLY can leave the same flags, so they count only for kinds that may be computed.
+IS_MARKED: Final = """NOT indisvalid AND indcheckxmin AND indislive AND (indexprs IS NOT NULL OR indpred IS NOT NULL
+  OR EXISTS (SELECT FROM pg_opclass o WHERE o.oid = ANY (indclass) AND opcname LIKE '%trgm_ops'))"""
 DATABASES: Final = "SELECT datname FROM pg_database WHERE datallowconn AND datconnlimit <> -2 ORDER BY 1"
 
 # Unlogged tables are empty after an upgrade.
