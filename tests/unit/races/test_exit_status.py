@@ -49,6 +49,18 @@ def test_a_plain_insert_does_not_excuse_that_no_search_has_a_verdict(search, arg
     assert search([INSERT], *arguments).failure == ""
 
 
+def test_a_verdict_that_covers_no_request_fails_with_its_own_words(search):
+    """Each request needs several searches, and only the very first has a verdict."""
+
+    class First(list):
+        def __contains__(self, _test):
+            return bool(self and self.pop())
+
+    report = search([recorded(take(1), take(1, "POST /steal"))], "--races-coverage=0", held=First([True]))
+
+    assert report.failure.startswith("no request that writes is covered")
+
+
 def test_the_least_coverage_is_an_option(search):
     tests = [INSERT, TAKE, CLAIM]
     search(tests, "--races-accept", held=["take"])

@@ -153,7 +153,8 @@ class Session:
         has_verdict = any(result.ending.is_verdict for result in self._results)
         has_no_result = not races.is_meaningful or (needs_search and not has_verdict)
         if has_no_result and not self._memory.waiting:
-            return "nothing was searched; see the reasons above"
+            lack = "no request that writes is covered" if has_verdict else "nothing was searched"
+            return f"{lack}; see the reasons above"
         for kind, coverage in report.coverage.items():
             if percent_min and 100 * coverage.covered_count < percent_min * coverage.request_count:
                 share = f"{100 * coverage.covered_count // coverage.request_count}% of the requests are covered"
