@@ -34,7 +34,7 @@ FAILING_S_MAX, TAKEOVER_S = 20, 5
 
 @dataclass(frozen=True, kw_only=True)
 class Plan:
-    """The reference site. Each week has the same peaks, an outage of the bucket, and three failovers."""
+    """A large site. Each week has the same peaks, an outage of the bucket, and three failovers."""
 
     week_count: float = 90 / 7
     keep_s: float = 7 * DAY_S

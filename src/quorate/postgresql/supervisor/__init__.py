@@ -23,6 +23,7 @@ wal_spool      the WAL that is written during a clone
 tuning         new settings for a running server
 meter          the load of the primary
 upgrader       the copies of a major upgrade; conversion makes the new one
+in_place       its part in an upgrade with links; skeleton and kit have the files, and index_rebuilds ends it
 watch          asks the primary
 inventory      compares this machine with what the databases need
 """
