@@ -7,6 +7,7 @@ import json
 import pytest
 
 from quorate.base.common.restored_copies import HELD_TEXT
+from quorate.cli.problems import find_problems
 from quorate.kernel.errors import Refused
 from quorate.node.doors.http import render_metrics
 from quorate.node.server.config.alerts import Alerts
@@ -112,6 +113,16 @@ def test_a_problem_of_one_node_is_on_all_consoles_and_is_told_although_a_node_ca
         assert (site.told(), site.beats) == ([(2, "firing", "BackgroundFailure")], [1] * 8)
         assert "alerts.webhook has failed" in str(site.servers[3].overview(False).alerts)
         assert "secret" not in site.ask(1, "QUORATE.STATUS", "PROBLEMS").decode()
+
+
+@pytest.mark.parametrize("given", [(1,), (1, 2), (1, 2, 3)])
+def test_the_status_has_the_problem_of_a_member_once_whichever_nodes_are_given(given):
+    """A script may have one address, or a list from before a machine was replaced."""
+    with running() as site:
+        site.node(3).on_info.append(lambda info: info.failures.append("the scrub fails"))
+        site.wait(11)
+        statuses = [json.loads(site.ask(node, "QUORATE.STATUS", "PROBLEMS")) for node in given]
+    assert [problem.text for problem in find_problems(statuses, silent_count=0)] == ["node 3: the scrub fails"]
 
 
 def test_a_queue_without_workers_is_on_the_console():

@@ -15,7 +15,7 @@ _Status: TypeAlias = dict[str, Any]
 def find_problems(statuses: Sequence[_Status], *, silent_count: int) -> list[Problem]:
     """Return the problems of a cluster, given the nodes that answered. The text of each names its node, if any."""
     own = ((status["node"], msgspec.convert(status["problems"], list[Problem])) for status in statuses)
-    return [*_between_nodes(statuses, silent_count), *joined(own)]
+    return [*_between_nodes(statuses, silent_count), *joined([*own, *_of_other_nodes(statuses)])]
 
 
 def line_of(problem: Problem) -> str:
@@ -28,6 +28,13 @@ def line_of(problem: Problem) -> str:
 def cluster_ids(statuses: Sequence[_Status]) -> dict[int, str]:
     """Return the cluster of each node that belongs to one."""
     return {status["node"]: status["cluster_id"] for status in statuses if status.get("cluster_id")}
+
+
+def _of_other_nodes(statuses: Sequence[_Status]) -> Iterator[tuple[int, list[Problem]]]:
+    """Yield what the nodes that were not given, or did not answer, have told their peers."""
+    told = {int(node): found for status in statuses for node, found in status.get("problems_of_peers", {}).items()}
+    for node in sorted(told.keys() - {status["node"] for status in statuses}):
+        yield node, msgspec.convert(told[node], list[Problem])
 
 
 def _between_nodes(statuses: Sequence[_Status], silent_count: int) -> Iterator[Problem]:

@@ -118,7 +118,7 @@ class Server:
             self._resp = RespServer(env, self.node, _resp_config(config), self.node.timings, self.users)
             self._resp.tracer = self.node.tracer
             self._resp.status = self._status
-            self._resp.problems = lambda: self.overview(has_names=False).problems
+            self._resp.problems = self._problems
             self._resp.announced_address = lambda: config.redis.get(config.node, "")
             self._resp.report = lambda: report_of(self.overview(has_names=True), self.node.config, self.history)
             if not config.audit:
@@ -224,6 +224,9 @@ class Server:
         overview = overview_of(self.node, self._numbers(), self.history, self.drills, self._census, has_names=has_names)
         overview.alerts = alerts_of(self._board.problems(overview.node, overview.problems))
         return overview
+
+    def _problems(self) -> dict[str, object]:
+        return {"problems": self.overview(has_names=False).problems, "problems_of_peers": self._board.of_peers()}
 
     async def tell_problems(self, outside: Outside) -> None:
         """Share the problems with the peers, and call the addresses of [alerts], until cancelled."""

@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Callable, Sized
 from typing import Final, Generic, Protocol, TypeVar, cast
 
-from quorate.base.common.backend import Problem
 from quorate.base.env import Address, Env, Timer, Tracer
 from quorate.kernel import Duration
 from quorate.node.doors.access import Users, configured_users
@@ -67,7 +66,7 @@ class SharedState(Generic[C]):
         # Returns the reply to QUORATE.STATUS, which may cost more than the facts that each login needs.
         self.status = backend.info
         # Returns what QUORATE.STATUS PROBLEMS adds. It costs as much as the metrics, so clients do not ask for it.
-        self.problems: Callable[[], list[Problem]] = list
+        self.problems: Callable[[], dict[str, object]] = lambda: {"problems": []}
         # Returns the reply to QUORATE.REPORT; None if the backend is not a node.
         self.report: Callable[[], bytes] | None = None
         self.is_witness: Callable[[], bool] = lambda: False

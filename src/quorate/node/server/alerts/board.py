@@ -64,9 +64,13 @@ class Board:
         since, links = self._node.env.clock.now() - _NOTICE_AGE_MAX, self._node.links
         return {peer: notice for peer, (notice, at) in self._notices.items() if at > since and links.is_up(peer)}
 
+    def of_peers(self) -> dict[NodeId, list[Problem]]:
+        """Return the problems of each peer that is connected."""
+        return {peer: notice.problems for peer, notice in self.notices().items()}
+
     def problems(self, info: NodeInfo, own: list[Problem]) -> list[Problem]:
         """Return those of all connected nodes, given the status and the problems of this one."""
-        by_node = {peer: notice.problems for peer, notice in self.notices().items()} | {info.node: own}
+        by_node = self.of_peers() | {info.node: own}
         return [*of_releases(list(self._releases(info))), *joined(sorted(by_node.items()))]
 
     def _releases(self, info: NodeInfo) -> Iterator[Release]:

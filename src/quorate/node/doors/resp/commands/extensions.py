@@ -148,7 +148,7 @@ def _status(connection: Connection, args: list[bytes]) -> DoorReply:
         return msgspec.json.encode(server.status())
     if len(args) > 2 or args[1].upper() != b"PROBLEMS":
         return ReplyError("ERR", "syntax error; expected QUORATE.STATUS [PROBLEMS]")
-    return msgspec.json.encode(msgspec.structs.asdict(server.status()) | {"problems": server.problems()})
+    return msgspec.json.encode(msgspec.structs.asdict(server.status()) | server.problems())
 
 
 @door_command(
