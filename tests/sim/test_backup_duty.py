@@ -122,8 +122,10 @@ async def test_the_log_is_archived_during_a_first_backup_that_is_long(bed: Bed, 
     await bed.run("INCR a")
     await asyncio.sleep(2)
     assert (bed.repository.highest("backups"), any(one.row_count for one in bed.repository.segments())) == (0, True)
+    assert "nothing could be restored yet" in keepers.nodes[1].info().backup_problems[0]
     await asyncio.sleep(8)
     assert await bed.keys() == {"a": 1}
+    assert keepers.nodes[1].info().backup_problems == []
 
 
 @pytest.mark.parametrize("seed", search(range(12), quick_count=1))

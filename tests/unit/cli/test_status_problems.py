@@ -56,6 +56,10 @@ def ago(span_s, *names, **counters):
     return status(counters=counters, numbers={f"{name}_time_ms": (NOW_S - span_s) * 1_000 for name in names})
 
 
+def never_tested(day_count):
+    return status(numbers={"backup_time_ms": NOW_S * 1_000, "start_time_ms": (NOW_S - day_count * DAY_S) * 1_000})
+
+
 def expiry(name, day_count):
     return status(numbers={f"{name}_expiry_time_seconds": NOW_S + day_count * DAY_S})
 
@@ -63,14 +67,16 @@ def expiry(name, day_count):
 def postgresql(*, entry=None, record=None, lags=None, slot=None, notes=(), has_majority=True, **load):
     """Return the reply of the primary of three members."""
     entries = dict.fromkeys((1, 2, 3), Entry("", "", **entry or {})) | dict.fromkeys((2, 3), Entry("", ""))
-    fields = {"primary": 1, "is_serving": True, "has_served": True, "members": (1, 2, 3)} | (record or {})
+    fields = {"primary": 1, "is_serving": True, "has_served": True, "members": (1, 2, 3), "nodes": entries}
     lags = {2: 0, 3: 0} if lags is None else lags
     load = json.dumps(load | {"replay_lag_s": lags, "replay_lag_bytes": dict.fromkeys(lags, 0)})
     slots = (SlotReport(name="feed", database="shop", **slot),) if slot else ()
     stored = SimpleNamespace(
-        last_known=lambda: Record(secret="", nodes=entries, **fields),
+        last_known=lambda: Record(secret="", **fields | (record or {})),
         removed=tuple,
-        report=Report(activity="primary", session_count_max=200, load=load, slots=slots, notes=list(notes)),
+        report=Report(
+            activity="primary", is_listening=True, session_count_max=200, load=load, slots=slots, notes=list(notes)
+        ),
     )
     config = SimpleNamespace(node=1, postgresql=SimpleNamespace(listen="db:5432", read_listen=""))
     return status(postgresql=describe_postgresql(stored, config, has_majority=has_majority))
@@ -125,6 +131,7 @@ CASES = [
     ("ArchiveBehind", "archived for 16 minutes", [ago(16 * 60, "backup_log", backup_problems=0)]),
     ("ArchiveBehind", "a quarter of its room", [ago(180, "backup_log", archive_wal_used_percent=25)]),
     ("RestoreUntested", "nine days", [ago(10 * DAY_S, "restore_test")]),
+    ("RestoreUntested", "nine days", [never_tested(10)]),
     ("RestoreUntested", "in the future", [ago(-DAY_S, "restore_test")]),
     ("RunsPaused", "wait for a person: 2", [status(queue={"runs_paused": 2})]),
     ("RunsFailed", "failed recently: 2", [status(queue={"recently_failed": 2})]),
@@ -144,6 +151,7 @@ CASES = [
     ("PostgresqlSlotForgotten", "feed has not advanced", [postgresql(slot={"is_forgotten": True})]),
     ("PostgresqlDegraded", "lacks the extension", [postgresql(entry={"lacks": "the extension"})]),
     ("PostgresqlDegraded", "only the nodes [2]", [postgresql(record={"settings_of_nodes": {2: {}}})]),
+    ("PostgresqlDegraded", "only node 1 has a copy", [postgresql(record={"members": (1,)}, lags={})]),
     ("Drill", "isolate ends in 9 s", [status(drill="isolate", numbers={"drill_remaining_seconds": 9})]),
     ("DeadLetters", "all their attempts: 4", [status(queue={"failed": 4})]),
     ("WorkUndone", "a week behind: 2", [status(counters={"overdue_streams": 2})]),
@@ -182,6 +190,8 @@ def test_what_stays_within_the_limits_of_the_rules_is_no_problem():
         events(leader_changes=4, failed_logins=20),
         ago(25 * 3_600, "backup", "restore_test"),
         ago(8 * DAY_S, "backup_log"),
+        never_tested(8),
+        ago(10 * DAY_S, "start"),
         ago(14 * 60, "backup_log", backup_problems=0, archive_wal_used_percent=24),
         ago(60, "backup_log", backup_problems=0, archive_wal_used_percent=50),
         postgresql(lags={2: 60, 3: 0}, connection_count=179, oldest_transaction_s=3_600, longest_block_s=30),

@@ -4,6 +4,7 @@ import json
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from quorate.base.common.backup_spans import GAP_FOUND
 from quorate.cli.postgresql_access import wait_for_tested_backup
@@ -24,9 +25,9 @@ def status(monkeypatch):
     monkeypatch.setattr(backup_duty, "fork_report", lambda _members: "")
     monkeypatch.setattr(backup_duty, "describe_copy", lambda _members, _info: None)
 
-    def describe(archived_system_id):
+    def describe(archived_system_id, record=DONE, **fields):
         values = {
-            RECORD_KEY: [encode_record(DONE), 1],
+            RECORD_KEY: [encode_record(record), 1],
             b"backup:backup_log": b"%d" % STOPPED_MS,
             b"backup:restore_test": b"%d" % STOPPED_MS,
             b"backup:archived": json.dumps({f"postgresql.{archived_system_id}": 1}).encode(),
@@ -36,7 +37,7 @@ def status(monkeypatch):
         first = SimpleNamespace(context=SimpleNamespace(clock=clock, config=config))
         members, info = (
             SimpleNamespace(query=lambda words: values.get(words[1]), first=first),
-            NodeInfo(**ALONE, counters={}),
+            NodeInfo(**ALONE | fields, counters={}),
         )
         backup_duty.describe_backups(members, Backups(repository="/backups"), info)
         return info
@@ -51,6 +52,13 @@ def test_a_new_version_without_a_base_backup_is_a_problem_and_a_gap_at_once(stat
     assert "PostgreSQL 18 has no backup yet" in before.backup_problems[0]
     assert ("gap up to now" in before.backup_spans[-1], before.is_restore_tested) == (True, False)
     assert ("with PostgreSQL;" in after.backups, after.backup_problems, len(after.backup_spans)) == (True, [], 1)
+
+
+def test_so_is_a_postgresql_without_its_first_base_backup(status):
+    record = replace(DONE, upgrade=None)
+
+    assert "no row of PostgreSQL could be restored" in status(77, record).backup_problems[0]
+    assert status(88, record).backup_problems == status(77, record, role="witness").backup_problems == []
 
 
 def test_an_upgrade_does_not_wait_for_an_earlier_gap_to_be_forgotten():

@@ -53,6 +53,7 @@ _NO_ROOM: Final = "the restore test had no room"
 _NO_BASE: Final = (
     "PostgreSQL {version} has no backup yet, so none of its commits could be restored; its base backup begins by itself"
 )
+_NO_FIRST: Final = "the first backup is not complete, so {} could be restored yet"
 _LOOK_S: Final = 0.5
 _AWAY_LOOK_COUNT: Final = 6
 _LEAVING_LOOK_S: Final = 0.1
@@ -283,6 +284,9 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
         for key in (_PROBLEMS, _SIDE_PROBLEMS):
             if isinstance(problems := members.query([b"HVALS", key]), list):
                 info.backup_problems += [one.decode() for one in problems if isinstance(one, bytes)]
+        has_data = info.role not in ("witness", "edge")  # the others do not learn of a backup
+        if has_data and not info.backup_problems and not (info.restorable_ms and is_included):
+            info.backup_problems.append(_NO_FIRST.format("no row of PostgreSQL" if info.restorable_ms else "nothing"))
         info.counters["backup_problems"] = len(info.backup_problems)
         present = [text for text in info.backup_problems if not text.startswith(GAP_FOUND)]
         lacks_only_room = info.counters["backup_is_unrestored"] == len(present) == 1

@@ -59,6 +59,9 @@ def _of_replication(overview: Overview) -> Iterator[Problem]:
         for group in overview.groups:
             if group.leader is None:
                 yield Problem(f"no leader of group {group.id} is known", "QuorateNoLeader")
+    if info.tolerated_failure_count == 0 and any(len(group.voters) == 2 for group in overview.groups):
+        text = "only two nodes vote; add a third"
+        yield Problem(text, is_of_cluster=True, effect="writes go on; the loss of either node stops them")
     if info.counters.get("history_is_split"):
         yield Problem("acknowledged writes are missing from each of two committed histories", "QuorateHistorySplit")
     if info.counters.get("data_is_damaged") or info.counters.get("is_rejoining"):
@@ -114,7 +117,9 @@ def _of_backups(info: NodeInfo, numbers: Mapping[str, float], now_s: float) -> I
         yield problem(f"{text}, and the waiting WAL has used over a quarter of its room", "QuorateArchiveBehind")
     elif 15 * _MINUTE_S < log_age_s < 7 * _DAY_S:  # after a week, `backup follow` is taken to have ended on purpose
         yield problem(text)
-    test_age_s = age_s(numbers.get("restore_test_time_ms", numbers.get("backup_time_ms")))
+    # Without any test, it counts from the start of this node, because each new backup would reset its own age.
+    untested_s = max(backup_age_s, age_s(numbers.get("start_time_ms"))) if "backup_time_ms" in numbers else 0
+    test_age_s = age_s(numbers.get("restore_test_time_ms")) or untested_s
     if test_age_s > 9 * _DAY_S:
         yield problem("no restore test has passed for nine days", "QuorateRestoreUntested")
     elif "restore_test_time_ms" in numbers and test_age_s < -15 * _MINUTE_S:

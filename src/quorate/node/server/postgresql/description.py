@@ -60,7 +60,7 @@ def describe_postgresql(
         relays=tuple(RelayLoad(relay.pid, relay.session_count, relay.processor_s) for relay in report.relays),
         port_processor_s=report.port_processor_s,
         watches_moves=True,
-        is_read_only=record.primary in entries and entries[record.primary].is_short_of_space,
+        is_read_only=_is_read_only(record),
         read_port=_read_port(config),
         read_route=report.read_route,
         read_session_count=report.read_session_count,
@@ -96,6 +96,12 @@ def _with_problems(
         ),
     ]
     return msgspec.structs.replace(info, problems=problems)
+
+
+def _is_read_only(record: Record) -> bool:
+    """The primary also stops its writers if too few standbys have room; see `Health`."""
+    short = {node for node, entry in record.nodes.items() if entry.is_short_of_space}
+    return record.is_serving and (record.primary in short or not record.is_quorum({*record.all_members} - short))
 
 
 def _read_port(config: Config) -> str:
@@ -179,6 +185,8 @@ def _of_record(record: Record, removed: tuple[int, ...]) -> Iterator[str]:
         yield _cost_of_hold(record, record.upgrade.former_version)
     if record.is_serving and len(record.members) == 2:
         yield f"only the nodes {list(record.members)} have copies, so the loss of either stops it"
+    if record.is_serving and len(record.members) == 1 < len(record.nodes.keys() - {*removed}):
+        yield f"only node {record.primary} has a copy that counts so far, so there is no failover"
     if record.settings_of_nodes:
         yield (
             f"a change of its settings has reached only the nodes {sorted(record.settings_of_nodes)}; if "
