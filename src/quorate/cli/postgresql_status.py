@@ -54,7 +54,7 @@ def slot_lines(info: PostgresqlInfo) -> Iterator[str]:
 def status(
     access: Access, as_json: Annotated[bool, typer.Option("--json", help="Print one JSON object, for scripts.")] = False
 ) -> None:
-    """Show the primary, the standbys, the load and the problems (exit status 1: PostgreSQL does not serve)."""
+    """Show the primary, the standbys, the load and the problems (exit status 1: PostgreSQL takes no writes)."""
     statuses = _measured_statuses(access)
     infos = {node: parsed_info(fields["postgresql"]) for node, fields in statuses.items()}
     newest = newest_info(infos.values())
@@ -77,7 +77,7 @@ def status(
             echo(line_of(problem).replace("PostgreSQL: ", "", 1))
     # Standbys that are connected, but receive nothing, show only at the primary's port.
     is_refusing = newest.primary in infos and infos[newest.primary].port_refusal
-    raise typer.Exit(0 if newest.can_commit and not is_refusing else 1)
+    raise typer.Exit(0 if newest.can_commit and not (is_refusing or newest.is_read_only) else 1)
 
 
 def _show_nodes(newest: PostgresqlInfo, infos: Mapping[int, PostgresqlInfo]) -> None:
@@ -125,6 +125,8 @@ def _roles(info: PostgresqlInfo, answering_nodes: Collection[int]) -> str:
     primary = f"the primary is on node {info.primary}"
     if info.load is None and any(node in answering_nodes for node in info.members):  # only members measure
         primary += ", but does not answer"
+    elif info.is_read_only:
+        primary += ", but is read-only for lack of disk space"
     return f"PostgreSQL {info.version}: {primary}; {copies}"
 
 

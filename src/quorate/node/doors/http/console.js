@@ -120,7 +120,7 @@ function showPostgresql({ node: { node, postgresql: info, backups, backup_spans 
     return made;
   };
   const isDown = !info.is_serving || info.problems.some(problem => problem.alert === "QuoratePostgresqlDown");
-  const service = isDown ? "not serving" : !load && info.members.includes(node) ? "does not answer" : "serving";
+  const service = isDown ? "not serving" : !load && info.members.includes(node) ? "does not answer" : info.is_read_only ? "read-only" : "serving";
   byId("postgresql-load").replaceChildren(
     figure("Primary", "Down", info.primary ? `node ${info.primary}` : "none", service),
     figure("Connections", "Connections", load ? count(load.connection_count) : "–", `of ${count(info.session_count_max)}`),
