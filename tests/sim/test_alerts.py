@@ -125,6 +125,15 @@ def test_the_status_has_the_problem_of_a_member_once_whichever_nodes_are_given(g
     assert [problem.text for problem in find_problems(statuses, silent_count=0)] == ["node 3: the scrub fails"]
 
 
+def test_the_removal_of_a_lost_node_does_not_end_the_risk():
+    with running() as site:
+        site.host_of(3).power_cut()
+        site.members("REMOVE", 3)
+        site.wait(30)
+        [(_name, _severity, text)] = site.servers[2].overview(False).alerts
+    assert text == "only two nodes vote; add a third. Writes go on; the loss of either node stops them."
+
+
 def test_a_queue_without_workers_is_on_the_console():
     async def put():
         async with site.connect(site.env) as db:
@@ -150,6 +159,18 @@ def test_a_test_message_reports_its_failure_and_a_restored_copy_sends_no_heartbe
         site.beats.clear()
         site.wait(25)
         assert site.beats == []
+        with pytest.raises(Refused, match="a restored copy tells no problem"):
+            send_test()
         site.refused |= {1, 2, 3}
         with pytest.raises(Refused, match="status 500"):
             send_test()
+
+
+def test_a_test_fails_if_it_leaves_out_the_heartbeat():
+    with running() as site:
+        for node in (1, 2):
+            site.host_of(node).power_cut()
+        site.wait(11)
+        executor = site.executor(user="admin", password=ADMIN_PASSWORD)
+        with pytest.raises(Refused, match="no heartbeat is sent"):
+            site.world.run(executor.ask_node(site.address_of(2), [b"QUORATE.TESTALERT"]))

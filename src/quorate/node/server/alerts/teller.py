@@ -78,7 +78,7 @@ class Teller:
                 task.cancel()
 
     async def send_test(self) -> bytes:
-        """Call each address now, and return the outcome in words. Raise Refused if one fails."""
+        """Call each address now, and return the outcome in words. Raise Refused if one fails, or is not in use."""
         node, lines = self._node, []
         if not self._addresses():
             raise Refused("its file has no `webhook` and no `heartbeat` under [alerts]")
@@ -88,10 +88,12 @@ class Teller:
         if node.config.alerts.heartbeat and self._is_alive() and not self._is_copy():
             await self._maybe_call("heartbeat", None)
             lines.append("the heartbeat address has answered")
-        elif node.config.alerts.heartbeat:
-            lines.append("no heartbeat is sent, because the cluster does not commit, or is a restored copy")
         if failures := list(self._failure_texts()):
             raise Refused("; ".join(failures))
+        if self._is_copy():
+            raise Refused("; ".join([*lines, "a restored copy tells no problem, and sends no heartbeat"]))
+        if node.config.alerts.heartbeat and not self._is_alive():
+            raise Refused("; ".join([*lines, "no heartbeat is sent, because the cluster does not commit"]))
         return "; ".join(lines).encode()
 
     def _now_s(self) -> float:
