@@ -44,7 +44,7 @@ from quorate.cli.backup_reach import heading, point_before, with_postgresql
 from quorate.cli.backup_table import restore_table
 from quorate.cli.backup_undo import undo
 from quorate.cli.output import echo
-from quorate.kernel.errors import DiskError, DiskFull, QuorateError, UsageError
+from quorate.kernel.errors import Corrupt, DiskError, DiskFull, QuorateError, UsageError
 
 if TYPE_CHECKING:
     from quorate.client import RemoteExecutor
@@ -182,12 +182,19 @@ def search(
 @app.command()
 def verify(location: RepositoryArgument, backup_key: BackupKey = "") -> None:
     """Check that all backups are complete and undamaged (exit status 1: damaged)."""
-    from quorate.node.backups.reach import problems_of_latest
+    from quorate.node.backups.reach import latest_whole, time_of
+    from quorate.node.backups.repository import to_date
 
     timeline = open_timeline(location, backup_key)
-    problems = list(timeline.problems()) or list(problems_of_latest(timeline))
-    echo("\n".join(problems) or "all backups are complete, and all checksums match")
-    raise typer.Exit(1 if problems else 0)
+    if problems := list(timeline.problems()):
+        echo("\n".join(problems))
+        raise typer.Exit(1)
+    try:
+        reached_us = time_of(timeline, latest_whole(timeline))
+    except (Corrupt, UsageError) as cause:
+        echo(f"the latest state cannot be restored: {cause}")
+        raise typer.Exit(1) from cause
+    echo(f"all backups are complete, and all checksums match; a restore reaches {to_date(reached_us)}")
 
 
 @app.command()

@@ -100,6 +100,8 @@ async def restore(
         if postgresql is not None:
             postgresql.keep_settings(state, holds_jobs=holds_jobs)
         elif only is None and not backup.cluster.postgresql_id and has_served(state):
+            if is_test:
+                raise UsageError("the cluster runs PostgreSQL, but no backup has it yet")
             report("warning: PostgreSQL is not restored. The cluster ran one at that time, but no backup had it yet")
         date = timeline.date_of(point, image)
         report(f"{image.part}: {state.key_count:,} keys as of index {state.applied_index}, {date}")
