@@ -261,7 +261,7 @@ def health(
     url: Annotated[str, typer.Argument(help="The node's HTTP port.", envvar="QUORATE_HTTP")] = "https://127.0.0.1:7180",
     check: Annotated[
         Literal["live", "ready", "health", "in-sync", "postgresql/primary"],
-        typer.Option(help="live: it runs; ready: it serves; health: it can write; in-sync: its copies count."),
+        typer.Option(help="live: it runs; ready: it serves; health: it writes keys; in-sync: its copies count."),
     ] = "health",
     wait: Annotated[int, typer.Option(help="Repeat a failed check for this many seconds.", min=0)] = 0,
 ) -> None:
@@ -289,9 +289,12 @@ def _probe(url: str) -> tuple[bool, str]:
     opener.add_handler(HTTPSHandler(context=context) if url.startswith("https") else HTTPHandler())
     try:
         with opener.open(url, timeout=5) as response:
-            return response.status == 200, response.read(1_000).decode(errors="replace").strip()
+            answer = response.read(1_000).decode(errors="replace").strip()
     except (OSError, HTTPException, ValueError) as cause:
         return False, f"{url}: {getattr(cause, 'reason', cause)}; check listen.http, and use https only with tls.http"
+    if response.status == 200 and answer.partition(",")[0] != "ok":  # such as the console, or another server
+        return False, f"{url} is not the probe of a node; give only the scheme, host and port of listen.http"
+    return response.status == 200, answer
 
 
 def files(directory: Annotated[Path, typer.Argument(help="Where to copy them; must not exist.")]) -> None:

@@ -140,6 +140,8 @@ def test_a_node_without_a_quorum_is_started_and_live_but_not_ready(tmp_path):
                 assert quorate("cluster", "health", url, "--check", "live", "--wait", 120).exit_code == 0
                 unready = quorate("cluster", "health", url, "--check", "ready")
                 assert (unready.exit_code, "no leader" in unready.output) == (1, True)
+                of_browser = quorate("cluster", "health", f"{url}/#/")
+                assert (of_browser.exit_code, "is not the probe" in of_browser.output) == (1, True)
                 script = '. "$0/env" && "$1" -m quorate cluster reload --at "${QUORATE_AT%%,*}"'
                 assert b"changed nothing" in subprocess.check_output(["sh", "-c", script, directory, sys.executable])
                 assert [systemd.recv(99) for _ in range(3)] == [b"READY=1", b"WATCHDOG=1", b"WATCHDOG=1"]
