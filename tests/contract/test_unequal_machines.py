@@ -60,11 +60,12 @@ def test_a_node_that_lets_in_more_than_the_others_is_named(make_cluster, quorate
     assert output("cluster reload").count("has lost its password") == 1
     warning = re.compile(r"node (\d): it has lost its password")  # `status` leaves out a node that is slow to answer
     assert cluster.wait(lambda: warning.findall(output("status --password secret")), "warning") == ["2"]
-    # A change goes to a random node. The odd one refuses it; after the other one, the command must warn.
+    # A change goes to a random node. The odd one refuses it; after the other one, the command must fail too.
     for change in ("set ann off", "delete ann"):
-        text = output(f"security users {change}")
-        if "cannot be changed here" not in text:
-            assert re.findall(r"warning: (\S+) has the user", text) == [odd.redis], text
+        done = quorate_command("security", "users", *change.split(), "--at", cluster.at)
+        assert (done.returncode, done.stdout) == (1, "")
+        if "cannot be changed here" not in done.stderr:
+            assert re.findall(r"(\S+) has the user", done.stderr) == [odd.redis], done.stderr
 
 
 @pytest.mark.real

@@ -9,7 +9,7 @@ import typer
 
 from quorate.cli.access import Access, by_name, for_admin
 from quorate.cli.output import echo
-from quorate.cli.users import warn_of_overrides
+from quorate.cli.users import require_no_override
 from quorate.kernel.errors import UsageError
 
 _NAME: Final = re.compile(r"[\w.-]+")
@@ -60,8 +60,8 @@ def login(
     if password is not None:
         rules.append(f">{password}")
     access.ask(b"ACL", b"SETUSER", project.encode(), *(rule.encode() for rule in rules))
-    warn_of_overrides(access, b"SETUSER", project)
     _print_settings(access._replace(at=",".join(addresses)), project, password)
+    require_no_override(access, b"SETUSER", project)
 
 
 def _print_settings(access: Access, project: str, password: str | None) -> None:

@@ -10,7 +10,7 @@ import typer
 
 from quorate.cli.access import KNOCK_TIMEOUT_S, Access, for_admin
 from quorate.cli.output import echo
-from quorate.kernel.errors import Denied, QuorateError, UsageError
+from quorate.kernel.errors import Denied, QuorateError, Refused, UsageError
 
 app = typer.Typer(no_args_is_help=True, help="List and change users and their permissions.")
 trail = typer.Typer(no_args_is_help=True, help="Check the trail of security events of a node.")
@@ -28,16 +28,19 @@ def _read_password() -> bytes:
     return text.encode()
 
 
-def warn_of_overrides(access: Access, subcommand: bytes, name: str) -> None:
-    """Name the nodes whose files define a user. They refuse even a command that would change nothing."""
+def require_no_override(access: Access, subcommand: bytes, name: str) -> None:
+    """Raise Refused if the file of a node defines a user. It refuses even a command that would change nothing."""
     from quorate.node.doors.access import DEFINED_IN_FILE
 
+    overrides = []
     for address in access.at.split(","):
         try:
             access._replace(at=address).ask(b"ACL", subcommand, name.encode(), timeout=KNOCK_TIMEOUT_S)
         except QuorateError as cause:
             if DEFINED_IN_FILE in str(cause):
-                echo(f"warning: {address} has the user {name} in its own file; change [access.users] there", err=True)
+                overrides.append(f"{address} has the user {name} in its own file")
+    if overrides:
+        raise Refused(f"only the other nodes have the change: {'; '.join(overrides)}. Change [access.users] there")
 
 
 @app.command("list")
@@ -68,10 +71,10 @@ def set_user(
     with suppress(Denied):  # the right to change users does not include the right to see them
         is_new = access.ask(b"ACL", b"GETUSER", name.encode()) is None
     access.ask(b"ACL", b"SETUSER", name.encode(), *words)
+    require_no_override(access, b"SETUSER", name)
     echo(f"user {name} is saved")
     if is_new and b"on" not in map(bytes.lower, words):
         echo(f"warning: there was no user {name}; to restrict an existing one, check its name", err=True)
-    warn_of_overrides(access, b"SETUSER", name)
 
 
 @app.command()
@@ -80,8 +83,8 @@ def delete(name: str, access: Access) -> None:
     """Delete a user, and close its connections."""
     if not access.ask(b"ACL", b"DELUSER", name.encode()):
         raise UsageError(f"there is no user {name!r}; see `quorate security users list`")
+    require_no_override(access, b"DELUSER", name)
     echo(f"user {name} is deleted")
-    warn_of_overrides(access, b"DELUSER", name)
 
 
 @app.command("hash")
