@@ -103,6 +103,16 @@ def _require_slots(access: Access, info: PostgresqlInfo, former: Mapping[str, st
             require_lasting_slots(info)
 
 
+def _why_overruled(name: str, tuned: Tuned, wanted: Mapping[str, str]) -> str:
+    if name in tuned.of_file:
+        return "from [postgresql.settings] in its file"
+    if name in tuned.of_primary:
+        return "because PostgreSQL cannot lower it here"
+    if name in READER_DELAYS and name in wanted and tuned.values.get(name) != wanted[name]:
+        return "because the node has a read port"
+    return ""
+
+
 def _ask(access: Access) -> SharedSettings:
     return msgspec.json.decode(access.ask(*_COMMAND, timeout=KNOCK_TIMEOUT_S), type=SharedSettings)
 
@@ -158,6 +168,7 @@ class _SettingsRollout:
             _require_slots(self._access, info, former, wanted)
         if wanted.get("synchronized_standby_slots"):
             echo(_STOPS_STREAMS, err=True)
+        overruled = set()
         while left:
             node = self._next_of(left)
             before = _ask(self._access).of_nodes.get(node, former)
@@ -173,15 +184,15 @@ class _SettingsRollout:
                 raise Refused(f"node {node} does not work with the new settings: {cause}.{others}") from cause
             echo(f"node {node}: changed")
             for name in sorted(former.keys() | wanted.keys()):
-                if name in tuned.of_file:
-                    echo(f"node {node}: {name} stays {tuned.values[name]}, from [postgresql.settings] in its file")
-                elif name in tuned.of_primary:
-                    echo(f"node {node}: {name} stays {tuned.values[name]}, because PostgreSQL cannot lower it here")
-                elif name in READER_DELAYS and name in wanted and tuned.values.get(name) != wanted[name]:
-                    echo(f"node {node}: {name} stays {tuned.values[name]}, because the node has a read port")
+                if reason := _why_overruled(name, tuned, wanted):
+                    echo(f"node {node}: {name} stays {tuned.values[name]}, {reason}")
+                    overruled.add(name)
             left.remove(node)
         self._access.ask(*_COMMAND, b"ALL", msgspec.json.encode(wanted))
-        echo("all nodes have the new settings")
+        if overruled:
+            echo(f"the new settings are stored, but the nodes above keep their own {', '.join(sorted(overruled))}")
+        else:
+            echo("all nodes have the new settings")
 
     def _next_of(self, left: list[int]) -> int:
         """A standby that is down comes first, because the change may be its repair."""

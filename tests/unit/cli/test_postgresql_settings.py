@@ -53,3 +53,18 @@ def test_a_change_that_drops_slots_needs_consent(monkeypatch, wanted):
         Rollout(None, 1).change(LOGICAL, wanted)
     with pytest.raises(FirstStep):
         Rollout(None, 1, may_lose_slots=True).change(LOGICAL, wanted)
+
+
+@pytest.mark.parametrize(("of_file", "verdict"), [((), "all nodes have"), (("work_mem",), "keep their own work_mem")])
+def test_not_all_nodes_have_a_setting_that_the_file_of_one_overrules(monkeypatch, capsys, of_file, verdict):
+    info = SimpleNamespace(members=(1,), primary=1, missing_standbys=[], slots=[])
+    tuned = SimpleNamespace(values={"work_mem": "4MB"}, of_file=of_file, of_primary=())
+    monkeypatch.setattr(postgresql_settings, "current_info", lambda _access: info)
+    monkeypatch.setattr(postgresql_settings, "wait_for_standbys", lambda *_args, **_options: info)
+    monkeypatch.setattr(postgresql_settings, "_ask", lambda _access: SimpleNamespace(of_nodes={}))
+    rollout = postgresql_settings._SettingsRollout(SimpleNamespace(ask=lambda *_words: None), 1)
+    monkeypatch.setattr(rollout, "_give", lambda _node, _wanted: tuned)
+
+    rollout.change({}, {"work_mem": "8MB"})
+
+    assert verdict in capsys.readouterr().out.splitlines()[-1]
