@@ -98,7 +98,9 @@ def wait_for_standbys(
     return wait_for(check, timeout_s)
 
 
-def wait_for_tested_backup(access: Access, timeout_s: float, *, accepts_gaps: bool = False) -> str:
+def wait_for_tested_backup(
+    access: Access, timeout_s: float, *, accepts_gaps: bool = False, needs_test: bool = True
+) -> str:
     """Return the state of the backups once they have the present PostgreSQL, and a test has passed or has no room.
 
     With `accepts_gaps`, an earlier gap is only a warning, because no waiting would close it.
@@ -110,7 +112,7 @@ def wait_for_tested_backup(access: Access, timeout_s: float, *, accepts_gaps: bo
         if not status.get("is_restore_untestable"):
             if any(not (accepts_gaps and text.startswith(GAP_FOUND)) for text in problems):
                 raise Refused(f"backups: {'; '.join(problems)}")
-            if not status.get("is_restore_tested"):
+            if needs_test and not status.get("is_restore_tested"):
                 raise Refused("the first backup has not been taken and tested yet")
         return "\nwarning: ".join([status["backups"], *problems])
 

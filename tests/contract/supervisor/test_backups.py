@@ -15,6 +15,8 @@ import redis
 
 from quorate.base.env import parse_address
 from quorate.base.runtime.encryption import add_key
+from quorate.cli.access import Access
+from quorate.cli.deploy.members import wait_for_archive as wait_as_deploy
 from quorate.node.process.archive_slot import keep_slot
 from quorate.node.process.config_file import load_config
 from quorate.postgresql.positions import parse_lsn
@@ -96,6 +98,14 @@ def original(programs):
     with new_original(programs) as original:
         original.until("with PostgreSQL; restore tested at")
         yield original
+
+
+def test_a_deployment_sees_the_archive_of_an_idle_postgresql_advance(original):
+    former_ms = original.node.status()["restorable_ms"]
+
+    wait_as_deploy(Access(original.site.at, {"user": "admin", "password": "admin-secret"}), 30)
+
+    assert original.node.status()["restorable_ms"] > former_ms
 
 
 def sizes_in(line):

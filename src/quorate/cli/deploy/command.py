@@ -157,14 +157,17 @@ def _carry_out(changes: dict[Host, plan.Changes], found: list[Found], options: _
         _start(changes, access, options)
         members.replace_members(directory, nodes, access, options.timeout_s, allows_slot_loss=options.allows_slot_loss)
         _check_name(members.wait_for_cluster(nodes, access, options.timeout_s), access, is_restored=begun is not None)
-        if backups.repository and backups.test_every:
-            echo(f"backups: {wait_for_tested_backup(access, options.timeout_s)}")
+        if backups.repository:
+            members.wait_for_archive(access, options.timeout_s)
+            echo(f"backups: {wait_for_tested_backup(access, options.timeout_s, needs_test=bool(backups.test_every))}")
+        problems = members.problem_lines(access)
     except QuorateError as cause:
         outcome = "No data was changed" if begun is None else "What has been restored stays"
         raise Refused(f"{cause}\n{outcome}. Repair that, and run this command again") from cause
     restoring.forget(directory)
     shown = shlex.quote(str(directory))
-    echo(f"The cluster is ready. Keep a copy of {shown} elsewhere, because it has the keys. Next:")
+    echo("\n  ".join([f"The cluster is ready{', apart from these problems:' if problems else '.'}", *problems]))
+    echo(f"Keep a copy of {shown} elsewhere, because it has the keys. Next:")
     echo(f"  . {shown}/env\n  quorate status")
     if begun is None and not any(own.has("data") for own in found):
         echo(f"  {LOGIN_STEP}")

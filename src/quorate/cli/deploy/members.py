@@ -11,6 +11,7 @@ from quorate.cli.deploy import naming
 from quorate.cli.deploy.nodes import Wanted
 from quorate.cli.output import echo
 from quorate.cli.postgresql_access import ask_all, current_info, require_slots_without, wait_for, wait_for_standbys
+from quorate.cli.problems import find_problems, line_of
 from quorate.kernel.errors import QuorateError, Refused, Unreachable
 from quorate.node.process.provisioning import predecessors_of
 from quorate.postgresql.record import MEMBER_COUNT_MAX
@@ -113,3 +114,25 @@ def _room_of_new_nodes(access: Access) -> dict[int, int]:
             node: info["free_bytes"] for node, info in infos.items() if info["activity"] not in ("primary", "standby")
         }
     return {}
+
+
+def wait_for_archive(access: Access, timeout_s: float) -> None:
+    """Return once the backups have advanced. Until then, the status may be that of the former repository or keys."""
+
+    def ask() -> Any:
+        return json.loads(access.ask(b"STATUS", timeout=KNOCK_TIMEOUT_S))
+
+    def check() -> None:
+        if (status := ask())["restorable_ms"] <= former_ms:
+            raise Refused(f"backups: {'; '.join(status['backup_problems']) or 'nothing new has been archived yet'}")
+
+    former_ms = wait_for(ask, timeout_s)["restorable_ms"]
+    # An idle cluster archives rarely. That key never exists, but its deletion is an entry of the log.
+    wait_for(lambda: access.run(lambda db: db.delete("quorate:deploy")), timeout_s)
+    wait_for(check, timeout_s)
+
+
+def problem_lines(access: Access) -> list[str]:
+    """Return what fails `quorate status --check`."""
+    status = json.loads(access.ask(b"STATUS", b"PROBLEMS", timeout=KNOCK_TIMEOUT_S))
+    return [line_of(problem) for problem in find_problems([status], silent_count=0) if not problem.is_note]
