@@ -1,17 +1,12 @@
-"""`quorate backup verify` and the restore test pass only for a repository from which the site would come back."""
-
-import asyncio
+"""`quorate backup verify` passes only for a repository from which the site would come back."""
 
 import pytest
 from msgspec.structs import replace
 from typer.testing import CliRunner
 
 from quorate.cli.app import app
-from quorate.kernel.errors import UsageError
-from quorate.node.backups import Repository, open_objects, rehearse
+from quorate.node.backups import Repository, open_objects
 from quorate.node.backups.repository import to_date
-from quorate.postgresql.record import RECORD_KEY, Record, encode_record
-from tests.sim.test_backups import simulated
 from tests.unit.node.backups.test_postgresql_reach import Site
 
 pytestmark = [pytest.mark.real, pytest.mark.slow]
@@ -43,19 +38,3 @@ def test_verify_fails_if_the_newest_backup_lacks_postgresql(site, tmp_path):
     site.repository.add(replace(site.newest, number=site.number + 1, postgresql=None))
     status, text = verify(tmp_path)
     assert (status, "lacks PostgreSQL" in text) == (1, True)
-
-
-def test_a_restore_test_does_not_pass_without_the_postgresql_that_has_served_since_the_backup(tmp_path):
-    beds = []
-
-    @simulated(node_count=1)
-    async def back_up(bed):
-        beds.append(bed)
-        async with bed.following():
-            record = encode_record(Record(secret="", has_served=True))
-            await bed.cluster.live()[1].node.members.run([b"QUORATE.PUT", RECORD_KEY, record])
-
-    back_up()
-    with pytest.raises(UsageError, match="no backup has it yet"):
-        asyncio.run(rehearse(beds[0].timeline, print))
-    assert beds[0].repository.highest("tested") == 0

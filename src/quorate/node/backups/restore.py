@@ -100,9 +100,7 @@ async def restore(
         if postgresql is not None:
             postgresql.keep_settings(state, holds_jobs=holds_jobs)
         elif only is None and not backup.cluster.postgresql_id and has_served(state):
-            if is_test:
-                raise UsageError("the cluster runs PostgreSQL, but no backup has it yet")
-            report("warning: PostgreSQL is not restored. The cluster ran one at that time, but no backup had it yet")
+            _handle_missing_postgresql(report, is_test=is_test)
         date = timeline.date_of(point, image)
         report(f"{image.part}: {state.key_count:,} keys as of index {state.applied_index}, {date}")
         return state
@@ -134,6 +132,13 @@ async def restore(
         report(
             f"the nodes started and their digests match; locks are released, and new fencing tokens are above {floor}"
         )
+
+
+def _handle_missing_postgresql(report: Report, *, is_test: bool) -> None:
+    text = "PostgreSQL is not restored. The cluster ran one at that time, but no backup had it yet"
+    if is_test:
+        raise UsageError(text)
+    report(f"warning: {text}")
 
 
 def _fit_to_purpose(postgresql: PostgresqlFounding, purpose: Purpose, point: Point, now_us: int) -> None:

@@ -39,6 +39,8 @@ def test_a_restore_says_that_the_cluster_ran_a_postgresql_which_no_backup_had_ye
         timeline = backups.Timeline(repository)
         with backups.local_configs(backup.cluster, tmp_path / "new", 0) as configs:
             await backups.restore(timeline, timeline.latest(), configs, lines.append)
+        with pytest.raises(UsageError, match="PostgreSQL is not restored"):
+            await backups.rehearse(timeline, print)
         return "\n".join(lines)
 
     assert "warning: PostgreSQL is not restored" in asyncio.run(report_of_a_restore())
