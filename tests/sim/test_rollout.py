@@ -117,6 +117,24 @@ def test_a_rollout_stops_at_the_first_problem(operate, fault, message, restart_c
     assert len(one.restarted) == restart_count
 
 
+def test_an_upgrade_is_not_finalized_while_a_node_is_old_or_down(operate):
+    one = operate()
+    one.node(3).on_info.append(lambda info: setattr(info, "format_max", info.format_max - 1))
+    with pytest.raises(Refused, match="node 3 still runs version"):
+        one.run(one.rollout.finalize())
+    one.cluster.host_of(3).crash()
+    with pytest.raises(Unreachable):
+        one.run(one.rollout.finalize())
+
+
+def test_a_node_that_does_not_run_does_not_become_a_voter(operate):
+    one = operate()
+    admin = RemoteExecutor(one.env, one.admin.addresses, user="admin", password="simulated", timeout=seconds(90))
+    with pytest.raises(QuorateError, match="node 4"):
+        one.run(admin.admin([b"MEMBERS", b"ADD", b"4", b"10.9.9.9:7100", b"10.9.9.9:6379"]))
+    assert one.node(1).first.configuration.voters == (1, 2, 3)
+
+
 def test_a_rollout_includes_a_node_that_no_founder_has_in_its_file(operate):
     one = operate(node_count=4, founder_count=3)
     host = one.cluster.host_of(4)

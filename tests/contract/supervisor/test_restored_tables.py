@@ -101,3 +101,18 @@ def test_a_dropped_table_returns_with_its_partitions_and_ties_no_other_table(ori
         assert "has 5,001 rows" in original.backup(*words, 'restored."Events"', "--into", "again")
     assert "--table must be" in original.backup(*words, "a b", status=2)
     assert "PostgreSQL is not searched" in original.backup("search", "Events", status=1)
+
+
+def test_rows_that_come_back_differently_fail_the_command(original):
+    """A generated column is computed again, with the present version of its function."""
+    function = "CREATE OR REPLACE FUNCTION taxed(net int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT net * {}'"
+    with original.site.sql() as sql:
+        sql.execute(function.format(2))
+        sql.execute("CREATE TABLE prices (net int, gross int GENERATED ALWAYS AS (taxed(net)) STORED)")
+        sql.execute("INSERT INTO prices VALUES (1)")
+        sql.execute("DROP TABLE prices")
+        sql.execute(function.format(3))
+
+    printed = original.backup("restore-table", "--database", "app", "--table", "prices", "--into", "taxes", status=1)
+
+    assert "differ from those of the backup" in printed
