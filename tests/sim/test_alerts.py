@@ -7,6 +7,7 @@ import json
 import pytest
 
 from quorate.base.common.restored_copies import HELD_TEXT
+from quorate.cli.problems import find_problems
 from quorate.kernel.errors import Refused
 from quorate.node.doors.http import render_metrics
 from quorate.node.server.config.alerts import Alerts
@@ -114,6 +115,25 @@ def test_a_problem_of_one_node_is_on_all_consoles_and_is_told_although_a_node_ca
         assert "secret" not in site.ask(1, "QUORATE.STATUS", "PROBLEMS").decode()
 
 
+@pytest.mark.parametrize("given", [(1,), (1, 2), (1, 2, 3)])
+def test_the_status_has_the_problem_of_a_member_once_whichever_nodes_are_given(given):
+    """A script may have one address, or a list from before a machine was replaced."""
+    with running() as site:
+        site.node(3).on_info.append(lambda info: info.failures.append("the scrub fails"))
+        site.wait(11)
+        statuses = [json.loads(site.ask(node, "QUORATE.STATUS", "PROBLEMS")) for node in given]
+    assert [problem.text for problem in find_problems(statuses, silent_count=0)] == ["node 3: the scrub fails"]
+
+
+def test_the_removal_of_a_lost_node_does_not_end_the_risk():
+    with running() as site:
+        site.host_of(3).power_cut()
+        site.members("REMOVE", 3)
+        site.wait(30)
+        [(_name, _severity, text)] = site.servers[2].overview(False).alerts
+    assert text == "only two nodes vote; add a third. Writes go on; the loss of either node stops them."
+
+
 def test_a_queue_without_workers_is_on_the_console():
     async def put():
         async with site.connect(site.env) as db:
@@ -139,6 +159,18 @@ def test_a_test_message_reports_its_failure_and_a_restored_copy_sends_no_heartbe
         site.beats.clear()
         site.wait(25)
         assert site.beats == []
+        with pytest.raises(Refused, match="a restored copy tells no problem"):
+            send_test()
         site.refused |= {1, 2, 3}
         with pytest.raises(Refused, match="status 500"):
             send_test()
+
+
+def test_a_test_fails_if_it_leaves_out_the_heartbeat():
+    with running() as site:
+        for node in (1, 2):
+            site.host_of(node).power_cut()
+        site.wait(11)
+        executor = site.executor(user="admin", password=ADMIN_PASSWORD)
+        with pytest.raises(Refused, match="no heartbeat is sent"):
+            site.world.run(executor.ask_node(site.address_of(2), [b"QUORATE.TESTALERT"]))
