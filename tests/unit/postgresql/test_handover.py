@@ -4,6 +4,7 @@ from functools import partial
 from types import SimpleNamespace
 
 import pytest
+from msgspec.structs import replace
 
 from quorate.postgresql.channel import DRAIN_S
 from quorate.postgresql.election import REPLAY_PATIENCE_S
@@ -119,3 +120,16 @@ def test_a_drain_gives_way_to_one_burst_for_which_commits_wait(monkeypatch, burs
 
     assert (handover.drains, handover.has_stopped) == (drains, has_stopped)
     assert handover.left_bytes_at_drain <= MIB // 2
+
+
+@pytest.mark.parametrize("bursts", [[], [3 * MIB]])
+def test_a_drain_ends_when_its_switchover_is_called_off(monkeypatch, bursts):
+    class CalledOff(Handover):
+        def drain(self, order, is_wanted):
+            if len(self.drains) == len(bursts):
+                self._link.seen = Seen(replace(RECORD, preferred=0))
+            return super().drain(order, is_wanted)
+
+    handover = CalledOff(monkeypatch, end_lsn=MIB, rate_bytes=MIB, bursts_in_drains=bursts)
+
+    assert (handover.drains, handover.has_stopped) == (["abandoned"] * (1 + len(bursts)), False)

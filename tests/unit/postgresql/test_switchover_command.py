@@ -44,6 +44,7 @@ def elected(record, node):
 
 def switch_over(stored, node=0, *, slow_disks=()):
     links = SimpleNamespace(conditions={member: Condition(is_slow=member in slow_disks) for member in NODES})
+    stored.conditions = links.conditions
     commands = PostgresqlCommands(SimpleNamespace(first=SimpleNamespace(context=SimpleNamespace(links=links))))
     commands.stored = stored
     return asyncio.run(commands.run([b"SWITCHOVER", b"%d" % node]))
@@ -73,6 +74,19 @@ def test_no_session_is_ended_for_a_standby_with_a_slow_disk(wanted):
         switch_over(stored, wanted, slow_disks=(2, 3))
 
     assert stored.successors == []
+
+
+def test_a_switchover_is_called_off_if_the_disk_of_its_successor_becomes_slow_before_the_primary_stops():
+    class Draining(StoredInMemory):
+        async def put(self, data, _version):
+            self._record = decode_record(data)
+            self.successors.append(self._record.preferred)
+            self.conditions[3] = Condition(is_slow=True)
+
+    with pytest.raises(Refused, match=r"node 1 stays the primary; the disk of node 3 is slow"):
+        switch_over(stored := Draining(None), 3)
+
+    assert stored.successors == [3, 0]
 
 
 def test_the_answer_is_the_node_that_was_elected_and_not_the_one_that_was_asked_for():

@@ -27,24 +27,34 @@ class Outcome(enum.Enum):
 
 
 class Handover:
-    """One attempt. `goes_on` does the chores that are due, and returns whether it is still wanted."""
+    """One attempt. `is_wanted` says whether the record still asks for it; `goes_on` first does the due chores."""
 
-    def __init__(self, instance: Instance, primary: Primary, record: Record, goes_on: Callable[[], bool]) -> None:
-        self._instance, self._primary, self._record, self._goes_on = instance, primary, record, goes_on
+    def __init__(
+        self,
+        instance: Instance,
+        primary: Primary,
+        record: Record,
+        *,
+        is_wanted: Callable[[], bool],
+        goes_on: Callable[[], bool],
+    ) -> None:
+        self._instance, self._primary, self._record = instance, primary, record
+        self._is_wanted, self._goes_on = is_wanted, goes_on
 
     def drain(self, port: PortProcess, *, may_end_sessions: bool) -> Outcome:
         """Wait for the standbys, and drain the sessions."""
         if not self._wait_for_standbys():
             return Outcome.ASK_ELECTION
         order = BeginDrain(may_end_sessions=may_end_sessions)
-        if port.drain(order, is_wanted=self._are_commits_prompt if self._are_commits_prompt() else None):
+        was_prompt = self._are_commits_prompt()
+        if port.drain(order, is_wanted=lambda: self._is_wanted() and (not was_prompt or self._are_commits_prompt())):
             return Outcome.STOP
         if not may_end_sessions:
             return Outcome.ABANDON
         if not self._wait_for_standbys():
             return Outcome.ASK_ELECTION
-        port.drain(order)
-        return Outcome.STOP
+        is_drained = port.drain(order, is_wanted=self._is_wanted)
+        return Outcome.STOP if is_drained or self._is_wanted() else Outcome.ASK_ELECTION
 
     def _wait_for_standbys(self) -> bool:
         """Return whether the successor can take over. Commits that are always slow only delay that."""

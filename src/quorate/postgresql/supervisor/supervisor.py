@@ -427,18 +427,21 @@ class Supervisor:
         may_end_sessions = self._link.seen.abandoning_epoch != record.epoch
         beat_s, work_count = self._clock.now_s, instance.processes.work_count
 
+        def is_wanted() -> bool:
+            newest = self._link.seen.record
+            return self._is_epoch(record.epoch) and newest is not None and newest.preferred == record.preferred
+
         def goes_on() -> bool:
             nonlocal beat_s, work_count
             if self._clock.since(beat_s) > limits.BEAT_S and work_count != instance.processes.work_count:
                 beat_s, work_count = self._clock.now_s, instance.processes.work_count
                 self._beat(record.epoch)
             self._do_chores(record, signs)
-            newest = self._link.seen.record
-            return self._is_epoch(record.epoch) and newest is not None and newest.preferred == record.preferred
+            return is_wanted()
 
         shorten_stop(instance, limits.HANDOVER_IDLE_S, goes_on)
         primary.maybe_end_segment(goes_on)
-        handover = Handover(instance, primary, record, goes_on)
+        handover = Handover(instance, primary, record, is_wanted=is_wanted, goes_on=goes_on)
         outcome = handover.drain(self._router.port, may_end_sessions=may_end_sessions)
         self._is_handover_abandoned = outcome is Outcome.ABANDON
         if outcome is Outcome.STOP:

@@ -99,17 +99,16 @@ class PostgresqlCommands:
         drains = self.stored.drains
         lags = self._replay_lags()
         others = [node for node in before.members if node != before.primary and wanted in (0, node)]
-        # A handover that has begun goes on, because a caller may repeat its request.
-        slow = [node for node in others if node != before.preferred and self._has_slower_disk(node, before.primary)]
-        others = [node for node in others if node not in slow]
+        is_slow = partial(self._has_slower_disk, primary=before.primary)
+        # A handover that has begun comes first, because a caller may repeat its request.
         others.sort(key=lambda node: (node != before.preferred, -self._copy_count(node), lags.get(node, math.inf)))
         for node in (node for node in others if before.nodes[node].may_succeed(before.nodes[before.primary])):
+            if node != before.preferred and is_slow(node):
+                continue
             drains.begin_switchover(before.epoch, may_end_sessions=may_end_sessions)
             await self.stored.update(partial(_preferring, node=node, epoch=before.epoch))
             await self.stored.read()  # so that this node has applied that change
-            after = await self._wait_for(lambda record: record.is_serving and not record.preferred, _SWITCHOVER_S)
-            if after is None:
-                raise TimedOut("the switchover has not completed yet; see `quorate postgresql status`")
+            after = await self._follow_handover(node, before)
             drains.end_switchover()
             if after.primary != before.primary:
                 return after.primary
@@ -123,9 +122,28 @@ class PostgresqlCommands:
         who = f"node {wanted} cannot take over" if wanted else "no standby can take over"
         lags = self._replay_lags()
         late = [f"node {node} has {lags[node] >> 20:,} MiB to replay" for node in others if lags.get(node, 0) >> 20]
-        late += [f"the disk of node {node} is slow" for node in slow]
+        late += [f"the disk of node {node} is slow" for node in sorted(others) if is_slow(node)]
         why = ", and ".join(late) or "`quorate postgresql status` says why"
         raise Refused(f"{who}, so node {before.primary} stays the primary; {why}")
+
+    async def _follow_handover(self, node: int, before: Record) -> Record:
+        """Return the record after it. Call it off if the successor's disk becomes slow while the primary serves."""
+
+        def has_ended(record: Record) -> bool:
+            return record.is_serving and not record.preferred
+
+        def is_unwise(record: Record) -> bool:
+            return record.epoch == before.epoch and self._has_slower_disk(node, before.primary)
+
+        after = await self._wait_for(lambda record: has_ended(record) or is_unwise(record), _SWITCHOVER_S)
+        if after is not None and not has_ended(after):
+            with suppress(Refused):  # the primary has just stopped
+                await self.stored.update(partial(_preferring, node=0, epoch=before.epoch))
+            await self.stored.read()
+            after = await self._wait_for(has_ended, _SWITCHOVER_S)
+        if after is None:
+            raise TimedOut("the switchover has not completed yet; see `quorate postgresql status`")
+        return after
 
     def _has_slower_disk(self, standby: int, primary: int) -> bool:
         """A promotion makes dozens of syncs in a row, while all clients wait."""
