@@ -237,7 +237,7 @@ class Report(_Message, frozen=True, kw_only=True):
 
 
 class PortSetup(_Message, frozen=True, kw_only=True):
-    """The first message. It comes again when it has changed, or the certificate has been renewed."""
+    """The first message. It comes again when it has changed."""
 
     listen: str
     # The server of this node, and the password of `OWN_ROLE`.
@@ -247,6 +247,8 @@ class PortSetup(_Message, frozen=True, kw_only=True):
     certificate: str
     key: str
     session_count_max: int
+    # Rises when those files change. A login that binds its channel fails if the port has another certificate.
+    certificate_count: int = 0
     # The address under which clients and other nodes know this port.
     address: str = ""
     # Those that a user has given to the server. The port follows some of them.

@@ -11,6 +11,7 @@ import tempfile
 import threading
 import time
 from pathlib import Path
+from types import SimpleNamespace
 
 import psutil
 import pytest
@@ -26,12 +27,13 @@ from quorate.postgresql.programs import Programs
 from quorate.postgresql.record import Entry, Readiness, Record
 from quorate.postgresql.scram import stored_password
 from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Login, Session, SqlFailed, password_of
-from quorate.postgresql.supervisor import analysis, lease_renewal, watch
+from quorate.postgresql.supervisor import analysis, lease_renewal, router, watch
 from quorate.postgresql.supervisor.clock import AwakeClock
 from quorate.postgresql.supervisor.fence import Fence
 from quorate.postgresql.supervisor.home import Home, Note
 from quorate.postgresql.supervisor.instance import Instance
 from quorate.postgresql.supervisor.inventory import Inventory
+from quorate.postgresql.supervisor.port_process import PortProcess
 from quorate.postgresql.supervisor.primary import Primary
 from quorate.postgresql.supervisor.repair import create
 from quorate.postgresql.supervisor.subscriptions import admit_subscriptions, make_subscriptions_synchronous
@@ -219,13 +221,48 @@ def test_a_server_tells_which_epoch_its_supervisor_follows(member):
     assert member.rows(lease_renewal._EPOCH_OF_STANDBY) == [["12"]]
 
 
-def test_a_clone_into_a_deleted_folder_has_the_certificate_of_the_authority(tmp_path):
+def instance_with_tls(tmp_path):
     make_certificates(tmp_path, ["postgresql"])
     files = {"certificate": "postgresql.pem", "key": "postgresql.key", "authority": "ca.pem"}
     plain = Member(tmp_path, None).instance
     setup = replace(plain.setup, **{key: str(tmp_path / name) for key, name in files.items()})
     server = Instance(setup, plain.home, SECRET, CLOCK)
     server.logins.install_certificates()
+    return server
+
+
+def test_the_port_gets_a_renewed_certificate_whichever_step_installs_it(tmp_path, monkeypatch):
+    monkeypatch.setattr(router, "LeaseRenewal", lambda *_: None)
+    monkeypatch.setattr(PortProcess, "_start", lambda _self: (None, None))
+    monkeypatch.setattr(PortProcess, "_run", lambda _self: None)
+    monkeypatch.setattr(PortProcess, "_send", lambda _self, message: sent.append(message))
+    server, sent = instance_with_tls(tmp_path), []
+    server.setup = replace(server.setup, listen="127.0.0.1:1")
+    routes = router.Router(SimpleNamespace(public=str, send=None), server)
+    routes.update_setup()
+    assert sent == []
+
+    make_certificates(tmp_path, ["postgresql"], renews=True)
+    shutil.rmtree(server.home.path)
+    Fence(server).apply(stops_server=True, is_only_member=False)
+    server.logins.require_certificates()
+    routes.update_setup()
+
+    assert [Path(setup.certificate).read_text() for setup in sent] == [(tmp_path / "postgresql.pem").read_text()]
+
+
+def test_a_start_during_a_renewal_keeps_the_former_certificate(tmp_path):
+    server = instance_with_tls(tmp_path)
+    former = (server.home.path / "server.pem").read_text()
+    (tmp_path / "postgresql.pem").write_text("half copied")
+
+    server.logins.require_certificates()
+
+    assert (server.home.path / "server.pem").read_text() == former
+
+
+def test_a_clone_into_a_deleted_folder_has_the_certificate_of_the_authority(tmp_path):
+    server = instance_with_tls(tmp_path)
     shutil.rmtree(server.home.path)
     Fence(server).apply(stops_server=True, is_only_member=False)
 

@@ -35,6 +35,16 @@ def open_certificates(config: Config) -> Certificates | None:
     return certificates
 
 
+def reloaded(old: Config, wanted: Config) -> Config:
+    """Return as much of a new configuration as a running node can apply."""
+    new = with_reloadable(old, wanted)
+    # Open ports cannot turn TLS on or off. The supervisor and the keeper get the path of the authority at their start.
+    is_toggled = bool(old.tls.certificate) != bool(new.tls.certificate)
+    if is_toggled or (old.postgresql.certificate and old.tls.authority != new.tls.authority):
+        return replace(new, tls=old.tls)
+    return new
+
+
 class Lifecycle:
     """Controls a running server. It reads files in a thread, because they may be on a slow or remote disk.
 
@@ -117,9 +127,7 @@ class Lifecycle:
         old, numbers = self._server.node.config, self._server.reload_numbers
         try:
             wanted = await asyncio.to_thread(self._read)
-            new = with_reloadable(old, wanted)
-            if bool(old.tls.certificate) != bool(new.tls.certificate):  # open ports cannot turn TLS on or off
-                new = replace(new, tls=old.tls)
+            new = reloaded(old, wanted)
             applied = changed_keys(old, new) + ["the certificates"] * await self._maybe_load_certificates(new)
         except ConfigError as cause:
             numbers["config_reload_failed"] = 1

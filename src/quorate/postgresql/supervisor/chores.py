@@ -145,8 +145,8 @@ class Chores:
                 instance.log.limit()
             case OfNode.RENEW_CERTIFICATES:
                 if instance.logins.install_certificates():
-                    self._router.port.reload_certificate()
                     instance.reload()
+                self._router.update_setup()  # a start may have installed them
             case _:
                 assert_never(chore)
 

@@ -134,7 +134,7 @@ class Instance:
         """Start the server, without waiting for it."""
         home = self.home
         self.kill()
-        self.logins.install_certificates()
+        self.logins.require_certificates()
         self.release = "".join(re.findall(r"\(PostgreSQL\) (\S+)", programs.run("postgres", "--version")))
         self.settings.begin_run(self.setup, programs)
         home.prepare_start()

@@ -56,6 +56,11 @@ class Logins:
             self.certificate_count += 1
         return has_changed
 
+    def require_certificates(self) -> None:
+        """Install the files if the folder was deleted. Otherwise keep them, because the sources may be half renewed."""
+        if self.tls is None or not (self._home.path / "authority.pem").exists():
+            self.install_certificates()
+
     def at(self, record: Record, *, node: int = 0, is_replication: bool = False) -> Login:
         """Return the login at the server of a node, by default at the primary."""
         address = parse_address(record.nodes[node or record.primary].server, "the address of a server")
@@ -71,8 +76,7 @@ class Logins:
         Each epoch has its own file with the password, which the next fence deletes. A receiver that starts with
         outdated settings thus cannot log in.
         """
-        if not (self._home.path / "authority.pem").exists():  # the folder was deleted, and a clone comes before a start
-            self.install_certificates()
+        self.require_certificates()  # a clone comes before a start
         passfile = self.passfile(record.epoch)
         self._home.write(passfile, f"*:*:*:{OWN_ROLE}:{self.own.password}\n")
         address = self.at(record).address

@@ -156,11 +156,6 @@ class PortProcess:
                 self._setup = setup
                 self._send(setup)
 
-    def reload_certificate(self) -> None:
-        """Have the port read its files again."""
-        with self._lock:
-            self._send(self._setup)
-
     def look(self) -> None:
         """Replace a port that hangs. One that works gets longer, because many handshakes at once take seconds."""
         if (silence_s := self._clock.since(self._heard_s)) < limits.PORT_SILENCE_S / 2:

@@ -98,6 +98,7 @@ class Router:
             password=login.password,
             certificate=certificate,
             key=key,
+            certificate_count=self._instance.logins.certificate_count,
             session_count_max=session_count_max(setup),
             address=self._link.public(setup.listen),
             settings=given_settings(setup),

@@ -67,17 +67,20 @@ class Primary:
     def __init__(self, servers: exports.PostgresqlServers, files: LocalFiles) -> None:
         self.servers, self._files = servers, files
         self.system = System(servers.system_id, servers.version)
-        tls = None
+        if servers.has_tls and not files.authority:
+            raise Refused("this PostgreSQL uses TLS; give the file of its authority with --authority")
+        self._history: History | None = None
+
+    @property
+    def _logins(self) -> list[Login]:
+        """The authority is read for each use, because an operator may replace it within an epoch."""
+        servers, tls = self.servers, None
         if servers.has_tls:
-            if not files.authority:
-                raise Refused("this PostgreSQL uses TLS; give the file of its authority with --authority")
             # As between the nodes: the certificate may lack a later host, and the server proves the password.
-            tls = ssl.create_default_context(cafile=files.authority)
+            tls = ssl.create_default_context(cafile=self._files.authority)
             tls.check_hostname = False
             tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
-        addresses = [parse_address(text, "a server") for text in servers.servers]
-        self._logins = [Login(address, OWN_ROLE, servers.password, tls=tls) for address in addresses]
-        self._history: History | None = None
+        return [Login(parse_address(text, "a server"), OWN_ROLE, servers.password, tls=tls) for text in servers.servers]
 
     def session(self) -> Session:
         """Return a session at its server, which does not pass the port."""

@@ -42,7 +42,7 @@ class TLS(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     certificate: str = ""
     # Its private key.
     key: str = ""
-    # The authorities whose certificates are accepted.
+    # The authorities whose certificates are accepted. With a certificate for PostgreSQL, another path needs a restart.
     authority: str = ""
     # Use TLS on the Redis port too; clients then need a certificate of the same authority.
     redis: bool = False
