@@ -4,7 +4,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from quorate.postgresql.move_locks import RUNNING_TASKS_KEY
+from quorate.postgresql.move_locks import ANNOUNCEMENT_KEY, RUNNING_TASKS_KEY
 from tests.contract.celery.conftest import Shop, node  # noqa: F401
 from tests.contract.live_import.sites import PASSWORD
 from tests.waiting import wait_until
@@ -56,4 +56,23 @@ def test_a_switch_makes_no_dead_letters(site, node, tmp_path):  # noqa: F811
             wait_until(lambda: queue.counts().done == 5, "the other tasks")
         assert list(queue.failed()) == []
     assert sorted([*running, *shop.calls()]) == [*"abcde", "go"]
+    site.move("abandon")
+
+
+def test_a_switch_is_refused_if_the_hold_on_the_tasks_has_ended_before_its_pause(site, node, tmp_path):  # noqa: F811
+    """An open writer delays the pause, and the server ends the idle session of the hold meanwhile."""
+    site.name += "_lapsed"
+    shop_on(site, node, tmp_path)
+    site.import_live()
+    end = (
+        "SELECT pg_terminate_backend(pid) FROM pg_locks JOIN pg_stat_activity USING (pid) WHERE locktype = 'advisory' "
+        "AND (classid::bigint << 32 | objid::bigint) = %s AND state = 'idle' AND state_change < now() - interval '2 s'"
+    )
+    with ThreadPoolExecutor(1) as pool, site.old() as writer, site.source.superuser(site.name) as sql:
+        with writer.transaction():
+            writer.execute("INSERT INTO notes (text) VALUES ('open')")
+            switch = pool.submit(site.move, "switch", status=1)
+            wait_until(lambda: sql.execute(end, [ANNOUNCEMENT_KEY]).rowcount, "the idle hold")
+
+        assert "no longer hold their tasks" in switch.result()
     site.move("abandon")

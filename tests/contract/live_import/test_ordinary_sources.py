@@ -149,6 +149,24 @@ def test_the_application_keeps_its_settings_if_another_login_imports_and_that_pa
     site.move("abandon")
 
 
+def test_the_search_path_of_the_importing_login_is_not_taken_for_that_of_the_server(site):
+    site.create(owner="plain_path")
+    with site.source.superuser("postgres") as sql:
+        right = ", pg_create_subscription" if site.source.version >= 16 else " SUPERUSER"
+        password = psycopg.sql.quote(PASSWORD)
+        sql.execute(f"CREATE ROLE admin LOGIN REPLICATION PASSWORD {password} IN ROLE plain_path{right}")
+        sql.execute("ALTER ROLE admin SET search_path = admin, public")
+        site.import_live(user="admin")
+        assert "has its own search_path" in site.move("switch", status=1)
+        sql.execute("ALTER ROLE admin RESET search_path")
+    site.move("switch")
+
+    with site.new() as sql:
+        assert sql.execute("SHOW search_path").fetchone() == ('"$user", public',)
+    site.move("back")
+    site.move("abandon")
+
+
 def test_a_switch_compares_the_settings_and_the_grants_that_have_changed_since_the_import(site):
     site.create()
     site.import_live()

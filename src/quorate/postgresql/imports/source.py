@@ -34,7 +34,9 @@ SELECT json_build_object(
   'extension_tables', ARRAY(SELECT ARRAY[extname::text, unnest(extconfig)::regclass::text] FROM pg_extension),
   'server_settings', ARRAY(SELECT name || '=' || reset_val FROM pg_settings
     WHERE name IN ({", ".join(map(quoted_text, RESULT_SETTINGS))})
-    AND source NOT IN ('client', 'user', 'database user')),
+    AND source <> 'client' AND NOT EXISTS (SELECT FROM pg_db_role_setting JOIN pg_roles r ON r.oid = setrole,
+      unnest(setconfig) AS own WHERE rolname = session_user AND setdatabase IN (0, d.oid)
+      AND lower(split_part(own, '=', 1)) = lower(name))),
   'settings', ARRAY(SELECT ARRAY[coalesce(rolname::text, ''), unnest(setconfig)] FROM pg_db_role_setting
     LEFT JOIN pg_roles r ON r.oid = setrole WHERE setdatabase IN (0, d.oid) ORDER BY setrole, setdatabase),
   'logins', ARRAY(SELECT rolname FROM pg_roles WHERE rolcanlogin AND has_database_privilege(oid, d.oid, 'CONNECT')),

@@ -35,7 +35,11 @@ def hand_over(move: Move, target: Side, *, pause_s_max: float, skips_comparison:
         return None
     stamps = _prepare(move, skips_comparison=skips_comparison)
     known = derived.copy_sequences(move.writer, target)
-    with holding_tasks(move, patience_s=_OLD_WRITERS_S, pause_s_max=pause_s_max):
+    with holding_tasks(move, patience_s=_OLD_WRITERS_S, pause_s_max=pause_s_max) as renew_hold:
+        if pids := move.writer.wait_for_writers(time.monotonic() + _OLD_WRITERS_S):
+            raise Refused(f"{_open_writers(move.writer, pids)}. Nothing was switched, and no write was stopped")
+        move.stream.catch_up(move.report)
+        renew_hold()
         return _switch(move, stamps, known, pause_s_max)
 
 
@@ -43,10 +47,6 @@ def _switch(
     move: Move, stamps: tuple[str, str], known: Mapping[Relation, derived.SequenceValue], pause_s_max: float
 ) -> float:
     writer, target, turn = move.writer, move.follower, move.writer.record.turn
-    if pids := writer.wait_for_writers(time.monotonic() + _OLD_WRITERS_S):
-        raise Refused(f"{_open_writers(writer, pids)}. Nothing was switched, and no write was stopped")
-    move.stream.catch_up(move.report)
-
     began_s = time.monotonic()
     deadline = began_s + pause_s_max
     try:

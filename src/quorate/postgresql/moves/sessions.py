@@ -22,6 +22,12 @@ def compare_sessions(move: Move) -> None:
     role = source.application_role(owner)
     old, new = (_settings(facts, name, move.cluster.link) for facts, name in ((source, role), (cluster, owner)))
     # A login that has its own value of one hides that of its server.
+    of_roles = {setting.partition("=")[0] for _role, setting in source.settings}
+    if move.writer is move.source and (hidden := sorted((of_roles & {*RESULT_SETTINGS}) - old.keys())):
+        raise Refused(
+            f"the login of the move has its own {listed(hidden)}, which hides the application's. Nothing was switched. "
+            f"In the source, reset that for the login, or set it for the role {role}"
+        )
     names = (old.keys() | new.keys()) - ({*RESULT_SETTINGS} - (old.keys() & new.keys()))
     texts = {
         name: f"{name} is {old.get(name, 'not set')} in the source, and {new.get(name, 'not set')} in the cluster"

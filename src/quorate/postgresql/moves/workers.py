@@ -1,8 +1,9 @@
 """Makes the application's workers hold their tasks during a switch. `services/tickets/fences.py` is their part."""
 
 import contextlib
+import functools
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from quorate.kernel.errors import Refused
@@ -10,6 +11,7 @@ from quorate.postgresql.imports.copy import listed
 from quorate.postgresql.move_locks import ANNOUNCEMENT_KEY, RUNNING_TASKS_KEY
 from quorate.postgresql.moves.link import Link
 from quorate.postgresql.moves.move import TICKET_SCHEMAS, Move
+from quorate.postgresql.session import SqlFailed
 
 # A worker notices the announcement within a second, and then takes its lock again and again.
 _QUIET_S: Final = 2.5
@@ -22,11 +24,15 @@ FROM pg_locks JOIN pg_stat_activity USING (pid) WHERE locktype = 'advisory' AND 
 
 
 @contextlib.contextmanager
-def holding_tasks(move: Move, *, patience_s: float, pause_s_max: float) -> Iterator[None]:
-    """Keep all tasks from beginning during a block. Raise Refused if some that must not run twice go on for long."""
+def holding_tasks(move: Move, *, patience_s: float, pause_s_max: float) -> Iterator[Callable[[], None]]:
+    """Keep all tasks from beginning during a block. Raise Refused if some that must not run twice go on for long.
+
+    Yields:
+        A function to call before the pause. It renews the hold, or raises Refused if that has ended.
+    """
     writer = move.writer.link
     if not writer.rows(TICKET_SCHEMAS):
-        yield
+        yield lambda: None
         return
     with Link(writer.clients, writer.place) as link:
         link.run(
@@ -45,4 +51,14 @@ def holding_tasks(move: Move, *, patience_s: float, pause_s_max: float) -> Itera
                     f"sessions of their workers are {listed(workers)}. Nothing was switched, and no write was stopped. "
                     "Repeat the command when they have ended, or first stop those workers gracefully"
                 )
-        yield
+        yield functools.partial(_renew, link)
+
+
+def _renew(link: Link) -> None:
+    try:
+        link.run("SELECT")
+    except SqlFailed as cause:
+        raise Refused(
+            "the workers no longer hold their tasks, because the preparation has taken too long. Nothing was switched, "
+            "and no write was stopped; repeat the command"
+        ) from cause
