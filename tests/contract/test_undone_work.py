@@ -76,6 +76,16 @@ def test_an_unhandled_event_expires_only_by_a_chosen_keep(db, options, kept):
     assert overdue_count(db) == (len(kept) > 1)
 
 
+def test_the_keep_of_a_producer_holds_although_its_consumer_has_chosen_none(db):
+    stream = db.stream("clicks", partitions=1, keep="1h")
+    begin_group(db, db.stream("clicks", partitions=1))
+    for _ in range(12):
+        stream.append("x" * 300_000)
+        db.skip("2h")
+
+    assert len(list(stream.read())) <= 2
+
+
 @pytest.mark.parametrize("is_repaired", [True, False])
 def test_old_events_refuse_new_ones_until_they_are_handled_or_given_up_and_then_go(db, is_repaired):
     stream, seen = db.stream("orders", partitions=1), []

@@ -90,8 +90,9 @@ class Holds:
         return integer(self._space.value(self._overdue_key, bytes) or b"0")
 
     def _slowest_position(self) -> int | None:
-        """Return None if no holder has begun to read the partition."""
-        positions = (self._space.value(key, Hash).get(self._field) for key in self._holders)
+        """Return None if no holder has begun to read the partition. None holds against a producer's own retention."""
+        holders = [key for key, keep_ms in self._holders.items() if keep_ms == b"%d" % self._keep_ms]
+        positions = (self._space.value(key, Hash).get(self._field) for key in holders)
         return min((integer(position) for position in positions if position is not None), default=None)
 
 
