@@ -91,21 +91,21 @@ def open_timeline(location: str, key_file: str, before_us: int | None = None) ->
 
 
 def location_for(location: str, before_us: int | None = None) -> str:
-    """Return a location, or its ancestor if it has no backup yet, or had no cluster at a time."""
+    """Return a location, or its ancestor if it has no cluster yet, or had none at a time."""
     from quorate.node import backups
-    from quorate.node.backups.histories import has_backups
+    from quorate.node.backups.histories import is_used
     from quorate.node.process.lineage import ancestor_of
 
     while ancestor := ancestor_of(location):
         is_earlier = before_us is not None and before_us < ancestor.until_us
-        if not is_earlier and has_backups(backups.open_objects(location)):
+        if not is_earlier and is_used(backups.open_objects(location)):
             break
         location = ancestor.location
     return location
 
 
 def replacement_of(location: str, until_us: int) -> str:
-    """Return the repository of the cluster that has replaced that of a location before a time; empty for none."""
+    """Return the likely repository of a cluster that has replaced that of a location before a time, or ""."""
     from quorate.node import backups
     from quorate.node.process.lineage import ancestor_of
     from quorate.node.process.succession_notices import FOLDER, newest_notices
@@ -127,7 +127,11 @@ def _successors_of(location: str) -> Iterator[str]:
             folder = name.partition("/")[0]
             places.append(f"{SUCCESSORS}/{folder}")
             after = max(name, f"{folder}/~")  # skips its other objects
-        yield from (f"{location.rstrip('/')}/{place}" for place in places if objects.names(f"{place}/backups"))
+        for place in places:
+            if objects.names(f"{place}/backups"):
+                yield f"{location.rstrip('/')}/{place}"
+            elif place != SHARED_PLACE:  # a restore that was begun again has its place below the first one
+                yield from _successors_of(f"{location.rstrip('/')}/{place}")
 
 
 def open_for_writing(location: str, key_file: str) -> "backups.Repository":

@@ -13,7 +13,7 @@ from urllib.parse import quote
 import msgspec
 
 from quorate.base.common.backend import PostgresqlInfo
-from quorate.base.common.backup_spans import GAP_FOUND
+from quorate.base.common.backup_spans import FIRST_BACKUP_AWAITED, GAP_FOUND
 from quorate.base.env import parse_address
 from quorate.cli.access import KNOCK_TIMEOUT_S, Access, by_name
 from quorate.cli.output import echo
@@ -26,6 +26,8 @@ from quorate.postgresql.session import OPERATOR_ROLE, OWN_ROLE, Login, Session, 
 T = TypeVar("T")
 
 _STATEMENT_TIMEOUT_S: Final = 120
+# For 500 GB, a base backup takes an hour, and its test four.
+_WORK_S_MAX: Final = 86_400
 _POLL_S: Final = 0.5
 _QUIET_S: Final = 5.0
 _NAME: Final = re.compile(r"[a-z_][a-z0-9_]{0,62}")
@@ -69,14 +71,24 @@ def node_accesses(access: Access) -> dict[int, Access]:
     return {node: access._replace(at=address) for node, address in addresses.items() if node in statuses}
 
 
-def wait_for(attempt: Callable[[], T], timeout_s: float) -> T:
-    """Repeat an attempt while it raises a QuorateError. Print the errors if it takes long, and raise the last one."""
+class _Unfinished(Refused):
+    """Nothing has failed, and the nodes do work that grows with the data."""
+
+
+def wait_for(attempt: Callable[[], T], timeout_s: float, *, is_patient: bool = False) -> T:
+    """Repeat an attempt while it raises a QuorateError. Print the errors if it takes long, and raise the last one.
+
+    With `is_patient`, a backup or its test may take longer than the timeout, as long as nothing fails.
+    """
     began_s, printed = time.monotonic(), ""
+    deadline_s = began_s + timeout_s
     while True:
         try:
             return attempt()
         except QuorateError as cause:
-            if time.monotonic() - began_s > timeout_s:
+            if is_patient and isinstance(cause, _Unfinished) and time.monotonic() - began_s < _WORK_S_MAX:
+                deadline_s = time.monotonic() + timeout_s
+            elif time.monotonic() > deadline_s:
                 raise
             if time.monotonic() - began_s > _QUIET_S and str(cause) != printed:
                 echo(f"waiting: {(printed := str(cause))}")
@@ -98,10 +110,17 @@ def wait_for_standbys(
     return wait_for(check, timeout_s)
 
 
+def require_sound_backups(problems: list[str]) -> None:
+    """Raise Refused if the backups have problems."""
+    if problems:
+        is_first = all(text.endswith(FIRST_BACKUP_AWAITED) for text in problems)
+        raise (_Unfinished if is_first else Refused)(f"backups: {'; '.join(problems)}")
+
+
 def wait_for_tested_backup(
-    access: Access, timeout_s: float, *, accepts_gaps: bool = False, needs_test: bool = True
+    access: Access, timeout_s: float, *, accepts_gaps: bool = False, is_patient: bool = True
 ) -> str:
-    """Return the state of the backups once they have the present PostgreSQL, and a test has passed or has no room.
+    """Return the state of the backups once they have the present PostgreSQL, and a test has passed or cannot run.
 
     With `accepts_gaps`, an earlier gap is only a warning, because no waiting would close it.
     """
@@ -110,13 +129,12 @@ def wait_for_tested_backup(
         status = json.loads(access.ask(b"STATUS", timeout=KNOCK_TIMEOUT_S))
         problems = status["backup_problems"]
         if not status.get("is_restore_untestable"):
-            if any(not (accepts_gaps and text.startswith(GAP_FOUND)) for text in problems):
-                raise Refused(f"backups: {'; '.join(problems)}")
-            if needs_test and not status.get("is_restore_tested"):
-                raise Refused("the first backup has not been taken and tested yet")
+            require_sound_backups([text for text in problems if not (accepts_gaps and text.startswith(GAP_FOUND))])
+            if not status.get("is_restore_tested"):
+                raise _Unfinished("the first backup has not been taken and tested yet")
         return "\nwarning: ".join([status["backups"], *problems])
 
-    return wait_for(check, timeout_s)
+    return wait_for(check, timeout_s, is_patient=is_patient)
 
 
 def check_name(what: str, text: str) -> None:

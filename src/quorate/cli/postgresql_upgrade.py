@@ -104,7 +104,7 @@ def upgrade(
     ] = False,
     allow_slot_loss: AllowSlotLoss = False,
     timeout: Annotated[
-        float, typer.Option(help="Seconds to wait for the nodes, and for the new backup.", min=1, max=86_400)
+        float, typer.Option(help="Seconds to wait for the nodes, and for a backup that fails.", min=1, max=86_400)
     ] = 3_600,
 ) -> None:
     """Upgrade to a newer major version, after a rehearsal. PostgreSQL does not serve during the upgrade."""
@@ -177,7 +177,7 @@ def _delete_old(access: Access, timeout_s: float) -> None:
         return
     wait_for_standbys(access, _NOTICE_S)
     if any(status["backups"] for status in ask_all(access).values()):
-        wait_for_tested_backup(access, _ASK_S, accepts_gaps=True)
+        wait_for_tested_backup(access, _ASK_S, accepts_gaps=True, is_patient=False)
     _ask(access, b"DISCARD")
     echo("the nodes now delete the files of the former versions")
 

@@ -5,6 +5,7 @@ import os
 import shutil
 import subprocess
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 import yaml
@@ -12,16 +13,16 @@ from cryptography import x509
 from msgspec.structs import replace
 from typer.testing import CliRunner
 
+from quorate import sync
 from quorate.base.runtime import free_address, lock_directory, read_identity
 from quorate.cli import app
-from quorate.cli.backup_options import replacement_of
-from quorate.cli.deploy import draft, naming, on_host, plan, restoring, transfer
+from quorate.cli.deploy import command, draft, members, naming, on_host, plan, restoring, transfer
 from quorate.cli.deploy.hosts import Found, Host, Job
 from quorate.cli.deploy.nodes import read_nodes
 from quorate.kernel.errors import ForeignData, Refused, UsageError
 from quorate.node.backups import open_objects
 from quorate.node.process.config_file import load_config
-from quorate.node.process.lineage import ancestor_of, first_location, successor_location
+from quorate.node.process.lineage import first_location, successor_location
 from quorate.node.process.local_configs import UNFINISHED_RESTORE
 from quorate.node.process.provisioning import predecessors_of
 from tests.unit.cli.test_deploy import FRESH, init
@@ -178,6 +179,10 @@ def with_repository(directory, location):
     return replace(config, backups=replace(config.backups, repository=location))
 
 
+def job_for(source):
+    return Job(source=source, before=None, skipped_count=0, nodes=[1], postgresql_nodes=[], fetcher=1, command=[])
+
+
 def put(location, *names):
     for name in names:
         open_objects(str(location)).create(name, b"x")
@@ -189,25 +194,82 @@ def test_until_its_first_backup_a_restored_cluster_has_those_of_its_ancestor(dir
     put(restored := successor_location(str(lost), 1e9), "cluster/identity")
 
     on_host.count_backups(with_repository(directory, restored))
+    with pytest.raises(Refused, match=f"has no backup yet. It was restored from {lost}"):
+        on_host.survey(with_repository(directory, successor_location(restored, 2e9)), job_for(restored))
     put(restored, "backups/1")
     on_host.count_backups(with_repository(directory, restored))
 
     assert capsys.readouterr().out == "backups 2\nbackups 1\n"
 
 
-def test_an_old_copy_of_the_directory_does_not_restore_a_cluster_that_was_replaced(directory, tmp_path):
+@pytest.mark.parametrize("is_begun_again", [False, True])
+def test_an_old_copy_of_the_directory_does_not_restore_a_cluster_that_was_replaced(directory, tmp_path, is_begun_again):
     lost = str(tmp_path / "lost")
     drill, production, later_drill, own = (successor_location(lost, 1e9 + time_s) for time_s in (0, 100, 200, 300))
-    for location in (drill, production, later_drill):
+    if is_begun_again:
+        production, own = successor_location(production, 1e9 + 110), successor_location(own, 1e9 + 400)
+    config, job = with_repository(directory, own), job_for(lost)
+    for location in (lost, drill, production, later_drill):
         put(location, "backups/1")
     put(lost, "replaced/1000000350000000")  # the notice of this restore, which is being repeated
-    assert replacement_of(lost, ancestor_of(own).until_us) == ""
+    on_host._require_right_source(config, job)
 
     put(lost, "replaced/1000000150000000")
-    job = Job(source=lost, before=None, skipped_count=0, nodes=[1], postgresql_nodes=[], fetcher=1, command=[])
 
-    with pytest.raises(Refused, match=f"the latest state is in {production}"):
-        on_host.survey(with_repository(directory, own), job)
+    with pytest.raises(Refused, match=f"that {production} has production"):
+        on_host.survey(config, job)
+
+
+def test_a_repeated_restore_asks_again_whether_the_old_cluster_serves(directory, monkeypatch):
+    asked = []
+    monkeypatch.setattr(restoring, "_require_no_service", lambda addresses, _access: asked.append(addresses))
+
+    for _ in range(2):
+        begin(directory, list("def"))
+
+    assert asked == [["a:6380", "b:6380", "c:6380"]] * 2
+
+
+def test_a_cluster_that_has_archived_during_the_fetch_is_not_stopped(directory, tmp_path, monkeypatch):
+    source = str(tmp_path / "backups")
+    config = with_repository(directory, successor_location(source, 1e9))
+    config = replace(config, data=str(tmp_path / "host"), backups=replace(config.backups, key=""))
+    with sync.open(tmp_path / "data") as db:
+
+        def serve(*_arguments, **_options):
+            db.put("order", 1)
+            sync.create_backup(db, source)
+
+        serve()
+        monkeypatch.setattr(on_host, "restore_into", serve)
+        with pytest.raises(Refused, match="so it serves again"):
+            on_host.fetch(config, job_for(source))
+
+    assert not (tmp_path / "host/restored/fetched").exists()
+
+
+def test_the_copy_of_a_node_that_is_being_replaced_does_not_count(monkeypatch):
+    info = SimpleNamespace(members=(1, 2, 3), is_serving=True, problems=[], version=18, primary=1)
+    monkeypatch.setattr(members, "current_info", lambda _access: info)
+    monkeypatch.setattr(members, "wait_for_standbys", lambda *_: info)
+    monkeypatch.setattr(members, "_room_of_new_nodes", lambda _access: {})
+
+    members._wait_for_copies({1, 2, 3}, None, -1)
+    with pytest.raises(Refused, match="making its copies"):
+        members._wait_for_copies({1, 3, 4}, None, -1)
+
+
+def test_a_dead_member_is_replaced_before_the_rollout_that_would_wait_for_it(monkeypatch):
+    steps = []
+    monkeypatch.setattr(members, "present_members", lambda *_: [1, 2, 3])
+    monkeypatch.setattr(members, "replace_members", lambda *_, **_options: steps.append("replace"))
+    host = type("Host", (), {"wanted": SimpleNamespace(node=1)})()
+    options = SimpleNamespace(directory=None, allows_downtime=False, allows_slot_loss=False, timeout_s=1)
+    access = SimpleNamespace(run=lambda _rollout: steps.append("rollout"))
+
+    command._start({host: SimpleNamespace(action=plan.Action.RESTART)}, access, options)
+
+    assert steps == ["replace", "rollout"]
 
 
 class Pair:

@@ -1,5 +1,6 @@
 """The state of the backups between a major upgrade and the first base backup of the new version."""
 
+import asyncio
 import json
 from types import SimpleNamespace
 
@@ -7,12 +8,17 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.base.common.backup_spans import GAP_FOUND
+from quorate.cli import postgresql_access
 from quorate.cli.postgresql_access import wait_for_tested_backup
 from quorate.kernel.errors import Refused
+from quorate.node.backups import Repository
+from quorate.node.backups.regular_tests import RegularTests
 from quorate.node.server import backup_duty
 from quorate.node.server.config import Backups
 from quorate.node.store import NodeInfo
 from quorate.postgresql.record import RECORD_KEY, encode_record
+from tests.sim.test_backups import Memory
+from tests.unit.node.backups.test_postgresql_reach import Site
 from tests.unit.postgresql.test_upgrade import DONE
 
 STOPPED_MS = 1_800_000_000_000
@@ -25,7 +31,7 @@ def status(monkeypatch):
     monkeypatch.setattr(backup_duty, "fork_report", lambda _members: "")
     monkeypatch.setattr(backup_duty, "describe_copy", lambda _members, _info: None)
 
-    def describe(archived_system_id, record=DONE, **fields):
+    def describe(archived_system_id, record=DONE, test_every="1d", **fields):
         values = {
             RECORD_KEY: [encode_record(record), 1],
             b"backup:backup_log": b"%d" % STOPPED_MS,
@@ -39,7 +45,7 @@ def status(monkeypatch):
             SimpleNamespace(query=lambda words: values.get(words[1]), first=first),
             NodeInfo(**ALONE | fields, counters={}),
         )
-        backup_duty.describe_backups(members, Backups(repository="/backups"), info)
+        backup_duty.describe_backups(members, Backups(repository="/backups", test_every=test_every), info)
         return info
 
     return describe
@@ -68,3 +74,36 @@ def test_an_upgrade_does_not_wait_for_an_earlier_gap_to_be_forgotten():
     assert wait_for_tested_backup(access, -1, accepts_gaps=True) == f"tested\nwarning: {GAP_FOUND}"
     with pytest.raises(Refused, match=GAP_FOUND):
         wait_for_tested_backup(access, -1)
+
+
+def test_no_test_is_awaited_if_tests_are_off(status):
+    found = [status(system_id, test_every=every) for system_id, every in ((88, ""), (77, ""), (88, "1d"))]
+
+    assert [info.is_restore_untestable for info in found] == [True, False, False]
+
+
+def test_a_first_backup_and_its_test_may_outlast_the_timeout_but_a_failure_may_not(status, monkeypatch):
+    monkeypatch.setattr(postgresql_access, "_POLL_S", 0)
+
+    def wait(*problems, **options):
+        states = [{"backups": "", "backup_problems": own} for own in problems]
+        answers = map(json.dumps, [*states, {"backups": "tested", "backup_problems": [], "is_restore_tested": True}])
+        return wait_for_tested_backup(SimpleNamespace(ask=lambda *_words, **_options: next(answers)), -1, **options)
+
+    assert wait(status(77).backup_problems, []) == "tested"
+    with pytest.raises(Refused, match="denied"):
+        wait(status(77).backup_problems, ["a backup failed: denied"])
+    with pytest.raises(Refused, match="tested yet"):
+        wait([], is_patient=False)
+
+
+def test_a_verification_from_before_an_upgrade_does_not_count_for_the_new_version():
+    site = Site(Repository(Memory())).fill("N")
+    archiver = SimpleNamespace(ownership=SimpleNamespace(repository=site.repository))
+    tests = RegularTests(archiver, Backups(), None, 0, None, None, None)
+    site.repository.write(f"tested/verified-{site.time_us}-1", None)
+    assert asyncio.run(tests._read_records(site.system.id))[1].amount == 1
+
+    site.interrupt(is_upgrade=True)
+
+    assert asyncio.run(tests._read_records(site.system.id))[1].amount == 0

@@ -291,7 +291,7 @@ class NodeInfo(msgspec.Struct, kw_only=True):
     has_backup_key: bool = False
     # Whether a restore test has passed, which includes the PostgreSQL that serves now.
     is_restore_tested: bool = False
-    # Whether the backups have the present PostgreSQL, and only room is missing for a test.
+    # Whether the backups have the present PostgreSQL, and a test is switched off or lacks only room.
     is_restore_untestable: bool = False
     # For the ports of RPC and actors: "off" if they stay open, otherwise "on".
     protect_calls: str = "off"

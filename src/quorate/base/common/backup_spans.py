@@ -10,6 +10,8 @@ SPANS_KEY: Final = b"backup:spans"
 """The system key with the `RestorableSpans` of the last archiver, as JSON."""
 GAP_FOUND: Final = "a gap in the archived log was found"
 """How that problem begins. It stays for a while after a new backup has closed the gap."""
+FIRST_BACKUP_AWAITED: Final = "its base backup begins by itself"
+"""How the problem of a missing first backup ends."""
 _Time = Annotated[int, msgspec.Meta(ge=0, le=1 << 57)]
 
 

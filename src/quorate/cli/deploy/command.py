@@ -155,16 +155,15 @@ def _carry_out(changes: dict[Host, plan.Changes], found: list[Found], options: _
         if begun is not None:
             restoring.fill(begun, hosts, directory)
         _start(changes, access, options)
-        members.replace_members(directory, nodes, access, options.timeout_s, allows_slot_loss=options.allows_slot_loss)
         _check_name(members.wait_for_cluster(nodes, access, options.timeout_s), access, is_restored=begun is not None)
+        restoring.forget(directory)
         if backups.repository:
             members.wait_for_archive(access, options.timeout_s)
-            echo(f"backups: {wait_for_tested_backup(access, options.timeout_s, needs_test=bool(backups.test_every))}")
+            echo(f"backups: {wait_for_tested_backup(access, options.timeout_s)}")
         problems = members.problem_lines(access)
     except QuorateError as cause:
         outcome = "No data was changed" if begun is None else "What has been restored stays"
         raise Refused(f"{cause}\n{outcome}. Repair that, and run this command again") from cause
-    restoring.forget(directory)
     shown = shlex.quote(str(directory))
     echo("\n  ".join([f"The cluster is ready{', apart from these problems:' if problems else '.'}", *problems]))
     echo(f"Keep a copy of {shown} elsewhere, because it has the keys. Next:")
@@ -274,13 +273,19 @@ def _require_no_backups(host: Host, directory: Path) -> None:
 
 
 def _start(changes: dict[Host, plan.Changes], access: Access, options: _Options) -> None:
+    """Start the new nodes, replace members, and only then restart the others. A rollout needs all members."""
     at_once = {plan.Action.START, plan.Action.RESTART} if options.allows_downtime else {plan.Action.START}
     _on_all([host for host, own in changes.items() if own.action in at_once], Host.start, "started")
-    running = {host.wanted.node: host for host, own in changes.items() if own.action is plan.Action.RESTART}
-    if options.allows_downtime or not running:
-        return
-    present = members.present_members(access, options.timeout_s)
+    running = {host.wanted.node: host for host, own in changes.items() if own.action in {plan.Action.RESTART} - at_once}
+    present = members.present_members(access, options.timeout_s) if running else []
     _on_all([host for node, host in running.items() if node not in present], Host.start, "restarted")
+    members.replace_members(
+        options.directory,
+        [host.wanted for host in changes],
+        access,
+        options.timeout_s,
+        allows_slot_loss=options.allows_slot_loss,
+    )
 
     async def restart(node: int, _address: Address) -> None:
         await asyncio.to_thread(running[node].start)

@@ -10,7 +10,14 @@ from quorate.cli.access import KNOCK_TIMEOUT_S, Access
 from quorate.cli.deploy import naming
 from quorate.cli.deploy.nodes import Wanted
 from quorate.cli.output import echo
-from quorate.cli.postgresql_access import ask_all, current_info, require_slots_without, wait_for, wait_for_standbys
+from quorate.cli.postgresql_access import (
+    ask_all,
+    current_info,
+    require_slots_without,
+    require_sound_backups,
+    wait_for,
+    wait_for_standbys,
+)
 from quorate.cli.problems import find_problems, line_of
 from quorate.kernel.errors import QuorateError, Refused, Unreachable
 from quorate.node.process.provisioning import predecessors_of
@@ -81,16 +88,17 @@ def wait_for_cluster(nodes: list[Wanted], access: Access, timeout_s: float) -> l
     for wanted in nodes:
         if wanted not in members:
             echo(f"node {wanted.node} runs, but is not a member; run the command that `quorate init --add` has printed")
-    if copy_count := min(len([wanted for wanted in members if wanted.config.postgresql.listen]), MEMBER_COUNT_MAX):
-        _wait_for_copies(copy_count, access, timeout_s)
+    if with_postgresql := {wanted.node for wanted in members if wanted.config.postgresql.listen}:
+        _wait_for_copies(with_postgresql, access, timeout_s)
     return members
 
 
-def _wait_for_copies(copy_count: int, access: Access, timeout_s: float) -> None:
+def _wait_for_copies(nodes: set[int], access: Access, timeout_s: float) -> None:
     """A copy may take hours, so the wait begins again as long as the disk of a node without one fills."""
 
     def check() -> None:
-        if len((info := current_info(access)).members) < copy_count or not info.is_serving:
+        info = current_info(access)  # a node that is being replaced may still be a member
+        if len(nodes & {*info.members}) < min(len(nodes), MEMBER_COUNT_MAX) or not info.is_serving:
             raise Refused(next((problem.text for problem in info.problems), "PostgreSQL is making its copies"))
 
     while True:
@@ -124,12 +132,13 @@ def wait_for_archive(access: Access, timeout_s: float) -> None:
 
     def check() -> None:
         if (status := ask())["restorable_ms"] <= former_ms:
-            raise Refused(f"backups: {'; '.join(status['backup_problems']) or 'nothing new has been archived yet'}")
+            require_sound_backups(status["backup_problems"])
+            raise Refused("backups: nothing new has been archived yet")
 
     former_ms = wait_for(ask, timeout_s)["restorable_ms"]
     # An idle cluster archives rarely. That key never exists, but its deletion is an entry of the log.
     wait_for(lambda: access.run(lambda db: db.delete("quorate:deploy")), timeout_s)
-    wait_for(check, timeout_s)
+    wait_for(check, timeout_s, is_patient=True)
 
 
 def problem_lines(access: Access) -> list[str]:

@@ -26,13 +26,13 @@ import msgspec
 from quorate.base.runtime import has_identity, lock_directory, raise_file_limit, replace_file, sync_directory
 from quorate.cli.backup import restore_into
 from quorate.cli.backup_old_nodes import check_stop_old_nodes, leave_notices
-from quorate.cli.backup_options import location_for, open_timeline, parse_time, replacement_of
+from quorate.cli.backup_options import location_for, open_repository, open_timeline, parse_time, replacement_of
 from quorate.cli.backup_reach import command_with, heading, point_before, with_postgresql
 from quorate.cli.deploy import transfer
 from quorate.cli.deploy.hosts import Job
 from quorate.cli.deploy.restoring import NOTE
 from quorate.cli.output import echo
-from quorate.kernel.errors import QuorateError, Refused
+from quorate.kernel.errors import Corrupt, QuorateError, Refused, UsageError
 from quorate.node import backups
 from quorate.node.backups.founding import is_unfinished, require_empty
 from quorate.node.backups.reach import time_of
@@ -52,20 +52,40 @@ _FILE_COUNT: Final = 65_536
 def count_backups(config: Config) -> None:
     """Print how many backups a restore could use."""
     try:
-        echo(f"backups {len(backups.open_objects(location_for(config.backups.repository)).names('backups'))}")
+        echo(f"backups {len(backups.open_objects(_last_with_backups(config.backups.repository)).names('backups'))}")
     except (QuorateError, OSError) as cause:
         raise Refused(f"the repository of the backups cannot be read: {cause}") from cause
 
 
+def _last_with_backups(location: str) -> str:
+    """A restored cluster claims its repository long before its first backup ends."""
+    while not backups.open_objects(location).names("backups") and (ancestor := ancestor_of(location)):
+        location = ancestor.location
+    return location
+
+
+def _require_right_source(config: Config, job: Job) -> None:
+    """Raise Refused if an earlier restore has left the wanted state in another repository."""
+    advice = f"delete {NOTE}, and make that the `repository` in the files of the nodes"
+    if (earlier := _last_with_backups(job.source)) != location_for(job.source):
+        raise Refused(
+            f"the cluster of {job.source} has no backup yet. It was restored from {earlier}. Make sure that its nodes "
+            f"stay off, {advice}"
+        )
+    own, begun_us = config.backups.repository, 0
+    while own != job.source and (ancestor := ancestor_of(own)):
+        own, begun_us = ancestor
+    if not job.before and (newer := replacement_of(job.source, begun_us)):
+        raise Refused(
+            f"a restore has already replaced the cluster of {job.source}, so use the directory of that restore. Or "
+            f"check with `quorate backup list` that {newer} has production and not a drill, {advice}. For a state of "
+            "the replaced cluster, give --before"
+        )
+
+
 def survey(config: Config, job: Job) -> None:
     """Print what the restore will reach, and what it needs."""
-    own = ancestor_of(config.backups.repository)
-    if own and not job.before and (newer := replacement_of(job.source, own.until_us)):
-        raise Refused(
-            f"a restore has already replaced the cluster of {job.source}, so the latest state is in {newer}. Use the "
-            f"directory of that restore. Or delete {NOTE}, and make that the `repository` in the files of the nodes. "
-            "For a state of the replaced cluster, give --before"
-        )
+    _require_right_source(config, job)
     timeline, point = _point_of(config, job)
     echo(f"heading {heading(point.backup, parse_time(job.before) or inf, time_of(timeline, point))}")
     if point.moment is not None and point.backup.postgresql is not None:
@@ -78,6 +98,14 @@ def _point_of(config: Config, job: Job) -> tuple[backups.Timeline, backups.Point
     timeline = open_timeline(source, config.backups.key, before_us)
     wanted = timeline.latest() if before_us is None else point_before(timeline, before_us)
     return timeline, with_postgresql(timeline, wanted)
+
+
+def _end_of_source(config: Config, job: Job) -> int:
+    """Return the latest time of the old cluster; 0 if only an earlier one can be restored."""
+    timeline = backups.Timeline(open_repository(location_for(job.source), config.backups.key))
+    with suppress(Corrupt, UsageError):
+        return timeline.end_of(timeline.latest().backup)
+    return 0
 
 
 @contextmanager
@@ -97,6 +125,7 @@ def fetch(config: Config, job: Job) -> None:
         if (staged / _FETCHED).exists() and (staged / _FETCHED).read_bytes().partition(b"\n")[0] == wish:
             echo("the backup has been fetched already")
             return
+        former_end_us = _end_of_source(config, job)
         timeline, point = _point_of(config, job)
         nodes = [_config_of(node, config, job, staged) for node in sorted(job.nodes)]
         (staged / _FETCHED).unlink(missing_ok=True)
@@ -117,6 +146,11 @@ def fetch(config: Config, job: Job) -> None:
             successor=successor,
             purpose=backups.Purpose(source, is_copy=False, holds_jobs=False, shares_postgresql=True),
         )
+        if _end_of_source(config, job) > former_end_us:
+            raise Refused(
+                f"the old cluster has archived to {source} during the fetch, so it serves again, and was not stopped. "
+                f"To keep it, use the files of the nodes that it has, and delete {NOTE}. To replace it, stop its nodes"
+            )
         for line in leave_notices(successor.succession, [source], config.backups.key):
             echo(line)
         replace_file(staged / _FETCHED, wish + b"\n" + secrets.token_hex(16).encode())

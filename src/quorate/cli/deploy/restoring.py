@@ -3,10 +3,11 @@
 No data passes through the operator's machine, and each host needs room for one PostgreSQL. The nodes start only when
 all have their copies, so the first commit is as safe as any other.
 
-The file `restore.json` in the directory of `init` has a `Restore` until the cluster is ready. Without it, a repeated
+The file `restore.json` in the directory of `init` has a `Restore` until the cluster serves. Without it, a repeated
 command could not tell the cluster that it has begun from one that was lost.
 """
 
+import itertools
 import json
 import sys
 from collections.abc import Sequence
@@ -83,29 +84,29 @@ def begin(
             raise UsageError("--restore needs `repository` under [backups] in the files of the nodes")
         if not config.tls.certificate or config.design.machine.SIGNS:
             raise UsageError("--restore needs [tls], and no [signing]; use `quorate backup restore` instead")
-        _require_no_service(nodes, access_of_directory(directory))
         restore = Restore(config.backups.repository, before, skipped_count, [], _addresses_of(nodes))
+    _require_no_service([*restore.former_members.values()], access_of_directory(directory))
     if has_other_hosts or config.backups.repository == restore.source:
         draft.found_again(directory, hosts)
         restore = replace(restore, former_clusters=[*restore.former_clusters, config.cluster])
     return _note(directory, replace(restore, before=before, skipped_count=skipped_count))
 
 
-def _require_no_service(nodes: list[Wanted], access: Access) -> None:
+def _require_no_service(addresses: list[str], access: Access) -> None:
     """A restore stops the old nodes, and lacks their last commits. So it never replaces a cluster that works."""
 
-    def has_leader(wanted: Wanted) -> bool:
+    def has_leader(address: str) -> bool:
         try:
-            answer = access._replace(at=wanted.config.redis[wanted.node]).ask(b"STATUS", timeout=KNOCK_TIMEOUT_S)
+            answer = access._replace(at=address).ask(b"STATUS", timeout=KNOCK_TIMEOUT_S)
         except (Unreachable, IndefiniteError):
             return False
         return json.loads(answer)["leader"] is not None
 
-    with ThreadPoolExecutor(len(nodes)) as pool:
-        hosts = [wanted.host for wanted, serves in zip(nodes, pool.map(has_leader, nodes), strict=True) if serves]
-    if hosts:
+    with ThreadPoolExecutor(len(addresses)) as pool:
+        serving = list(itertools.compress(addresses, pool.map(has_leader, addresses)))
+    if serving:
         raise Refused(
-            f"nothing was changed, because the cluster still serves on {', '.join(hosts)}. To replace one machine, "
+            f"nothing was changed, because the cluster still serves at {', '.join(serving)}. To replace one machine, "
             "leave out --restore. To go back in time, stop all nodes first"
         )
 

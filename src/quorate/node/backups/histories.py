@@ -147,11 +147,6 @@ def is_used(objects: Objects) -> bool:
     return bool(objects.names("cluster") or objects.names("backups"))
 
 
-def has_backups(objects: Objects) -> bool:
-    """Return whether a place has something to restore. A cluster claims it long before its first backup ends."""
-    return bool(objects.names("backups") or next(objects.scan("histories", ""), ""))
-
-
 def warnings_of(record: Record) -> Iterator[str]:
     """Yield what the reader of the owner's history must know."""
     for fork in record.having(Standing.FORK):

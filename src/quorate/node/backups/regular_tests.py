@@ -13,6 +13,7 @@ from subprocess import DEVNULL, PIPE
 from typing import Final
 
 from quorate.base.common.restore_tests import UNRESTORED
+from quorate.kernel.errors import QuorateError
 from quorate.node.backups.allowance import room_bytes
 from quorate.node.backups.archiver import Archiver
 from quorate.node.backups.histories import history_location
@@ -66,13 +67,21 @@ class RegularTests:
     async def _read_records(self, postgresql_id: int) -> tuple[int, Record]:
         """Return the time of the last successful test, and the last one without room. Pass on the duration."""
         repository, now_us = self.archiver.ownership.repository, time.time_ns() // 1_000
-        with suppress(OSError):  # the test reports it
+        with suppress(OSError, QuorateError):  # the test reports it
             tested_us = await asyncio.to_thread(repository.tested_us, now_us, postgresql_id)
             records = await asyncio.to_thread(last_records, repository, now_us)
             if records["took"].time_us:
                 await self.tell_duration(records["took"].amount)
-            return tested_us, records["verified"]
+            verified = records["verified"]
+            is_current = not verified.time_us or await asyncio.to_thread(self._has_read, verified, postgresql_id)
+            return tested_us, verified if is_current else Record()
         return 0, Record()
+
+    def _has_read(self, test: Record, postgresql_id: int) -> bool:
+        """Return whether the repository had a PostgreSQL at the time of a test. An upgrade makes a new one."""
+        backups = self.archiver.ownership.repository.newest_first()
+        read = next((backup for backup in backups if backup.cluster.time_us <= test.time_us), None)
+        return read is not None and (read.cluster.postgresql_id if read.postgresql else 0) == postgresql_id
 
     def _disk(self) -> Path:
         return next(folder for folder in self.scratch.absolute().parents if folder.exists())

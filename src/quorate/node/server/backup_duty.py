@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from quorate.base.common.backup_spans import GAP_FOUND, SPANS_KEY, RestorableSpans
+from quorate.base.common.backup_spans import FIRST_BACKUP_AWAITED, GAP_FOUND, SPANS_KEY, RestorableSpans
 from quorate.base.common.exposure import is_beyond_loopback
 from quorate.base.common.restore_tests import RESTORE_DURATION, UNRESTORED, duration_text
 from quorate.kernel import MILLISECOND, NodeId
@@ -51,9 +51,9 @@ _SIDE_FAILURES: Final = {
 }
 _NO_ROOM: Final = "the restore test had no room"
 _NO_BASE: Final = (
-    "PostgreSQL {version} has no backup yet, so none of its commits could be restored; its base backup begins by itself"
+    "PostgreSQL {version} has no backup yet, so none of its commits could be restored; " + FIRST_BACKUP_AWAITED
 )
-_NO_FIRST: Final = "the first backup is not complete, so {} could be restored yet"
+_NO_FIRST: Final = "the cluster has no complete backup, so {} could be restored yet; " + FIRST_BACKUP_AWAITED
 _LOOK_S: Final = 0.5
 _AWAY_LOOK_COUNT: Final = 6
 _LEAVING_LOOK_S: Final = 0.1
@@ -290,7 +290,7 @@ def describe_backups(members: Members, settings: Backups, info: NodeInfo) -> Non
         info.counters["backup_problems"] = len(info.backup_problems)
         present = [text for text in info.backup_problems if not text.startswith(GAP_FOUND)]
         lacks_only_room = info.counters["backup_is_unrestored"] == len(present) == 1
-        info.is_restore_untestable = is_included and lacks_only_room
+        info.is_restore_untestable = is_included and (lacks_only_room or not (settings.test_every or present))
     if forks := fork_report(members):
         info.backup_problems.append(FORKED + forks)
     if settings.repository or info.restorable_ms:
