@@ -6,6 +6,7 @@ invoices  what the soak adds to the demo's Django project
 faults    what goes wrong, what the site may see of it, and which processes are spared
 samples   what is measured meanwhile
 levels    the judgement of those samples
+waits     the judgement of how long requests and tasks have waited
 verdict   the judgement of the faults, the requests, the books and the backups
 run       the sequence of all these
 

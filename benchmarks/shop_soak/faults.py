@@ -1,6 +1,6 @@
 """The faults of the soak, each with the bounds that the availability trial has for its kind.
 
-An action has the form of those in that trial. It prepares what is not judged and yields, causes the fault and yields
+An action has the form of those in that trial. It prepares the fault and yields, causes the fault and yields
 again, and then starts what it has ended.
 
 A leak shows only in an old process. So the cycle spares one node, one web process, one worker and one worker of Celery.
@@ -64,7 +64,7 @@ def inject(name: str, site: Site, spared: Spared) -> Iterator[Incident]:
     if fault.hits_primary and rig.serving()[0].node == _SPARED_NODE:
         yield from inject("switchover", site, spared)
     epoch = rig.serving()[1].epoch
-    steps = fault.action(site, spared)
+    steps, prepared_s = fault.action(site, spared), recorder.now_ns() / SECOND
     next(steps)
     began_s = recorder.now_ns() / SECOND
     next(steps)
@@ -77,7 +77,7 @@ def inject(name: str, site: Site, spared: Spared) -> Iterator[Incident]:
     site.wait_until(partial(is_whole, rig), f"a whole cluster after {name}")
     election_count = rig.serving()[1].epoch - epoch
     assert election_count or not fault.bounds.election_count, f"{name} has not moved the primary"
-    yield Incident(name, began_s, recorder.now_ns() / SECOND, election_count)
+    yield Incident(name, began_s, recorder.now_ns() / SECOND, election_count, began_s - prepared_s)
 
 
 def _kill_client(role: str, place: str, site: Site, spared: Spared) -> _Steps:

@@ -6,7 +6,7 @@ import textwrap
 import threading
 import time
 import traceback
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 from functools import partial
@@ -14,13 +14,14 @@ from pathlib import Path
 
 import msgspec
 
-from benchmarks.shop_soak import verdict
+from benchmarks.shop_soak import verdict, waits
 from benchmarks.shop_soak.faults import CYCLE, FAULTS, FINALE, Spared, choose_spared, inject
 from benchmarks.shop_soak.levels import lasting_pids, levels
 from benchmarks.shop_soak.machines import PATIENCE_S, REPOSITORY, is_whole, new_machines, restore, status_of
 from benchmarks.shop_soak.samples import Sample, take_sample
 from benchmarks.shop_soak.site import Site
 from quorate.kernel import SECOND
+from tests.contract.availability.bounds import Bounds
 from tests.contract.supervisor.power import cut_power
 from tests.waiting import wait_until
 
@@ -59,6 +60,7 @@ class _Run:
         self._echo = echo
         self._length_s = length_s
         self._incidents: list[verdict.Incident] = []
+        self._task_waits: list[waits.Wait] = []
         self._problems: list[str] = []
 
     def judge(self) -> list[str]:
@@ -82,6 +84,7 @@ class _Run:
                 span = f"{call.invoke_ns / SECOND:.1f} to {call.complete_ns / SECOND:.1f} s"
                 self._echo(f"failed: {call.f} from {span}: {textwrap.shorten(call.error or '', 140)}")
         bounds = {name: fault.bounds for name, fault in FAULTS.items()}
+        self._check_waits(bounds)
         return [
             *self._problems,
             *verdict.missing_faults(self._incidents, FAULTS),
@@ -123,13 +126,12 @@ class _Run:
         now_ns = self._recorder.now_ns()
         met = [call for call in self._recorder.calls if verdict.is_during(call, incident.began_s, incident.ended_s)]
         longest_s = max(((call.complete_ns or now_ns) - call.invoke_ns for call in met), default=0) / SECOND
-        bound_s = FAULTS[incident.name].bounds.write_s
         began = datetime.fromtimestamp(time.time() - now_ns / SECOND + incident.began_s, UTC)
         return (
             f"{began:%T} {incident.began_s:5.0f} s  {incident.name:24} whole after "
             f"{incident.ended_s - incident.began_s:3.0f} s; {incident.election_count} elections; "
             f"{sum(call.outcome in {'fail', 'info'} for call in met)} of {len(met)} requests failed; "
-            f"longest {longest_s:.1f} s{f', SLOW: the bound is {bound_s:g} s' if longest_s > bound_s else ''}"
+            f"longest {longest_s:.1f} s"
         )
 
     @contextlib.contextmanager
@@ -160,9 +162,19 @@ class _Run:
             if level.late > level.limit:
                 self._problems.append(f"growth of {level.name}")
 
+    def _check_waits(self, bounds: Mapping[str, Bounds]) -> None:
+        requests = waits.request_waits(self._recorder.calls)
+        self._echo("| wait | seconds | bound |\n|---|--:|--:|")
+        for figure in waits.figures(requests, self._task_waits, self._incidents, bounds):
+            self._echo(f"| {figure.name} | {figure.seen_s:.2f} | {figure.bound_s:g} |")
+            if figure.seen_s > figure.bound_s:
+                self._problems.append(f"{figure.name}: {figure.seen_s:.2f} s, and the bound is {figure.bound_s:g} s")
+
     def _check_accounts(self, file_name: str) -> verdict.Accounts:
         accounts = self._site.final_accounts()
         (self._directory / file_name).write_bytes(msgspec.json.encode(accounts))
+        start_time_s = time.time() - self._recorder.now_ns() / SECOND
+        self._task_waits = waits.task_waits(self._recorder.calls, accounts, start_time_s=start_time_s)
         problems = list(verdict.wrong_accounts(self._recorder.history().operations, accounts))
         self._problems += problems
         self._echo(

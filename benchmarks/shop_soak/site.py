@@ -49,6 +49,23 @@ _CELERY_QUEUE: Final = "shop:celery:celery"
 _QUEUES: Final = (_CELERY_QUEUE, "shop:default")
 _ORDER_COUNT: Final = 10
 _WORK_S_MAX: Final = 120
+# The time is a part of the task's own transaction, so only an attempt that has committed leaves one.
+TIME_TASKS: Final = """
+CREATE TABLE IF NOT EXISTS task_times (kind text, number integer, at timestamptz DEFAULT clock_timestamp());
+CREATE OR REPLACE FUNCTION time_task() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    IF TG_NAME = 'receipt' THEN
+        INSERT INTO task_times SELECT TG_NAME, number FROM shop_order WHERE id = NEW.order_id;
+    ELSE
+        INSERT INTO task_times VALUES (TG_NAME, NEW.number);
+    END IF;
+    RETURN NULL;
+END $$;
+CREATE OR REPLACE TRIGGER receipt AFTER INSERT ON shop_receipt FOR EACH ROW EXECUTE FUNCTION time_task();
+CREATE OR REPLACE TRIGGER shipment AFTER UPDATE ON shop_order FOR EACH ROW EXECUTE FUNCTION time_task();
+CREATE OR REPLACE TRIGGER invoice AFTER INSERT ON invoices_invoice FOR EACH ROW EXECUTE FUNCTION time_task();
+"""
+READ_TASK_TIMES: Final = "SELECT kind, number, date_part('epoch', at) FROM task_times ORDER BY at, kind, number"
 
 
 class Site:
@@ -83,6 +100,8 @@ class Site:
         try:
             self.start("web")  # first, because it creates the tables
             self.wait_until(lambda: asyncio.run(request(_ADDRESS, "/")).status == 200, "the shop's page")
+            with psycopg.connect(self._url, connect_timeout=30) as sql:
+                sql.execute(TIME_TASKS)
             for name in _COMMANDS:
                 self.start(name)
             self.wait_until(lambda: all(self._jobs(queue).workers >= 2 for queue in _QUEUES), "the workers")
@@ -188,4 +207,5 @@ class Site:
         books.unfinished_count += jobs.ready + jobs.delayed + jobs.running
         with psycopg.connect(self._url, connect_timeout=30) as sql:
             invoices = [number for (number,) in sql.execute("SELECT number FROM invoices_invoice ORDER BY number")]
-        return Accounts(books, invoices, celery_done_count=jobs.done, dead_letter_count=jobs.failed)
+            times = sql.execute(READ_TASK_TIMES).fetchall()
+        return Accounts(books, invoices, celery_done_count=jobs.done, dead_letter_count=jobs.failed, task_times=times)

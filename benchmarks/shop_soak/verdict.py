@@ -22,6 +22,8 @@ class Accounts(msgspec.Struct):
     invoices: list[int]
     celery_done_count: int
     dead_letter_count: int
+    # The kind of each task, the number of its order, and when it wrote its row, in seconds since 1970.
+    task_times: list[tuple[str, int, float]]
 
 
 class Incident(NamedTuple):
@@ -32,6 +34,8 @@ class Incident(NamedTuple):
     # When the cluster was whole again.
     ended_s: float
     election_count: int
+    # The time before `began_s` in which the fault was prepared. That may move the leader or fill the links.
+    preparation_s: float = 0
 
 
 def is_during(call: Call, began_s: float, ended_s: float) -> bool:

@@ -1,22 +1,30 @@
 """The soak of the demo's shop, and its judgements, each with planted violations."""
 
+import contextlib
 import copy
+import time
+from types import SimpleNamespace
 
+import psycopg
 import pytest
 
-from benchmarks.shop_soak import verdict
+from benchmarks.shop_soak import verdict, waits
 from benchmarks.shop_soak.faults import FAULTS
 from benchmarks.shop_soak.levels import levels
-from benchmarks.shop_soak.run import soak
+from benchmarks.shop_soak.run import _Run, soak
 from benchmarks.shop_soak.samples import POSTGRESQL, Sample, Usage
+from benchmarks.shop_soak.site import READ_TASK_TIMES, TIME_TASKS
 from benchmarks.shop_soak.verdict import Accounts, Incident
+from benchmarks.shop_soak.waits import Wait
 from quorate.kernel import SECOND
 from quorate.lab.demo.books import Books, OrderRow
+from quorate.lab.demo.postgres import shop_postgres
 from quorate.lab.demo.terms import BUYERS, OPENING_CENTS, OPENING_STOCK, PRICES_CENTS
 from quorate.lab.load import Call, Recorder
+from tests.waiting import wait_until
 
 INCIDENTS = [
-    Incident("switchover", 100, 130, 1),
+    Incident("switchover", 100, 130, 1, preparation_s=6),
     Incident("server-crashes", 200, 240, 1),
     Incident("primary-loses-power", 300, 305, 1),
 ]
@@ -121,6 +129,96 @@ def test_requests_may_fail_only_in_the_window_of_a_fault_and_within_its_bound(ca
     assert list(verdict.failed_requests(calls, INCIDENTS, bounds)) == ([expected] if expected else [])
 
 
+PROMPT = [Wait(second, second + 0.1) for second in range(40)]
+
+
+def beyond_bounds(requests, tasks):
+    bounds = {name: fault.bounds for name, fault in FAULTS.items()}
+    figures = waits.figures(requests, tasks, INCIDENTS, bounds)
+    return [(figure.name, figure.bound_s) for figure in figures if figure.seen_s > figure.bound_s]
+
+
+@pytest.mark.parametrize(
+    ("requests", "tasks", "expected"),
+    [
+        ([Wait(50, 54.5), Wait(101, 108), Wait(201, 213)], [Wait(50, 56.5), Wait(101, 130), Wait(201, 235)], None),
+        ([Wait(88, 95), Wait(139, 146)], [Wait(139, 160)], None),
+        ([Wait(50, 55)], [], ("longest request outside the faults", 4.75)),
+        ([Wait(141, 146)], [], ("longest request outside the faults", 4.75)),
+        ([Wait(50, 51)] * 5, [], ("nine of ten requests outside the faults", 0.8)),
+        ([Wait(101, 109)], [], ("longest request in switchover", 7.25)),
+        ([Wait(301, 310)], [], ("longest request in primary-loses-power", 8.75)),
+        ([], [Wait(50, 57)], ("longest task outside the faults", 6.75)),
+        ([], [Wait(50, 53)] * 5, ("nine of ten tasks outside the faults", 2)),
+        ([], [Wait(101, 131)], ("longest task in switchover", 29.25)),
+        ([], [Wait(50, 400)], ("longest task in server-crashes", 34.75)),
+    ],
+)
+def test_requests_and_tasks_may_wait_only_within_their_bounds(requests, tasks, expected):
+    assert beyond_bounds(PROMPT + requests, PROMPT + tasks) == ([expected] if expected else [])
+
+
+def test_a_run_without_a_request_or_a_task_outside_its_faults_has_not_met_their_bounds():
+    assert [name for name, _bound_s in beyond_bounds([Wait(101, 102)], [])] == [
+        "nine of ten requests outside the faults",
+        "longest request outside the faults",
+        "nine of ten tasks outside the faults",
+        "longest task outside the faults",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("order_s", "task_s", "expected"),
+    [
+        (0, {"receipt": 1, "shipment": 1, "invoice": 1}, []),
+        (30, {"receipt": 1, "shipment": 1, "invoice": 1}, ["nine of ten requests", "longest request"]),
+        (0, {"receipt": 1, "shipment": 30, "invoice": 1}, ["nine of ten tasks", "longest task"]),
+        (0, {"receipt": 1, "shipment": 1}, ["nine of ten tasks", "longest task"]),
+    ],
+)
+def test_a_slow_shop_with_right_books_is_invalid(tmp_path, order_s, task_s, expected):
+    now_ns = 0
+    recorder, (_operations, accounts) = Recorder(lambda: now_ns), one_order()
+    call = recorder.invoke(process=0, worker=0, f="order", key="tea", value=(7, 1))
+    now_ns = order_s * SECOND
+    recorder.ok(call, OPENING_STOCK - 1)
+    accounts.task_times = [(kind, 7, time.time() + wait_s) for kind, wait_s in task_s.items()]
+
+    class OnlyTheBooks(_Run):
+        _inject_faults = _wait_for_expiry = _lose_cluster = _check_restore = lambda *_arguments: None
+
+    site = SimpleNamespace(running=contextlib.nullcontext, load=contextlib.nullcontext, final_accounts=lambda: accounts)
+    site.buyers = SimpleNamespace(recorder=recorder)
+
+    *problems, last = OnlyTheBooks(site, tmp_path, tmp_path, print, 60).judge()
+
+    assert [problem.partition(" outside the faults: ")[0] for problem in problems] == expected
+    assert last.startswith("these faults never happened")
+
+
+@pytest.mark.real
+@pytest.mark.slow
+def test_only_a_task_that_commits_leaves_its_time(tmp_path):
+    with shop_postgres(tmp_path / "data", tmp_path / "log") as server:
+        server.start()
+        url = f"host={server.host} user=shop dbname=shop"
+        wait_until(lambda: psycopg.pq.PGconn.ping(url.encode()) == psycopg.pq.Ping.OK, "the server")
+        with psycopg.connect(url, autocommit=True) as sql:
+            sql.execute("CREATE TABLE shop_order AS SELECT 1 AS id, 7 AS number, 0 AS shipment_count")
+            sql.execute("CREATE TABLE shop_receipt (order_id integer); CREATE TABLE invoices_invoice (number integer)")
+            for _start in ("of the shop", "of the restored shop"):
+                sql.execute(TIME_TASKS)
+            began_s = time.time()
+            sql.execute("BEGIN; INSERT INTO shop_receipt VALUES (1); ROLLBACK")
+            sql.execute("INSERT INTO invoices_invoice VALUES (7)")
+            sql.execute("INSERT INTO shop_receipt VALUES (1)")
+            sql.execute("UPDATE shop_order SET shipment_count = 1")
+            rows = sql.execute(READ_TASK_TIMES).fetchall()
+
+    assert [row[:2] for row in rows] == [("invoice", 7), ("receipt", 7), ("shipment", 7)]
+    assert all(began_s <= time_s <= time.time() for _kind, _number, time_s in rows)
+
+
 def test_a_kind_of_fault_that_never_happened_is_named():
     incidents = [Incident(name, 0, 1, 0) for name in FAULTS]
     assert list(verdict.missing_faults(incidents, FAULTS)) == []
@@ -137,7 +235,7 @@ def one_order():
         cents=OPENING_CENTS | {"tea": cents, BUYERS[0]: OPENING_CENTS[BUYERS[0]] - cents},
         orders=[OrderRow(7, BUYERS[0], "tea", 1, OPENING_STOCK - 1, receipt_count=1, shipment_count=1)],
     )
-    return recorder.history().operations, Accounts(books, [7], celery_done_count=1, dead_letter_count=0)
+    return recorder.history().operations, Accounts(books, [7], celery_done_count=1, dead_letter_count=0, task_times=[])
 
 
 @pytest.mark.parametrize(
@@ -182,7 +280,7 @@ def test_backups_must_expire_be_tested_and_have_no_gap(listing, expected):
 @pytest.mark.slow
 @pytest.mark.long
 def test_a_short_soak_ends_with_right_books_and_an_equal_restore(tmp_path):
-    """The bounds on failed requests need a quiet machine, so the verdict is not checked."""
+    """The bounds on failed requests and on waits need a quiet machine, so the verdict is not checked."""
     lines = []
 
     soak(tmp_path, lines.append, length_s=180, orders_per_s=2)
@@ -190,3 +288,4 @@ def test_a_short_soak_ends_with_right_books_and_an_equal_restore(tmp_path):
     books = [line.partition(":")[0] for line in lines if line.startswith("The books are")]
     assert books == ["The books are right"] * 3, lines
     assert "The restored shop has the same books. It takes new orders." in lines
+    assert not [line for line in lines if line.startswith("| longest task in") and "| inf |" in line]
