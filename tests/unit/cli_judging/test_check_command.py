@@ -236,3 +236,25 @@ def test_bytes_that_are_no_text_are_told_with_their_line(tmp_path):
     with pytest.raises(BadHistory) as caught:
         read_history(path)
     assert caught.value.line == 2
+
+
+@pytest.mark.parametrize("options", [[], ["--model", "all"], ["--stream"]])
+@pytest.mark.parametrize(
+    "events",
+    [
+        [],
+        [(1, "invoke", "write", "x", 1), (2, "invoke", "read", "x")],
+        [
+            (1, "invoke", "write", "x", 1),
+            (1, "fail", "write", "x", 1),
+            (2, "invoke", "read", "x"),
+            (2, "info", "read", "x"),
+        ],
+        [(1, "invoke", "read", "x"), ("nemesis", "ok", "heal")],
+    ],
+    ids=["empty", "open", "failed", "only a fault"],
+)
+def test_a_history_in_which_no_operation_has_succeeded_is_not_valid(run, events, options):
+    """Its clients had a wrong address, or their recorder has lost the answers."""
+    with pytest.raises(BadHistory, match="no client operation that succeeded"):
+        raise run(lines_of(*events), *options).exception

@@ -3,7 +3,7 @@
 import os
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from itertools import chain
+from itertools import chain, tee
 from pathlib import Path
 from typing import Final
 
@@ -18,12 +18,14 @@ from quorate.check import (
     BUDGET_DEFAULT,
     NEVER,
     BadHistory,
+    Event,
     Finding,
     History,
     Operation,
     check_stream,
     formats,
     model_named,
+    parse_event,
     refutes,
 )
 from quorate.kernel import BadText, errors
@@ -242,7 +244,7 @@ def judge_file(
 
     Raises:
         UsageError: the file cannot be read, or the model is unknown.
-        BadHistory: a line is malformed, with its number, or there are no operations.
+        BadHistory: a line is malformed, with its number, or no operation has succeeded.
 
     Complexity: that of the checker; the whole history is held in memory.
     """
@@ -257,8 +259,7 @@ def judge_file(
         # Report an unknown model before reading a large file.
         judge_named(model)
     judged = read_history(history, notation)
-    if not judged.operations:
-        raise BadHistory(f"{history} has no client operations to check")
+    _require_success(history, judged.events)
     if model is None:
         model = detect_model(judged)
         level = f" at level {chosen.level}" if model in LEVEL_MODELS and not chosen.anomalies else ""
@@ -275,6 +276,12 @@ def judge_file(
         page.write_text(findings_page(history.name, findings.values(), judged.line_of), "utf-8")
     verdicts = [finding.verdict for finding in findings.values()]
     return next((_STATUSES[verdict] for verdict in ("invalid", "unknown") if verdict in verdicts), 0)
+
+
+def _require_success(history: Path, events: Iterable[Event]) -> None:
+    """Refuse a history that every model would accept."""
+    if not any(event.type == "ok" and not isinstance(event.process, str) for event in events):
+        raise BadHistory(f"{history} has no client operation that succeeded, so there is nothing to check")
 
 
 def _check_options(model: str, options: JudgeOptions) -> None:
@@ -301,14 +308,15 @@ def judge_stream(
 
     Raises:
         UsageError: the file cannot be read, or the model is not a linearizability model.
-        BadHistory: a line is malformed, with its number.
+        BadHistory: a line is malformed, with its number, or no operation has succeeded.
 
     Complexity: as `check_stream`.
     """
     chosen = model_named(model, initial)
-    finding = check_stream(_lines(history), chosen, budget=BUDGET_DEFAULT if budget is None else budget)
-    if not finding.operation_count:
-        raise BadHistory(f"{history} has no client operations to check")
+    lines, ahead = tee(_lines(history))
+    _require_success(history, (parse_event(text, line=line) for line, text in enumerate(ahead, 1) if text.strip()))
+    del ahead  # or `tee` would keep all further lines for it
+    finding = check_stream(lines, chosen, budget=BUDGET_DEFAULT if budget is None else budget)
     # A streamed operation's places are its line numbers.
     _print_finding(finding, console or Console(), lambda line: line)
     if page is not None:
