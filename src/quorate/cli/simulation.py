@@ -78,8 +78,13 @@ def sim(
     Exit status 0: all runs passed; 1: some failed; 3: a required coverage mark was missed; 4: error.
     """
     from quorate.kernel import seconds
+    from quorate.kernel.errors import UsageError
     from quorate.lab.campaigns import UNORDERED_DESIGNS, CampaignOptions, check_design
 
+    if schedule is not None and seed is None:
+        raise UsageError("--schedule needs --seed")
+    if seed is not None and level in ("both", "all"):
+        raise UsageError(f"--seed replays one run, so it needs one --level, got {level}")
     level = level or ("core" if liars or design in UNORDERED_DESIGNS else "loop")
     check_design(design, _levels(level), nodes, bug, liars)
     campaign = CampaignOptions(

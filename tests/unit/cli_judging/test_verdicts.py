@@ -1,6 +1,7 @@
 """A failure of ours never has the exit status of a verdict."""
 
 import asyncio
+import io
 import json
 import os
 import re
@@ -12,11 +13,13 @@ from pathlib import Path
 
 import pytest
 import typer
+from rich.console import Console
 
 from quorate.check.history import DEPTH_MAX
 from quorate.cli import app, main
 from quorate.cli.verdicts import COMMANDS, TRACEBACK_VARIABLE, statuses_of
 from quorate.kernel.errors import Corrupt, DiskError, UsageError
+from quorate.lab.campaigns import CampaignOptions, print_result
 from quorate.lab.campaigns.campaign import CampaignResult
 from quorate.node.process import maintenance
 
@@ -185,6 +188,22 @@ def test_a_closed_pipe_does_not_make_a_valid_history_invalid(options, tmp_path):
 def test_a_campaign_with_a_dead_worker_has_not_found_a_bug():
     assert CampaignResult(troubles=["the process died twice"]).exit_status == 4
     assert CampaignResult(broken="the engine is gone").exit_status == 4
+
+
+def test_a_campaign_without_a_run_has_not_passed():
+    console = Console(file=io.StringIO())
+    print_result(console, CampaignOptions(), CampaignResult())
+    assert CampaignResult().exit_status == 4
+    assert "no run failed" not in console.file.getvalue()
+
+
+@pytest.mark.parametrize(
+    ("options", "words"),
+    [(["--schedule", "plan.json"], "--schedule needs --seed"), (["--seed", 1, "--level", "both"], "one --level")],
+)
+def test_a_replay_is_refused_if_it_would_leave_out_what_was_asked_for(options, words, quorate):
+    status, error = quorate("lab", "sim", "--seeds", 1, *options)
+    assert (status, words in error) == (2, True)
 
 
 class Fatal:

@@ -128,13 +128,15 @@ class CampaignResult(Shard, kw_only=True):
 
     @property
     def exit_status(self) -> int:
-        """0: passed; 1: a run failed; 3: marks were not reached; 4: a run has no result; 130: interrupted."""
+        """0: passed; 1: a run failed; 3: marks were not reached; 4: a result is missing; 130: interrupted."""
         if self.failures:
             return 1
         if self.troubles or self.broken:
             return 4
         if self.is_interrupted:
             return 130
+        if not self.run_count:
+            return 4
         return 3 if self.has_enough_seeds and self.missing_marks() else 0
 
 

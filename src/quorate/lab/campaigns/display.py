@@ -116,6 +116,8 @@ def print_result(console: Console, options: CampaignOptions, result: CampaignRes
             "interrupted"
             + (f"; run the same command again to continue from {options.results}" if options.results else "")
         )
+    elif not result.run_count:
+        say("no run has a result, so nothing was tested")
     elif not result.failures and not result.troubles:
         say(f"no run failed ({options.bug or 'no bug planted'})")
     sys.stdout.flush()
