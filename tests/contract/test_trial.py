@@ -80,6 +80,25 @@ class DoublingSystem(RedisSystem):
         return DoublingClient(super().client(process))  # type: ignore[return-value]
 
 
+class RefusingClient(LyingClient):
+    """Refuses every change of the workload, as a server with a full disk does."""
+
+    async def write(self, key: str, value: int) -> None:
+        if key.startswith("register"):
+            await self.increment(key)
+        await self._client.write(key, value)
+
+    async def increment(self, key: str, **_values: int) -> int:
+        raise errors.Refused(key)
+
+    compare_and_set = increment
+
+
+class RefusingSystem(RedisSystem):
+    def client(self, process: int) -> Client:
+        return RefusingClient(super().client(process))  # type: ignore[return-value]
+
+
 class DeadClient:
     """A client of no server."""
 
@@ -172,6 +191,27 @@ def test_a_client_that_acknowledges_without_writing_is_invalid(tmp_path: Path) -
 
 def test_an_increment_that_is_applied_twice_is_invalid(tmp_path: Path) -> None:
     assert tried(tmp_path, DoublingSystem())[0].verdict == "invalid"
+
+
+def test_a_trial_without_an_acknowledged_update_has_tested_nothing(tmp_path: Path) -> None:
+    result, _ = tried(tmp_path, RefusingSystem())
+    assert result.outcomes["ok"], "the keys were read"
+    assert (result.verdict, result.exit_status) == ("unknown", 2)
+    assert "no update" in result.reason
+
+
+@pytest.mark.parametrize(
+    ("options", "missing"),
+    [
+        ({"faults": ("crash-leader",), "fault_duration": seconds(5)}, "crash-leader"),
+        ({"faults": ("crash-leader", "isolate-leader"), "fault_duration": seconds(0.1)}, "isolate-leader"),
+        ({"faults": None}, "any fault"),
+    ],
+    ids=["too long", "one node", "default"],
+)
+def test_a_trial_is_refused_if_its_faults_would_not_happen(tmp_path: Path, options: Any, missing: str) -> None:
+    with pytest.raises(errors.UsageError, match=f"no room for {missing};"):
+        tried(tmp_path, RedisSystem(), **options)
 
 
 def test_asynchronous_replication_loses_acknowledged_writes_at_failover(tmp_path: Path) -> None:

@@ -104,6 +104,16 @@ def _check_options(options: TrialOptions) -> None:
         raise errors.UsageError("a trial needs at least one worker, one key and a rate above 0")
 
 
+def _require_faults(options: TrialOptions, planned: list[PlannedFault]) -> None:
+    """Refuse a schedule that lacks a fault which was asked for, because the verdict would not cover that fault."""
+    missing = sorted({*(options.faults or ())} - {fault.name for fault in planned})
+    if missing or (options.faults is None and not planned):
+        raise errors.UsageError(
+            f"this trial has no room for {', '.join(missing) or 'any fault'}; "
+            "raise --duration, or --nodes if that is 1, or give other --faults"
+        )
+
+
 def _without_faults(options: TrialOptions, system: AttachedSystem) -> TrialOptions:
     """Return the options for a cluster that is already running: one node per address, no faults."""
     if options.faults:
@@ -151,6 +161,7 @@ class Trial:
         )
         if "skew" in (self._options.faults or ()):
             self._system.allow_skew()
+        _require_faults(self._options, self._planned)
         print_schedule(self._console, self._options, self._system.name, self._planned)
         links = Links(self._nodes, rng=self._seeds.stream("links"))
         # Data is in a temporary directory, so that no trial sees data of an earlier one. Logs are kept.
@@ -335,8 +346,8 @@ class Trial:
     def _verdict(self, finding: Finding) -> tuple[Verdict, str]:
         if finding.verdict != "valid":
             return finding.verdict, finding.explanation
-        if not self._recorder.outcomes["ok"]:
-            return "unknown", "no operation succeeded, so nothing was tested"
+        if not any(call.is_update and call.outcome == "ok" for call in self._recorder.calls):
+            return "unknown", "no update succeeded, so nothing was tested"
         holds = f"the history is {self._workload.guarantee}"
         if self._recovery_ns is None:
             waited_s = self._options.recovery_timeout / SECOND
