@@ -96,6 +96,21 @@ def test_a_signal_that_reaches_no_run_is_kept_and_reported_until_it_is_discarded
         assert (lines[-1], reported_count()) == ("discarded starts and signals: 1", 0)
 
 
+def test_a_database_that_is_read_only_is_not_adopted(url, request):
+    engine = engine_for(url)
+    request.addfinalizer(engine.dispose)
+    with quorate.sync.open(":memory:") as db:
+        use_tickets(engine, db)
+        tickets.summarize(*tickets.registry.sources, print, adopts=False)
+        with psycopg.connect(url) as sql:
+            sql.execute(f"ALTER DATABASE {engine.url.database} SET default_transaction_read_only = on")
+
+        with pytest.raises(tickets.SourceError, match="is read-only"):
+            tickets.summarize(*tickets.registry.sources, print, adopts=True)
+
+    assert column(url, "SELECT cluster FROM quorate_binding") == [""]
+
+
 def produce(session, queue):
     queue.put_in(connection_of(session), "rolled back", key="a")
     session.rollback()

@@ -69,7 +69,7 @@ def summarize(
         if binding is None:
             raise SourceError(f"{source.title} has no tables for tickets; {source.tables_remedy}")
         write(f"{source.title}: {binding.stored if binding.stored.cluster else 'not used yet'}")
-        if binding.stored.cluster and (refusal := binding.refusal(source)):
+        if (binding.stored.cluster or adopts) and (refusal := binding.refusal(source)):
             raise SourceError(refusal)
         if runs_refused:
             await _take_refused(SchemaLink(link, binding.schema), source.destination(db))
